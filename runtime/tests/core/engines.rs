@@ -1,10 +1,7 @@
 //! A core with slow engines. The other tests cover the remaining behaviour of engines, because they can also run with
 //! engines. See docs/internals/testing.md.
 
-use super::rig::{Rig, config};
-use crate::cores::{self, GROUP, Node, STUMBLE, said};
-use crate::snapshots::{hello, introduced};
-use crate::standing::{highest_said, tell_highest};
+use crate::harness::{EIO, PANIC_ONCE, SingleCore, TwoCores, config, frames, try_response};
 use bytes::Bytes;
 use raftyard_raft::{
     Body, Configuration, Entry, EntryKind, GroupId, Instant, LogIndex, LogPosition, Member, Message, NodeId, ReplicaId,
@@ -12,124 +9,131 @@ use raftyard_raft::{
 };
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
-use raftyard_runtime::core::port::{CoreId, Input, LinkId};
+use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{GroupConfig, Joining};
 use raftyard_runtime::mail::{Mail, ReadMode};
 use raftyard_runtime::wire::Purpose;
+use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
 
-fn rig(config: CoreConfig) -> Rig {
-    let mut rig = Rig::with_engines(config);
+const GROUP: GroupId = TwoCores::GROUP;
+
+fn with_groups(config: CoreConfig) -> SingleCore {
+    let mut sim = SingleCore::with_engines(config);
     for group in 1..=2 {
-        rig.create_group(group, 1).expect("a new group");
+        sim.create_group(group, 1).expect("a new group");
     }
-    rig
+    sim
 }
 
 #[test]
 fn the_backlog_of_a_slow_engine_does_not_exhaust_the_log_memory() {
-    let mut rig = rig(config());
-    rig.hold_jobs = true;
+    let mut sim = with_groups(config());
+    sim.hold_jobs = true;
     let command = [7; 4000];
-    let answers: Vec<_> = (0..150)
+    let responses: Vec<_> = (0..150)
         .map(|_| {
-            let answer = rig.propose(1, &command);
-            rig.pass(Duration::from_millis(20));
-            answer
+            let response = sim.propose(1, &command);
+            sim.advance(Duration::from_millis(20));
+            response
         })
         .collect();
-    let load = rig.load();
+    let load = sim.core_status();
     assert!(load.log_bytes < config().log_bytes_max, "{load:?}");
-    let other = rig.propose(2, b"x");
-    rig.hold_jobs = false;
-    rig.settle();
-    assert!(rig.answer(&other).expect("it was taken").is_ok());
-    assert_eq!(rig.applied(1).len(), 150, "evicted entries were read from disk");
+    let other = sim.propose(2, b"x");
+    sim.hold_jobs = false;
+    sim.settle();
+    assert!(try_response(&other).expect("it was taken").is_ok());
+    assert_eq!(sim.applied(1).len(), 150, "evicted entries were read from disk");
     // The oldest proposals have timed out.
-    assert!(rig.answer(&answers[0]).expect("answered").is_err());
-    assert!(rig.answer(&answers[149]).expect("answered").is_ok());
+    assert!(try_response(&responses[0]).expect("the request has completed").is_err());
+    assert!(try_response(&responses[149]).expect("the request has completed").is_ok());
 }
 
 #[test]
 fn a_removed_group_can_be_recreated_only_after_its_engine_has_closed() {
-    let mut rig = rig(config());
-    rig.machines_lock();
-    rig.hold_jobs = true;
-    let late = rig.propose(1, b"x");
-    rig.settle();
-    let removed = rig.remove_anyway(1);
-    rig.settle();
+    let mut sim = with_groups(config());
+    sim.machines.lock_files();
+    sim.hold_jobs = true;
+    let pending = sim.propose(1, b"x");
+    sim.settle();
+    let removed = sim.force_remove(1);
+    sim.settle();
     assert!(removed.try_recv().is_err(), "its engine is busy");
-    assert!(rig.answer(&late).expect("the proposal has failed").is_err());
-    rig.hold_jobs = false;
-    rig.settle();
-    removed.try_recv().expect("answered").expect("removed");
-    rig.join_group(1, 2).expect("the old engine has released its files");
-    assert!(rig.core().replica(GroupId(1)).is_some());
+    assert!(try_response(&pending).expect("the proposal has failed").is_err());
+    sim.hold_jobs = false;
+    sim.settle();
+    removed.try_recv().expect("the request has completed").expect("removed");
+    sim.join_group(1, 2).expect("the old engine has released its files");
+    assert!(sim.core().replica(GroupId(1)).is_some());
 }
 
 #[test]
 fn a_core_stops_only_after_its_engines_have_closed() {
-    let mut rig = rig(config());
-    rig.hold_jobs = true;
-    let ended = rig.begin_shutdown();
-    rig.settle();
-    assert!(ended.try_recv().is_err() && rig.open_machines() == 2);
-    rig.hold_jobs = false;
-    rig.settle();
-    assert!(ended.try_recv().is_ok() && rig.open_machines() == 0);
+    let mut sim = with_groups(config());
+    sim.hold_jobs = true;
+    let stopped = sim.request_shutdown();
+    sim.settle();
+    assert!(stopped.try_recv().is_err() && sim.machines.open_count() == 2);
+    sim.hold_jobs = false;
+    sim.settle();
+    assert!(stopped.try_recv().is_ok() && sim.machines.open_count() == 0);
 }
 
 #[test]
 fn a_core_whose_log_fails_before_or_during_a_shutdown_closes_its_engines() {
     for fails_first in [true, false] {
-        let mut rig = rig(config());
-        rig.settle();
-        rig.disk.inject_fault(raftyard_storage::sim::FaultTarget::Write, 0, crate::EIO);
-        let _unknown = rig.propose(1, b"x");
+        let mut sim = with_groups(config());
+        sim.settle();
+        sim.disk().inject_fault(FaultTarget::Write, 0, EIO);
+        let _unknown = sim.propose(1, b"x");
         if fails_first {
-            rig.settle();
+            sim.settle();
         }
-        let ended = rig.begin_shutdown();
-        rig.settle();
-        assert!(ended.try_recv().is_ok() && rig.open_machines() == 0, "fails first: {fails_first}");
+        let stopped = sim.request_shutdown();
+        sim.settle();
+        assert!(stopped.try_recv().is_ok() && sim.machines.open_count() == 0, "fails first: {fails_first}");
     }
 }
 
 /// The first core normally keeps accepting heartbeat connections for the other cores after its log has failed.
 #[test]
 fn a_core_whose_log_fails_while_it_closes_accepts_no_more_connections() {
-    let mut rig = Rig::with_engines(CoreConfig { cores: 2, ..config() });
-    rig.settle();
+    let mut sim = SingleCore::with_engines(CoreConfig { cores: 2, ..config() });
+    sim.settle();
     // The next write is the batch that marks a clean shutdown.
-    rig.disk.inject_fault(raftyard_storage::sim::FaultTarget::Write, 0, crate::EIO);
-    let _ended = rig.begin_shutdown();
-    rig.settle();
-    let link = rig.accept();
-    rig.settle();
-    assert!(rig.closed.contains(&link));
+    sim.disk().inject_fault(FaultTarget::Write, 0, EIO);
+    let _ended = sim.request_shutdown();
+    sim.settle();
+    let link = sim.accept();
+    sim.settle();
+    assert!(sim.peer().closed.contains(&link));
 }
 
 /// A joining replica learns that its id is taken. The group is removed while the engine of the replacement replica is
 /// being opened.
 #[test]
 fn a_group_removed_during_replica_replacement_stays_removed_and_frees_one_slot() {
-    let mut rig = Rig::with_engines(config());
-    let link = introduced(&mut rig, Purpose::Messages);
-    rig.join_group(1, 3).expect("a new replica");
-    rig.hold_jobs = true;
-    tell_highest(&mut rig, link, 5);
-    let removed = rig.remove_anyway(1);
-    rig.settle();
-    rig.hold_jobs = false;
-    rig.settle();
-    assert_eq!(removed.try_recv().expect("answered"), Ok(()));
-    assert_eq!(rig.status(1).map(|status| status.replica), None, "the group was not recreated");
+    let mut sim = SingleCore::with_engines(config());
+    let link = sim.connect_peer(Purpose::Messages);
+    sim.join_group(1, 3).expect("a new replica");
+    sim.hold_jobs = true;
+    sim.reply_to_replacement_requests(link, 5);
+    let removed = sim.force_remove(1);
+    sim.settle();
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!(removed.try_recv().expect("the request has completed"), Ok(()));
+    assert_eq!(sim.status(1).map(|status| status.replica), None, "the group was not recreated");
     for group in 2..=4 {
-        rig.create_group(group, 1).expect("a new group");
+        sim.create_group(group, 1).expect("a new group");
     }
     for group in 2..=4 {
-        assert_eq!(rig.status(group).expect("there").group, GroupId(group), "each group has a separate slot");
+        assert_eq!(
+            sim.status(group).expect("the group exists").group,
+            GroupId(group),
+            "each group has a separate slot"
+        );
     }
 }
 
@@ -137,220 +141,224 @@ fn a_group_removed_during_replica_replacement_stays_removed_and_frees_one_slot()
 /// completes only after the replacement exists.
 #[test]
 fn a_late_job_result_is_not_attributed_to_the_replacement_replica() {
-    let mut rig = Rig::with_engines(config());
-    let link = introduced(&mut rig, Purpose::Messages);
-    rig.join_group(1, 3).expect("a new replica");
-    rig.hold_jobs = true;
-    tell_highest(&mut rig, link, 5);
+    let mut sim = SingleCore::with_engines(config());
+    let link = sim.connect_peer(Purpose::Messages);
+    sim.join_group(1, 3).expect("a new replica");
+    sim.hold_jobs = true;
+    sim.reply_to_replacement_requests(link, 5);
     let body = Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) };
-    let beat = Message { group: GroupId(1), from: ReplicaId(2), to: ReplicaId(3), term: Term(5), body };
-    rig.bytes(link, &said(&beat));
-    rig.finish_job();
-    rig.settle();
-    assert_eq!(rig.status(1).expect("there").replica, ReplicaId(6));
-    rig.hold_jobs = false;
-    rig.settle();
-    assert_eq!(rig.status(1).expect("there").failure, None);
+    let heartbeat = Message { group: GroupId(1), from: ReplicaId(2), to: ReplicaId(3), term: Term(5), body };
+    sim.receive(link, &frames::message(&heartbeat));
+    sim.run_next_job();
+    sim.settle();
+    assert_eq!(sim.status(1).expect("the group exists").replica, ReplicaId(6));
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!(sim.status(1).expect("the group exists").failure, None);
 }
 
 /// The joining replica receives a command while it is being replaced.
 #[test]
 fn a_replacement_replica_starts_with_an_empty_engine() {
-    let mut rig = Rig::with_engines(config());
-    let link = introduced(&mut rig, Purpose::Messages);
-    rig.join_group(1, 3).expect("a new replica");
-    rig.hold_jobs = true;
-    tell_highest(&mut rig, link, 5);
+    let mut sim = SingleCore::with_engines(config());
+    let link = sim.connect_peer(Purpose::Messages);
+    sim.join_group(1, 3).expect("a new replica");
+    sim.hold_jobs = true;
+    sim.reply_to_replacement_requests(link, 5);
     let entry = Entry { term: Term(5), index: LogIndex(1), kind: EntryKind::Command, data: Bytes::from_static(b"x") };
     let previous = LogPosition::default();
     let body = Body::Append { previous, commit: LogIndex(1), entries: (&[entry], &[]) };
-    rig.bytes(link, &said(&Message { group: GroupId(1), from: ReplicaId(2), to: ReplicaId(3), term: Term(5), body }));
-    rig.hold_jobs = false;
-    rig.settle();
-    assert_eq!(rig.status(1).expect("there").replica, ReplicaId(6));
-    assert_eq!(rig.applied(1), Vec::<Bytes>::new());
+    sim.receive(
+        link,
+        &frames::message(&Message { group: GroupId(1), from: ReplicaId(2), to: ReplicaId(3), term: Term(5), body }),
+    );
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!(sim.status(1).expect("the group exists").replica, ReplicaId(6));
+    assert_eq!(sim.applied(1), Vec::<Bytes>::new());
 }
 
 /// Engines are being opened, and more groups are waiting than can be created concurrently.
 #[test]
 fn a_core_sleeps_while_engines_are_opened() {
-    let mut rig = Rig::with_engines(CoreConfig { creations_max: 2, ..config() });
-    rig.hold_jobs = true;
+    let mut sim = SingleCore::with_engines(CoreConfig { creations_max: 2, ..config() });
+    sim.hold_jobs = true;
     let members = vec![Member { replica: ReplicaId(1), node: NodeId(1) }];
     let configuration = Configuration::new(members).expect("one member");
     let config =
         |group| GroupConfig { group: GroupId(group), configuration: configuration.clone(), preferred_leader: None };
-    let founded = rig.create_groups((1..=5).map(config).collect());
+    let created = sim.create_groups((1..=5).map(config).collect());
     for _ in 0..10 {
-        rig.turn();
+        sim.turn();
     }
-    assert!(!rig.core().has_work(), "it can do nothing before an engine is open");
-    rig.hold_jobs = false;
-    rig.settle();
-    assert_eq!(founded.try_recv().expect("answered"), Ok(Vec::new()));
+    assert!(!sim.core().has_work(), "it can do nothing before an engine is open");
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!(created.try_recv().expect("the request has completed"), Ok(Vec::new()));
 }
 
 /// The node stops while the engine of a removed group deletes its data.
 #[test]
 fn a_shutdown_completes_a_removal_in_progress() {
-    let mut rig = rig(config());
-    rig.hold_jobs = true;
-    let removed = rig.remove_anyway(1);
-    rig.settle();
-    let ended = rig.begin_shutdown();
-    rig.settle();
-    rig.hold_jobs = false;
-    rig.settle();
-    assert!(ended.try_recv().is_ok());
-    assert_eq!(removed.try_recv().expect("answered"), Ok(()));
+    let mut sim = with_groups(config());
+    sim.hold_jobs = true;
+    let removed = sim.force_remove(1);
+    sim.settle();
+    let stopped = sim.request_shutdown();
+    sim.settle();
+    sim.hold_jobs = false;
+    sim.settle();
+    assert!(stopped.try_recv().is_ok());
+    assert_eq!(removed.try_recv().expect("the request has completed"), Ok(()));
 }
 
 /// An engine takes a snapshot because its log has grown too long. Meanwhile, a caller requests a compaction beyond that
 /// snapshot.
 #[test]
 fn a_requested_compaction_is_not_satisfied_by_an_older_snapshot() {
-    let mut rig = Rig::with_engines(CoreConfig { retain_entries: 10, ..config() });
-    rig.create_group(1, 1).expect("a new group");
-    rig.settle();
+    let mut sim = SingleCore::with_engines(CoreConfig { retain_entries: 10, ..config() });
+    sim.create_group(1, 1).expect("a new group");
+    sim.settle();
     for number in 0..20 {
         // The last proposal exceeds the retention limit.
-        rig.hold_jobs = number == 19;
-        let _applied = rig.propose(1, b"x");
-        rig.settle();
+        sim.hold_jobs = number == 19;
+        let _applied = sim.propose(1, b"x");
+        sim.settle();
     }
-    rig.finish_job();
-    let _applied = rig.propose(1, b"x");
-    rig.settle();
-    let compacted = rig.compact(1, 22);
-    rig.finish_job();
-    rig.hold_jobs = false;
-    rig.settle();
-    assert_eq!(compacted.try_recv().expect("answered"), Ok(()));
-    let base = rig.core().replica(GroupId(1)).expect("there").base().position.index;
+    sim.run_next_job();
+    let _applied = sim.propose(1, b"x");
+    sim.settle();
+    let compacted = sim.compact(1, 22);
+    sim.run_next_job();
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!(compacted.try_recv().expect("the request has completed"), Ok(()));
+    let base = sim.core().replica(GroupId(1)).expect("the group exists").base().position.index;
     assert!(base >= LogIndex(22), "the log starts after {base}");
 }
 
 /// A move waits for the group's engine to finish its pending work, but that work fails.
 #[test]
 fn an_engine_failure_during_a_move_leaves_the_group_failed_on_its_old_core() {
-    let mut node = Node::with_engines();
-    node.create();
-    let (home, away) = (cores::home(), 1 - cores::home());
+    let mut node = TwoCores::with_engines();
+    node.create_group(GROUP, &[1]);
+    let (home, other_core) = TwoCores::home_and_other();
     node.hold_jobs = true;
-    let late = node.propose(home, STUMBLE);
+    let pending = node.propose_command(home, PANIC_ONCE.into());
     node.settle();
-    let moved = node.move_group(home, away);
+    let moved = node.move_group(home, other_core);
     node.settle();
-    assert!(moved.try_recv().is_err() && node.cores[home].replica(GROUP).is_some(), "it runs until its engine is idle");
+    assert!(moved.try_recv().is_err() && node.core(home).replica(GROUP).is_some(), "it runs until its engine is idle");
     node.hold_jobs = false;
-    node.pass(Duration::from_secs(10));
-    assert!(late.try_recv().expect("answered").is_err());
-    assert!(moved.try_recv().expect("answered").is_err());
-    assert_eq!(node.cores[home].failures().count(), 1, "an operator can restart it");
+    node.advance(Duration::from_secs(10));
+    assert!(pending.try_recv().expect("the request has completed").is_err());
+    assert!(moved.try_recv().expect("the request has completed").is_err());
+    assert_eq!(node.core(home).failures().count(), 1, "an operator can restart it");
 }
 
 /// A joining replica moves to another core while its replacement's engine is being opened. By the time the engine is
 /// open, another group uses the old slot.
 #[test]
 fn a_replica_that_moved_away_is_not_replaced_in_its_old_slot() {
-    let mut node = Node::with_engines();
-    let (home, away) = (cores::home(), 1 - cores::home());
+    let mut node = TwoCores::with_engines();
+    let (home, other_core) = TwoCores::home_and_other();
     let (reply, joined) = oneshot::channel();
-    node.mail(home, Mail::JoinGroup { joining: Joining { group: GROUP, replica: ReplicaId(3) }, reply });
+    node.input(home, Input::Mail(Mail::JoinGroup { joining: Joining { group: GROUP, replica: ReplicaId(3) }, reply }));
     node.settle();
-    joined.try_recv().expect("answered").expect("a new replica");
-    let link = LinkId::accepted(1);
-    node.cores[home].handle(node.now, Input::LinkUp(link));
-    node.pass(Duration::from_millis(200));
+    joined.try_recv().expect("the request has completed").expect("a new replica");
+    let link = node.accept(home);
+    node.advance(Duration::from_millis(200));
     node.hold_jobs = true;
-    for bytes in [hello(Purpose::Messages, CoreId(home as u16))].into_iter().chain(highest_said(5)) {
-        node.cores[home].handle(node.now, Input::Bytes { link, bytes: &bytes });
-        node.settle();
+    for bytes in [frames::hello(Purpose::Messages, home)].into_iter().chain(frames::replacement_replies(5)) {
+        node.receive(home, link, &bytes);
     }
-    let opens = node.jobs.pop_front().expect("the replacement's engine is being opened");
+    let open_job = node.cluster.jobs.pop_front().expect("the replacement's engine is being opened");
     node.hold_jobs = false;
-    let moved = node.move_group(home, away);
+    let moved = node.move_group(home, other_core);
     node.settle();
     let moved = moved.try_recv();
     let other = (2..).map(GroupId).find(|&group| core_of(group, 2) == core_of(GROUP, 2)).expect("there are many");
     node.create_group(other, &[1]);
-    node.jobs.push_back(opens);
+    node.cluster.jobs.push_back(open_job);
     node.settle();
-    assert!(node.cores[home].replica(other).is_some(), "it has nothing to do with that; the move: {moved:?}");
+    assert!(node.core(home).replica(other).is_some(), "the other group must be unaffected; the move: {moved:?}");
 }
 
 /// An engine contains data that cannot belong to a new group, so it is closed again. Closing can take as long as any
 /// other engine call.
 #[test]
 fn a_core_does_not_block_while_an_unusable_engine_closes() {
-    let mut rig = Rig::with_engines(config());
-    rig.machines_claim(5);
-    rig.create_group(1, 1).expect_err("the engine contains foreign data");
-    assert_eq!((rig.open_machines(), rig.waited_for()), (0, 0));
+    let mut sim = SingleCore::with_engines(config());
+    sim.machines.claim_index(5);
+    sim.create_group(1, 1).expect_err("the engine contains foreign data");
+    assert_eq!((sim.machines.open_count(), sim.machines.dropped_on_core()), (0, 0));
 }
 
 /// Many logs grow too long at the same time. An in-memory engine copies its whole state for each snapshot.
 #[test]
 fn engines_take_snapshots_no_faster_than_they_are_saved() {
-    let mut rig = Rig::with_engines(CoreConfig { retain_entries: 10, snapshots_max: 1, ..config() });
+    let mut sim = SingleCore::with_engines(CoreConfig { retain_entries: 10, snapshots_max: 1, ..config() });
     for group in 1..=20 {
-        rig.create_group(group, 1).expect("a new group");
+        sim.create_group(group, 1).expect("a new group");
     }
     for _ in 0..25 {
         for group in 1..=20 {
-            let _applied = rig.propose(group, b"x");
+            let _applied = sim.propose(group, b"x");
         }
-        rig.settle();
+        sim.settle();
     }
-    assert!((1..=2).contains(&rig.pictures_most()), "{} at a time", rig.pictures_most());
+    assert!((1..=2).contains(&sim.machines.open_snapshots_peak()), "{} at a time", sim.machines.open_snapshots_peak());
 }
 
 /// The reads of a stalled engine have timed out, and a caller then reads from another engine.
 #[test]
 fn a_stalled_engine_does_not_hold_the_read_slots_of_other_groups() {
-    let mut rig = rig(CoreConfig { reads_max: 4, ..config() });
-    let read = |rig: &mut Rig, group| {
-        let (reply, answer) = oneshot::channel();
+    let mut sim = with_groups(CoreConfig { reads_max: 4, ..config() });
+    let read = |sim: &mut SingleCore, group| {
+        let (reply, response) = oneshot::channel();
         let (group, mode, query) = (GroupId(group), ReadMode::Index, Bytes::new());
-        rig.input(Input::Mail(Mail::Read { group, mode, query, reply }));
-        answer
+        sim.input(Input::Mail(Mail::Read { group, mode, query, reply }));
+        response
     };
-    rig.hold_jobs = true;
-    let late: Vec<_> = (0..4).map(|_| read(&mut rig, 1)).collect();
-    rig.pass(Duration::from_millis(1_200));
-    assert!(late.iter().all(|answer| answer.try_recv().expect("answered").is_err()));
-    let answer = read(&mut rig, 2);
-    rig.hold_jobs = false;
-    rig.settle();
-    answer.try_recv().expect("answered").expect("no other read is waiting");
+    sim.hold_jobs = true;
+    let pending: Vec<_> = (0..4).map(|_| read(&mut sim, 1)).collect();
+    sim.advance(Duration::from_millis(1_200));
+    assert!(pending.iter().all(|response| response.try_recv().expect("the request has completed").is_err()));
+    let response = read(&mut sim, 2);
+    sim.hold_jobs = false;
+    sim.settle();
+    response.try_recv().expect("the request has completed").expect("no other read is waiting");
 }
 
 /// An engine fails while its snapshot is being read slowly. An operator then restarts the group.
 #[test]
 fn an_engine_is_reopened_only_after_its_snapshot_is_released() {
-    let mut rig = Rig::with_engines(config());
-    rig.machines_lock();
-    rig.create_group(1, 1).expect("a new group");
-    let _applied = rig.propose(1, b"x");
-    rig.settle();
-    rig.hold_jobs = true;
-    let compacted = rig.compact(1, 2);
-    rig.settle();
-    rig.finish_job();
-    rig.settle();
-    let fails = rig.propose(1, b"panic once");
-    rig.settle();
-    while rig.answer(&fails).is_none() {
+    let mut sim = SingleCore::with_engines(config());
+    sim.machines.lock_files();
+    sim.create_group(1, 1).expect("a new group");
+    let _applied = sim.propose(1, b"x");
+    sim.settle();
+    sim.hold_jobs = true;
+    let compacted = sim.compact(1, 2);
+    sim.settle();
+    sim.run_next_job();
+    sim.settle();
+    let fails = sim.propose(1, PANIC_ONCE);
+    sim.settle();
+    while try_response(&fails).is_none() {
         // Make the job that reads the snapshot finish last.
-        rig.delay_job();
-        rig.finish_job();
-        rig.settle();
+        sim.delay_next_job();
+        sim.run_next_job();
+        sim.settle();
     }
-    compacted.try_recv().expect("answered").expect("the snapshot is read before later commands are applied");
-    let restarted = rig.begin_restart(1);
-    rig.settle();
-    rig.delay_job();
-    rig.hold_jobs = false;
-    rig.settle();
-    assert_eq!(restarted.try_recv().expect("answered"), Ok(()));
+    compacted
+        .try_recv()
+        .expect("the request has completed")
+        .expect("the snapshot is read before later commands are applied");
+    let restarted = sim.request_restart(1);
+    sim.settle();
+    sim.delay_next_job();
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!(restarted.try_recv().expect("the request has completed"), Ok(()));
 }

@@ -1,8 +1,6 @@
 //! The events that a node's subscribers receive.
 
-use crate::rig::{Rig, config};
-use crate::snapshots::{Leader, introduced};
-use crate::standing::tell_highest;
+use crate::harness::{PANIC_ONCE, ScriptedLeader, SingleCore, config, try_response};
 use raftyard_raft::{GroupId, LogIndex, NodeId, Term};
 use raftyard_runtime::event::Event;
 use raftyard_runtime::mail::RestartError;
@@ -11,65 +9,65 @@ use std::time::Duration;
 
 #[test]
 fn failure_and_restart_events_name_only_the_affected_group() {
-    let mut rig = Rig::new(config());
-    rig.create_group(1, 1).expect("a new group");
-    rig.create_group(2, 1).expect("a new group");
-    rig.settle();
-    rig.events.clear();
-    let answer = rig.propose(1, b"panic once");
-    rig.settle();
-    assert!(rig.answer(&answer).expect("answered").is_err());
-    let told = std::mem::take(&mut rig.events);
-    let [Event::GroupFailed { group: GroupId(1), failure, .. }] = &told[..] else { panic!("{told:?}") };
-    assert_eq!((failure.index, failure.reason.contains("told to panic")), (LogIndex(2), true), "{failure:?}");
+    let mut sim = SingleCore::new(config());
+    sim.create_group(1, 1).expect("a new group");
+    sim.create_group(2, 1).expect("a new group");
+    sim.settle();
+    sim.events.clear();
+    let response = sim.propose(1, PANIC_ONCE);
+    sim.settle();
+    assert!(try_response(&response).expect("the request has completed").is_err());
+    let events = std::mem::take(&mut sim.events);
+    let [Event::GroupFailed { group: GroupId(1), failure, .. }] = &events[..] else { panic!("{events:?}") };
+    assert_eq!((failure.index, failure.reason.contains("injected panic")), (LogIndex(2), true), "{failure:?}");
 
-    assert_eq!(rig.restart_group(1), Some(Ok(())));
-    rig.pass(Duration::from_millis(400));
-    let told = std::mem::take(&mut rig.events);
+    assert_eq!(sim.restart_group(1), Some(Ok(())));
+    sim.advance(Duration::from_millis(400));
+    let events = std::mem::take(&mut sim.events);
     let [Event::GroupRestarted { group: GroupId(1), .. }, Event::LeaderChanged { group: GroupId(1), leader, term, .. }] =
-        &told[..]
+        &events[..]
     else {
-        panic!("{told:?}")
+        panic!("{events:?}")
     };
     assert_eq!((*leader, *term), (Some(NodeId(1)), Term(2)));
 }
 
 #[test]
 fn an_installed_snapshot_is_reported() {
-    let mut rig = Rig::new(config());
-    rig.create_group_with(1, &[1, 2]).expect("a new group");
-    let leader = Leader::new(&mut rig);
-    leader.send(&mut rig);
+    let mut sim = SingleCore::new(config());
+    sim.create_group_with(1, &[1, 2]).expect("a new group");
+    let leader = ScriptedLeader::connect(&mut sim);
+    leader.send_snapshot(&mut sim);
     let installed = |event: &&Event| {
         matches!(event, Event::SnapshotInstalled { group: GroupId(1), from: NodeId(2), index: LogIndex(70), .. })
     };
-    assert_eq!(rig.events.iter().filter(installed).count(), 1, "{:?}", rig.events);
+    assert_eq!(sim.events.iter().filter(installed).count(), 1, "{:?}", sim.events);
 }
 
 /// A group is reopened, either automatically after data loss or by an operator, but its state machine cannot be opened.
 #[test]
 fn a_failed_restart_is_reported_with_its_reason() {
-    let mut rig = Rig::new(config());
-    rig.create_group(1, 1).expect("a new group");
-    let answer = rig.propose(1, b"panic once");
-    rig.settle();
-    assert!(rig.answer(&answer).expect("answered").is_err());
-    rig.events.clear();
-    rig.machines_claim(u64::MAX);
-    assert_eq!(rig.restart_group(1), Some(Err(RestartError::NotOpened)));
-    let [Event::GroupFailed { group: GroupId(1), failure, .. }] = &rig.events[..] else { panic!("{:?}", rig.events) };
+    let mut sim = SingleCore::new(config());
+    sim.create_group(1, 1).expect("a new group");
+    let response = sim.propose(1, PANIC_ONCE);
+    sim.settle();
+    assert!(try_response(&response).expect("the request has completed").is_err());
+    sim.events.clear();
+    sim.machines.claim_index(u64::MAX);
+    assert_eq!(sim.restart_group(1), Some(Err(RestartError::NotOpened)));
+    let [Event::GroupFailed { group: GroupId(1), failure, .. }] = &sim.events[..] else { panic!("{:?}", sim.events) };
     assert!(failure.reason.contains("an invalid position"), "{failure:?}");
 }
 
 /// A replica is stopped so that a new replica can replace it, because the new engine needs the same files.
 #[test]
 fn a_replaced_replica_is_no_longer_reported_as_failed() {
-    let mut rig = Rig::with_engines(config());
-    let link = introduced(&mut rig, Purpose::Messages);
-    rig.join_group(1, 3).expect("a new replica");
-    tell_highest(&mut rig, link, 5);
-    assert_eq!(rig.status(1).expect("there").failure, None);
+    let mut sim = SingleCore::with_engines(config());
+    let link = sim.connect_peer(Purpose::Messages);
+    sim.join_group(1, 3).expect("a new replica");
+    sim.reply_to_replacement_requests(link, 5);
+    assert_eq!(sim.status(1).expect("the group exists").failure, None);
     let last =
-        rig.events.iter().rfind(|event| matches!(event, Event::GroupFailed { .. } | Event::GroupRestarted { .. }));
-    assert!(!matches!(last, Some(Event::GroupFailed { .. })), "{:?}", rig.events);
+        sim.events.iter().rfind(|event| matches!(event, Event::GroupFailed { .. } | Event::GroupRestarted { .. }));
+    assert!(!matches!(last, Some(Event::GroupFailed { .. })), "{:?}", sim.events);
 }

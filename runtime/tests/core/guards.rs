@@ -1,5 +1,4 @@
 //! Safety guards in the code for heartbeats, restarts and moves: each test fails when its guard is removed.
 
-mod bare_core;
 mod creation;
 mod restarts;

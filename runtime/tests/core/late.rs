@@ -1,22 +1,20 @@
 //! Delayed messages and paused threads. A leader must never count a follower that follows another leader, and no
 //! request may be repeated forever.
 
-use crate::house::{House, Place};
+use crate::harness::{CoreAddr, SimCluster, Traffic, groups_on_core, set_timing};
 use raftyard_raft::{GroupId, Instant, NodeId, Term};
-use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::mail::{CampaignError, Mail, ReadMode};
 use raftyard_runtime::wire::FrameKind;
 use std::time::Duration;
 
-/// `A` is the leader, `H` is its successor, and `F` is the follower whose vote the successor needs.
-const A: NodeId = NodeId(1);
-const H: NodeId = NodeId(2);
-const F: NodeId = NodeId(3);
-
+/// The successor needs the follower's vote to replace the leader.
+const LEADER: NodeId = NodeId(1);
+const SUCCESSOR: NodeId = NodeId(2);
+const FOLLOWER: NodeId = NodeId(3);
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-fn on(node: NodeId, core: u16) -> Place {
+fn addr(node: NodeId, core: u16) -> CoreAddr {
     (node, CoreId(core))
 }
 
@@ -24,173 +22,161 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-fn groups_on(core: u16, count: usize) -> Vec<GroupId> {
-    (1..).map(GroupId).filter(|&group| core_of(group, 2) == CoreId(core)).take(count).collect()
-}
-
 /// Three idle nodes. The first node leads the last group.
-fn at_rest(groups: &[GroupId]) -> (House, GroupId) {
-    let mut house = House::beating(3, 0, ms(100), TIMEOUT);
-    groups.iter().for_each(|&group| house.create(group));
-    house.pass(ms(3_000));
+fn idle_cluster(groups: &[GroupId]) -> (SimCluster, GroupId) {
+    let mut cluster = SimCluster::with_config(3, |config| set_timing(config, ms(100), TIMEOUT));
+    groups.iter().for_each(|&group| cluster.create_group(group));
+    cluster.advance(ms(3_000));
     let group = *groups.last().expect("some groups");
-    lead(&mut house, group, A);
-    house.pass(ms(3_000));
-    (house, group)
+    make_leader(&mut cluster, group, LEADER);
+    cluster.advance(ms(3_000));
+    (cluster, group)
 }
 
-fn lead(house: &mut House, group: GroupId, node: NodeId) {
-    while house.leader(group).is_none_or(|(leads, _)| leads != node) {
-        if let Some((leads, _)) = house.leader(group) {
-            let _ = house.transfer(leads, group, node);
+fn make_leader(cluster: &mut SimCluster, group: GroupId, node: NodeId) {
+    while cluster.leader(group).is_none_or(|(leader, _)| leader != node) {
+        if let Some((leader, _)) = cluster.leader(group) {
+            let _ = cluster.transfer(leader, group, node);
         }
-        house.pass(ms(50));
+        cluster.advance(ms(50));
     }
 }
 
 /// Writes a command and returns its index.
-fn write(house: &mut House, node: NodeId, group: GroupId) -> u64 {
-    let written = house.propose(node, group);
-    house.pass(ms(3));
-    written.try_recv().expect("answered").expect("committed by a majority").index.0
+fn write(cluster: &mut SimCluster, node: NodeId, group: GroupId) -> u64 {
+    let written = cluster.propose(node, group);
+    cluster.advance(ms(3));
+    written.try_recv().expect("the request has completed").expect("committed by a majority").index.0
 }
 
-fn pass_until(house: &mut House, what: &str, done: impl Fn(&House) -> bool) {
-    let began = house.now;
-    while !done(house) {
-        house.pass(ms(1));
-        assert!(house.now.since(began) < TIMEOUT, "{what}");
+fn advance_until(cluster: &mut SimCluster, failure: &str, done: impl Fn(&SimCluster) -> bool) {
+    let start = cluster.now;
+    while !done(cluster) {
+        cluster.advance(ms(1));
+        assert!(cluster.now.since(start) < TIMEOUT, "{failure}");
     }
 }
 
 /// Another node becomes the leader with the third node's vote, and acknowledges a write. None of their messages reaches
 /// the old leader. The old leader must not serve a read from its stale state.
-fn old_leader_serves_nothing(house: &mut House, group: GroupId) {
-    let old = house.place_of(A, group);
-    for node in [H, F] {
-        let there = house.place_of(node, group);
-        house.delays.begin(there, old, false);
+fn assert_old_leader_serves_no_stale_read(cluster: &mut SimCluster, group: GroupId) {
+    let old = cluster.core_hosting(LEADER, group);
+    for node in [SUCCESSOR, FOLLOWER] {
+        let sender = cluster.core_hosting(node, group);
+        cluster.delays.start(sender, old, Traffic::Messages);
     }
-    let _ = house.transfer(A, group, H);
-    house.pass(ms(5));
-    assert_eq!(house.leader(group).map(|(node, _)| node), Some(H));
-    let written = write(house, H, group);
-    let read = house.read(A, group, ReadMode::Index);
-    house.pass(ms(350));
-    if let Ok(Ok(answer)) = read.try_recv() {
-        let served = answer.index.0;
+    let _ = cluster.transfer(LEADER, group, SUCCESSOR);
+    cluster.advance(ms(5));
+    assert_eq!(cluster.leader(group).map(|(node, _)| node), Some(SUCCESSOR));
+    let written = write(cluster, SUCCESSOR, group);
+    let read = cluster.read(LEADER, group, ReadMode::Index);
+    cluster.advance(ms(350));
+    if let Ok(Ok(response)) = read.try_recv() {
+        let served = response.index.0;
         assert!(served >= written, "index {written} was acknowledged, but a later read was served at {served}");
     }
 }
 
 /// A follower's core agrees to coalesce a group's heartbeats, but its reply is delayed. Meanwhile the group moves away
 /// from the leader's core and back, which ends the coalescing, and the leader requests it again.
-fn agreement_from_before_a_move() {
-    let (mut house, group) = at_rest(&groups_on(0, 1));
-    write(&mut house, A, group);
-    house.delays.begin(on(F, 0), on(A, 0), false);
-    pass_until(&mut house, "it was not asked", |house| house.delays.has(on(F, 0), on(A, 0), FrameKind::CoalesceAnswer));
-    house.move_group(A, group, CoreId(1));
-    house.move_group(A, group, CoreId(0));
-    house.delays.begin(on(A, 0), on(F, 0), false);
-    pass_until(&mut house, "it is not asked anew", |house| {
-        house.delays.has(on(A, 0), on(F, 0), FrameKind::CoalesceRequest)
-    });
-    house.pass(ms(5));
-    house.catch_up(on(F, 0), on(A, 0), false);
-    old_leader_serves_nothing(&mut house, group);
-}
-
 #[test]
-fn a_coalescing_agreement_from_before_a_move_is_ignored() {
-    agreement_from_before_a_move();
+pub(crate) fn a_coalescing_agreement_from_before_a_move_is_ignored() {
+    let (mut cluster, group) = idle_cluster(&groups_on_core(0, 1));
+    write(&mut cluster, LEADER, group);
+    cluster.delays.start(addr(FOLLOWER, 0), addr(LEADER, 0), Traffic::Messages);
+    advance_until(&mut cluster, "no coalescing request was sent", |cluster| {
+        cluster.delays.holds_frame(addr(FOLLOWER, 0), addr(LEADER, 0), FrameKind::CoalesceAnswer)
+    });
+    cluster.move_group(LEADER, group, CoreId(1));
+    cluster.move_group(LEADER, group, CoreId(0));
+    cluster.delays.start(addr(LEADER, 0), addr(FOLLOWER, 0), Traffic::Messages);
+    advance_until(&mut cluster, "the coalescing request was not repeated", |cluster| {
+        cluster.delays.holds_frame(addr(LEADER, 0), addr(FOLLOWER, 0), FrameKind::CoalesceRequest)
+    });
+    cluster.advance(ms(5));
+    cluster.deliver_delayed(addr(FOLLOWER, 0), addr(LEADER, 0), Traffic::Messages);
+    assert_old_leader_serves_no_stale_read(&mut cluster, group);
 }
 
 /// A leader moves back to its default core. A request that it sent from the other core arrives late, so the follower's
 /// core assumes that the leader is still on that other core.
-fn question_of_the_core_that_the_leader_left() {
-    let (mut house, group) = at_rest(&groups_on(0, 1));
-    house.move_group(A, group, CoreId(1));
-    house.pass(ms(3_000));
-    write(&mut house, A, group);
-    house.delays.begin(on(A, 1), on(F, 0), false);
-    let _ = house.read(A, group, ReadMode::Index);
-    pass_until(&mut house, "it was not asked", |house| {
-        house.delays.has(on(A, 1), on(F, 0), FrameKind::CoalesceRequest)
+#[test]
+pub(crate) fn a_follower_that_coalesces_with_another_core_notifies_the_previous_core() {
+    let (mut cluster, group) = idle_cluster(&groups_on_core(0, 1));
+    cluster.move_group(LEADER, group, CoreId(1));
+    cluster.advance(ms(3_000));
+    write(&mut cluster, LEADER, group);
+    cluster.delays.start(addr(LEADER, 1), addr(FOLLOWER, 0), Traffic::Messages);
+    let _ = cluster.read(LEADER, group, ReadMode::Index);
+    advance_until(&mut cluster, "no coalescing request was sent", |cluster| {
+        cluster.delays.holds_frame(addr(LEADER, 1), addr(FOLLOWER, 0), FrameKind::CoalesceRequest)
     });
     // Also delay the heartbeat that ends this coalescing.
-    house.delays.begin(on(A, 0), on(F, 0), true);
-    house.move_group(A, group, CoreId(0));
-    let covered = |house: &House| house.cores[&on(A, 0)].0.counters().groups_covered;
-    let before = covered(&house);
-    let _ = house.read(A, group, ReadMode::Index);
-    pass_until(&mut house, "they did not agree", |house| covered(house) >= before + 2);
-    house.catch_up(on(A, 1), on(F, 0), false);
-    house.pass(ms(1));
-    house.catch_up(on(A, 0), on(F, 0), true);
-    house.pass(ms(1));
-    old_leader_serves_nothing(&mut house, group);
-}
-
-#[test]
-fn a_follower_that_coalesces_with_another_core_notifies_the_previous_core() {
-    question_of_the_core_that_the_leader_left();
+    cluster.delays.start(addr(LEADER, 0), addr(FOLLOWER, 0), Traffic::Heartbeats);
+    cluster.move_group(LEADER, group, CoreId(0));
+    let covered = |cluster: &SimCluster| cluster.cores[&addr(LEADER, 0)].counters().groups_covered;
+    let before = covered(&cluster);
+    let _ = cluster.read(LEADER, group, ReadMode::Index);
+    advance_until(&mut cluster, "the cores did not agree to coalesce", |cluster| covered(cluster) >= before + 2);
+    cluster.deliver_delayed(addr(LEADER, 1), addr(FOLLOWER, 0), Traffic::Messages);
+    cluster.advance(ms(1));
+    cluster.deliver_delayed(addr(LEADER, 0), addr(FOLLOWER, 0), Traffic::Heartbeats);
+    cluster.advance(ms(1));
+    assert_old_leader_serves_no_stale_read(&mut cluster, group);
 }
 
 /// A leader on a first core starts a read that no follower confirms: one follower's messages are delayed, and the other
 /// follower's core is paused. The second follower's host then loses power and restarts with only its first core, which
 /// has acknowledged heartbeats for other groups.
-fn back_with_fewer_cores() {
-    let (mut house, group) = at_rest(&groups_on(1, 1));
-    house.move_group(A, group, CoreId(0));
-    house.pass(ms(3_000));
-    for (core, beats) in [(0, true), (0, false), (1, false)] {
-        house.delays.begin(on(H, core), on(A, 0), beats);
-    }
-    house.delays.pause(on(F, 1), house.now);
-    house.pass(ms(50));
-    let read = house.read(A, group, ReadMode::Index);
-    house.pass(ms(250));
-    let lost = house.lose_power(F);
-    house.start_with(F, 1);
-    house.pass(ms(150));
-    // The leader's node notices that its heartbeat connection is down, and learns the peer's new number of cores.
-    let beats = lost.into_iter().find(|(gone, other)| other.0 == on(A, 0) && house.delays.carries_beats(*gone));
-    let (_, (place, link)) = beats.expect("it had one");
-    house.input(place, Input::LinkDown(link));
-    house.pass(ms(100));
-    let _ = house.read(A, group, ReadMode::Index);
-    house.pass(ms(10));
-    assert!(!matches!(read.try_recv(), Ok(Ok(_))), "a read was served without confirmation");
-}
-
 #[test]
-fn a_node_that_restarts_with_fewer_cores_does_not_confirm_an_earlier_read() {
-    back_with_fewer_cores();
+pub(crate) fn a_node_that_restarts_with_fewer_cores_does_not_confirm_an_earlier_read() {
+    let (mut cluster, group) = idle_cluster(&groups_on_core(1, 1));
+    cluster.move_group(LEADER, group, CoreId(0));
+    cluster.advance(ms(3_000));
+    for (core, traffic) in [(0, Traffic::Heartbeats), (0, Traffic::Messages), (1, Traffic::Messages)] {
+        cluster.delays.start(addr(SUCCESSOR, core), addr(LEADER, 0), traffic);
+    }
+    cluster.pause_core(addr(FOLLOWER, 1));
+    cluster.advance(ms(50));
+    let read = cluster.read(LEADER, group, ReadMode::Index);
+    cluster.advance(ms(250));
+    let lost = cluster.kill_silently(FOLLOWER);
+    assert_eq!(cluster.start_with_cores(FOLLOWER, 1), []);
+    cluster.advance(ms(150));
+    // The leader's node notices that its heartbeat connection is down, and learns the peer's new number of cores.
+    let heartbeats =
+        lost.into_iter().find(|(local, other)| other.0 == addr(LEADER, 0) && cluster.delays.carries_heartbeats(*local));
+    let (_, (addr, link)) = heartbeats.expect("the node had a heartbeat connection");
+    cluster.input(addr, Input::LinkDown(link));
+    cluster.advance(ms(100));
+    let _ = cluster.read(LEADER, group, ReadMode::Index);
+    cluster.advance(ms(10));
+    assert!(!matches!(read.try_recv(), Ok(Ok(_))), "a read was served without confirmation");
 }
 
 /// The thread of a follower's core reads the clock, pauses, and then handles the heartbeats that the first core has
 /// queued for it. The promise in its reply must be timed from no earlier than when the heartbeat was sent.
-fn promise_of_a_thread_that_stood_still() {
-    let (mut house, group) = at_rest(&groups_on(1, 1));
-    house.delays.pause(on(F, 1), house.now);
-    house.pass(ms(850));
-    house.resume();
+#[test]
+pub(crate) fn a_promise_is_timed_from_the_arrival_of_the_heartbeat() {
+    let (mut cluster, group) = idle_cluster(&groups_on_core(1, 1));
+    cluster.pause_core(addr(FOLLOWER, 1));
+    cluster.advance(ms(850));
+    cluster.resume_core();
     for core in [0, 1] {
-        house.delays.begin(on(A, core), on(F, core), true);
-        house.delays.begin(on(A, core), on(F, core), false);
+        cluster.delays.start(addr(LEADER, core), addr(FOLLOWER, core), Traffic::Heartbeats);
+        cluster.delays.start(addr(LEADER, core), addr(FOLLOWER, core), Traffic::Messages);
     }
-    house.pass(ms(110));
+    cluster.advance(ms(110));
     // A request makes the core update the replica with the results of coalesced heartbeats.
-    let _ = house.read(A, group, ReadMode::Index);
-    let leader = house.cores[&on(A, 1)].0.replica(group).expect("it leads");
-    let acked = leader.peers().find(|peer| peer.member.node == F).expect("a follower").acked;
-    let (reply, answer) = oneshot::channel();
-    house.input(on(F, 1), Input::Mail(Mail::Campaign { group, reply }));
-    house.pass(ms(1));
-    let promised = match answer.try_recv().expect("answered") {
+    let _ = cluster.read(LEADER, group, ReadMode::Index);
+    let leader = cluster.cores[&addr(LEADER, 1)].replica(group).expect("the node is the leader");
+    let acked = leader.peers().find(|peer| peer.member.node == FOLLOWER).expect("a follower").acked;
+    let (reply, response) = oneshot::channel();
+    cluster.input(addr(FOLLOWER, 1), Input::Mail(Mail::Campaign { group, reply }));
+    cluster.advance(ms(1));
+    let promised = match response.try_recv().expect("the request has completed") {
         Err(CampaignError::Refused(raftyard_raft::CampaignError::Promised { until })) => until,
-        other => panic!("it promised nothing: {other:?}"),
+        other => panic!("the follower made no promise: {other:?}"),
     };
     assert!(
         acked > Instant(0) && promised >= acked.after(TIMEOUT - ms(1)),
@@ -198,73 +184,38 @@ fn promise_of_a_thread_that_stood_still() {
     );
 }
 
-#[test]
-fn a_promise_is_timed_from_the_arrival_of_the_heartbeat() {
-    promise_of_a_thread_that_stood_still();
-}
-
 /// One core of a node redirects to the other core, because the replica moved there. The replica has since been removed,
 /// so that core redirects back to the group's default core.
-fn sent_to_and_fro() {
-    let (mut house, group) = at_rest(&groups_on(0, 1));
-    house.move_group(F, group, CoreId(1));
-    house.pass(ms(1_000));
-    let mail = Mail::RemoveGroup { group, anyway: true, reply: oneshot::channel().0 };
-    house.input(on(F, 1), Input::Mail(mail));
-    house.pass(ms(1));
-    write(&mut house, A, group);
-    house.sent.clear();
-    house.pass(ms(100));
-    let told: u64 = house.sent.iter().filter(|((place, _), _)| place.0 == F).map(|(_, frames)| frames).sum();
-    assert!(told < 20, "the follower's node sent {told} frames within one heartbeat interval");
-}
-
 #[test]
-fn redirects_for_a_removed_replica_do_not_loop() {
-    sent_to_and_fro();
+pub(crate) fn redirects_for_a_removed_replica_do_not_loop() {
+    let (mut cluster, group) = idle_cluster(&groups_on_core(0, 1));
+    cluster.move_group(FOLLOWER, group, CoreId(1));
+    cluster.advance(ms(1_000));
+    let mail = Mail::RemoveGroup { group, anyway: true, reply: oneshot::channel().0 };
+    cluster.input(addr(FOLLOWER, 1), Input::Mail(mail));
+    cluster.advance(ms(1));
+    write(&mut cluster, LEADER, group);
+    cluster.network.buffers_sent.clear();
+    cluster.advance(ms(100));
+    let sent: u64 =
+        cluster.network.buffers_sent.iter().filter(|((addr, _), _)| addr.0 == FOLLOWER).map(|(_, frames)| frames).sum();
+    assert!(sent < 20, "the follower's node sent {sent} frames within one heartbeat interval");
 }
 
 /// While the first core is paused, the other cores send the heartbeats for their groups themselves.
 #[test]
 fn a_paused_first_core_does_not_depose_the_leaders_on_other_cores() {
-    for stands in [600, 1_100, 2_000] {
-        let groups = groups_on(1, 20);
-        let (mut house, _) = at_rest(&groups);
-        let leaders =
-            |house: &House| groups.iter().map(|&group| house.leader(group)).collect::<Vec<Option<(NodeId, Term)>>>();
-        let before = leaders(&house);
-        house.delays.pause(on(A, 0), house.now);
-        house.pass(ms(stands));
-        house.resume();
-        house.pass(ms(3_000));
-        assert_eq!(leaders(&house), before, "after {stands} ms");
-    }
-}
-
-#[cfg(raftyard_planted)]
-#[test]
-fn planted_bugs_of_cores_are_found_when_words_are_late() {
-    use raftyard_raft::planted::{Bug, plant};
-    const BUGS: &[Bug] = &[
-        Bug::AgreementFromBefore,
-        Bug::FirstCoreNotTold,
-        Bug::AgreedWithOtherCores,
-        Bug::HeardBeforeItCame,
-        Bug::ToAndFro,
-    ];
-    for bug in BUGS {
-        let schedule = match bug {
-            Bug::AgreementFromBefore => agreement_from_before_a_move,
-            Bug::FirstCoreNotTold => question_of_the_core_that_the_leader_left,
-            Bug::AgreedWithOtherCores => back_with_fewer_cores,
-            Bug::HeardBeforeItCame => promise_of_a_thread_that_stood_still,
-            Bug::ToAndFro => sent_to_and_fro,
-            other => panic!("no schedule for {other:?}"),
+    for pause_ms in [600, 1_100, 2_000] {
+        let groups = groups_on_core(1, 20);
+        let (mut cluster, _) = idle_cluster(&groups);
+        let leaders = |cluster: &SimCluster| {
+            groups.iter().map(|&group| cluster.leader(group)).collect::<Vec<Option<(NodeId, Term)>>>()
         };
-        plant(Some(*bug));
-        let found = std::panic::catch_unwind(schedule);
-        plant(None);
-        let Err(found) = found else { panic!("{bug:?} is not found") };
-        println!("{bug:?} is found: {:?}", found.downcast_ref::<String>());
+        let before = leaders(&cluster);
+        cluster.pause_core(addr(LEADER, 0));
+        cluster.advance(ms(pause_ms));
+        cluster.resume_core();
+        cluster.advance(ms(3_000));
+        assert_eq!(leaders(&cluster), before, "after {pause_ms} ms");
     }
 }

@@ -1,32 +1,24 @@
 //! Nodes with two cores each: leadership at creation and after a restart, heartbeats between nodes, and which groups
 //! change their leader when a disk stalls.
 
-use crate::house::{House, Place};
-use crate::rig::{Rig, config};
-use crate::snapshots::{frame, introduction};
+use crate::harness::{CoreAddr, SimCluster, SingleCore, Traffic, config, frames, group_on_core};
 use bytes::Bytes;
-use raftyard_raft::{CampaignError as Refused, GroupId, NodeId, Raft, Term};
+use raftyard_raft::{GroupId, NodeId, Raft, Term};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
-use raftyard_runtime::core::port::{CoreId, Input};
+use raftyard_runtime::core::port::{CoreId, Input, Notice};
 use raftyard_runtime::mail::{CampaignError, Mail, ProposeError, ReadMode, Unknown};
 use raftyard_runtime::wire::{FrameKind, Hello, Purpose};
-use raftyard_storage::sim::FaultTarget;
 use raftyard_storage::wal::StoreId;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-pub(crate) fn group_of(core: u16) -> GroupId {
-    (1..).map(GroupId).find(|&group| core_of(group, 2) == CoreId(core)).expect("cores share the groups")
-}
 
 /// The elections finish long before any timeout, because no replica campaigns before it can win.
 #[test]
 fn new_groups_elect_evenly_spread_leaders_immediately() {
-    let mut house = House::new(2, 0);
-    (1..=900).map(GroupId).for_each(|group| house.create(group));
-    house.pass(Duration::from_millis(50));
-    let leaders: Vec<_> = (1..=900).filter_map(|group| house.leader(GroupId(group))).collect();
+    let mut cluster = SimCluster::new(2);
+    (1..=900).map(GroupId).for_each(|group| cluster.create_group(group));
+    cluster.advance(Duration::from_millis(50));
+    let leaders: Vec<_> = (1..=900).filter_map(|group| cluster.leader(GroupId(group))).collect();
     assert_eq!(leaders.len(), 900);
     assert!(leaders.iter().all(|(_, term)| *term == Term(1)), "none had to try again");
     let first = leaders.iter().filter(|(node, _)| *node == NodeId(1)).count();
@@ -35,27 +27,28 @@ fn new_groups_elect_evenly_spread_leaders_immediately() {
 
 #[test]
 fn an_idle_node_sends_one_frame_per_heartbeat() {
-    let mut house = House::new(2, 0);
-    house.create(group_of(0));
-    house.create(group_of(1));
-    house.pass(Duration::from_secs(1));
-    assert!(house.leader(group_of(0)).is_some() && house.leader(group_of(1)).is_some());
-    house.sent.clear();
-    house.pass(Duration::from_secs(1));
-    let speaks: Vec<_> = house.sent.iter().map(|(((node, core), _), frames)| (node.0, core.0, *frames)).collect();
-    assert_eq!(speaks, [(1, 0, 50), (2, 0, 50)], "one second has fifty heartbeats of 20 ms");
+    let mut cluster = SimCluster::new(2);
+    cluster.create_group(group_on_core(0));
+    cluster.create_group(group_on_core(1));
+    cluster.advance(Duration::from_secs(1));
+    assert!(cluster.leader(group_on_core(0)).is_some() && cluster.leader(group_on_core(1)).is_some());
+    cluster.network.buffers_sent.clear();
+    cluster.advance(Duration::from_secs(1));
+    let senders: Vec<_> =
+        cluster.network.buffers_sent.iter().map(|(((node, core), _), frames)| (node.0, core.0, *frames)).collect();
+    assert_eq!(senders, [(1, 0, 50), (2, 0, 50)], "one second has fifty heartbeats of 20 ms");
 }
 
 #[test]
 fn the_traffic_of_an_idle_node_does_not_grow_with_its_groups() {
     let [few, many] = [20, 1_000].map(|groups| {
-        let mut house = House::new(2, 0);
-        (1..=groups).map(GroupId).for_each(|group| house.create(group));
-        house.pass(Duration::from_secs(1));
-        assert!((1..=groups).all(|group| house.leader(GroupId(group)).is_some()));
-        house.bytes = 0;
-        house.pass(Duration::from_secs(1));
-        house.bytes
+        let mut cluster = SimCluster::new(2);
+        (1..=groups).map(GroupId).for_each(|group| cluster.create_group(group));
+        cluster.advance(Duration::from_secs(1));
+        assert!((1..=groups).all(|group| cluster.leader(GroupId(group)).is_some()));
+        cluster.network.bytes_sent = 0;
+        cluster.advance(Duration::from_secs(1));
+        cluster.network.bytes_sent
     });
     assert!(few > 0);
     assert_eq!(many, few);
@@ -64,172 +57,190 @@ fn the_traffic_of_an_idle_node_does_not_grow_with_its_groups() {
 #[test]
 fn heartbeats_use_a_separate_connection() {
     // The first core sends the heartbeats, too.
-    let (mut house, group) = (House::new(2, 0), group_of(0));
-    house.create(group);
-    house.pass(Duration::from_secs(1));
-    let (leader, _) = house.leader(group).expect("somebody leads");
+    let (mut cluster, group) = (SimCluster::new(2), group_on_core(0));
+    cluster.create_group(group);
+    cluster.advance(Duration::from_secs(1));
+    let (leader, _) = cluster.leader(group).expect("the group has a leader");
     let (from, to) = ((leader, CoreId(0)), (NodeId(3 - leader.0), CoreId(0)));
-    house.delays.begin(from, to, false);
-    let written = house.propose(leader, group);
-    house.pass(Duration::from_millis(60));
+    cluster.delays.start(from, to, Traffic::Messages);
+    let written = cluster.propose(leader, group);
+    cluster.advance(Duration::from_millis(60));
     assert!(written.try_recv().is_err(), "the append is held up");
-    assert!(!house.delays.has(from, to, FrameKind::Heartbeats), "heartbeats wait behind the append");
-    house.delays.begin(from, to, true);
-    house.pass(Duration::from_millis(20));
-    assert!(house.delays.has(from, to, FrameKind::Heartbeats), "they do go from this core to that one");
+    assert!(!cluster.delays.holds_frame(from, to, FrameKind::Heartbeats), "heartbeats wait behind the append");
+    cluster.delays.start(from, to, Traffic::Heartbeats);
+    cluster.advance(Duration::from_millis(20));
+    assert!(cluster.delays.holds_frame(from, to, FrameKind::Heartbeats), "they do go from this core to that one");
 }
 
 #[test]
 fn a_core_whose_log_failed_still_relays_the_heartbeats_of_other_cores() {
-    let mut house = House::new(2, 0);
-    house.create(group_of(1));
-    house.pass(Duration::from_secs(1));
-    let before = house.leader(group_of(1));
-    let (node, _) = before.expect("somebody leads");
-    house.cores.get_mut(&(node, CoreId(0))).expect("it is up").1.inject_fault(FaultTarget::Any, 0, 5);
+    let mut cluster = SimCluster::new(2);
+    cluster.create_group(group_on_core(1));
+    cluster.advance(Duration::from_secs(1));
+    let before = cluster.leader(group_on_core(1));
+    let (node, _) = before.expect("the group has a leader");
+    cluster.fail_disk((node, CoreId(0)));
     // Its next write fails.
-    house.create(group_of(0));
-    house.pass(Duration::from_secs(2));
-    assert_eq!(house.failed, [node]);
-    assert_eq!(house.leader(group_of(1)), before, "the other core's groups have not noticed");
+    cluster.create_group(group_on_core(0));
+    cluster.advance(Duration::from_secs(2));
+    assert!(
+        matches!(cluster.notices[..], [(failed, Notice::WalFailed { .. })] if failed == node),
+        "{:?}",
+        cluster.notices
+    );
+    assert_eq!(cluster.leader(group_on_core(1)), before, "the other core's groups have not noticed");
 }
 
 #[test]
 fn a_restarted_follower_finds_its_leader_without_any_writes() {
-    let mut house = House::new(2, 0);
-    let group = group_of(0);
-    house.create(group);
-    house.pass(Duration::from_secs(1));
-    let before = house.leader(group);
-    let (leader, _) = before.expect("somebody leads");
+    let mut cluster = SimCluster::new(2);
+    let group = group_on_core(0);
+    cluster.create_group(group);
+    cluster.advance(Duration::from_secs(1));
+    let before = cluster.leader(group);
+    let (leader, _) = before.expect("the group has a leader");
     let follower = NodeId(3 - leader.0);
-    house.fails[&follower].store(true, Ordering::Relaxed);
+    cluster.echo.settings().panic_on_read.insert(follower);
     let (mode, query, reply) = (ReadMode::Follower, Bytes::new(), oneshot::channel().0);
-    house.input((follower, CoreId(0)), Input::Mail(Mail::Read { group, mode, query, reply }));
-    house.pass(Duration::from_millis(60));
-    assert!(house.cores[&(follower, CoreId(0))].0.replica(group).is_none(), "it failed there");
+    cluster.input((follower, CoreId(0)), Input::Mail(Mail::Read { group, mode, query, reply }));
+    cluster.advance(Duration::from_millis(60));
+    assert!(cluster.cores[&(follower, CoreId(0))].replica(group).is_none(), "it failed there");
     let mail = Mail::Restart { group, reply: oneshot::channel().0 };
-    house.input((follower, CoreId(0)), Input::Mail(mail));
-    house.pass(Duration::from_secs(1));
-    let back = house.cores[&(follower, CoreId(0))].0.replica(group).expect("it was restarted");
-    assert_eq!(back.leader().map(|member| member.node), Some(leader));
-    assert_eq!(house.leader(group), before);
+    cluster.input((follower, CoreId(0)), Input::Mail(mail));
+    cluster.advance(Duration::from_secs(1));
+    let replica = cluster.cores[&(follower, CoreId(0))].replica(group).expect("it was restarted");
+    assert_eq!(replica.leader().map(|member| member.node), Some(leader));
+    assert_eq!(cluster.leader(group), before);
 }
 
 /// The follower's log is complete, so it could win an election. In the second round, the leader cannot connect to it at
 /// first.
 #[test]
 fn a_returning_follower_does_not_depose_the_leader_of_an_idle_group() {
-    let mut house = House::new(3, 0);
-    let group = group_of(0);
-    house.create(group);
-    house.pass(Duration::from_secs(1));
-    let before = house.leader(group);
-    let (leader, _) = before.expect("somebody leads");
-    let away = NodeId(leader.0 % 3 + 1);
-    for no_way in [None, Some((leader, away))] {
-        house.kill(away);
-        house.pass(Duration::from_millis(500));
-        house.no_way = no_way;
-        house.start(away);
-        // Five times the longest election time-out.
-        house.pass(Duration::from_secs(1));
-        assert_eq!(house.leader(group), before, "no way: {no_way:?}");
-        house.no_way = None;
-        house.pass(Duration::from_secs(2));
-        let back = house.cores[&(away, CoreId(0))].0.replica(group).expect("it is up");
-        assert_eq!((back.leader().map(|member| member.node), back.term()), (Some(leader), before.expect("led").1));
+    let mut cluster = SimCluster::new(3);
+    let group = group_on_core(0);
+    cluster.create_group(group);
+    cluster.advance(Duration::from_secs(1));
+    let before = cluster.leader(group);
+    let (leader, _) = before.expect("the group has a leader");
+    let absent = NodeId(leader.0 % 3 + 1);
+    for blocked_dial in [None, Some((leader, absent))] {
+        cluster.kill(absent);
+        cluster.advance(Duration::from_millis(500));
+        cluster.network.blocked_dial = blocked_dial;
+        cluster.start(absent);
+        // Five times the longest election timeout.
+        cluster.advance(Duration::from_secs(1));
+        assert_eq!(cluster.leader(group), before, "blocked dial: {blocked_dial:?}");
+        cluster.network.blocked_dial = None;
+        cluster.advance(Duration::from_secs(2));
+        let replica = cluster.cores[&(absent, CoreId(0))].replica(group).expect("the replica is running");
+        assert_eq!(
+            (replica.leader().map(|member| member.node), replica.term()),
+            (Some(leader), before.expect("the group has a leader").1)
+        );
     }
 }
 
 /// A requested campaign does not disturb a leader that is in contact, but succeeds once that leader is down.
 #[test]
 fn a_requested_campaign_succeeds_only_when_the_leader_is_down() {
-    let mut house = House::new(3, 0);
-    let group = group_of(0);
-    house.create(group);
-    house.pass(Duration::from_secs(1));
-    let before = house.leader(group);
-    let (leader, _) = before.expect("somebody leads");
+    let mut cluster = SimCluster::new(3);
+    let group = group_on_core(0);
+    cluster.create_group(group);
+    cluster.advance(Duration::from_secs(1));
+    let before = cluster.leader(group);
+    let (leader, _) = before.expect("the group has a leader");
     let next = NodeId(leader.0 % 3 + 1);
-    let campaign = |house: &mut House, node: NodeId| {
-        let (reply, answer) = oneshot::channel();
-        house.input((node, CoreId(0)), Input::Mail(Mail::Campaign { group, reply }));
-        house.pass(Duration::from_millis(2));
-        answer.try_recv().expect("the reply arrives in the same turn")
+    let campaign = |cluster: &mut SimCluster, node: NodeId| {
+        let (reply, response) = oneshot::channel();
+        cluster.input((node, CoreId(0)), Input::Mail(Mail::Campaign { group, reply }));
+        cluster.advance(Duration::from_millis(2));
+        response.try_recv().expect("the reply arrives in the same turn")
     };
-    assert_eq!(campaign(&mut house, leader), Err(Refused::Leads.into()));
-    let refused = campaign(&mut house, next);
-    assert!(matches!(refused, Err(CampaignError::Refused(Refused::Promised { .. }))), "{refused:?}");
-    house.pass(Duration::from_secs(1));
-    assert_eq!(house.leader(group), before);
+    assert_eq!(campaign(&mut cluster, leader), Err(raftyard_raft::CampaignError::Leads.into()));
+    let rejected = campaign(&mut cluster, next);
+    assert!(
+        matches!(rejected, Err(CampaignError::Refused(raftyard_raft::CampaignError::Promised { .. }))),
+        "{rejected:?}"
+    );
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(cluster.leader(group), before);
 
-    house.kill(leader);
+    cluster.kill(leader);
     // The replica's promise to its leader lasts for one election timeout.
-    (0..100).find(|_| campaign(&mut house, next).is_ok()).expect("the promise has expired");
-    house.pass(Duration::from_millis(5));
-    assert_eq!(house.leader(group).map(|(node, _)| node), Some(next));
+    (0..100).find(|_| campaign(&mut cluster, next).is_ok()).expect("the promise has expired");
+    cluster.advance(Duration::from_millis(5));
+    assert_eq!(cluster.leader(group).map(|(node, _)| node), Some(next));
 }
 
 /// Continuous proposals show the followers that their leader is alive, but a faulty leader must still be replaced.
-/// `begin` injects a fault into the second core of the first node, and `end` removes the fault.
-fn only_its_leaders_go(begin: fn(&mut House, Place), lasts: Duration, end: fn(&mut House)) {
-    let mut house = House::new(3, 0);
+/// `inject` injects a fault into the second core of the first node, and `repair` removes the fault.
+fn assert_only_leaders_on_the_faulty_core_change(
+    inject: fn(&mut SimCluster, CoreAddr),
+    duration: Duration,
+    repair: fn(&mut SimCluster),
+) {
+    let mut cluster = SimCluster::new(3);
     let groups: Vec<GroupId> = (1..=24).map(GroupId).collect();
-    groups.iter().for_each(|&group| house.create(group));
-    house.pass(Duration::from_secs(1));
-    let leaders = |house: &House| groups.iter().map(|&group| house.leader(group).expect("led")).collect::<Vec<_>>();
-    let before = leaders(&house);
-    let place = (NodeId(1), CoreId(1));
-    let concerns = |(group, (node, _)): (&GroupId, &(NodeId, Term))| (*node, core_of(*group, 2)) == place;
-    let concerned: Vec<bool> = groups.iter().zip(&before).map(concerns).collect();
-    assert!(concerned.contains(&true) && concerned.contains(&false));
+    groups.iter().for_each(|&group| cluster.create_group(group));
+    cluster.advance(Duration::from_secs(1));
+    let leaders = |cluster: &SimCluster| {
+        groups.iter().map(|&group| cluster.leader(group).expect("the group has a leader")).collect::<Vec<_>>()
+    };
+    let before = leaders(&cluster);
+    let addr = (NodeId(1), CoreId(1));
+    let is_affected = |(group, (node, _)): (&GroupId, &(NodeId, Term))| (*node, core_of(*group, 2)) == addr;
+    let affected: Vec<bool> = groups.iter().zip(&before).map(is_affected).collect();
+    assert!(affected.contains(&true) && affected.contains(&false));
 
-    begin(&mut house, place);
-    let mut answers = Vec::new();
-    let until = house.now.after(lasts);
-    while house.now < until {
-        answers.extend(groups.iter().zip(&before).map(|(&group, (node, _))| house.propose(*node, group)));
-        house.pass(Duration::from_millis(10));
+    inject(&mut cluster, addr);
+    let mut responses = Vec::new();
+    let until = cluster.now.after(duration);
+    while cluster.now < until {
+        responses.extend(groups.iter().zip(&before).map(|(&group, (node, _))| cluster.propose(*node, group)));
+        cluster.advance(Duration::from_millis(10));
     }
-    let during = leaders(&house);
-    for ((before, during), concerned) in before.iter().zip(&during).zip(&concerned) {
-        assert_eq!((before.0 != during.0, before.1 != during.1), (*concerned, *concerned), "{before:?} {during:?}");
+    let during = leaders(&cluster);
+    for ((before, during), affected) in before.iter().zip(&during).zip(&affected) {
+        assert_eq!((before.0 != during.0, before.1 != during.1), (*affected, *affected), "{before:?} {during:?}");
     }
-    for (answer, concerned) in answers.iter().zip(&concerned) {
-        let answer = answer.try_recv().expect("no proposal waits for long");
-        assert_eq!(answer.err(), concerned.then_some(ProposeError::Unknown(Unknown::LeaderChanged)));
+    for (response, affected) in responses.iter().zip(&affected) {
+        let response = response.try_recv().expect("no proposal waits for long");
+        assert_eq!(response.err(), affected.then_some(ProposeError::Unknown(Unknown::LeaderChanged)));
     }
 
-    end(&mut house);
-    house.pass(Duration::from_secs(1));
-    assert_eq!(leaders(&house), during, "the recovered core deposes no leader");
+    repair(&mut cluster);
+    cluster.advance(Duration::from_secs(1));
+    assert_eq!(leaders(&cluster), during, "the recovered core deposes no leader");
     for &group in &groups {
         let commits =
-            [1, 2, 3].map(|n| house.cores[&(NodeId(n), core_of(group, 2))].0.replica(group).map(Raft::commit));
+            [1, 2, 3].map(|n| cluster.cores[&(NodeId(n), core_of(group, 2))].replica(group).map(Raft::commit));
         assert_eq!(commits, [commits[0]; 3], "{group}");
     }
 }
 
 #[test]
 fn a_stalled_disk_deposes_only_the_leaders_on_its_core() {
-    // Twice the longest election time-out.
-    let lasts = Duration::from_millis(400);
-    only_its_leaders_go(|house, place| house.stalled = Some(place), lasts, House::go_on);
+    // Twice the longest election timeout.
+    let duration = Duration::from_millis(400);
+    assert_only_leaders_on_the_faulty_core_change(
+        |cluster, addr| cluster.stalled_disk = Some(addr),
+        duration,
+        SimCluster::resume_disk,
+    );
 }
 
 /// The core's heartbeats still arrive through the first core. They must not hide that its messages are not arriving.
 #[test]
 fn a_core_that_receives_no_messages_loses_leadership() {
-    // Three times the longest election time-out. A leader that commits nothing steps down after four.
-    let lasts = Duration::from_millis(600);
-    let end = |house: &mut House| {
-        let place = house.deaf.take().expect("a core is deaf");
-        for (link, bytes) in std::mem::take(&mut house.unheard) {
-            house.input(place, Input::Bytes { link, bytes: &bytes });
-        }
-    };
-    only_its_leaders_go(|house, place| house.deaf = Some(place), lasts, end);
+    // Three times the longest election timeout. A leader that commits nothing steps down after four.
+    let duration = Duration::from_millis(600);
+    assert_only_leaders_on_the_faulty_core_change(
+        |cluster, addr| cluster.network.blocked_receiver = Some(addr),
+        duration,
+        SimCluster::unblock_receiver,
+    );
 }
 
 /// Each core of a peer dials the first core of every node to learn its number of cores. One of the peer's cores dials
@@ -237,7 +248,7 @@ fn a_core_that_receives_no_messages_loses_leadership() {
 #[test]
 fn all_cores_of_all_peers_are_accepted_but_unidentified_connections_are_limited() {
     let (peers, cores) = (2..=9, 32);
-    let mut rig = Rig::new(CoreConfig { peers: peers.clone().map(NodeId).collect(), ..config() });
+    let mut sim = SingleCore::new(CoreConfig { peers: peers.clone().map(NodeId).collect(), ..config() });
     for node in peers {
         let purposes = (0..cores).map(|core| (core, Purpose::Messages)).chain([(0, Purpose::Heartbeats)]);
         for (core, purpose) in purposes {
@@ -246,14 +257,14 @@ fn all_cores_of_all_peers_are_accepted_but_unidentified_connections_are_limited(
                 core: CoreId(core),
                 cores,
                 store: StoreId(node.into()),
-                ..introduction(purpose)
+                ..frames::hello_body(purpose)
             };
-            let link = rig.accept();
-            rig.bytes(link, &frame(FrameKind::Hello, &[], |body| hello.write(body)));
+            let link = sim.accept();
+            sim.receive(link, &frames::encode(FrameKind::Hello, &[], |body| hello.write(body)));
         }
     }
-    assert_eq!(rig.closed, []);
-    let strangers: Vec<_> = (0..300).map(|_| rig.accept()).collect();
-    rig.settle();
-    assert_eq!(rig.closed, strangers[256..]);
+    assert_eq!(sim.peer().closed, []);
+    let unidentified: Vec<_> = (0..300).map(|_| sim.accept()).collect();
+    sim.settle();
+    assert_eq!(sim.peer().closed, unidentified[256..]);
 }

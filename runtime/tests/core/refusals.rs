@@ -1,7 +1,6 @@
 //! Rejected peers. Each rejection tells the peer the reason, but is logged only once.
 
-use crate::rig::{Rig, config};
-use crate::snapshots::{frame, introduction};
+use crate::harness::{DialResponse, SingleCore, config, frames};
 use raftyard_raft::NodeId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::{Input, LinkId};
@@ -12,7 +11,6 @@ use raftyard_storage::wal::{BatchSeq, StoreId};
 use std::time::Duration;
 
 const PEER: NodeId = NodeId(2);
-
 /// The log marks the record of a node's startup with the highest bit of its id.
 const LARGE: NodeId = NodeId(1 << 63 | PEER.0);
 
@@ -21,87 +19,87 @@ fn hello(store: u128) -> Vec<u8> {
 }
 
 fn hello_of(node: NodeId, store: u128) -> Vec<u8> {
-    let hello = Hello { node, store: StoreId(store), ..introduction(Purpose::Messages) };
-    let introduction = Introduction::new(1, Names::UNKNOWN.and(1), BatchSeq(1)).encode();
-    frame(FrameKind::Hello, &introduction, |body| hello.write(body))
+    let hello = Hello { node, store: StoreId(store), ..frames::hello_body(Purpose::Messages) };
+    let payload = Introduction::new(1, Names::UNKNOWN.and(1), BatchSeq(1)).encode();
+    frames::encode(FrameKind::Hello, &payload, |body| hello.write(body))
 }
 
-fn connect(rig: &mut Rig, hello: &[u8]) -> Result<LinkId, Refusal> {
-    let link = rig.accept();
-    rig.bytes(link, hello);
-    let answer = rig.sent.pop().expect("the core replies");
-    let (frame, _) = Frame::parse(&answer, answer.len()).expect("a frame").expect("a complete frame");
+fn connect(sim: &mut SingleCore, hello: &[u8]) -> Result<LinkId, Refusal> {
+    let link = sim.accept();
+    sim.receive(link, hello);
+    let response = sim.peer().received.pop().expect("the core replies");
+    let (frame, _) = Frame::parse(&response, response.len()).expect("a frame").expect("a complete frame");
     if frame.kind == FrameKind::Welcome { Ok(link) } else { Err(Refusal::read(frame.body).expect("a reason")) }
 }
 
 #[test]
 fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
-    let mut rig = Rig::new(CoreConfig { peers: vec![PEER], ..config() });
-    let link = connect(&mut rig, &hello(5)).expect("it is a peer");
-    rig.input(Input::Mail(Mail::Retire { node: PEER }));
-    rig.settle();
-    assert!(rig.closed.contains(&link));
-    rig.create_group_with(1, &[1, PEER.0]).expect("other members may have created it before");
-    rig.takes_dials = true;
+    let mut sim = SingleCore::new(CoreConfig { peers: vec![PEER], ..config() });
+    let link = connect(&mut sim, &hello(5)).expect("it is a peer");
+    sim.input(Input::Mail(Mail::Retire { node: PEER }));
+    sim.settle();
+    assert!(sim.peer().closed.contains(&link));
+    sim.create_group_with(1, &[1, PEER.0]).expect("other members may have created it before");
+    sim.peer().dial_response = DialResponse::Accept;
     for clean in [false, true, false] {
-        assert_eq!([5, 6].map(|store| connect(&mut rig, &hello(store))), [Err(Refusal::Retired); 2]);
-        rig.pass(Duration::from_secs(6));
-        assert_eq!(rig.dialled, []);
+        assert_eq!([5, 6].map(|store| connect(&mut sim, &hello(store))), [Err(Refusal::Retired); 2]);
+        sim.advance(Duration::from_secs(6));
+        assert_eq!(sim.peer().dialled, []);
         if clean {
-            rig.shut_down();
+            sim.shut_down();
         }
-        rig.restart();
+        sim.restart();
     }
 }
 
 #[test]
 fn an_unknown_node_is_rejected_every_time_but_logged_once() {
-    let mut rig = Rig::new(CoreConfig { peers: Vec::new(), ..config() });
+    let mut sim = SingleCore::new(CoreConfig { peers: Vec::new(), ..config() });
     for _ in 0..5 {
-        assert_eq!(connect(&mut rig, &hello(5)), Err(Refusal::Stranger));
-        rig.pass(Duration::from_secs(1));
+        assert_eq!(connect(&mut sim, &hello(5)), Err(Refusal::Stranger));
+        sim.advance(Duration::from_secs(1));
     }
-    assert_eq!(rig.notices.len(), 1);
+    assert_eq!(sim.notices.len(), 1);
 }
 
 #[test]
 fn a_peer_with_another_wire_version_gets_a_rejection() {
     let mut hello = hello(5);
     hello[4] = 99;
-    assert_eq!(connect(&mut Rig::new(config()), &hello), Err(Refusal::Format));
+    assert_eq!(connect(&mut SingleCore::new(config()), &hello), Err(Refusal::Format));
 }
 
 #[test]
 fn an_emptied_node_with_a_large_id_stays_out_after_a_restart() {
-    let mut rig = Rig::new(CoreConfig { peers: vec![LARGE], ..config() });
-    assert_eq!(connect(&mut rig, &hello_of(LARGE, 5 << 120)).map(drop), Ok(()));
-    rig.restart();
+    let mut sim = SingleCore::new(CoreConfig { peers: vec![LARGE], ..config() });
+    assert_eq!(connect(&mut sim, &hello_of(LARGE, 5 << 120)).map(drop), Ok(()));
+    sim.restart();
     assert_eq!(
-        [6, 5].map(|store| connect(&mut rig, &hello_of(LARGE, store << 120)).map(drop)),
+        [6, 5].map(|store| connect(&mut sim, &hello_of(LARGE, store << 120)).map(drop)),
         [Err(Refusal::Store), Ok(())]
     );
 }
 
 #[test]
 fn retiring_a_large_id_does_not_mark_another_node_as_outdated() {
-    let mut rig = Rig::new(config());
-    assert_eq!(connect(&mut rig, &hello_of(PEER, 5)).map(drop), Ok(()));
-    rig.input(Input::Mail(Mail::Retire { node: LARGE }));
-    rig.settle();
-    rig.restart();
+    let mut sim = SingleCore::new(config());
+    assert_eq!(connect(&mut sim, &hello_of(PEER, 5)).map(drop), Ok(()));
+    sim.input(Input::Mail(Mail::Retire { node: LARGE }));
+    sim.settle();
+    sim.restart();
     assert_eq!(
-        [PEER, LARGE].map(|node| connect(&mut rig, &hello_of(node, 5)).map(drop)),
+        [PEER, LARGE].map(|node| connect(&mut sim, &hello_of(node, 5)).map(drop)),
         [Ok(()), Err(Refusal::Retired)]
     );
 }
 
 #[test]
 fn garbage_does_not_suppress_the_notice_about_a_rejected_peer() {
-    let mut rig = Rig::new(config());
+    let mut sim = SingleCore::new(config());
     for version in 100..200 {
-        let link = rig.accept();
-        rig.bytes(link, &[b'R', b'Y', b'D', b'F', version]);
+        let link = sim.accept();
+        sim.receive(link, &[b'R', b'Y', b'D', b'F', version]);
     }
-    assert_eq!([5, 6].map(|store| connect(&mut rig, &hello_of(PEER, store)).map(drop)), [Ok(()), Err(Refusal::Store)]);
-    assert_eq!(rig.notices.len(), 1);
+    assert_eq!([5, 6].map(|store| connect(&mut sim, &hello_of(PEER, store)).map(drop)), [Ok(()), Err(Refusal::Store)]);
+    assert_eq!(sim.notices.len(), 1);
 }

@@ -1,319 +1,208 @@
 //! Log compaction, and snapshots from a leader that the test simulates.
 
-use crate::house::House;
-use crate::rig::{Rig, config};
-use crate::standing::{a_group_in, lag};
-use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term};
+use crate::harness::{
+    DialResponse, ScriptedLeader, SimCluster, SingleCore, Traffic, config, frames, make_follower_lag,
+    three_replicas_in, try_response,
+};
+use raftyard_raft::{GroupId, LogIndex, NodeId, Term};
 use raftyard_runtime::CoreConfig;
-use raftyard_runtime::core::port::{CoreId, LinkId};
+use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::group::RoleName;
 use raftyard_runtime::mail::CompactError;
-use raftyard_runtime::wire::{
-    FrameKind, Hello, Introduction, Purpose, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
-    finish_frame, format_descriptor, start_frame,
-};
+use raftyard_runtime::wire::{FrameKind, Welcome};
 use raftyard_storage::io::{Directory, WalId};
-use raftyard_storage::starts::Names;
 use raftyard_storage::wal::StoreId;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-fn write(rig: &mut Rig, from: u32, to: u32) {
+fn write(sim: &mut SingleCore, from: u32, to: u32) {
     for number in from..to {
-        let answer = rig.propose(1, format!("command {number}").as_bytes());
-        rig.settle();
-        assert!(matches!(rig.answer(&answer), Some(Ok(_))), "{number}");
+        let response = sim.propose(1, format!("command {number}").as_bytes());
+        sim.settle();
+        assert!(matches!(try_response(&response), Some(Ok(_))), "{number}");
     }
 }
 
-fn base(rig: &Rig) -> LogIndex {
-    rig.core().replica(GroupId(1)).expect("there").base().position.index
+fn base(sim: &SingleCore) -> LogIndex {
+    sim.core().replica(GroupId(1)).expect("the group exists").base().position.index
 }
 
 #[test]
 fn a_log_is_compacted_automatically_and_a_restart_restores_the_full_state() {
-    let mut rig = Rig::new(CoreConfig { retain_entries: 10, ..config() });
-    rig.create_group(1, 1).expect("a new group");
-    rig.settle();
-    write(&mut rig, 0, 500);
-    let begins = base(&rig);
-    let last = rig.status(1).expect("there").last_index;
+    let mut sim = SingleCore::new(CoreConfig { retain_entries: 10, ..config() });
+    sim.create_group(1, 1).expect("a new group");
+    sim.settle();
+    write(&mut sim, 0, 500);
+    let first_base = base(&sim);
+    let last = sim.status(1).expect("the group exists").last_index;
     assert!(
-        begins.0 > last.0 - 25 && begins.0 <= last.0 - 10,
-        "the log retains entries for lagging peers: {begins} of {last}"
+        first_base.0 > last.0 - 25 && first_base.0 <= last.0 - 10,
+        "the log retains entries for lagging peers: {first_base} of {last}"
     );
-    let before = rig.applied(1);
-    rig.restart();
-    rig.pass(Duration::from_secs(1));
-    assert_eq!(rig.applied(1), before);
-    assert!(base(&rig) >= begins, "compacted entries stay compacted");
-    write(&mut rig, 500, 600);
-    rig.restart();
-    rig.pass(Duration::from_secs(1));
-    assert_eq!(rig.applied(1).len(), 600);
+    let before = sim.applied(1);
+    sim.restart();
+    sim.advance(Duration::from_secs(1));
+    assert_eq!(sim.applied(1), before);
+    assert!(base(&sim) >= first_base, "compacted entries stay compacted");
+    write(&mut sim, 500, 600);
+    sim.restart();
+    sim.advance(Duration::from_secs(1));
+    assert_eq!(sim.applied(1).len(), 600);
 }
 
 #[test]
 fn a_manual_compaction_completes_when_it_is_durable() {
-    let mut rig = Rig::new(config());
-    rig.create_group(1, 1).expect("a new group");
-    rig.settle();
-    write(&mut rig, 0, 50);
-    rig.hold_disk = true;
-    let answer = rig.compact(1, 40);
-    rig.settle();
-    assert!(answer.try_recv().is_err(), "it is not durable yet");
-    rig.hold_disk = false;
-    rig.settle();
-    assert_eq!(answer.try_recv(), Ok(Ok(())));
-    assert_eq!(base(&rig), LogIndex(40));
+    let mut sim = SingleCore::new(config());
+    sim.create_group(1, 1).expect("a new group");
+    sim.settle();
+    write(&mut sim, 0, 50);
+    sim.hold_disk = true;
+    let response = sim.compact(1, 40);
+    sim.settle();
+    assert!(response.try_recv().is_err(), "it is not durable yet");
+    sim.hold_disk = false;
+    sim.settle();
+    assert_eq!(response.try_recv(), Ok(Ok(())));
+    assert_eq!(base(&sim), LogIndex(40));
     for (index, error) in [
         (39, CompactError::Compacted { index: LogIndex(39), base: LogIndex(40) }),
         (99, CompactError::NotApplied { index: LogIndex(99), applied: LogIndex(51) }),
     ] {
-        let answer = rig.compact(1, index);
-        rig.settle();
-        assert_eq!(answer.try_recv(), Ok(Err(error)));
+        let response = sim.compact(1, index);
+        sim.settle();
+        assert_eq!(response.try_recv(), Ok(Err(error)));
     }
     // The log now has a snapshot that covers this index.
-    rig.hold_disk = true;
-    let answer = rig.compact(1, 45);
-    rig.settle();
-    assert!(answer.try_recv().is_err(), "it is not durable yet");
-    rig.hold_disk = false;
-    rig.settle();
-    assert_eq!(answer.try_recv(), Ok(Ok(())));
-    rig.restart();
-    rig.pass(Duration::from_secs(1));
-    assert_eq!((rig.applied(1).len(), base(&rig)), (50, LogIndex(45)));
+    sim.hold_disk = true;
+    let response = sim.compact(1, 45);
+    sim.settle();
+    assert!(response.try_recv().is_err(), "it is not durable yet");
+    sim.hold_disk = false;
+    sim.settle();
+    assert_eq!(response.try_recv(), Ok(Ok(())));
+    sim.restart();
+    sim.advance(Duration::from_secs(1));
+    assert_eq!((sim.applied(1).len(), base(&sim)), (50, LogIndex(45)));
 }
 
 #[test]
 fn a_log_is_not_compacted_beyond_the_durable_index_of_its_state_machine() {
-    let mut rig = Rig::new(CoreConfig { retain_entries: 10, ..config() });
-    rig.machines_on_disk();
-    rig.create_group(1, 1).expect("a new group");
-    rig.settle();
-    write(&mut rig, 0, 100);
-    assert_eq!(base(&rig), LogIndex(0));
-    let answer = rig.compact(1, 40);
-    rig.settle();
+    let mut sim = SingleCore::new(CoreConfig { retain_entries: 10, ..config() });
+    sim.machines.enable_storage();
+    sim.create_group(1, 1).expect("a new group");
+    sim.settle();
+    write(&mut sim, 0, 100);
+    assert_eq!(base(&sim), LogIndex(0));
+    let response = sim.compact(1, 40);
+    sim.settle();
     let error = CompactError::NotDurable { index: LogIndex(40), durable: LogIndex(0) };
-    assert_eq!(answer.try_recv(), Ok(Err(error)));
+    assert_eq!(response.try_recv(), Ok(Err(error)));
 }
 
-/// The leader that the test simulates: node 2, in term 5, with a snapshot up to index 70.
-pub(crate) struct Leader {
-    link: LinkId,
-    /// The replica that the leader sends to. The leader's configuration has replica 1 on that node.
-    pub(crate) to: ReplicaId,
-}
+const SNAPSHOT: &[u8] = ScriptedLeader::SNAPSHOT;
 
-const BYTES: &[u8] = b"one\ntwo\nthree";
-
-pub(crate) fn frame(kind: FrameKind, payload: &[u8], write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let (mut out, mut body) = (Vec::new(), Vec::new());
-    write(&mut body);
-    let start = start_frame(&mut out);
-    out.extend_from_slice(payload);
-    finish_frame(&mut out, start, kind, &body);
-    out
-}
-
-/// Accepts a connection from node 2 and completes its handshake.
-pub(crate) fn introduced(rig: &mut Rig, purpose: Purpose) -> LinkId {
-    let link = rig.accept();
-    rig.bytes(link, &hello(purpose, CoreId(0)));
-    link
-}
-
-/// The `Hello` frame that node 2 sends to a core.
-pub(crate) fn hello(purpose: Purpose, to_core: CoreId) -> Vec<u8> {
-    frame(FrameKind::Hello, &[], |body| Hello { to_core, ..introduction(purpose) }.write(body))
-}
-
-/// Like `hello`, but with a startup number. `before` contains the names of the earlier startups, oldest first.
-pub(crate) fn hello_of_start(number: u64, before: &[u64], boot: u64) -> Vec<u8> {
-    let names = before.iter().fold(Names::UNKNOWN, |names, boot| names.and(*boot)).and(boot);
-    let payload = Introduction::new(number, names, Default::default()).encode();
-    frame(FrameKind::Hello, &payload, |body| Hello { boot, ..introduction(Purpose::Messages) }.write(body))
-}
-
-pub(crate) fn introduction(purpose: Purpose) -> Hello {
-    Hello {
-        format: format_descriptor(),
-        cluster: 1,
-        node: NodeId(2),
-        core: CoreId(0),
-        cores: 1,
-        store: StoreId(2),
-        boot: 1,
-        to_node: NodeId(1),
-        to_core: CoreId(0),
-        entry_bytes_max: 4096,
-        frame_bytes_max: 1 << 20,
-        promise_nanos: 0,
-        purpose,
-    }
-}
-
-const TRANSFER: TransferId = TransferId(9);
-
-/// The frames of a snapshot up to index 70 that node 2 sends in term 5: its start, a chunk and its end.
-pub(crate) fn begin(to: ReplicaId) -> Vec<u8> {
-    begin_at(to, LogIndex(70))
-}
-
-fn begin_at(to: ReplicaId, index: LogIndex) -> Vec<u8> {
-    let members = [1, 2].map(|n| Member { replica: ReplicaId(n), node: NodeId(n) });
-    let base = Base {
-        position: LogPosition { index, term: Term(4) },
-        configuration: Arc::new(Configuration::new(members.to_vec()).expect("distinct")),
-        configuration_index: LogIndex(0),
-    };
-    let begin = SnapshotBegin { transfer: TRANSFER, group: GroupId(1), from: ReplicaId(2), to, term: Term(5), base };
-    frame(FrameKind::SnapshotBegin, &[], |body| begin.write(body))
-}
-
-pub(crate) fn piece(offset: u64, piece: &[u8]) -> Vec<u8> {
-    let chunk = SnapshotChunk { transfer: TRANSFER, offset };
-    frame(FrameKind::SnapshotChunk, piece, |body| chunk.write(body))
-}
-
-pub(crate) fn end(bytes: usize, checksum: u32) -> Vec<u8> {
-    let end = SnapshotEnd { transfer: TRANSFER, bytes: bytes as u64, checksum };
-    frame(FrameKind::SnapshotEnd, &[], |body| end.write(body))
-}
-
-impl Leader {
-    pub(crate) fn new(rig: &mut Rig) -> Leader {
-        Leader { link: introduced(rig, Purpose::Snapshots), to: ReplicaId(1) }
-    }
-
-    fn begin(&self, rig: &mut Rig) {
-        rig.bytes(self.link, &begin(self.to));
-    }
-
-    fn piece(&self, rig: &mut Rig, offset: u64, bytes: &[u8]) {
-        rig.bytes(self.link, &piece(offset, bytes));
-    }
-
-    fn end(&self, rig: &mut Rig, checksum: u32) {
-        rig.bytes(self.link, &end(BYTES.len(), checksum));
-    }
-
-    pub(crate) fn send(&self, rig: &mut Rig) {
-        self.begin(rig);
-        self.piece(rig, 0, &BYTES[..5]);
-        self.piece(rig, 5, &BYTES[5..]);
-        self.end(rig, crc32c::crc32c(BYTES));
-    }
-}
-
-fn follower(on_disk: bool) -> Rig {
-    let mut rig = Rig::new(config());
+fn follower(on_disk: bool) -> SingleCore {
+    let mut sim = SingleCore::new(config());
     if on_disk {
-        rig.machines_on_disk();
+        sim.machines.enable_storage();
     }
-    rig.create_group_with(1, &[1, 2]).expect("a new group");
-    rig.settle();
-    rig
+    sim.create_group_with(1, &[1, 2]).expect("a new group");
+    sim.settle();
+    sim
 }
 
-fn applied_index(rig: &mut Rig) -> LogIndex {
-    rig.status(1).expect("there").applied_index
+fn applied_index(sim: &mut SingleCore) -> LogIndex {
+    sim.status(1).expect("the group exists").applied_index
 }
 
 #[test]
 fn a_complete_snapshot_replaces_the_state_machine_and_the_log() {
     for on_disk in [false, true] {
-        let mut rig = follower(on_disk);
-        let leader = Leader::new(&mut rig);
-        leader.send(&mut rig);
-        assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(70), 3), "on disk: {on_disk}");
-        rig.restart();
-        let status = rig.status(1).expect("there");
+        let mut sim = follower(on_disk);
+        let leader = ScriptedLeader::connect(&mut sim);
+        leader.send_snapshot(&mut sim);
+        assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(70), 3), "on disk: {on_disk}");
+        sim.restart();
+        let status = sim.status(1).expect("the group exists");
         assert_eq!((status.applied_index, status.term), (LogIndex(70), Term(5)));
-        assert_eq!((rig.applied(1).len(), base(&rig)), (3, LogIndex(70)));
+        assert_eq!((sim.applied(1).len(), base(&sim)), (3, LogIndex(70)));
     }
 }
 
 #[test]
 fn an_incomplete_or_corrupt_snapshot_changes_nothing() {
-    let mut rig = follower(false);
-    let leader = Leader::new(&mut rig);
-    leader.begin(&mut rig);
-    leader.piece(&mut rig, 0, &BYTES[..5]);
-    leader.piece(&mut rig, 5, &BYTES[5..]);
-    leader.end(&mut rig, 1);
-    assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(0), 0), "a wrong checksum");
-    leader.begin(&mut rig);
-    leader.piece(&mut rig, 5, &BYTES[5..]);
-    leader.end(&mut rig, crc32c::crc32c(BYTES));
-    assert_eq!(applied_index(&mut rig), LogIndex(0), "a chunk is missing");
-    leader.begin(&mut rig);
-    leader.piece(&mut rig, 100, BYTES);
-    leader.end(&mut rig, crc32c::crc32c(BYTES));
-    assert_eq!(applied_index(&mut rig), LogIndex(0), "the first chunk has the wrong offset");
-    leader.begin(&mut rig);
-    leader.piece(&mut rig, 0, &BYTES[..5]);
-    rig.restart();
-    assert_eq!((applied_index(&mut rig), base(&rig)), (LogIndex(0), LogIndex(0)), "a restart during the transfer");
-    let leader = Leader::new(&mut rig);
-    leader.send(&mut rig);
-    assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(70), 3), "the transfer starts again");
+    let mut sim = follower(false);
+    let leader = ScriptedLeader::connect(&mut sim);
+    leader.send_begin(&mut sim);
+    leader.send_chunk(&mut sim, 0, &SNAPSHOT[..5]);
+    leader.send_chunk(&mut sim, 5, &SNAPSHOT[5..]);
+    leader.send_end(&mut sim, 1);
+    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(0), 0), "a wrong checksum");
+    leader.send_begin(&mut sim);
+    leader.send_chunk(&mut sim, 5, &SNAPSHOT[5..]);
+    leader.send_end(&mut sim, crc32c::crc32c(SNAPSHOT));
+    assert_eq!(applied_index(&mut sim), LogIndex(0), "a chunk is missing");
+    leader.send_begin(&mut sim);
+    leader.send_chunk(&mut sim, 100, SNAPSHOT);
+    leader.send_end(&mut sim, crc32c::crc32c(SNAPSHOT));
+    assert_eq!(applied_index(&mut sim), LogIndex(0), "the first chunk has the wrong offset");
+    leader.send_begin(&mut sim);
+    leader.send_chunk(&mut sim, 0, &SNAPSHOT[..5]);
+    sim.restart();
+    assert_eq!((applied_index(&mut sim), base(&sim)), (LogIndex(0), LogIndex(0)), "a restart during the transfer");
+    let leader = ScriptedLeader::connect(&mut sim);
+    leader.send_snapshot(&mut sim);
+    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(70), 3), "the transfer starts again");
 }
 
 /// The power fails after the state machine is durable, but before the record that resets the log is durable.
 #[test]
 fn a_state_machine_ahead_of_its_log_resumes_from_its_own_position() {
-    let mut rig = follower(true);
-    let leader = Leader::new(&mut rig);
-    rig.hold_disk = true;
-    leader.send(&mut rig);
-    while rig.applied(1).is_empty() {
-        assert!(rig.finish_io(), "the membership is recorded in the log first");
-        rig.turn();
+    let mut sim = follower(true);
+    let leader = ScriptedLeader::connect(&mut sim);
+    sim.hold_disk = true;
+    leader.send_snapshot(&mut sim);
+    while sim.applied(1).is_empty() {
+        assert!(sim.complete_io(), "the membership is recorded in the log first");
+        sim.turn();
     }
-    rig.restart();
-    rig.hold_disk = false;
-    rig.settle();
-    assert_eq!((applied_index(&mut rig), base(&rig), rig.applied(1).len()), (LogIndex(70), LogIndex(70), 3));
-    rig.restart();
-    assert_eq!((applied_index(&mut rig), base(&rig)), (LogIndex(70), LogIndex(70)));
+    sim.restart();
+    sim.hold_disk = false;
+    sim.settle();
+    assert_eq!((applied_index(&mut sim), base(&sim), sim.applied(1).len()), (LogIndex(70), LogIndex(70), 3));
+    sim.restart();
+    assert_eq!((applied_index(&mut sim), base(&sim)), (LogIndex(70), LogIndex(70)));
 }
 
 /// The same failure with an in-memory state machine. The snapshot is discarded, because the record that refers to it is
 /// lost.
 #[test]
 fn an_in_memory_state_machine_is_rebuilt_only_from_its_log() {
-    let mut rig = follower(false);
-    let leader = Leader::new(&mut rig);
-    rig.hold_disk = true;
-    leader.send(&mut rig);
-    rig.restart();
-    rig.hold_disk = false;
-    rig.settle();
-    assert_eq!((applied_index(&mut rig), base(&rig), rig.applied(1).len()), (LogIndex(0), LogIndex(0), 0));
+    let mut sim = follower(false);
+    let leader = ScriptedLeader::connect(&mut sim);
+    sim.hold_disk = true;
+    leader.send_snapshot(&mut sim);
+    sim.restart();
+    sim.hold_disk = false;
+    sim.settle();
+    assert_eq!((applied_index(&mut sim), base(&sim), sim.applied(1).len()), (LogIndex(0), LogIndex(0), 0));
 }
 
 #[test]
 fn a_state_machine_that_fails_to_restore_a_snapshot_stops_its_group() {
-    let mut rig = follower(false);
-    let leader = Leader::new(&mut rig);
-    leader.begin(&mut rig);
-    leader.piece(&mut rig, 0, b"broken");
-    assert_eq!(rig.status(1).expect("there").role, RoleName::Failed);
+    let mut sim = follower(false);
+    let leader = ScriptedLeader::connect(&mut sim);
+    leader.send_begin(&mut sim);
+    leader.send_chunk(&mut sim, 0, b"broken");
+    assert_eq!(sim.status(1).expect("the group exists").role, RoleName::Failed);
 }
 
 /// Makes node 2 accept the core's connections.
-fn welcome(rig: &mut Rig) {
-    rig.takes_dials = true;
-    rig.pass(Duration::from_secs(1));
+fn welcome(sim: &mut SingleCore) {
+    sim.peer().dial_response = DialResponse::Accept;
+    sim.advance(Duration::from_secs(1));
     let welcome = Welcome { node: NodeId(2), core: CoreId(0), cores: 1, store: StoreId(2), boot: 1 };
-    for link in std::mem::take(&mut rig.dialled) {
-        rig.bytes(link, &frame(FrameKind::Welcome, &[], |body| welcome.write(body)));
+    for link in std::mem::take(&mut sim.peer().dialled) {
+        sim.receive(link, &frames::encode(FrameKind::Welcome, &[], |body| welcome.write(body)));
     }
 }
 
@@ -321,51 +210,51 @@ fn welcome(rig: &mut Rig) {
 /// snapshot.
 #[test]
 fn a_lost_snapshot_is_not_reported_as_installed() {
-    let mut rig = follower(false);
-    let leader = Leader::new(&mut rig);
-    leader.send(&mut rig);
-    assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(70), 3));
-    let (last, mut damaged) = (&BYTES[5..], 0);
-    for file in rig.disk.paths(Directory::Wal(WalId(0))) {
-        rig.disk.damage(file, |bytes| {
-            while let Some(at) = bytes.windows(last.len()).position(|piece| piece == last) {
+    let mut sim = follower(false);
+    let leader = ScriptedLeader::connect(&mut sim);
+    leader.send_snapshot(&mut sim);
+    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(70), 3));
+    let (last, mut corrupted) = (&SNAPSHOT[5..], 0);
+    for file in sim.disk().paths(Directory::Wal(WalId(0))) {
+        sim.disk().damage(file, |bytes| {
+            while let Some(at) = bytes.windows(last.len()).position(|chunk| chunk == last) {
                 bytes[at] = 0;
-                damaged += 1;
+                corrupted += 1;
             }
         });
     }
-    assert!(damaged > 0);
-    rig.bytes(leader.link, &begin_at(leader.to, LogIndex(80)));
-    leader.piece(&mut rig, 0, b"broken");
-    rig.restart_group(1).expect("answered").expect("the group reopens with the remaining data");
-    assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(0), 0), "nothing is left");
-    welcome(&mut rig);
-    assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(0), 0), "nothing came since");
-    leader.send(&mut rig);
-    assert_eq!((applied_index(&mut rig), rig.applied(1).len()), (LogIndex(70), 3), "it is sent again");
+    assert!(corrupted > 0);
+    sim.receive(leader.link, &frames::snapshot_begin_at(leader.to, LogIndex(80)));
+    leader.send_chunk(&mut sim, 0, b"broken");
+    sim.restart_group(1).expect("the request has completed").expect("the group reopens with the remaining data");
+    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(0), 0), "nothing is left");
+    welcome(&mut sim);
+    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(0), 0), "nothing came since");
+    leader.send_snapshot(&mut sim);
+    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(70), 3), "it is sent again");
 }
 
 /// A peer permanently receives only a third of the writes, so its snapshot does not let it catch up. Retaining the log
 /// for that peer would eventually fill the disk.
 #[test]
 fn a_log_is_not_kept_for_a_peer_that_falls_further_behind() {
-    let house = House::configured(3, 0, (Duration::from_millis(20), Duration::from_millis(100)), |config| {
+    let cluster = SimCluster::with_config(3, |config| {
         (config.retain_entries, config.snapshot_timeout) = (100, Duration::from_secs(1));
         (config.raft.append_bytes_max, config.raft.inflight_appends_max) = (1, 1);
     });
-    let (mut house, group, [leader, away, _]) = lag(a_group_in(house, 0), 0);
-    house.pictures.durable.store(true, Ordering::Relaxed);
-    house.start(away);
-    let (from, to) = ((leader, CoreId(0)), (away, CoreId(0)));
+    let (mut cluster, group, [leader, absent, _]) = make_follower_lag(three_replicas_in(cluster, 0), 0);
+    cluster.echo.settings().durable = true;
+    cluster.start(absent);
+    let (from, to) = ((leader, CoreId(0)), (absent, CoreId(0)));
     for _ in 0..2_000 {
-        house.delays.begin(from, to, false);
+        cluster.delays.start(from, to, Traffic::Messages);
         for _ in 0..3 {
-            drop(house.propose(leader, group));
-            house.pass(Duration::from_millis(1));
+            drop(cluster.propose(leader, group));
+            cluster.advance(Duration::from_millis(1));
         }
-        house.catch_up(from, to, false);
-        let raft = house.cores[&from].0.replica(group).expect("it leads");
-        let held = raft.last().index.0 - raft.base().position.index.0;
-        assert!(held < 3_500, "the log holds {held} entries");
+        cluster.deliver_delayed(from, to, Traffic::Messages);
+        let raft = cluster.cores[&from].replica(group).expect("the node is the leader");
+        let retained = raft.last().index.0 - raft.base().position.index.0;
+        assert!(retained < 3_500, "the log holds {retained} entries");
     }
 }

@@ -1,12 +1,9 @@
 //! Engines that hang, fall behind or sync late. A test stalls an engine by not running its jobs, which covers a hang in any
 //! call as well as a lack of apply threads.
 
-use crate::house::House;
-use crate::rig::{Rig, config};
+use crate::harness::{PANIC_ONCE, SimCluster, SingleCore, config, group_config, member, set_timing};
 use bytes::Bytes;
-use raftyard_raft::{
-    Base, Configuration, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId, Raft, ReplicaId, Term,
-};
+use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, MemberChange, NodeId, Raft, ReplicaId, Term};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::apply::{ApplyState, ApplyStatus};
 use raftyard_runtime::core::core_of;
@@ -43,7 +40,7 @@ struct Storage {
     /// The engines report as durable what they have applied up to this index.
     synced: AtomicU64,
     /// The number of calls to `durable`.
-    asked: AtomicU64,
+    durable_calls: AtomicU64,
 }
 
 struct Store {
@@ -53,7 +50,7 @@ struct Store {
 
 impl Engine for Store {
     fn durable(&self) -> io::Result<Option<Base>> {
-        self.storage.asked.fetch_add(1, Ordering::Relaxed);
+        self.storage.durable_calls.fetch_add(1, Ordering::Relaxed);
         let synced = self.storage.synced.load(Ordering::Relaxed);
         let position = self.applied.iter().rfind(|position| position.index.0 <= synced).copied().unwrap_or_default();
         Ok(Some(Base { position, ..Base::initial(Arc::new(Configuration::joining())) }))
@@ -66,8 +63,8 @@ impl Engine for Store {
 }
 
 /// Nodes with engines, and the pace at which their jobs run.
-struct Cluster {
-    house: House,
+struct EngineCluster {
+    sim: SimCluster,
     storage: Arc<Storage>,
     /// Nodes whose jobs do not run.
     hung: BTreeSet<NodeId>,
@@ -75,32 +72,35 @@ struct Cluster {
     slow: BTreeMap<NodeId, u64>,
 }
 
-impl Deref for Cluster {
-    type Target = House;
+impl Deref for EngineCluster {
+    type Target = SimCluster;
 
-    fn deref(&self) -> &House {
-        &self.house
+    fn deref(&self) -> &SimCluster {
+        &self.sim
     }
 }
 
-impl DerefMut for Cluster {
-    fn deref_mut(&mut self) -> &mut House {
-        &mut self.house
+impl DerefMut for EngineCluster {
+    fn deref_mut(&mut self) -> &mut SimCluster {
+        &mut self.sim
     }
 }
 
-impl Cluster {
+impl EngineCluster {
     /// A group on all nodes, with node 1 as its current and preferred leader.
-    fn new(nodes: u64) -> Cluster {
-        let mut cluster = Cluster::without_group(nodes, |_| {});
-        cluster.create(nodes);
+    fn new(nodes: u64) -> EngineCluster {
+        let mut cluster = EngineCluster::without_group(nodes, |_| {});
+        cluster.create_with_voters(nodes);
         cluster
     }
 
-    fn without_group(nodes: u64, configure: fn(&mut CoreConfig)) -> Cluster {
-        let timing = (Duration::from_millis(HEARTBEAT_MS), Duration::from_millis(ELECTION_MS / 2));
-        let house = House::configured(nodes, 1000, timing, configure);
-        let mut cluster = Cluster { house, storage: Arc::default(), hung: BTreeSet::new(), slow: BTreeMap::new() };
+    fn without_group(nodes: u64, configure: fn(&mut CoreConfig)) -> EngineCluster {
+        let sim = SimCluster::with_config(nodes, move |config| {
+            set_timing(config, Duration::from_millis(HEARTBEAT_MS), Duration::from_millis(ELECTION_MS / 2));
+            config.leader_handovers_per_second = 1000;
+            configure(config);
+        });
+        let mut cluster = EngineCluster { sim, storage: Arc::default(), hung: BTreeSet::new(), slow: BTreeMap::new() };
         (1..=nodes).for_each(|node| cluster.restart(NodeId(node), GroupOptions::default()));
         cluster
     }
@@ -110,27 +110,23 @@ impl Cluster {
         let engines = ApplyThreads::new(0, move |_| Ok(Store { storage: Arc::clone(&storage), applied: Vec::new() }));
         self.factories.insert(node, Arc::new(engines.with_options(move |_| options)));
         self.kill(node);
-        self.jobs.retain(|(place, _)| place.0 != node);
         self.start(node);
-        for (core, _) in self.cores.range_mut((node, CoreId(0))..=(node, CoreId(1))).map(|(_, core)| core) {
+        for core in self.cores_of(node) {
             core.set_engine_stall_timeout(Duration::from_millis(STALL_MS));
         }
     }
 
     /// Makes a node that has just started behave like the previous release on the wire.
     fn downgrade(&mut self, node: NodeId) {
-        self.cores
-            .iter_mut()
-            .filter(|(place, _)| place.0 == node)
-            .for_each(|(_, (core, _))| core.limit_wire_version(6));
+        self.cores_of(node).for_each(|core| core.limit_wire_version(6));
     }
 
-    fn create(&mut self, voters: u64) {
+    fn create_with_voters(&mut self, voters: u64) {
         let configuration = Configuration::new((1..=voters).map(member).collect()).expect("distinct nodes");
         for node in (1..=voters).map(NodeId) {
             let config =
                 GroupConfig { group: GROUP, configuration: configuration.clone(), preferred_leader: Some(ONE) };
-            drop(self.ask(node, |reply| Mail::CreateGroup { config, reply }));
+            drop(self.send(node, |reply| Mail::CreateGroup { config, reply }));
         }
         self.run(3 * HEARTBEAT_MS);
         assert!(self.write(ONE));
@@ -138,43 +134,37 @@ impl Cluster {
 
     fn run(&mut self, millis: u64) {
         for _ in 0..millis {
-            self.pass(Duration::from_millis(1));
-            self.run_jobs();
+            self.advance(Duration::from_millis(1));
+            self.run_due_jobs();
         }
     }
 
-    fn run_jobs(&mut self) {
+    fn run_due_jobs(&mut self) {
         let now = self.now.0 / 1_000_000;
         let mut served = BTreeSet::new();
-        for (place, job) in std::mem::take(&mut self.jobs) {
-            let is_due = self.slow.get(&place.0).is_none_or(|pace| now.is_multiple_of(*pace) && served.insert(place.0));
-            if is_due && !self.hung.contains(&place.0) {
-                self.input(place, Input::Mail(Mail::Done(job.run())));
-            } else {
-                self.jobs.push((place, job));
-            }
-        }
+        self.sim.run_jobs(|(node, _), _| {
+            let is_due = self.slow.get(&node).is_none_or(|pace| now.is_multiple_of(*pace) && served.insert(node));
+            is_due && !self.hung.contains(&node)
+        });
     }
 
-    fn ask<T>(&mut self, node: NodeId, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
-        let (reply, answer) = oneshot::channel();
-        let place = self.place_of(node, GROUP);
-        self.input(place, Input::Mail(mail(reply)));
-        answer
+    fn send<T>(&mut self, node: NodeId, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
+        let addr = self.core_hosting(node, GROUP);
+        self.request(addr, mail)
     }
 
     /// Sends a request that completes within a few milliseconds.
     fn call<T>(&mut self, node: NodeId, mail: impl FnOnce(Reply<T>) -> Mail) -> T {
-        let answer = self.ask(node, mail);
+        let response = self.send(node, mail);
         self.run(5);
-        answer.try_recv().expect("the request is answered promptly")
+        response.try_recv().expect("the request is answered promptly")
     }
 
     /// Whether a write succeeds promptly.
     fn write(&mut self, node: NodeId) -> bool {
-        let answer = self.propose(node, GROUP);
+        let response = self.propose(node, GROUP);
         self.run(5);
-        matches!(answer.try_recv(), Ok(Ok(_)))
+        matches!(response.try_recv(), Ok(Ok(_)))
     }
 
     /// Stalls the engines of these nodes in the middle of a write.
@@ -193,7 +183,7 @@ impl Cluster {
     }
 
     fn replica(&self, node: NodeId) -> &Raft {
-        self.cores[&self.place_of(node, GROUP)].0.replica(GROUP).expect("the replica runs")
+        self.raft(node, GROUP).expect("the replica runs")
     }
 
     fn health(&mut self, node: NodeId) -> CoreHealth {
@@ -214,7 +204,7 @@ impl Cluster {
 
     fn change(&mut self, change: MemberChange) {
         let (changes, context) = (vec![change], Bytes::new());
-        drop(self.ask(ONE, |reply| Mail::ChangeMembership { group: GROUP, changes, context, reply }));
+        drop(self.send(ONE, |reply| Mail::ChangeMembership { group: GROUP, changes, context, reply }));
     }
 
     fn join(&mut self, node: NodeId) {
@@ -223,13 +213,9 @@ impl Cluster {
     }
 }
 
-fn member(id: u64) -> Member {
-    Member { replica: ReplicaId(id), node: NodeId(id) }
-}
-
 #[test]
 fn a_stalled_leader_hands_over_and_leads_again_only_after_it_has_caught_up() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.hang(&[ONE]);
     cluster.run(STALL_MS - HEARTBEAT_MS);
     assert_eq!(cluster.leader_node(), ONE);
@@ -239,7 +225,7 @@ fn a_stalled_leader_hands_over_and_leads_again_only_after_it_has_caught_up() {
     cluster.run(8 * ELECTION_MS);
     assert!(cluster.write(successor));
     assert_eq!(cluster.leader_and_term(), (successor, term));
-    assert_eq!(cluster.cores[&cluster.place_of(successor, GROUP)].0.counters().handovers_failed, 0);
+    assert_eq!(cluster.cores[&cluster.core_hosting(successor, GROUP)].counters().handovers_failed, 0);
     cluster.hung.clear();
     cluster.run(2 * ELECTION_MS);
     assert_eq!(cluster.leader_node(), ONE);
@@ -247,7 +233,7 @@ fn a_stalled_leader_hands_over_and_leads_again_only_after_it_has_caught_up() {
 
 #[test]
 fn a_leader_that_hangs_in_a_read_hands_over() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.hung.insert(ONE);
     let _read = cluster.read(ONE, GROUP, ReadMode::Index);
     cluster.run(HANDOVER_MS);
@@ -257,7 +243,7 @@ fn a_leader_that_hangs_in_a_read_hands_over() {
 #[test]
 fn a_stalled_leader_skips_a_stalled_follower() {
     for (stalled, healthy) in [(TWO, THREE), (THREE, TWO)] {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = EngineCluster::new(3);
         cluster.hang(&[ONE, stalled]);
         cluster.run(HANDOVER_MS);
         assert_eq!(cluster.leader_node(), healthy);
@@ -266,7 +252,7 @@ fn a_stalled_leader_skips_a_stalled_follower() {
 
 #[test]
 fn a_stalled_leader_hands_over_to_a_slow_follower_under_load() {
-    let mut cluster = Cluster::new(2);
+    let mut cluster = EngineCluster::new(2);
     cluster.slow.insert(TWO, STALL_MS / 3);
     cluster.hung.insert(ONE);
     for _ in 0..(3 * STALL_MS) / 5 {
@@ -277,7 +263,7 @@ fn a_stalled_leader_hands_over_to_a_slow_follower_under_load() {
 
 #[test]
 fn the_leadership_stays_if_all_engines_stall_and_moves_to_the_first_that_recovers() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     let before = cluster.leader_and_term();
     cluster.hang(&[ONE, TWO, THREE]);
     cluster.run(4 * STALL_MS);
@@ -289,17 +275,17 @@ fn the_leadership_stays_if_all_engines_stall_and_moves_to_the_first_that_recover
 
 #[test]
 fn the_leadership_settles_although_every_engine_is_slow_to_take_over() {
-    let mut cluster = Cluster::new(2);
+    let mut cluster = EngineCluster::new(2);
     let (mut leader, mut busy_until, mut last_change) = (None, BTreeMap::new(), 0);
     cluster.hang(&[ONE]);
     for now in 0..10 * STALL_MS {
-        cluster.pass(Duration::from_millis(1));
+        cluster.advance(Duration::from_millis(1));
         if let Some((node, term)) = cluster.leader(GROUP).filter(|current| Some(*current) != leader) {
             (leader, last_change) = (Some((node, term)), now);
             busy_until.insert(node, now + 3 * STALL_MS / 2);
         }
         cluster.hung = busy_until.iter().filter(|(_, until)| now < **until).map(|(node, _)| *node).collect();
-        cluster.run_jobs();
+        cluster.run_due_jobs();
     }
     assert!(last_change < 8 * STALL_MS, "the last change was at {last_change} ms");
     assert!(cluster.write(ONE));
@@ -307,7 +293,7 @@ fn the_leadership_settles_although_every_engine_is_slow_to_take_over() {
 
 #[test]
 fn an_idle_engine_that_gets_no_thread_does_not_take_over() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.run(ELECTION_MS);
     let before = cluster.leader_and_term();
     cluster.hung.insert(TWO);
@@ -321,7 +307,7 @@ fn an_idle_engine_that_gets_no_thread_does_not_take_over() {
 
 #[test]
 fn a_single_voter_keeps_leading_and_reports_the_stall() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = EngineCluster::new(1);
     cluster.hang(&[ONE]);
     cluster.run(2 * STALL_MS);
     assert_eq!(cluster.problems(ONE), [GroupProblem::EngineStalled]);
@@ -333,11 +319,11 @@ fn a_single_voter_keeps_leading_and_reports_the_stall() {
 
 #[test]
 fn a_stalled_leader_does_not_hand_over_to_a_witness() {
-    let mut cluster = Cluster::without_group(3, |_| {});
+    let mut cluster = EngineCluster::without_group(3, |_| {});
     let mut witness = GroupOptions::default();
     witness.witness = true;
     cluster.restart(TWO, witness);
-    cluster.create(3);
+    cluster.create_with_voters(3);
     let before = cluster.leader_and_term();
     cluster.hang(&[ONE, THREE]);
     cluster.run(3 * STALL_MS);
@@ -349,7 +335,7 @@ fn a_stalled_leader_does_not_hand_over_to_a_witness() {
 
 #[test]
 fn a_transfer_waits_for_a_lagging_target_without_blocking_writes() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.hang(&[TWO]);
     cluster.run(STALL_MS / 2);
     let failed = cluster.transfer(ONE, GROUP, TWO);
@@ -366,7 +352,7 @@ fn a_transfer_waits_for_a_lagging_target_without_blocking_writes() {
 #[test]
 fn a_draining_leader_skips_a_lagging_follower() {
     for (lagging, healthy) in [(TWO, THREE), (THREE, TWO)] {
-        let mut cluster = Cluster::new(3);
+        let mut cluster = EngineCluster::new(3);
         cluster.hang(&[lagging]);
         cluster.run(STALL_MS / 2);
         cluster.drain(ONE);
@@ -377,8 +363,8 @@ fn a_draining_leader_skips_a_lagging_follower() {
 
 #[test]
 fn the_leadership_returns_to_a_restarted_node_only_after_it_has_replayed_its_log() {
-    let mut cluster = Cluster::without_group(3, |config| config.apply_bytes_max = 1);
-    cluster.create(3);
+    let mut cluster = EngineCluster::without_group(3, |config| config.apply_bytes_max = 1);
+    cluster.create_with_voters(3);
     assert!((0..60).all(|_| cluster.write(ONE)));
     cluster.drain(ONE);
     cluster.run(HEARTBEAT_MS);
@@ -387,18 +373,18 @@ fn the_leadership_returns_to_a_restarted_node_only_after_it_has_replayed_its_log
     cluster.slow.insert(ONE, 40);
     cluster.run(55 * 40);
     assert_eq!(cluster.leader_and_term(), before);
-    assert_eq!(cluster.cores[&cluster.place_of(before.0, GROUP)].0.counters().handovers_failed, 0);
+    assert_eq!(cluster.cores[&cluster.core_hosting(before.0, GROUP)].counters().handovers_failed, 0);
     cluster.run(3 * ELECTION_MS);
     assert_eq!(cluster.leader_node(), ONE);
 }
 
 #[test]
 fn a_lagging_replica_leaves_the_election_to_a_healthy_one_despite_its_priority() {
-    let mut cluster = Cluster::without_group(3, |_| {});
+    let mut cluster = EngineCluster::without_group(3, |_| {});
     let mut eager = GroupOptions::default();
     eager.election_priority = 9;
     cluster.restart(TWO, eager);
-    cluster.create(3);
+    cluster.create_with_voters(3);
     let leader = cluster.leader_node();
     cluster.hang(&[TWO]);
     cluster.run(STALL_MS / 2);
@@ -409,7 +395,7 @@ fn a_lagging_replica_leaves_the_election_to_a_healthy_one_despite_its_priority()
 
 #[test]
 fn a_group_whose_replicas_all_lag_still_elects_a_leader() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.hang(&[TWO, THREE]);
     cluster.run(STALL_MS / 2);
     cluster.kill(ONE);
@@ -419,8 +405,8 @@ fn a_group_whose_replicas_all_lag_still_elects_a_leader() {
 
 #[test]
 fn a_learner_is_promoted_only_after_it_has_applied_the_log() {
-    let mut cluster = Cluster::without_group(2, |_| {});
-    cluster.create(1);
+    let mut cluster = EngineCluster::without_group(2, |_| {});
+    cluster.create_with_voters(1);
     cluster.join(TWO);
     cluster.hung.insert(TWO);
     cluster.change(MemberChange::AddVoterWhenCaughtUp(member(2)));
@@ -434,9 +420,9 @@ fn a_learner_is_promoted_only_after_it_has_applied_the_log() {
 
 #[test]
 fn a_node_of_the_previous_release_is_promoted_and_takes_over_without_reports() {
-    let mut cluster = Cluster::without_group(2, |_| {});
+    let mut cluster = EngineCluster::without_group(2, |_| {});
     cluster.downgrade(TWO);
-    cluster.create(1);
+    cluster.create_with_voters(1);
     cluster.join(TWO);
     cluster.change(MemberChange::AddVoterWhenCaughtUp(member(2)));
     cluster.run(4 * HEARTBEAT_MS);
@@ -450,7 +436,7 @@ fn a_node_of_the_previous_release_is_promoted_and_takes_over_without_reports() {
 
 #[test]
 fn status_and_health_show_a_stalled_follower() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.run(3 * HEARTBEAT_MS);
     cluster.hang(&[TWO]);
     assert!(cluster.write(ONE) && cluster.write(ONE));
@@ -474,7 +460,7 @@ fn status_and_health_show_a_stalled_follower() {
 
 #[test]
 fn a_leader_learns_that_a_stalled_follower_was_restarted() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.hang(&[TWO]);
     cluster.run(HANDOVER_MS);
     cluster.hung.clear();
@@ -485,42 +471,42 @@ fn a_leader_learns_that_a_stalled_follower_was_restarted() {
 
 #[test]
 fn a_status_request_does_not_wait_long_for_a_silent_peer() {
-    let mut cluster = Cluster::new(3);
-    cluster.lose_power(THREE);
-    let answer = cluster.ask(ONE, |reply| Mail::ApplyStatus { group: GROUP, reply });
+    let mut cluster = EngineCluster::new(3);
+    cluster.kill_silently(THREE);
+    let response = cluster.send(ONE, |reply| Mail::ApplyStatus { group: GROUP, reply });
     cluster.run(ELECTION_MS / 2 + HEARTBEAT_MS);
-    let peers = answer.try_recv().expect("answered").expect("the replica runs").peers;
+    let peers = response.try_recv().expect("the request has completed").expect("the replica runs").peers;
     assert_eq!((peers[0].state, peers[1].state), (Some(ApplyState::Current), None));
 }
 
 #[test]
 fn healthy_engines_cause_no_traffic() {
     let [with_engines, without] = [true, false].map(|engines| {
-        let mut cluster = Cluster::without_group(3, |_| {});
+        let mut cluster = EngineCluster::without_group(3, |_| {});
         for node in [ONE, TWO, THREE].into_iter().filter(|_| !engines) {
             cluster.factories.remove(&node);
             cluster.kill(node);
             cluster.start(node);
         }
-        cluster.create(3);
+        cluster.create_with_voters(3);
         cluster.run(ELECTION_MS);
-        cluster.bytes = 0;
+        cluster.network.bytes_sent = 0;
         assert!((0..60).all(|_| cluster.write(ONE)));
-        cluster.bytes
+        cluster.network.bytes_sent
     });
     assert_eq!(with_engines, without);
 }
 
 #[test]
 fn a_replica_keeps_voting_while_its_move_waits_for_the_engine() {
-    let mut cluster = Cluster::new(2);
+    let mut cluster = EngineCluster::new(2);
     let to = CoreId(1 - core_of(GROUP, 2).0);
     cluster.hang(&[TWO]);
     cluster.run(2 * HEARTBEAT_MS);
-    let failed = cluster.ask(TWO, |reply| Mail::MoveGroup { group: GROUP, to, reply });
+    let failed = cluster.send(TWO, |reply| Mail::MoveGroup { group: GROUP, to, reply });
     assert!((0..HANDOVER_MS / 5).all(|_| cluster.write(ONE)));
     assert_eq!(failed.try_recv(), Ok(Err(MoveError::Restless)));
-    let moved = cluster.ask(TWO, |reply| Mail::MoveGroup { group: GROUP, to, reply });
+    let moved = cluster.send(TWO, |reply| Mail::MoveGroup { group: GROUP, to, reply });
     cluster.run(HEARTBEAT_MS);
     cluster.hung.clear();
     cluster.run(ELECTION_MS);
@@ -530,18 +516,18 @@ fn a_replica_keeps_voting_while_its_move_waits_for_the_engine() {
 
 #[test]
 fn a_group_moves_although_its_engine_always_has_work() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = EngineCluster::new(1);
     cluster.slow.insert(ONE, 12);
     (0..10).for_each(|_| _ = cluster.write(ONE));
     let to = CoreId(1 - core_of(GROUP, 2).0);
-    let moved = cluster.ask(ONE, |reply| Mail::MoveGroup { group: GROUP, to, reply });
+    let moved = cluster.send(ONE, |reply| Mail::MoveGroup { group: GROUP, to, reply });
     (0..10).for_each(|_| _ = cluster.write(ONE));
     assert_eq!(moved.try_recv(), Ok(Ok(())));
 }
 
 #[test]
 fn leader_events_do_not_wait_for_the_engine() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.hang(&[ONE]);
     cluster.write(ONE);
     cluster.events.clear();
@@ -555,36 +541,35 @@ fn leader_events_do_not_wait_for_the_engine() {
 
 #[test]
 fn readers_and_member_events_do_not_run_ahead_of_the_engine() {
-    let mut cluster = Cluster::without_group(2, |_| {});
-    cluster.create(1);
+    let mut cluster = EngineCluster::without_group(2, |_| {});
+    cluster.create_with_voters(1);
     cluster.hung.insert(ONE);
     cluster.change(MemberChange::AddLearner(member(2)));
     cluster.run(HEARTBEAT_MS);
     let (first, last, bytes_max) = (LogIndex(3), LogIndex(9), 1000);
     assert_eq!(cluster.replica(ONE).commit(), first);
     let entries = |wait| move |reply| Mail::Entries { group: GROUP, first, last, bytes_max, wait, reply };
-    let followed = cluster.ask(ONE, entries(true));
+    let followed = cluster.send(ONE, entries(true));
     assert_eq!(cluster.call(ONE, entries(false)), Ok(Vec::new()));
-    let changes = |cluster: &Cluster| {
+    let changes = |cluster: &EngineCluster| {
         cluster.events.iter().filter(|event| matches!(event, (ONE, Event::MembersChanged { .. }))).count()
     };
     assert!(followed.try_recv().is_err() && changes(&cluster) == 0);
     cluster.hung.clear();
     cluster.run(5);
-    assert_eq!(followed.try_recv().expect("answered").expect("applied").len(), 1);
+    assert_eq!(followed.try_recv().expect("the request has completed").expect("applied").len(), 1);
     assert_eq!(changes(&cluster), 1);
 }
 
 #[test]
 fn a_write_completes_before_a_read_that_was_queued_with_it() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = EngineCluster::new(1);
     cluster.hang(&[ONE]);
     cluster.write(ONE);
     let (written, read) = (cluster.propose(ONE, GROUP), cluster.read(ONE, GROUP, ReadMode::Index));
     cluster.run(5);
     for _ in 0..3 {
-        let (place, job) = cluster.jobs.remove(0);
-        cluster.input(place, Input::Mail(Mail::Done(job.run())));
+        cluster.run_next_job();
         cluster.run(1);
     }
     assert!(matches!(written.try_recv(), Ok(Ok(_))) && read.try_recv().is_err());
@@ -592,8 +577,8 @@ fn a_write_completes_before_a_read_that_was_queued_with_it() {
 
 #[test]
 fn a_long_log_is_compacted_after_a_late_sync_without_another_request() {
-    let mut cluster = Cluster::without_group(1, |config| config.retain_entries = 10);
-    cluster.create(1);
+    let mut cluster = EngineCluster::without_group(1, |config| config.retain_entries = 10);
+    cluster.create_with_voters(1);
     assert!((0..30).all(|_| cluster.write(ONE)));
     cluster.run(30 * HEARTBEAT_MS);
     assert_eq!(cluster.replica(ONE).base().position.index, LogIndex(0));
@@ -604,19 +589,19 @@ fn a_long_log_is_compacted_after_a_late_sync_without_another_request() {
 
 #[test]
 fn an_idle_engine_with_a_short_log_is_left_alone_until_a_compaction_is_requested() {
-    let mut cluster = Cluster::new(1);
-    let asked = cluster.storage.asked.load(Ordering::Relaxed);
+    let mut cluster = EngineCluster::new(1);
+    let durable_calls = cluster.storage.durable_calls.load(Ordering::Relaxed);
     cluster.run(50 * HEARTBEAT_MS);
-    assert_eq!(cluster.storage.asked.load(Ordering::Relaxed), asked);
+    assert_eq!(cluster.storage.durable_calls.load(Ordering::Relaxed), durable_calls);
     cluster.storage.synced.store(u64::MAX, Ordering::Relaxed);
     assert_eq!(cluster.call(ONE, |reply| Mail::Compact { group: GROUP, index: LogIndex(2), reply }), Ok(()));
 }
 
 #[test]
 fn a_full_disk_is_freed_after_a_late_sync_without_another_request() {
-    let mut cluster = Cluster::new(1);
-    let place = cluster.place_of(ONE, GROUP);
-    let disk = &mut cluster.cores.get_mut(&place).expect("it is up").1;
+    let mut cluster = EngineCluster::new(1);
+    let addr = cluster.core_hosting(ONE, GROUP);
+    let disk = cluster.disk(addr);
     disk.set_capacity(disk.used() + (4 << 20));
     let mut write = || cluster.call(ONE, |reply| Mail::Propose { group: GROUP, data: vec![7; 4000].into(), reply });
     assert!((0..5000).any(|_| write() == Err(ProposeError::NotProposed(NotProposed::DiskFull))));
@@ -626,76 +611,74 @@ fn a_full_disk_is_freed_after_a_late_sync_without_another_request() {
     assert!(cluster.write(ONE));
 }
 
-/// The time for which a rig's core waits for an engine to open or to delete its data, and a few heartbeats.
+/// The time for which a core waits for an engine to open or to delete its data, and a few heartbeats.
 const ENGINE_WAIT: Duration = Duration::from_millis(3300);
-
-fn group_on_node_1(group: u64) -> GroupConfig {
-    let configuration = Configuration::new(vec![member(1)]).expect("one member");
-    GroupConfig { group: GroupId(group), configuration, preferred_leader: None }
-}
 
 #[test]
 fn a_creation_fails_if_its_engine_does_not_open_and_can_be_repeated() {
-    let mut rig = Rig::with_engines(config());
-    rig.machines_lock();
-    rig.hold_jobs = true;
-    let failed = rig.create_groups(vec![group_on_node_1(1)]);
-    rig.pass(ENGINE_WAIT);
-    assert_eq!(failed.try_recv().expect("answered").expect("it runs")[0].error, CreateGroupError::Overloaded);
-    let created = rig.create_groups(vec![group_on_node_1(1)]);
-    rig.settle();
-    rig.hold_jobs = false;
-    rig.settle();
-    assert_eq!((created.try_recv(), rig.open_machines()), (Ok(Ok(Vec::new())), 1));
+    let mut sim = SingleCore::with_engines(config());
+    sim.machines.lock_files();
+    sim.hold_jobs = true;
+    let failed = sim.create_groups(vec![group_config(1, &[1])]);
+    sim.advance(ENGINE_WAIT);
+    assert_eq!(
+        failed.try_recv().expect("the request has completed").expect("it runs")[0].error,
+        CreateGroupError::Overloaded
+    );
+    let created = sim.create_groups(vec![group_config(1, &[1])]);
+    sim.settle();
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!((created.try_recv(), sim.machines.open_count()), (Ok(Ok(Vec::new())), 1));
 }
 
 #[test]
 fn creations_in_a_long_queue_do_not_fail_while_engines_keep_opening() {
-    let mut rig = Rig::with_engines(config());
-    rig.hold_jobs = true;
-    let created = rig.create_groups((1..=4).map(group_on_node_1).collect());
+    let mut sim = SingleCore::with_engines(config());
+    sim.hold_jobs = true;
+    let created = sim.create_groups((1..=4).map(|group| group_config(group, &[1])).collect());
     for _ in 0..4 {
-        rig.pass(ENGINE_WAIT / 2);
-        rig.finish_job();
+        sim.advance(ENGINE_WAIT / 2);
+        sim.run_next_job();
     }
-    rig.settle();
+    sim.settle();
     assert_eq!(created.try_recv(), Ok(Ok(Vec::new())));
 }
 
 #[test]
 fn a_removal_stops_waiting_for_a_hung_engine_and_completes_later() {
-    let mut rig = Rig::with_engines(config());
-    rig.create_group(1, 1).expect("a new group");
-    rig.hold_jobs = true;
-    let removed = rig.remove_anyway(1);
-    rig.pass(ENGINE_WAIT);
+    let mut sim = SingleCore::with_engines(config());
+    sim.create_group(1, 1).expect("a new group");
+    sim.hold_jobs = true;
+    let removed = sim.force_remove(1);
+    sim.advance(ENGINE_WAIT);
     assert_eq!(removed.try_recv(), Ok(Err(RemoveError::Unavailable(Unavailable::GroupFailed))));
-    rig.hold_jobs = false;
-    rig.settle();
-    rig.restart();
-    assert!(rig.status(1).is_none());
+    sim.hold_jobs = false;
+    sim.settle();
+    sim.restart();
+    assert!(sim.status(1).is_none());
 }
 
 #[test]
 fn a_restart_stops_waiting_for_a_hung_engine_and_completes_later() {
-    let mut rig = Rig::with_engines(config());
-    rig.create_group(1, 1).expect("a new group");
-    let _failed = rig.propose(1, b"panic once");
-    rig.settle();
-    rig.hold_jobs = true;
+    let mut sim = SingleCore::with_engines(config());
+    sim.create_group(1, 1).expect("a new group");
+    let _failed = sim.propose(1, PANIC_ONCE);
+    sim.settle();
+    sim.hold_jobs = true;
     for _ in 0..2 {
-        let restarted = rig.begin_restart(1);
-        rig.pass(ENGINE_WAIT);
+        let restarted = sim.request_restart(1);
+        sim.advance(ENGINE_WAIT);
         assert_eq!(restarted.try_recv(), Ok(Err(RestartError::NotOpened)));
     }
-    rig.opened();
-    rig.hold_jobs = false;
-    rig.settle();
-    assert_eq!((rig.status(1).expect("it is there").failure, rig.opened().len()), (None, 1));
+    sim.machines.take_on_open_calls();
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!((sim.status(1).expect("the group exists").failure, sim.machines.take_on_open_calls().len()), (None, 1));
 }
 
 /// Offers a write to the leader every 5 ms.
-fn run_under_load(cluster: &mut Cluster, millis: u64) {
+fn run_under_load(cluster: &mut EngineCluster, millis: u64) {
     for _ in 0..millis / 5 {
         let leader = cluster.leader(GROUP).map_or(ONE, |(node, _)| node);
         cluster.write(leader);
@@ -703,8 +686,8 @@ fn run_under_load(cluster: &mut Cluster, millis: u64) {
 }
 
 /// Three nodes under load whose engine calls take these numbers of milliseconds.
-fn busy_cluster(paces: [u64; 3]) -> Cluster {
-    let mut cluster = Cluster::new(3);
+fn busy_cluster(paces: [u64; 3]) -> EngineCluster {
+    let mut cluster = EngineCluster::new(3);
     cluster.slow.extend([ONE, TWO, THREE].into_iter().zip(paces));
     run_under_load(&mut cluster, 2 * STALL_MS);
     cluster
@@ -748,8 +731,8 @@ fn a_node_drains_under_load_if_all_engines_are_equally_slow() {
 
 #[test]
 fn a_learner_that_trails_by_less_than_the_stall_timeout_is_promoted_under_load() {
-    let mut cluster = Cluster::without_group(2, |_| {});
-    cluster.create(1);
+    let mut cluster = EngineCluster::without_group(2, |_| {});
+    cluster.create_with_voters(1);
     cluster.join(TWO);
     cluster.slow.insert(TWO, 3 * ELECTION_MS / 5);
     cluster.change(MemberChange::AddVoterWhenCaughtUp(member(2)));
@@ -759,7 +742,7 @@ fn a_learner_that_trails_by_less_than_the_stall_timeout_is_promoted_under_load()
 
 #[test]
 fn a_draining_node_keeps_the_leadership_that_it_took_from_a_stalled_leader() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = EngineCluster::new(3);
     cluster.drain(THREE);
     cluster.hang(&[ONE, TWO]);
     run_under_load(&mut cluster, 8 * STALL_MS);

@@ -1,30 +1,30 @@
 //! The budget for the entries that all groups of a core retain.
 
-use super::cluster::Cluster;
+use super::cluster::SnapshotCluster;
 use super::{KIB, SECOND, has_caught_up, log_length, three_voters};
 use raftyard_raft::Role;
 
 /// Holds about 16 of the entries of 1 KiB that these tests write, or the index of 512 records.
 const BUDGET: u64 = 16 << 10;
 
-fn length(cluster: &Cluster, group: u64) -> u64 {
+fn length(cluster: &SnapshotCluster, group: u64) -> u64 {
     cluster.raft(1, group).last().index.0 - cluster.raft(1, group).base().position.index.0
 }
 
 /// One node that leads groups 1 to 4.
-fn four_groups(group_retention: Option<u64>, in_memory: bool) -> Cluster {
-    let mut cluster = Cluster::new(1, |_, setup| {
+fn four_groups(group_retention: Option<u64>, in_memory: bool) -> SnapshotCluster {
+    let mut cluster = SnapshotCluster::new(1, move |_, setup| {
         (setup.retention_budget, setup.group_retention) = (Some(BUDGET), group_retention);
     });
     for group in 1..=4 {
         cluster.engine(1, group).get().in_memory = in_memory;
         cluster.create(1, group, &[1], &[]);
-        cluster.until(SECOND, |cluster| cluster.raft(1, group).role() == Role::Leader);
+        cluster.advance_until(SECOND, |cluster| cluster.raft(1, group).role() == Role::Leader);
     }
     cluster
 }
 
-fn write(cluster: &mut Cluster, group: u64, count: usize) {
+fn write(cluster: &mut SnapshotCluster, group: u64, count: usize) {
     (0..count).for_each(|_| cluster.write(1, group, KIB));
 }
 
@@ -59,17 +59,17 @@ fn the_budget_does_not_justify_a_snapshot_that_is_larger_than_the_gain() {
 #[test]
 fn no_member_discards_the_entries_that_a_lagging_member_needs() {
     for witness in [false, true] {
-        let mut cluster = three_voters(Cluster::new(3, |node, setup| {
+        let mut cluster = three_voters(SnapshotCluster::new(3, move |node, setup| {
             (setup.retention_budget, setup.witness) = (Some(BUDGET), witness && node == 3);
         }));
-        let are_short = |cluster: &Cluster| (1..=3).all(|node| log_length(cluster, node) <= 24);
+        let are_short = |cluster: &SnapshotCluster| (1..=3).all(|node| log_length(cluster, node) <= 24);
         write(&mut cluster, 1, 60);
         assert!(are_short(&cluster));
-        cluster.isolate(2, true);
+        cluster.isolate(2);
         write(&mut cluster, 1, 100);
         assert!(log_length(&cluster, 1) >= 100 && log_length(&cluster, 3) >= 100);
-        cluster.connect();
-        cluster.until(SECOND * 4, |cluster| has_caught_up(cluster, 1, 1, 2));
+        cluster.reconnect_all();
+        cluster.advance_until(SECOND * 4, |cluster| has_caught_up(cluster, 1, 1, 2));
         assert_eq!(cluster.installed(2), 0);
         write(&mut cluster, 1, 60);
         assert!(are_short(&cluster));
@@ -79,20 +79,20 @@ fn no_member_discards_the_entries_that_a_lagging_member_needs() {
 #[test]
 fn a_lagging_member_does_not_make_the_index_outgrow_the_budget() {
     // The index of 128 records takes the whole budget.
-    let mut cluster = three_voters(Cluster::new(3, |_, setup| setup.retention_budget = Some(BUDGET / 4)));
-    cluster.isolate(2, true);
+    let mut cluster = three_voters(SnapshotCluster::new(3, move |_, setup| setup.retention_budget = Some(BUDGET / 4)));
+    cluster.isolate(2);
     for _ in 0..200 {
         write(&mut cluster, 1, 1);
         assert!(log_length(&cluster, 1) <= 140 && log_length(&cluster, 3) <= 140);
     }
-    cluster.connect();
-    cluster.until(SECOND * 4, |cluster| has_caught_up(cluster, 1, 1, 2));
+    cluster.reconnect_all();
+    cluster.advance_until(SECOND * 4, |cluster| has_caught_up(cluster, 1, 1, 2));
     assert_eq!(cluster.installed(2), 1);
 }
 
 #[test]
 fn a_witness_ignores_the_budget_under_a_leader_of_an_earlier_release() {
-    let mut cluster = three_voters(Cluster::new(3, |node, setup| {
+    let mut cluster = three_voters(SnapshotCluster::new(3, move |node, setup| {
         (setup.retention_budget, setup.witness) = (Some(BUDGET), node == 3);
         setup.wire_version = if node == 1 { 6 } else { 7 };
     }));

@@ -1,19 +1,18 @@
 //! Single-core nodes whose engines count their calls, and can hang at a chosen call.
 
-use crate::rig::config;
+use crate::harness::{CoreAddr, CoreSetup, SimCluster, Spec, config, member};
 use bytes::Bytes;
-use raftyard_raft::{Base, Configuration, GroupId, Instant, LogPosition, Member, NodeId, Raft, ReplicaId, Role};
+use raftyard_raft::{Base, Configuration, GroupId, LogPosition, NodeId, Raft, Role};
 use raftyard_runtime::core::jobs::Job;
-use raftyard_runtime::core::port::{Input, LinkId, Output};
+use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::engine::{ApplyThreads, Engine, EngineSink};
 use raftyard_runtime::group::{Commands, GroupConfig, GroupOptions, Responses, SnapshotSource, StateMachineFactory};
 use raftyard_runtime::mail::{Mail, Reply};
 use raftyard_runtime::{Core, CoreConfig};
-use raftyard_storage::io::WalId;
 use raftyard_storage::sim::SimDisk;
-use raftyard_storage::wal::{StoreId, Wal, WalConfig};
 use std::collections::BTreeMap;
 use std::io;
+use std::rc::Rc;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -44,9 +43,9 @@ pub(super) struct Probe {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Shared(Arc<Mutex<Probe>>);
+pub(super) struct SharedProbe(Arc<Mutex<Probe>>);
 
-impl Shared {
+impl SharedProbe {
     pub(super) fn get(&self) -> MutexGuard<'_, Probe> {
         self.0.lock().expect("no engine panics")
     }
@@ -59,18 +58,19 @@ impl Shared {
 }
 
 #[derive(Clone, Default)]
-struct Probes(Arc<Mutex<BTreeMap<(u64, u64), Shared>>>);
+struct Probes(Arc<Mutex<BTreeMap<(u64, u64), SharedProbe>>>);
 
 impl Probes {
-    fn of(&self, node: u64, group: u64) -> Shared {
+    fn of(&self, node: u64, group: u64) -> SharedProbe {
         self.0.lock().expect("no engine panics").entry((node, group)).or_default().clone()
     }
 }
 
-struct Counting(Shared, LogPosition);
+struct CountingEngine(SharedProbe, LogPosition);
+
 struct Zeroes(usize);
 
-impl Engine for Counting {
+impl Engine for CountingEngine {
     fn durable(&self) -> io::Result<Option<Base>> {
         let base = Base { position: self.1, ..Base::initial(Arc::new(Configuration::joining())) };
         Ok((!self.0.get().in_memory).then_some(base))
@@ -89,7 +89,7 @@ impl Engine for Counting {
 
     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
         self.0.call(Call::Restore).restores += 1;
-        Ok(Some(Box::new(Counting(self.0.clone(), LogPosition::default()))))
+        Ok(Some(Box::new(CountingEngine(self.0.clone(), LogPosition::default()))))
     }
 }
 
@@ -101,34 +101,21 @@ impl SnapshotSource for Zeroes {
     }
 }
 
-impl EngineSink for Counting {
+impl EngineSink for CountingEngine {
     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
         self.0.call(Call::Write).written += chunk.len();
         Ok(())
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
-        Ok(Box::new(Counting(self.0, base.position)))
+        Ok(Box::new(CountingEngine(self.0, base.position)))
     }
 }
 
-struct Node {
-    core: Core,
-    disk: SimDisk,
-    jobs: Vec<Job>,
-}
-
-pub(super) struct Cluster {
-    pub(super) now: Instant,
-    nodes: BTreeMap<u64, Node>,
+/// Single-core nodes with counting engines. The methods take node and group ids as plain numbers.
+pub(super) struct SnapshotCluster {
+    pub(super) sim: SimCluster,
     probes: Probes,
-    /// The other end of each connection.
-    ends: BTreeMap<(u64, LinkId), (u64, LinkId)>,
-    accepted: u64,
-    /// Nodes that receive no input and take no turns. Their connections stay open.
-    pub(super) frozen: Vec<u64>,
-    /// Nodes that have no connections.
-    isolated: Vec<u64>,
 }
 
 /// The settings that differ between nodes.
@@ -141,54 +128,49 @@ pub(super) struct Setup {
     pub(super) group_retention: Option<u64>,
 }
 
-impl Cluster {
-    pub(super) fn new(count: u64, adjust: impl Fn(u64, &mut Setup)) -> Cluster {
-        let probes = Probes::default();
-        let open = |id: u64| {
-            let mut config = CoreConfig {
-                node: NodeId(id),
-                store: StoreId(id.into()),
-                boot: id,
-                peers: (1..=count).filter(|peer| *peer != id).map(NodeId).collect(),
-                heartbeat_interval: Duration::from_millis(20),
-                snapshot_timeout: TIMEOUT,
-                entry_bytes_max: 64 << 10,
-                log_bytes_max: 64 << 20,
-                leader_handovers_per_second: 0,
-                ..config()
-            };
+impl SnapshotCluster {
+    pub(super) fn new(nodes: u64, adjust: impl Fn(u64, &mut Setup) + 'static) -> SnapshotCluster {
+        let setup_of = Rc::new(move |mut config: CoreConfig| {
+            (config.snapshot_timeout, config.entry_bytes_max) = (TIMEOUT, 64 << 10);
             config.raft.uncommitted_bytes_max = 1 << 20;
             let mut setup =
                 Setup { config, wire_version: u8::MAX, witness: false, retention_budget: None, group_retention: None };
-            adjust(id, &mut setup);
-            let (mut disk, probes, mut options) = (SimDisk::new(), probes.clone(), GroupOptions::default());
-            (options.witness, options.retain_entries) = (setup.witness, setup.group_retention);
-            let wal = WalConfig { initialised: false, ..WalConfig::new(WalId(0)).with_segment_bytes(1 << 20) };
-            let (wal, recovered) = Wal::open(&mut disk, wal, 7).expect("the disk is intact");
-            let engine = move |group: GroupId| Ok(Counting(probes.of(id, group.0), LogPosition::default()));
-            let engines = Arc::new(ApplyThreads::new(0, engine).with_options(move |_| options));
-            let mut load = |wal: &Wal, group| wal.load_snapshot(&mut disk, group);
-            let opened = Core::open(setup.config, wal, recovered, engines, &mut load, Instant(0), id);
-            let mut core = opened.expect("an empty log opens");
+            adjust(setup.config.node.0, &mut setup);
+            setup
+        });
+        let config_of = Rc::clone(&setup_of);
+        let setup = Box::new(move |core: &mut CoreSetup| core.config = config_of(core.config.clone()).config);
+        let sim = SimCluster::stopped(Spec { cores: 1, tick: STEP, setup, ..Spec::new(nodes) });
+        let mut cluster = SnapshotCluster { sim, probes: Probes::default() };
+        for node in cluster.sim.nodes() {
+            cluster.start(node, &setup_of(CoreConfig { node, ..config() }));
+        }
+        let probes = cluster.probes.clone();
+        cluster.sim.automatic_jobs = Some(Rc::new(move |node, job| !probes.of(node.0, group_of_job(job)).get().hung));
+        cluster.advance(STEP * 4);
+        cluster
+    }
+
+    fn start(&mut self, node: NodeId, setup: &Setup) {
+        let (probes, mut options) = (self.probes.clone(), GroupOptions::default());
+        (options.witness, options.retain_entries) = (setup.witness, setup.group_retention);
+        let engine = move |group: GroupId| Ok(CountingEngine(probes.of(node.0, group.0), LogPosition::default()));
+        self.sim.factories.insert(node, Arc::new(ApplyThreads::new(0, engine).with_options(move |_| options)));
+        self.sim.start(node);
+        for core in self.sim.cores_of(node) {
             core.limit_wire_version(setup.wire_version);
             if let Some(bytes) = setup.retention_budget {
                 core.set_retention_budget(bytes);
             }
-            (id, Node { core, disk, jobs: Vec::new() })
-        };
-        let nodes = (1..=count).map(open).collect();
-        let (ends, frozen, isolated) = Default::default();
-        let mut cluster = Cluster { now: Instant(0), nodes, probes, ends, accepted: 0, frozen, isolated };
-        cluster.pass(STEP * 4);
-        cluster
+        }
     }
 
-    pub(super) fn engine(&self, node: u64, group: u64) -> Shared {
+    pub(super) fn engine(&self, node: u64, group: u64) -> SharedProbe {
         self.probes.of(node, group)
     }
 
     pub(super) fn core(&self, node: u64) -> &Core {
-        &self.nodes[&node].core
+        &self.sim.cores[&addr(node)]
     }
 
     pub(super) fn raft(&self, node: u64, group: u64) -> &Raft {
@@ -196,76 +178,71 @@ impl Cluster {
     }
 
     pub(super) fn disk(&mut self, node: u64) -> &mut SimDisk {
-        &mut self.nodes.get_mut(&node).expect("the node exists").disk
+        self.sim.disk(addr(node))
     }
 
     pub(super) fn installed(&self, node: u64) -> u64 {
         self.core(node).counters().snapshots_installed
     }
 
-    pub(super) fn ask<T>(&mut self, node: u64, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
-        let (reply, answer) = oneshot::channel();
-        self.input(node, Input::Mail(mail(reply)));
-        answer
+    pub(super) fn request<T>(&mut self, node: u64, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
+        self.sim.request(addr(node), mail)
     }
 
-    pub(super) fn limit(&mut self, node: u64, bytes_per_second: u64) {
-        self.input(node, Input::Mail(Mail::LimitSnapshots { bytes_per_second }));
+    pub(super) fn limit_rate(&mut self, node: u64, bytes_per_second: u64) {
+        self.sim.input(addr(node), Input::Mail(Mail::LimitSnapshots { bytes_per_second }));
     }
 
     /// Creates one replica of a group that prefers its first voter as the leader.
     pub(super) fn create(&mut self, node: u64, group: u64, voters: &[u64], learners: &[u64]) {
-        let members = |ids: &[u64]| ids.iter().map(|&id| Member { replica: ReplicaId(id), node: NodeId(id) }).collect();
+        let members = |ids: &[u64]| ids.iter().copied().map(member).collect();
         let configuration = Configuration::with_learners(members(voters), members(learners)).expect("distinct nodes");
         let config = GroupConfig { group: GroupId(group), configuration, preferred_leader: Some(NodeId(voters[0])) };
-        let created = self.ask(node, |reply| Mail::CreateGroup { config, reply });
+        let created = self.request(node, |reply| Mail::CreateGroup { config, reply });
         self.wait(&created, TIMEOUT).expect("the group is new");
     }
 
     /// Creates a group on `from` and compacts its log, so that the learner on `to` will need a snapshot.
-    pub(super) fn prepare(&mut self, group: u64, from: u64, to: u64, snapshot_bytes: usize) {
+    pub(super) fn create_compacted(&mut self, group: u64, from: u64, to: u64, snapshot_bytes: usize) {
         self.engine(from, group).get().snapshot_bytes = snapshot_bytes;
         self.create(from, group, &[from], &[to]);
-        self.until(TIMEOUT, |cluster| cluster.raft(from, group).role() == Role::Leader);
+        self.advance_until(TIMEOUT, |cluster| cluster.raft(from, group).role() == Role::Leader);
         self.write(from, group, 1);
         let index = self.raft(from, group).applied();
-        let compacted = self.ask(from, |reply| Mail::Compact { group: GroupId(group), index, reply });
+        let compacted = self.request(from, |reply| Mail::Compact { group: GroupId(group), index, reply });
         self.wait(&compacted, TIMEOUT).expect("the entry is durable");
     }
 
-    /// Prepares a group and creates its learner. The learner's node stays isolated until [`Cluster::connect`].
-    pub(super) fn copy(&mut self, group: u64, from: u64, to: u64, snapshot_bytes: usize) {
-        self.isolate(to, true);
-        self.prepare(group, from, to, snapshot_bytes);
+    /// Prepares a group and creates its learner. The learner's node stays isolated until [`SnapshotCluster::reconnect_all`].
+    pub(super) fn prepare_transfer(&mut self, group: u64, from: u64, to: u64, snapshot_bytes: usize) {
+        self.isolate(to);
+        self.create_compacted(group, from, to, snapshot_bytes);
         self.create(to, group, &[from], &[to]);
     }
 
     pub(super) fn write(&mut self, node: u64, group: u64, bytes: usize) {
         let data = vec![0; bytes].into();
-        let applied = self.ask(node, |reply| Mail::Propose { group: GroupId(group), data, reply });
+        let applied = self.request(node, |reply| Mail::Propose { group: GroupId(group), data, reply });
         self.wait(&applied, TIMEOUT).expect("the node leads");
     }
 
-    pub(super) fn isolate(&mut self, node: u64, isolated: bool) {
-        self.isolated.retain(|other| *other != node);
-        if isolated {
-            self.isolated.push(node);
-            let broken = self.ends.extract_if(.., |here, there| here.0 == node || there.0 == node);
-            for ((node, link), _) in broken.collect::<Vec<_>>() {
-                self.input(node, Input::LinkDown(link));
-            }
-        }
+    pub(super) fn isolate(&mut self, node: u64) {
+        self.sim.isolate(NodeId(node));
+    }
+
+    pub(super) fn reconnect(&mut self, node: u64) {
+        self.sim.network.isolated.remove(&NodeId(node));
     }
 
     /// Ends the isolation of all nodes.
-    pub(super) fn connect(&mut self) {
-        self.isolated.clear();
+    pub(super) fn reconnect_all(&mut self) {
+        self.sim.network.isolated.clear();
     }
 
-    pub(super) fn wait<T>(&mut self, answer: &oneshot::Receiver<T>, limit: Duration) -> T {
+    pub(super) fn wait<T>(&mut self, response: &oneshot::Receiver<T>, limit: Duration) -> T {
         let mut result = None;
-        self.until(limit, |_| {
-            result = answer.try_recv().ok();
+        self.advance_until(limit, |_| {
+            result = response.try_recv().ok();
             result.is_some()
         });
         result.expect("the reply has arrived")
@@ -273,90 +250,32 @@ impl Cluster {
 
     /// Advances the time by at least one step, until `done` returns true. Returns how long that took.
     #[track_caller]
-    pub(super) fn until(&mut self, limit: Duration, mut done: impl FnMut(&Cluster) -> bool) -> Duration {
-        let start = self.now;
+    pub(super) fn advance_until(
+        &mut self,
+        limit: Duration,
+        mut done: impl FnMut(&SnapshotCluster) -> bool,
+    ) -> Duration {
+        let start = self.sim.now;
         loop {
-            self.pass(STEP);
+            self.advance(STEP);
             if done(self) {
-                return self.now.since(start);
+                return self.sim.now.since(start);
             }
-            assert!(self.now.since(start) < limit, "the condition did not hold within {limit:?}");
+            assert!(self.sim.now.since(start) < limit, "the condition did not hold within {limit:?}");
         }
     }
 
-    pub(super) fn pass(&mut self, duration: Duration) {
-        let (end, ids) = (self.now.after(duration), self.nodes.keys().copied().collect::<Vec<_>>());
-        while self.now < end {
-            self.now = self.now.after(STEP);
-            ids.iter().for_each(|&id| self.input(id, Input::Deadline));
-            let settled = (0..1_000).any(|_| !ids.iter().fold(false, |busy, &id| self.turn(id) | busy));
-            assert!(settled, "the cores stay busy although no time passes");
-        }
+    pub(super) fn advance(&mut self, duration: Duration) {
+        self.sim.advance(duration);
     }
+}
 
-    fn input(&mut self, node: u64, input: Input<'_>) {
-        if !self.frozen.contains(&node) {
-            self.nodes.get_mut(&node).expect("the node exists").core.handle(self.now, input);
-        }
-    }
+fn addr(node: u64) -> CoreAddr {
+    (NodeId(node), CoreId(0))
+}
 
-    fn turn(&mut self, id: u64) -> bool {
-        if self.frozen.contains(&id) {
-            return false;
-        }
-        let node = self.nodes.get_mut(&id).expect("the node exists");
-        node.core.end_turn();
-        let outputs: Vec<Output> = std::iter::from_fn(|| node.core.poll_output()).collect();
-        let mut busy = !outputs.is_empty() || node.core.has_work();
-        outputs.into_iter().for_each(|output| self.carry_out(id, output));
-        let node = self.nodes.get_mut(&id).expect("the node exists");
-        for job in std::mem::take(&mut node.jobs) {
-            // A lane shows its group only in its debug output.
-            let digits: String = format!("{:?}", job.lane()).chars().filter(char::is_ascii_digit).collect();
-            if self.probes.of(id, digits.parse().expect("a group id")).get().hung {
-                node.jobs.push(job);
-            } else {
-                node.core.handle(self.now, Input::Mail(Mail::Done(job.run())));
-                busy = true;
-            }
-        }
-        busy
-    }
-
-    fn carry_out(&mut self, id: u64, output: Output) {
-        let node = self.nodes.get_mut(&id).expect("the node exists");
-        match output {
-            Output::Io { id: io, op } => {
-                node.disk.submit(io, op);
-                let result = node.disk.complete(io);
-                self.input(id, Input::IoDone { id: io, result });
-            }
-            Output::Dial { link, node, .. } if self.isolated.contains(&id) || self.isolated.contains(&node.0) => {
-                self.input(id, Input::LinkDown(link));
-            }
-            Output::Dial { link, node, .. } => {
-                self.accepted += 1;
-                let there = (node.0, LinkId::accepted(self.accepted));
-                self.ends.extend([((id, link), there), (there, (id, link))]);
-                self.input(there.0, Input::LinkUp(there.1));
-                self.input(id, Input::LinkUp(link));
-            }
-            Output::Send { link, buffer } => {
-                if let Some(&(there, other)) = self.ends.get(&(id, link)) {
-                    self.input(there, Input::Bytes { link: other, bytes: &buffer });
-                    self.input(id, Input::Sent { link, buffer });
-                }
-            }
-            Output::Close(link) => {
-                if let Some(there) = self.ends.remove(&(id, link)) {
-                    self.ends.remove(&there);
-                    self.input(there.0, Input::LinkDown(there.1));
-                }
-            }
-            Output::Job(job) => node.jobs.push(job),
-            Output::Answer(answer) => answer.deliver(),
-            Output::Notice(notice) => panic!("unexpected notice: {notice}"),
-            _ => {}
-        }
-    }
+/// A lane shows its group only in its debug output.
+fn group_of_job(job: &Job) -> u64 {
+    let digits: String = format!("{:?}", job.lane()).chars().filter(char::is_ascii_digit).collect();
+    digits.parse().expect("a group id")
 }

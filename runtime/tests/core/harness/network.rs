@@ -1,0 +1,126 @@
+//! The connections between the cores of a [`SimCluster`], and their faults.
+
+use super::cluster::{CoreAddr, SimCluster};
+use super::scripted_peer::{DialResponse, ScriptedPeer};
+use raftyard_raft::NodeId;
+use raftyard_runtime::core::port::{CoreId, Input, LinkId};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// One end of a connection.
+pub(crate) type Endpoint = (CoreAddr, LinkId);
+
+#[derive(Default)]
+pub(crate) struct Network {
+    /// Maps each endpoint of an open connection to the other endpoint.
+    connections: BTreeMap<Endpoint, Endpoint>,
+    accepted: u64,
+    /// If set, all connections lead to the test.
+    pub(super) scripted_peer: Option<ScriptedPeer>,
+    /// The number of buffers that each endpoint has sent.
+    pub(crate) buffers_sent: BTreeMap<Endpoint, u64>,
+    /// The number of bytes that all endpoints have sent.
+    pub(crate) bytes_sent: usize,
+    /// The core that receives nothing. Its traffic collects in `undelivered`.
+    pub(crate) blocked_receiver: Option<CoreAddr>,
+    undelivered: Vec<(LinkId, Vec<u8>)>,
+    /// The first node cannot connect to the second node.
+    pub(crate) blocked_dial: Option<(NodeId, NodeId)>,
+    /// Nodes that can neither dial nor be dialled.
+    pub(crate) isolated: BTreeSet<NodeId>,
+}
+
+impl Network {
+    pub(super) fn new(scripted_peer: Option<DialResponse>) -> Network {
+        Network { scripted_peer: scripted_peer.map(ScriptedPeer::new), ..Network::default() }
+    }
+
+    /// Removes a node's connections, and returns them as pairs of the node's endpoint and the peer's endpoint.
+    pub(super) fn remove_connections_of(&mut self, node: NodeId) -> Vec<(Endpoint, Endpoint)> {
+        self.connections.retain(|_, (remote, _)| remote.0 != node);
+        self.connections.extract_if(.., |(local, _), _| local.0 == node).collect()
+    }
+
+    fn next_accepted_link(&mut self) -> LinkId {
+        self.accepted += 1;
+        LinkId::accepted(self.accepted)
+    }
+
+    fn allows_dial(&self, from: NodeId, to: NodeId) -> bool {
+        self.blocked_dial != Some((from, to)) && !self.isolated.contains(&from) && !self.isolated.contains(&to)
+    }
+}
+
+impl SimCluster {
+    /// Closes all connections of a node, and prevents new connections while the node is in [`Network::isolated`].
+    pub(crate) fn isolate(&mut self, node: NodeId) {
+        self.network.isolated.insert(node);
+        self.reset_connections(|local, remote| local.0 == node || remote.0 == node);
+    }
+
+    /// Resets all connections between the second cores of the nodes. These connections carry messages, not heartbeats.
+    pub(crate) fn reset_second_core_connections(&mut self) {
+        self.reset_connections(|local, remote| local.1 == CoreId(1) && remote.1 == CoreId(1));
+    }
+
+    fn reset_connections(&mut self, selects: impl Fn(CoreAddr, CoreAddr) -> bool) {
+        let selected = self.network.connections.extract_if(.., |local, remote| selects(local.0, remote.0));
+        for ((addr, link), _) in selected.collect::<Vec<_>>() {
+            self.input(addr, Input::LinkDown(link));
+        }
+    }
+
+    /// Unblocks [`Network::blocked_receiver`], and delivers the traffic that it has missed.
+    pub(crate) fn unblock_receiver(&mut self) {
+        let addr = self.network.blocked_receiver.take().expect("a receiver is blocked");
+        for (link, bytes) in std::mem::take(&mut self.network.undelivered) {
+            self.input(addr, Input::Bytes { link, bytes: &bytes });
+        }
+    }
+
+    /// Makes a core accept a connection.
+    pub(super) fn accept(&mut self, addr: CoreAddr) -> LinkId {
+        let link = self.network.next_accepted_link();
+        self.input(addr, Input::LinkUp(link));
+        link
+    }
+
+    pub(super) fn dial(&mut self, local @ (from, link): Endpoint, to: CoreAddr) {
+        if let Some(peer) = &mut self.network.scripted_peer {
+            if let Some(input) = peer.handle_dial(link) {
+                self.input(from, input);
+            }
+        } else if self.cores.contains_key(&to) && self.network.allows_dial(from.0, to.0) {
+            let remote = (to, self.accept(to));
+            self.network.connections.extend([(local, remote), (remote, local)]);
+            self.input(from, Input::LinkUp(link));
+        } else {
+            self.input(from, Input::LinkDown(link));
+        }
+    }
+
+    pub(super) fn transmit(&mut self, local @ (from, link): Endpoint, buffer: Vec<u8>) {
+        if let Some(peer) = &mut self.network.scripted_peer {
+            return peer.received.push(buffer);
+        }
+        let Some(&(to, remote_link)) = self.network.connections.get(&local) else { return };
+        *self.network.buffers_sent.entry(local).or_default() += 1;
+        self.network.bytes_sent += buffer.len();
+        if self.delays.intercept(from, to, remote_link, &buffer) {
+            // `deliver_delayed` delivers the buffer.
+        } else if self.network.blocked_receiver == Some(to) {
+            self.network.undelivered.push((remote_link, buffer.clone()));
+        } else {
+            self.input(to, Input::Bytes { link: remote_link, bytes: &buffer });
+        }
+        self.input(from, Input::Sent { link, buffer });
+    }
+
+    pub(super) fn close(&mut self, local: Endpoint) {
+        if let Some(peer) = &mut self.network.scripted_peer {
+            peer.closed.push(local.1);
+        } else if let Some(remote @ (addr, link)) = self.network.connections.remove(&local) {
+            self.network.connections.remove(&remote);
+            self.input(addr, Input::LinkDown(link));
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Checks that each planted bug makes its test fail. Planting a bug affects the whole process, so `scripts/bugs.sh` runs this test
+//! separately from the others.
+
+use raftyard_raft::planted::{Bug, plant};
+
+const TESTS: &[(Bug, fn())] = &[
+    (Bug::MembersOfOldLog, crate::standing::a_replica_uses_the_membership_of_its_snapshot_after_a_crash),
+    (Bug::PlaceNotFree, crate::standing::a_change_that_needs_two_replicas_on_one_node_is_rejected),
+    (Bug::HelpNotAwaited, crate::standing::a_leader_does_not_step_down_while_its_majority_waits_for_a_snapshot),
+    (Bug::CutUnderSnapshot, crate::standing::a_log_retains_the_entries_after_a_snapshot_in_transfer),
+    (Bug::WaitForgotten, crate::standing::a_follower_gets_its_snapshot_after_the_leaders_move_is_aborted),
+    (Bug::NoneForEver, crate::standing::a_state_machine_that_returned_no_snapshot_is_asked_again),
+    (Bug::AnsweredOnce, crate::standing::snapshot_progress_is_reported_again_when_the_leader_becomes_reachable),
+    (Bug::AnsweredOnce, crate::standing::snapshot_completion_is_reported_again_when_the_leader_becomes_reachable),
+    (Bug::LateSnapshotHeard, crate::standing::a_deposed_leader_does_not_abort_the_current_leaders_snapshot),
+    (Bug::OfferedAtOnce, crate::standing::a_leader_backs_off_when_a_peer_rejects_snapshots),
+    (Bug::UncommittedStay, crate::standing::groups_without_a_majority_do_not_exhaust_the_log_memory),
+    (Bug::EndNotContained, crate::standing::a_panic_while_dropping_a_state_machine_does_not_stop_the_core),
+    (Bug::MoveAwaited, crate::standing::requests_to_a_moving_group_time_out),
+    (Bug::SameReplacement, crate::standing::a_lost_replacement_is_replaced_under_a_new_id),
+    (Bug::OpenedTwice, crate::standing::a_state_machine_is_closed_before_its_replacement_opens),
+    (Bug::HandedToFailed, crate::standing::leadership_is_not_transferred_to_a_failed_replica),
+    (Bug::RemovedStays, crate::standing::a_replica_that_missed_its_removal_can_be_removed),
+    (Bug::LearnerNotTold, crate::standing::a_learner_that_missed_its_removal_can_be_removed),
+    (Bug::AgreementFromBefore, crate::late::a_coalescing_agreement_from_before_a_move_is_ignored),
+    (Bug::FirstCoreNotTold, crate::late::a_follower_that_coalesces_with_another_core_notifies_the_previous_core),
+    (Bug::AgreedWithOtherCores, crate::late::a_node_that_restarts_with_fewer_cores_does_not_confirm_an_earlier_read),
+    (Bug::HeardBeforeItCame, crate::late::a_promise_is_timed_from_the_arrival_of_the_heartbeat),
+    (Bug::ToAndFro, crate::late::redirects_for_a_removed_replica_do_not_loop),
+    (Bug::AnswerBeforeCover, crate::returning::only_heartbeats_sent_after_a_coalescing_agreement_count),
+    (Bug::DigestAcknowledges, crate::returning::only_heartbeats_sent_after_a_coalescing_agreement_count),
+    (Bug::StoreNotCompared, crate::forgetting::a_node_with_an_emptied_disk_cannot_vote),
+    (Bug::SnapshotForgotten, crate::forgetting::a_lost_snapshot_is_sent_again),
+    (Bug::AnsweredBeforeOut, crate::cores::the_loss_of_a_moved_group_is_detected_through_the_old_log),
+    (Bug::InstalledOvertaken, crate::cores::a_snapshot_that_completes_during_a_move_is_in_the_new_log),
+    (Bug::ReplacedCopied, crate::cores::entries_that_are_replaced_during_a_move_are_not_in_the_new_log),
+];
+
+#[test]
+fn planted_bugs_of_cores_are_found() {
+    let mut missed = Vec::new();
+    for &(bug, test) in TESTS {
+        plant(Some(bug));
+        let is_found = std::panic::catch_unwind(test).is_err();
+        plant(None);
+        println!("{bug:?} {}", if is_found { "is found" } else { "is not found" });
+        missed.extend((!is_found).then_some(bug));
+    }
+    assert_eq!(missed, []);
+}
