@@ -1,0 +1,147 @@
+//! A core with its real driver: how it stops, both on request and after a failure.
+
+use raftyard_raft::{GroupId, NodeId};
+use raftyard_runtime::CoreConfig;
+use raftyard_runtime::core::port::CoreId;
+use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStart, Resolver, cores, opened, start};
+use raftyard_runtime::group::{Commands, Responses, StateMachine};
+use raftyard_runtime::mail::{Mail, Unavailable};
+use raftyard_runtime::mailbox::SendError;
+use raftyard_storage::io::WalId;
+use raftyard_storage::wal::WalConfig;
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
+
+struct Nothing;
+
+impl StateMachine for Nothing {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
+}
+
+/// A resolver that panics, to simulate a bug on the core's thread.
+struct Panics;
+
+impl Resolver for Panics {
+    fn address(&self, _: NodeId, _: CoreId) -> Option<SocketAddr> {
+        panic!("this test wants it");
+    }
+}
+
+fn run(dir: &Path, peers: Vec<NodeId>, resolver: Arc<dyn Resolver>) -> CoreRunning {
+    let start_core = CoreStart {
+        config: CoreConfig { peers, ..CoreConfig::default() },
+        wal: WalConfig::new(WalId(0)).with_segment_bytes(256 << 10),
+        data_dir: dir.to_owned(),
+        listen: (Ipv4Addr::LOCALHOST, 0).into(),
+        resolver,
+        pin: None,
+        machines: Arc::new(|_: GroupId| Nothing),
+        mailbox_max: 16,
+        mailbox_bytes_max: 1 << 20,
+        connect_timeout: Duration::from_secs(1),
+        seed: 1,
+    };
+    let mut starting = vec![start(start_core).expect("a thread")];
+    opened(&mut starting).expect("the log opens");
+    let all = cores(&starting);
+    starting.remove(0).serve(false, &all).expect("the core serves")
+}
+
+fn temp_dir() -> tempfile::TempDir {
+    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem")
+}
+
+fn status() -> Mail {
+    Mail::Status { group: GroupId(1), reply: oneshot::channel().0 }
+}
+
+#[test]
+fn a_panicking_core_reports_the_panic_and_closes_its_mailbox() {
+    let dir = temp_dir();
+    let core = run(dir.path(), vec![NodeId(2)], Arc::new(Panics));
+    let mailbox = Arc::clone(&core.mailbox);
+    assert!(matches!(core.join(), Err(CoreLost::Panicked { core: CoreId(0) })));
+    assert!(matches!(mailbox.send(status()), Err(SendError::Closed(_))), "a lost core must reject requests");
+}
+
+/// A peer's address may not be known yet. Dialling then fails in the same turn that requested it, which must not stop
+/// the core.
+#[test]
+fn a_core_keeps_dialling_a_peer_whose_address_is_not_known_yet() {
+    struct Late(Mutex<mpsc::Sender<()>>, SocketAddr, AtomicU32);
+    impl Resolver for Late {
+        fn address(&self, _: NodeId, _: CoreId) -> Option<SocketAddr> {
+            let _ = self.0.lock().expect("no panic").send(());
+            (self.2.fetch_add(1, Ordering::Relaxed) >= 2).then_some(self.1)
+        }
+    }
+    let dir = temp_dir();
+    let peer = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let (asked, questions) = mpsc::channel();
+    let late = Late(Mutex::new(asked), peer.local_addr().expect("bound"), AtomicU32::new(0));
+    let core = run(dir.path(), vec![NodeId(2)], Arc::new(late));
+    for _ in 0..3 {
+        questions.recv_timeout(Duration::from_secs(60)).expect("the core asks again");
+    }
+    peer.accept().expect("the core dials as soon as the peer is known");
+    core.shut_down();
+    core.join().expect("not lost");
+}
+
+#[test]
+fn a_core_stops_despite_open_connections_and_an_unresponsive_peer() {
+    let dir = temp_dir();
+    // This peer accepts connections through its backlog, but never sends anything.
+    let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let peers = BTreeMap::from([(NodeId(2), silent.local_addr().expect("bound"))]);
+    let core = run(dir.path(), vec![NodeId(2)], Arc::new(peers));
+    let (dialled, _) = silent.accept().expect("the core dials");
+    let into = std::net::TcpStream::connect(core.address).expect("the core accepts");
+    core.shut_down();
+    core.join().expect("not lost");
+    drop((dialled, into));
+}
+
+#[test]
+fn a_stopped_core_frees_its_port() {
+    let dir = temp_dir();
+    let core = run(dir.path(), Vec::new(), Arc::new(BTreeMap::new()));
+    let address = core.address;
+    core.shut_down();
+    core.join().expect("not lost");
+    TcpListener::bind(address).expect("the port is free again");
+}
+
+/// Connections open and close faster than the core polls. Each closed connection frees its slot for a new connection,
+/// and the core must not confuse the two.
+#[test]
+fn a_core_survives_a_flood_of_short_connections() {
+    let dir = temp_dir();
+    let core = run(dir.path(), Vec::new(), Arc::new(BTreeMap::<NodeId, SocketAddr>::new()));
+    let address = core.address;
+    let clients: Vec<_> = (0..4)
+        .map(|client| {
+            std::thread::spawn(move || {
+                for round in 0..250 {
+                    let Ok(mut stream) = std::net::TcpStream::connect(address) else { continue };
+                    if (round + client) % 2 == 0 {
+                        drop(stream.write_all(b"GET / HTTP/1.1"));
+                    }
+                }
+            })
+        })
+        .collect();
+    for client in clients {
+        client.join().expect("a client does not panic");
+    }
+    let (reply, answer) = oneshot::channel();
+    core.mailbox.send(Mail::Status { group: GroupId(1), reply }).expect("the core lives");
+    assert_eq!(answer.recv().expect("the core replies"), Err(Unavailable::NoSuchGroup));
+    core.shut_down();
+    core.join().expect("not lost");
+}

@@ -1,0 +1,7 @@
+//! Elections and leadership transfers.
+
+pub(crate) mod balancing;
+mod draining;
+mod elections;
+mod successors;
+mod witnesses;

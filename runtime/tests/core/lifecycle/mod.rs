@@ -1,0 +1,8 @@
+//! Creating, removing, restarting and replacing replicas.
+
+mod creation;
+pub(crate) mod data_loss;
+mod identity;
+pub(crate) mod removal;
+pub(crate) mod replacement;
+mod restart;

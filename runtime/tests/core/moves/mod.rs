@@ -1,0 +1,5 @@
+//! Moving a group between the cores of a node.
+
+pub(crate) mod crashes;
+mod retry;
+pub(crate) mod stalls;

@@ -1,0 +1,146 @@
+//! Accepting and rejecting connections. Each rejection gives the peer the reason, but is logged only once.
+
+use crate::harness::{DialResponse, SingleCore, config, frames};
+use raftyard_raft::NodeId;
+use raftyard_runtime::CoreConfig;
+use raftyard_runtime::core::port::{CoreId, Input, LinkId};
+use raftyard_runtime::mail::Mail;
+use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal};
+use raftyard_storage::starts::Names;
+use raftyard_storage::wal::{BatchSeq, StoreId};
+use std::time::Duration;
+
+const PEER: NodeId = NodeId(2);
+/// The log marks the record of a node's startup with the highest bit of its id.
+const LARGE: NodeId = NodeId(1 << 63 | PEER.0);
+
+fn hello(store: u128) -> Vec<u8> {
+    hello_of(PEER, store)
+}
+
+fn hello_of(node: NodeId, store: u128) -> Vec<u8> {
+    let hello = Hello { node, store: StoreId(store), ..frames::hello_body(Purpose::Messages) };
+    let payload = Introduction::new(1, Names::UNKNOWN.and(1), BatchSeq(1)).encode();
+    frames::encode(FrameKind::Hello, &payload, |body| hello.write(body))
+}
+
+fn connect(sim: &mut SingleCore, hello: &[u8]) -> Result<LinkId, Refusal> {
+    let link = sim.accept();
+    sim.receive(link, hello);
+    let response = sim.peer().received.pop().expect("the core replies");
+    let (frame, _) = Frame::parse(&response, response.len()).expect("a frame").expect("a complete frame");
+    if frame.kind == FrameKind::Welcome { Ok(link) } else { Err(Refusal::read(frame.body).expect("a reason")) }
+}
+
+#[test]
+fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
+    let mut sim = SingleCore::new(CoreConfig { peers: vec![PEER], ..config() });
+    let link = connect(&mut sim, &hello(5)).expect("it is a peer");
+    sim.input(Input::Mail(Mail::Retire { node: PEER }));
+    sim.settle();
+    assert!(sim.peer().closed.contains(&link));
+    sim.create_group_with(1, &[1, PEER.0]).expect("other members may have created it before");
+    sim.peer().dial_response = DialResponse::Accept;
+    for clean in [false, true, false] {
+        assert_eq!([5, 6].map(|store| connect(&mut sim, &hello(store))), [Err(Refusal::Retired); 2]);
+        sim.advance(Duration::from_secs(6));
+        assert_eq!(sim.peer().dialled, []);
+        if clean {
+            sim.shut_down();
+        }
+        sim.restart();
+    }
+}
+
+#[test]
+fn an_unknown_node_is_rejected_every_time_but_logged_once() {
+    let mut sim = SingleCore::new(CoreConfig { peers: Vec::new(), ..config() });
+    for _ in 0..5 {
+        assert_eq!(connect(&mut sim, &hello(5)), Err(Refusal::Stranger));
+        sim.advance(Duration::from_secs(1));
+    }
+    assert_eq!(sim.notices.len(), 1);
+}
+
+#[test]
+fn a_peer_with_another_wire_version_gets_a_rejection() {
+    let mut hello = hello(5);
+    hello[4] = 99;
+    assert_eq!(connect(&mut SingleCore::new(config()), &hello), Err(Refusal::Format));
+}
+
+#[test]
+fn an_emptied_node_with_a_large_id_stays_out_after_a_restart() {
+    let mut sim = SingleCore::new(CoreConfig { peers: vec![LARGE], ..config() });
+    assert_eq!(connect(&mut sim, &hello_of(LARGE, 5 << 120)).map(drop), Ok(()));
+    sim.restart();
+    assert_eq!(
+        [6, 5].map(|store| connect(&mut sim, &hello_of(LARGE, store << 120)).map(drop)),
+        [Err(Refusal::Store), Ok(())]
+    );
+}
+
+#[test]
+fn retiring_a_large_id_does_not_mark_another_node_as_outdated() {
+    let mut sim = SingleCore::new(config());
+    assert_eq!(connect(&mut sim, &hello_of(PEER, 5)).map(drop), Ok(()));
+    sim.input(Input::Mail(Mail::Retire { node: LARGE }));
+    sim.settle();
+    sim.restart();
+    assert_eq!(
+        [PEER, LARGE].map(|node| connect(&mut sim, &hello_of(node, 5)).map(drop)),
+        [Ok(()), Err(Refusal::Retired)]
+    );
+}
+
+#[test]
+fn garbage_does_not_suppress_the_notice_about_a_rejected_peer() {
+    let mut sim = SingleCore::new(config());
+    for version in 100..200 {
+        let link = sim.accept();
+        sim.receive(link, &[b'R', b'Y', b'D', b'F', version]);
+    }
+    assert_eq!([5, 6].map(|store| connect(&mut sim, &hello_of(PEER, store)).map(drop)), [Ok(()), Err(Refusal::Store)]);
+    assert_eq!(sim.notices.len(), 1);
+}
+
+#[test]
+fn connections_that_send_garbage_or_stay_silent_are_closed() {
+    let mut sim = SingleCore::new(config());
+    for bytes in
+        [&b"GET / HTTP/1.1\r\n"[..], &[0; 64], b"RYDF\x01", b"RYDF\x02\x04\0\0\xff\xff\xff\xff\xff\xff\xff\xff\0\0\0\0"]
+    {
+        let link = sim.accept();
+        sim.receive(link, bytes);
+        assert!(sim.peer().closed.contains(&link), "{bytes:?}");
+    }
+    let silent = sim.accept();
+    sim.advance(Duration::from_secs(6));
+    assert!(sim.peer().closed.contains(&silent), "a silent connection must be closed");
+}
+
+/// Each core of a peer dials the first core of every node to learn its number of cores. One of the peer's cores dials
+/// once more, for the heartbeats.
+#[test]
+fn all_cores_of_all_peers_are_accepted_but_unidentified_connections_are_limited() {
+    let (peers, cores) = (2..=9, 32);
+    let mut sim = SingleCore::new(CoreConfig { peers: peers.clone().map(NodeId).collect(), ..config() });
+    for node in peers {
+        let purposes = (0..cores).map(|core| (core, Purpose::Messages)).chain([(0, Purpose::Heartbeats)]);
+        for (core, purpose) in purposes {
+            let hello = Hello {
+                node: NodeId(node),
+                core: CoreId(core),
+                cores,
+                store: StoreId(node.into()),
+                ..frames::hello_body(purpose)
+            };
+            let link = sim.accept();
+            sim.receive(link, &frames::encode(FrameKind::Hello, &[], |body| hello.write(body)));
+        }
+    }
+    assert_eq!(sim.peer().closed, []);
+    let unidentified: Vec<_> = (0..300).map(|_| sim.accept()).collect();
+    sim.settle();
+    assert_eq!(sim.peer().closed, unidentified[256..]);
+}

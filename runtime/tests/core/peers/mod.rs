@@ -1,0 +1,4 @@
+//! The connections to other nodes, and the checks of their identity.
+
+mod data_directories;
+mod handshake;

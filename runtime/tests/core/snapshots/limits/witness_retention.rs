@@ -1,0 +1,56 @@
+//! The entries that a witness retains for lagging voters.
+
+use super::cluster::SnapshotCluster;
+use super::{KIB, MIB, SECOND, log_length, three_voters};
+use raftyard_raft::Role;
+
+/// Node 3 is the witness, and logs retain ten entries.
+fn with_witness(leader_version: u8) -> SnapshotCluster {
+    three_voters(SnapshotCluster::new(3, move |node, setup| {
+        (setup.witness, setup.config.retain_entries) = (node == 3, 10);
+        setup.wire_version = if node == 1 { leader_version } else { 7 };
+    }))
+}
+
+#[test]
+fn a_witness_keeps_the_entries_that_a_lagging_voter_needs() {
+    let mut cluster = with_witness(7);
+    (0..100).for_each(|_| cluster.write(1, 1, 1));
+    assert!(log_length(&cluster, 3) <= 30, "the log is compacted while no voter lags");
+    cluster.isolate(2);
+    (0..100).for_each(|_| cluster.write(1, 1, 1));
+    assert!(log_length(&cluster, 1) <= 30 && log_length(&cluster, 3) >= 100);
+    cluster.isolate(1);
+    cluster.reconnect(2);
+    cluster.advance_until(SECOND * 3, |cluster| cluster.raft(2, 1).role() == Role::Leader);
+    cluster.write(2, 1, 1);
+}
+
+#[test]
+fn a_witness_compacts_its_log_when_the_voter_has_caught_up() {
+    let mut cluster = with_witness(7);
+    cluster.isolate(2);
+    (0..100).for_each(|_| cluster.write(1, 1, 1));
+    cluster.advance(SECOND * 2);
+    assert!(log_length(&cluster, 3) >= 100);
+    cluster.reconnect_all();
+    cluster.advance_until(SECOND * 4, |cluster| log_length(cluster, 3) <= 30);
+}
+
+#[test]
+fn a_witness_compacts_its_log_when_its_disk_is_full() {
+    let mut cluster = with_witness(7);
+    let disk = cluster.disk(3);
+    disk.set_capacity(disk.used() + 4 * MIB as u64);
+    cluster.isolate(2);
+    // Each write needs the witness for its majority.
+    (0..300).for_each(|_| cluster.write(1, 1, 50 * KIB));
+    assert!(log_length(&cluster, 3) < 200);
+}
+
+#[test]
+fn a_witness_compacts_its_log_under_a_leader_on_wire_version_6() {
+    let mut cluster = with_witness(6);
+    (0..100).for_each(|_| cluster.write(1, 1, 1));
+    assert!(log_length(&cluster, 3) <= 30);
+}
