@@ -28,7 +28,7 @@ for tool in promtool systemd-analyze; do
     fi
 done
 # Run the core's tests again, with engines instead of state machines that run on the core.
-RAFTYARD_TEST_ENGINES=1 step cargo test -p raftyard-runtime --locked --test core
+RAFTYARD_TEST_ENGINES=1 step cargo test -p raftyard-runtime --locked --test core -- --skip driver::
 # Test the beacon against Python members, using the binary that the tests built. Skipped with a message if Python is missing.
 step bash scripts/beacon.sh python target/debug/raftyard
 # The simulator must find these planted bugs, and must pass without them. One build serves both runs.

@@ -22,7 +22,7 @@ fn a_failed_write_latches_the_core_and_fails_all_requests() {
         sim.settle();
         assert_eq!((try_response(&response), sim.core_status().proposals), (unknown(Unknown::WalFailed), 0));
         assert!(matches!(&sim.notices[..], [Notice::WalFailed { .. }]), "{:?}", sim.notices);
-        assert!(sim.notices[0].to_string().contains("segment-"), "it names the file: {}", sim.notices[0]);
+        assert!(sim.notices[0].to_string().contains("segment-"), "the notice names the file: {}", sim.notices[0]);
         assert!(
             sim.notices[0].to_string().contains("check the disk"),
             "the notice includes a remedy: {}",

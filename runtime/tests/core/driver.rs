@@ -17,18 +17,18 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
-struct Nothing;
+struct NoOpMachine;
 
-impl StateMachine for Nothing {
+impl StateMachine for NoOpMachine {
     fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
 }
 
 /// A resolver that panics, to simulate a bug on the core's thread.
-struct Panics;
+struct PanickingResolver;
 
-impl Resolver for Panics {
+impl Resolver for PanickingResolver {
     fn address(&self, _: NodeId, _: CoreId) -> Option<SocketAddr> {
-        panic!("this test wants it");
+        panic!("injected panic");
     }
 }
 
@@ -40,7 +40,7 @@ fn run(dir: &Path, peers: Vec<NodeId>, resolver: Arc<dyn Resolver>) -> CoreRunni
         listen: (Ipv4Addr::LOCALHOST, 0).into(),
         resolver,
         pin: None,
-        machines: Arc::new(|_: GroupId| Nothing),
+        machines: Arc::new(|_: GroupId| NoOpMachine),
         mailbox_max: 16,
         mailbox_bytes_max: 1 << 20,
         connect_timeout: Duration::from_secs(1),
@@ -63,7 +63,7 @@ fn status() -> Mail {
 #[test]
 fn a_panicking_core_reports_the_panic_and_closes_its_mailbox() {
     let dir = temp_dir();
-    let core = run(dir.path(), vec![NodeId(2)], Arc::new(Panics));
+    let core = run(dir.path(), vec![NodeId(2)], Arc::new(PanickingResolver));
     let mailbox = Arc::clone(&core.mailbox);
     assert!(matches!(core.join(), Err(CoreLost::Panicked { core: CoreId(0) })));
     assert!(matches!(mailbox.send(status()), Err(SendError::Closed(_))), "a lost core must reject requests");
@@ -73,8 +73,8 @@ fn a_panicking_core_reports_the_panic_and_closes_its_mailbox() {
 /// the core.
 #[test]
 fn a_core_keeps_dialling_a_peer_whose_address_is_not_known_yet() {
-    struct Late(Mutex<mpsc::Sender<()>>, SocketAddr, AtomicU32);
-    impl Resolver for Late {
+    struct LateResolver(Mutex<mpsc::Sender<()>>, SocketAddr, AtomicU32);
+    impl Resolver for LateResolver {
         fn address(&self, _: NodeId, _: CoreId) -> Option<SocketAddr> {
             let _ = self.0.lock().expect("no panic").send(());
             (self.2.fetch_add(1, Ordering::Relaxed) >= 2).then_some(self.1)
@@ -82,15 +82,15 @@ fn a_core_keeps_dialling_a_peer_whose_address_is_not_known_yet() {
     }
     let dir = temp_dir();
     let peer = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let (asked, questions) = mpsc::channel();
-    let late = Late(Mutex::new(asked), peer.local_addr().expect("bound"), AtomicU32::new(0));
-    let core = run(dir.path(), vec![NodeId(2)], Arc::new(late));
+    let (on_lookup, lookups) = mpsc::channel();
+    let resolver = LateResolver(Mutex::new(on_lookup), peer.local_addr().expect("bound"), AtomicU32::new(0));
+    let core = run(dir.path(), vec![NodeId(2)], Arc::new(resolver));
     for _ in 0..3 {
-        questions.recv_timeout(Duration::from_secs(60)).expect("the core asks again");
+        lookups.recv_timeout(Duration::from_secs(60)).expect("the core retries the lookup");
     }
     peer.accept().expect("the core dials as soon as the peer is known");
     core.shut_down();
-    core.join().expect("not lost");
+    core.join().expect("the core stops cleanly");
 }
 
 #[test]
@@ -101,10 +101,10 @@ fn a_core_stops_despite_open_connections_and_an_unresponsive_peer() {
     let peers = BTreeMap::from([(NodeId(2), silent.local_addr().expect("bound"))]);
     let core = run(dir.path(), vec![NodeId(2)], Arc::new(peers));
     let (dialled, _) = silent.accept().expect("the core dials");
-    let into = std::net::TcpStream::connect(core.address).expect("the core accepts");
+    let inbound = std::net::TcpStream::connect(core.address).expect("the core accepts");
     core.shut_down();
-    core.join().expect("not lost");
-    drop((dialled, into));
+    core.join().expect("the core stops cleanly");
+    drop((dialled, inbound));
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_stopped_core_frees_its_port() {
     let core = run(dir.path(), Vec::new(), Arc::new(BTreeMap::new()));
     let address = core.address;
     core.shut_down();
-    core.join().expect("not lost");
+    core.join().expect("the core stops cleanly");
     TcpListener::bind(address).expect("the port is free again");
 }
 
@@ -139,9 +139,9 @@ fn a_core_survives_a_flood_of_short_connections() {
     for client in clients {
         client.join().expect("a client does not panic");
     }
-    let (reply, answer) = oneshot::channel();
-    core.mailbox.send(Mail::Status { group: GroupId(1), reply }).expect("the core lives");
-    assert_eq!(answer.recv().expect("the core replies"), Err(Unavailable::NoSuchGroup));
+    let (reply, response) = oneshot::channel();
+    core.mailbox.send(Mail::Status { group: GroupId(1), reply }).expect("the core is running");
+    assert_eq!(response.recv().expect("the core replies"), Err(Unavailable::NoSuchGroup));
     core.shut_down();
-    core.join().expect("not lost");
+    core.join().expect("the core stops cleanly");
 }

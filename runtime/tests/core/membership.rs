@@ -30,7 +30,7 @@ fn a_membership_change_is_rejected_while_another_is_in_progress() {
     let index = sim.status(1).expect("the group exists").configuration_index;
     let second = change(&mut sim, MemberChange::Remove(LEARNER.replica));
     assert_eq!(second.try_recv(), Ok(Err(ChangeError::NotChanged(NotChanged::Pending { index }))));
-    assert!(first.try_recv().is_err(), "it is not durable yet");
+    assert!(first.try_recv().is_err(), "the request is not durable yet");
     sim.hold_disk = false;
     sim.settle();
     assert_eq!(first.try_recv(), Ok(Ok(Changed { index })));

@@ -13,7 +13,7 @@ fn a_proposal_is_applied_and_acknowledged() {
     sim.create_group(1, 1).expect("a new group");
     let response = sim.propose(1, b"hello");
     sim.settle();
-    let applied = try_response(&response).expect("the request has completed").expect("applied");
+    let applied = try_response(&response).expect("the request has completed").expect("the request succeeds");
     assert_eq!((applied.term, &applied.response[..]), (Term(1), &b"hello"[..]));
     let status = sim.status(1).expect("the group exists");
     assert_eq!((status.role, status.applied_index), (RoleName::Leader, applied.index));

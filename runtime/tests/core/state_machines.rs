@@ -78,7 +78,7 @@ pub(crate) fn a_panic_while_dropping_a_state_machine_does_not_stop_the_core() {
     let removed = sim.force_remove(1);
     sim.settle();
     assert_eq!(removed.try_recv().expect("the request has completed"), Ok(()));
-    sim.create_group(2, 1).expect("in its place");
+    sim.create_group(2, 1).expect("the core still creates groups");
     // The first state machine was destroyed. The second is only dropped, together with its core.
     sim.machines.panic_on_next_drop();
     sim.restart();

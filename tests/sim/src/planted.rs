@@ -29,12 +29,11 @@ macro_rules! found_by_tests {
 found_by_tests! {
     "raft/tests/integration/random_schedules/mod.rs": BoundIgnored AmnesiaVotes RaisedTooEarly;
     "raft/tests/integration/leases.rs": ReadByOldRound ReadJoinsEarlier LeaseAfterTransfer;
-    "runtime/tests/core/late.rs": AgreementFromBefore FirstCoreNotTold AgreedWithOtherCores HeardBeforeItCame ToAndFro;
-    "runtime/tests/core/cores.rs": AnsweredBeforeOut InstalledOvertaken ReplacedCopied;
-    "runtime/tests/core/returning.rs": AnswerBeforeCover DigestAcknowledges;
-    "runtime/tests/core/standing.rs": MembersOfOldLog PlaceNotFree HelpNotAwaited AnsweredOnce CutUnderSnapshot
-        WaitForgotten NoneForEver LateSnapshotHeard OfferedAtOnce UncommittedStay EndNotContained MoveAwaited
-        SameReplacement OpenedTwice HandedToFailed RemovedStays LearnerNotTold;
+    "runtime/tests/core/planted.rs": AgreementFromBefore FirstCoreNotTold AgreedWithOtherCores HeardBeforeItCame
+        ToAndFro AnsweredBeforeOut InstalledOvertaken ReplacedCopied AnswerBeforeCover DigestAcknowledges
+        MembersOfOldLog PlaceNotFree HelpNotAwaited AnsweredOnce CutUnderSnapshot WaitForgotten NoneForEver
+        LateSnapshotHeard OfferedAtOnce UncommittedStay EndNotContained MoveAwaited SameReplacement OpenedTwice
+        HandedToFailed RemovedStays LearnerNotTold;
     "storage/tests/integration/moves.rs": MovedOutEarly BothReplicas CopyCounts RemovalForgotten;
     "storage/tests/integration/redistribution.rs": CopiedEarly PeersLeftBehind;
     "storage/tests/integration/checkpoints.rs": CheckpointEndsEarly CheckpointNamedEarly;

@@ -33,7 +33,7 @@ fn other_groups_overtake_a_greedy_group_whose_order_is_preserved() {
     for _ in 0..turns {
         sim.turn();
     }
-    assert!(try_response(&light).is_some(), "it is in the first batch");
+    assert!(try_response(&light).is_some(), "the light proposal is in the first batch");
     assert!(
         greedy.iter().skip(10 * turns).all(|response| try_response(response).is_none()),
         "the others have not had their turn"
@@ -76,7 +76,7 @@ fn a_greedy_group_gets_only_its_share_of_a_batch() {
         sim.turn();
     }
     let before = completed(&greedy);
-    assert!((5..15).contains(&before), "{before} of the greedy one's were written with it or before it");
+    assert!((5..15).contains(&before), "{before} greedy proposals completed no later than the light proposal");
     sim.settle();
     assert_eq!(sim.applied(1).len(), 30);
 }

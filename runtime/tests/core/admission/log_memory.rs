@@ -40,7 +40,11 @@ fn a_log_larger_than_memory_does_not_cause_overload() {
     sim.restart();
     sim.advance(Duration::from_secs(1));
     let after = sim.status(1).expect("the group exists");
-    assert_eq!(after.applied_index, before.applied_index.next(), "all of it, and the empty entry of a new term");
+    assert_eq!(
+        after.applied_index,
+        before.applied_index.next(),
+        "the whole log is replayed, plus the empty entry of the new term"
+    );
     assert!(sim.core().replica(GroupId(1)).expect("the group exists").log_bytes() <= config.log_bytes_max);
 }
 
@@ -82,7 +86,7 @@ fn fully_replicated_entries_leave_memory_at_once_and_others_gradually() {
 pub(crate) fn groups_without_a_majority_do_not_exhaust_the_log_memory() {
     let mut cluster = SimCluster::with_config(3, |config| config.log_bytes_max = 100_000);
     let groups = groups_on_core(0, 11);
-    let (healthy, others) = groups.split_first().expect("many");
+    let (healthy, others) = groups.split_first().expect("there are 11 groups");
     for &group in &groups {
         let nodes = if group == *healthy { 1..=3 } else { 1..=2 };
         let configuration = Configuration::new(nodes.clone().map(member).collect()).expect("distinct nodes");
@@ -109,7 +113,7 @@ pub(crate) fn groups_without_a_majority_do_not_exhaust_the_log_memory() {
     let written = propose(&mut cluster, *healthy);
     cluster.advance(Duration::from_millis(50));
     let written = written.try_recv().expect("the request has completed");
-    assert!(written.is_ok(), "two of its three replicas live: {written:?}");
+    assert!(written.is_ok(), "the group has a majority: {written:?}");
     // The groups keep the proposals on disk, and commit them once they have a majority again.
     cluster.start(NodeId(2));
     cluster.advance(Duration::from_secs(2));

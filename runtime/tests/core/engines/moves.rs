@@ -22,7 +22,10 @@ fn an_engine_failure_during_a_move_leaves_the_group_failed_on_its_old_core() {
     node.settle();
     let moved = node.move_group(home, other_core);
     node.settle();
-    assert!(moved.try_recv().is_err() && node.core(home).replica(GROUP).is_some(), "it runs until its engine is idle");
+    assert!(
+        moved.try_recv().is_err() && node.core(home).replica(GROUP).is_some(),
+        "the replica runs until its engine is idle"
+    );
     node.hold_jobs = false;
     node.advance(Duration::from_secs(10));
     assert!(pending.try_recv().expect("the request has completed").is_err());
@@ -51,7 +54,8 @@ fn a_replica_that_moved_away_is_not_replaced_in_its_old_slot() {
     let moved = node.move_group(home, other_core);
     node.settle();
     let moved = moved.try_recv();
-    let other = (2..).map(GroupId).find(|&group| core_of(group, 2) == core_of(GROUP, 2)).expect("there are many");
+    let other =
+        (2..).map(GroupId).find(|&group| core_of(group, 2) == core_of(GROUP, 2)).expect("the core has more groups");
     node.create_group(other, &[1]);
     node.cluster.jobs.push_back(open_job);
     node.settle();

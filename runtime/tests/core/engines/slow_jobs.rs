@@ -39,7 +39,7 @@ fn the_backlog_of_a_slow_engine_does_not_exhaust_the_log_memory() {
     let other = sim.propose(2, b"x");
     sim.hold_jobs = false;
     sim.settle();
-    assert!(try_response(&other).expect("it was taken").is_ok());
+    assert!(try_response(&other).expect("the request has completed").is_ok());
     assert_eq!(sim.applied(1).len(), 150, "evicted entries were read from disk");
     // The oldest proposals have timed out.
     assert!(try_response(&responses[0]).expect("the request has completed").is_err());
@@ -59,7 +59,7 @@ fn a_removed_group_can_be_recreated_only_after_its_engine_has_closed() {
     assert!(try_response(&pending).expect("the proposal has failed").is_err());
     sim.hold_jobs = false;
     sim.settle();
-    removed.try_recv().expect("the request has completed").expect("removed");
+    removed.try_recv().expect("the request has completed").expect("the removal succeeds");
     sim.join_group(1, 2).expect("the old engine has released its files");
     assert!(sim.core().replica(GroupId(1)).is_some());
 }
@@ -187,7 +187,7 @@ fn a_core_sleeps_while_engines_are_opened() {
     for _ in 0..10 {
         sim.turn();
     }
-    assert!(!sim.core().has_work(), "it can do nothing before an engine is open");
+    assert!(!sim.core().has_work(), "the core is idle until an engine is open");
     sim.hold_jobs = false;
     sim.settle();
     assert_eq!(created.try_recv().expect("the request has completed"), Ok(Vec::new()));

@@ -15,7 +15,7 @@ fn a_creation_fails_if_its_engine_does_not_open_and_can_be_repeated() {
     let failed = sim.create_groups(vec![group_config(1, &[1])]);
     sim.advance(ENGINE_WAIT);
     assert_eq!(
-        failed.try_recv().expect("the request has completed").expect("it runs")[0].error,
+        failed.try_recv().expect("the request has completed").expect("the core is running")[0].error,
         CreateGroupError::Overloaded
     );
     let created = sim.create_groups(vec![group_config(1, &[1])]);

@@ -111,6 +111,11 @@ impl SingleCore {
         self.cluster.disk_writes
     }
 
+    /// Returns the index after which a group's log starts.
+    pub(crate) fn base_index(&self, group: u64) -> LogIndex {
+        self.core().replica(GroupId(group)).expect("the replica is running").base().position.index
+    }
+
     /// Returns the commands in a group's state machine.
     pub(crate) fn applied(&self, group: u64) -> Vec<Bytes> {
         self.machines.commands(GroupId(group))

@@ -65,7 +65,10 @@ pub(crate) fn only_heartbeats_sent_after_a_coalescing_agreement_count() {
         cluster.advance(Duration::from_millis(1));
         let raft = cluster.cores[&addr].replica(groups[0]).expect("the node is the leader");
         acked = raft.peers().next().expect("one follower").acked;
-        assert!(acked <= reset || acked >= agreed, "{acked:?} counts, and the agreement came at {agreed:?}");
+        assert!(
+            acked <= reset || acked >= agreed,
+            "a heartbeat of {acked:?} counted before the agreement at {agreed:?}"
+        );
     }
     assert!(acked > agreed, "later heartbeats count");
 }

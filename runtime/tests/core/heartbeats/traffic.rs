@@ -52,7 +52,7 @@ fn heartbeats_use_a_separate_connection() {
     assert!(!cluster.delays.holds_frame(from, to, FrameKind::Heartbeats), "heartbeats wait behind the append");
     cluster.delays.start(from, to, Traffic::Heartbeats);
     cluster.advance(Duration::from_millis(20));
-    assert!(cluster.delays.holds_frame(from, to, FrameKind::Heartbeats), "they do go from this core to that one");
+    assert!(cluster.delays.holds_frame(from, to, FrameKind::Heartbeats), "this route carries heartbeats");
 }
 
 #[test]
@@ -87,11 +87,11 @@ fn a_restarted_follower_finds_its_leader_without_any_writes() {
     let (mode, query, reply) = (ReadMode::Follower, Bytes::new(), oneshot::channel().0);
     cluster.input((follower, CoreId(0)), Input::Mail(Mail::Read { group, mode, query, reply }));
     cluster.advance(Duration::from_millis(60));
-    assert!(cluster.cores[&(follower, CoreId(0))].replica(group).is_none(), "it failed there");
+    assert!(cluster.cores[&(follower, CoreId(0))].replica(group).is_none(), "the replica must have failed");
     let mail = Mail::Restart { group, reply: oneshot::channel().0 };
     cluster.input((follower, CoreId(0)), Input::Mail(mail));
     cluster.advance(Duration::from_secs(1));
-    let replica = cluster.cores[&(follower, CoreId(0))].replica(group).expect("it was restarted");
+    let replica = cluster.cores[&(follower, CoreId(0))].replica(group).expect("the replica was restarted");
     assert_eq!(replica.leader().map(|member| member.node), Some(leader));
     assert_eq!(cluster.leader(group), before);
 }

@@ -67,7 +67,7 @@ fn a_restarted_node_gradually_regains_the_groups_that_it_led() {
     cluster.advance(Duration::from_millis(1_050));
     let soon = led_by(&cluster, 1);
     // Two nodes with two cores each transfer fifty groups per second and core.
-    assert!((50..=220).contains(&soon), "{soon} came back in a second");
+    assert!((50..=220).contains(&soon), "{soon} groups returned within a second");
     cluster.advance(Duration::from_secs(2));
     assert_eq!(changed(&cluster, &before), 0);
     assert_eq!(for_others(&mut cluster), 0);
@@ -87,9 +87,9 @@ fn a_flapping_node_waits_longer_for_its_groups_each_time() {
         cluster.start(NodeId(1));
         // Subtract the time that the node was down and needed to reconnect.
         cluster.advance(backoff - Duration::from_millis(600));
-        assert_eq!(led_by(&cluster, 1), 0, "it waits for {backoff:?}");
+        assert_eq!(led_by(&cluster, 1), 0, "the node must wait for {backoff:?}");
         cluster.advance(Duration::from_secs(2));
-        assert_eq!(led_by(&cluster, 1), all, "it has waited for {backoff:?}");
+        assert_eq!(led_by(&cluster, 1), all, "the node has waited for {backoff:?}");
     }
 }
 
@@ -100,7 +100,7 @@ fn the_groups_of_a_node_that_stays_down_are_spread_over_the_other_nodes() {
     cluster.advance(Duration::from_secs(1));
     let elected = leaders(&cluster);
     cluster.advance(Duration::from_secs(5));
-    assert_eq!(changed(&cluster, &elected), 0, "it may be back soon");
+    assert_eq!(changed(&cluster, &elected), 0, "the node may return soon");
     // Node 1 leads all groups until node 3 is healthy again.
     cluster.kill(NodeId(3));
     cluster.start(NodeId(3));
@@ -144,7 +144,11 @@ fn the_preferred_leader_persists_across_restarts() {
         cluster.start(NodeId(node));
         cluster.advance(Duration::from_secs(1));
     });
-    assert_ne!(cluster.leader(group).map(|(leader, _)| leader), Some(preferred), "the others did not wait for it");
+    assert_ne!(
+        cluster.leader(group).map(|(leader, _)| leader),
+        Some(preferred),
+        "the other nodes do not wait for the preferred leader"
+    );
     cluster.advance(HEALTHY_AFTER + Duration::from_millis(100));
     assert_eq!(cluster.leader(group).map(|(leader, _)| leader), Some(preferred));
 }
@@ -164,7 +168,7 @@ fn a_busy_group_is_transferred_after_a_delay_despite_its_proposals() {
         let response = cluster.propose(to, group);
         cluster.advance(Duration::from_millis(1));
         match response.try_recv().expect("the request has completed") {
-            Ok(_) => assert!(cluster.now.since(start) < HEALTHY_AFTER * 7, "it is never handed over"),
+            Ok(_) => assert!(cluster.now.since(start) < HEALTHY_AFTER * 7, "the leadership was never transferred"),
             Err(rejected) => {
                 assert_eq!(rejected, ProposeError::NotProposed(NotProposed::NotLeader { leader: Some(first) }));
                 break;
@@ -201,7 +205,10 @@ fn a_proposal_during_a_transfer_learns_the_new_leader() {
     cluster.transfer(leader, group, to);
     let response = cluster.propose(leader, group);
     cluster.advance(Duration::from_millis(150));
-    assert!(response.try_recv().is_err() && !cluster.cores[&addr].has_work(), "it waits, and costs nothing");
+    assert!(
+        response.try_recv().is_err() && !cluster.cores[&addr].has_work(),
+        "the proposal waits without keeping the core busy"
+    );
     cluster.advance(Duration::from_millis(100));
     assert!(response.try_recv().expect("the request has completed").is_ok());
 }

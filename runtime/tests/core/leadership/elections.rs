@@ -15,7 +15,7 @@ fn new_groups_elect_evenly_spread_leaders_immediately() {
     cluster.advance(Duration::from_millis(50));
     let leaders: Vec<_> = (1..=900).filter_map(|group| cluster.leader(GroupId(group))).collect();
     assert_eq!(leaders.len(), 900);
-    assert!(leaders.iter().all(|(_, term)| *term == Term(1)), "none had to try again");
+    assert!(leaders.iter().all(|(_, term)| *term == Term(1)), "no group needed a second election");
     let first = leaders.iter().filter(|(node, _)| *node == NodeId(1)).count();
     assert!((300..600).contains(&first), "node 1 leads {first} of 900");
 }
@@ -167,5 +167,5 @@ fn groups_without_leaders_campaign_a_few_at_a_time() {
         assert!(now <= before + CAMPAIGNS_MAX, "{} more campaign at once", now - before);
         before = now;
     }
-    assert_eq!(before, 4_000, "each had its turn");
+    assert_eq!(before, 4_000, "every group has campaigned");
 }

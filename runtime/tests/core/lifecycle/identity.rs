@@ -26,7 +26,7 @@ fn create(cluster: &mut SimCluster, node: u64, replicas: [u64; 3]) {
     let members = (1..).zip(replicas).map(|(node, id)| Member { replica: ReplicaId(id), node: NodeId(node) });
     let configuration = Configuration::new(members.collect()).expect("distinct members");
     let config = GroupConfig { group: GROUP, configuration, preferred_leader: Some(NodeId(1)) };
-    call(cluster, node, |reply| Mail::CreateGroup { config, reply }).expect("it is new");
+    call(cluster, node, |reply| Mail::CreateGroup { config, reply }).expect("the group is new");
 }
 
 fn write(cluster: &mut SimCluster, commands: usize) -> LogIndex {
@@ -34,7 +34,13 @@ fn write(cluster: &mut SimCluster, commands: usize) -> LogIndex {
     let (leader, _) = cluster.leader(GROUP).expect("a leader");
     let proposed: Vec<_> = (0..commands).map(|_| cluster.propose(leader, GROUP)).collect();
     cluster.advance(Duration::from_millis(100));
-    proposed.last().expect("a command").try_recv().expect("the request has completed").expect("applied").index
+    proposed
+        .last()
+        .expect("a command")
+        .try_recv()
+        .expect("the request has completed")
+        .expect("the request succeeds")
+        .index
 }
 
 fn failure(cluster: &SimCluster, node: u64) -> Option<String> {
@@ -43,7 +49,7 @@ fn failure(cluster: &SimCluster, node: u64) -> Option<String> {
 }
 
 fn applied(cluster: &SimCluster, node: u64) -> LogIndex {
-    cluster.cores[&cluster.core_hosting(NodeId(node), GROUP)].replica(GROUP).expect("it runs").applied()
+    cluster.cores[&cluster.core_hosting(NodeId(node), GROUP)].replica(GROUP).expect("the core is running").applied()
 }
 
 fn restart(cluster: &mut SimCluster, node: u64, wire_version: u8) {
@@ -56,12 +62,13 @@ fn restart(cluster: &mut SimCluster, node: u64, wire_version: u8) {
 fn assert_leftover_is_stopped(cluster: &mut SimCluster, compacts: bool) {
     cluster.kill(NodeId(3));
     for node in [1, 2] {
-        call(cluster, node, |reply| Mail::RemoveGroup { group: GROUP, anyway: true, reply }).expect("it has the group");
+        call(cluster, node, |reply| Mail::RemoveGroup { group: GROUP, anyway: true, reply })
+            .expect("the node has the group");
     }
     [2, 1].into_iter().for_each(|node| create(cluster, node, [11, 12, 3]));
     let index = write(cluster, 20);
     for node in [1, 2].into_iter().filter(|_| compacts) {
-        call(cluster, node, |reply| Mail::Compact { group: GROUP, index, reply }).expect("it is applied");
+        call(cluster, node, |reply| Mail::Compact { group: GROUP, index, reply }).expect("the index is applied");
     }
     cluster.start(NodeId(3));
     cluster.advance(SECOND * 2);
@@ -113,7 +120,7 @@ fn a_removed_learner_is_notified_without_waiting_for_a_timeout() {
         call(&mut cluster, 1, |reply| Mail::ChangeMembership { group: GROUP, changes, context, reply })
             .expect("the node is the leader");
     }
-    let status = call(&mut cluster, 3, |reply| Mail::Status { group: GROUP, reply }).expect("it has the group");
+    let status = call(&mut cluster, 3, |reply| Mail::Status { group: GROUP, reply }).expect("the node has the group");
     assert_eq!((status.leader, status.configuration.node_of(ReplicaId(3))), (None, None));
 }
 
@@ -124,7 +131,8 @@ fn replicas_excluded_by_a_forced_membership_cannot_override_the_survivor() {
     write(&mut cluster, 5);
     [1, 2].into_iter().for_each(|node| cluster.kill(NodeId(node)));
     cluster.advance(SECOND);
-    call(&mut cluster, 3, |reply| Mail::ForceMembership { group: GROUP, learners: Vec::new(), reply }).expect("forced");
+    call(&mut cluster, 3, |reply| Mail::ForceMembership { group: GROUP, learners: Vec::new(), reply })
+        .expect("the membership is forced");
     // The old majority returns behind a partition, and reaches a higher term than the survivor.
     cluster.network.blocked_receiver = Some(cluster.core_hosting(NodeId(3), GROUP));
     for _ in 0..3 {

@@ -51,7 +51,8 @@ fn removed_groups_free_their_disk_space() {
 fn assert_learns_of_missed_removal(demoted: &[NodeId], deadline: Duration) {
     let (mut cluster, group, [leader, absent, _]) = three_replicas();
     for node in demoted {
-        change_members(&mut cluster, leader, group, vec![MemberChange::Demote(ReplicaId(node.0))]).expect("all live");
+        change_members(&mut cluster, leader, group, vec![MemberChange::Demote(ReplicaId(node.0))])
+            .expect("all nodes are running");
     }
     cluster.kill(absent);
     let removal = vec![MemberChange::Remove(ReplicaId(absent.0))];

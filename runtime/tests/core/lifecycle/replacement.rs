@@ -23,7 +23,7 @@ fn an_unsolicited_replacement_reply_creates_no_replica() {
     let mut sim = SingleCore::new(config());
     let link = sim.connect_peer(Purpose::Messages);
     (0..4).for_each(|token| sim.receive(link, &frames::replacement_reply(token, 7)));
-    assert_eq!(replica(&mut sim), None, "it never had one");
+    assert_eq!(replica(&mut sim), None, "the node never had a replica");
     sim.create_group_with(1, &[1, 2]).expect("a new group");
     (0..4).for_each(|token| sim.receive(link, &frames::replacement_reply(token, 7)));
     assert_eq!(replica(&mut sim), Some(ReplicaId(1)), "the existing replica is intact");
@@ -85,7 +85,7 @@ fn a_crash_leaves_the_old_replica_or_the_new_one() {
     sim.join_group(1, 3).expect("a new replica");
     sim.hold_disk = true;
     sim.receive(link, &frames::replacement_reply(FIRST_TOKEN, 5));
-    assert_eq!(replica(&mut sim), None, "neither is there before that is durable");
+    assert_eq!(replica(&mut sim), None, "neither replica runs before the replacement is durable");
     sim.hold_disk = false;
     sim.restart();
     assert!(matches!(replica(&mut sim), Some(ReplicaId(3 | 6))));
@@ -139,7 +139,7 @@ pub(crate) fn a_state_machine_is_closed_before_its_replacement_opens() {
     let removed = sim.force_remove(1);
     sim.settle();
     assert_eq!(removed.try_recv().expect("the request has completed"), Ok(()));
-    sim.join_group(1, 7).expect("it comes back, with the same files");
+    sim.join_group(1, 7).expect("a new replica can use the same files");
 }
 
 /// The state machine of a replacement replica reports an impossible log position.

@@ -20,7 +20,7 @@ fn write(sim: &mut SingleCore, group: u64, commands: &[&str]) {
     for command in commands {
         let response = sim.propose(group, command.as_bytes());
         sim.settle();
-        try_response(&response).expect("the request has completed").expect("applied");
+        try_response(&response).expect("the request has completed").expect("the request succeeds");
     }
 }
 
@@ -40,7 +40,7 @@ fn a_restarted_group_keeps_its_data_and_resumes_serving() {
     write(&mut sim, 1, &["a", "b"]);
     assert_eq!(sim.restart_group(1), Some(Err(RestartError::NotFailed)));
     fail(&mut sim, 1);
-    let failed = failure(&mut sim, 1).expect("it failed");
+    let failed = failure(&mut sim, 1).expect("the group has failed");
     assert_eq!((failed.index.0, failed.times), (4, 1), "{failed:?}");
     assert!(failed.reason.contains("injected panic"), "{failed:?}");
     write(&mut sim, 2, &["elsewhere"]);
@@ -65,7 +65,7 @@ fn an_entry_that_fails_after_every_restart_is_reported() {
     sim.settle();
     assert!(responses.iter().all(|response| try_response(response).expect("the request has completed").is_err()));
     for times in 1..4 {
-        let failed = failure(&mut sim, 1).expect("it failed");
+        let failed = failure(&mut sim, 1).expect("the group has failed");
         assert_eq!((failed.index.0, failed.times), (4, times));
         assert_eq!(sim.restart_group(1), Some(Ok(())));
         sim.advance(ELECTED);

@@ -32,7 +32,7 @@ fn a_move_preserves_leadership_and_pending_proposals() {
         }
     }
     node.settle();
-    moved.try_recv().expect("the request has completed").expect("moved");
+    moved.try_recv().expect("the request has completed").expect("the move succeeds");
     assert!(node.hosts(other_core) && !node.hosts(home));
     let raft = node.core(other_core).replica(GROUP).expect("the group exists");
     assert_eq!((raft.role(), raft.term()), (Role::Leader, term), "the move needs no election");
@@ -53,7 +53,7 @@ fn a_move_preserves_leadership_and_pending_proposals() {
     assert_eq!(node.applied(), applied);
     let back = node.move_group(home, home);
     node.settle();
-    back.try_recv().expect("the request is forwarded and gets a reply").expect("moved");
+    back.try_recv().expect("the request is forwarded and gets a reply").expect("the move succeeds");
     assert!(node.hosts(home) && !node.hosts(other_core));
 }
 
@@ -154,10 +154,10 @@ pub(crate) fn a_snapshot_that_completes_during_a_move_is_in_the_new_log() {
         let rest = frames::snapshot_chunk(4000, &[b'7'; 4000]);
         node.input(home, Input::Bytes { link, bytes: &rest });
         node.receive(home, link, &frames::snapshot_end(8000, crc32c::crc32c(&[b'7'; 8000])));
-        moved.try_recv().expect("the request has completed").expect("moved");
+        moved.try_recv().expect("the request has completed").expect("the move succeeds");
         node.restart();
         node.settle();
-        let raft = node.core(other_core).replica(GROUP).expect("it moved");
+        let raft = node.core(other_core).replica(GROUP).expect("the group has moved");
         assert_eq!((raft.limit(), raft.applied()), (DiskLoss::None, LogIndex(70)), "batches of {batch_groups_max}");
         assert_eq!(node.machines.commands(GROUP).concat().len(), 8000);
     }
@@ -192,10 +192,12 @@ fn replace_entries_during_a_move(steps: usize) {
     }
     let bytes = append(2, LogPosition { index: LogIndex(2), term: Term(1) }, 3);
     node.receive(home, link, &bytes);
-    moved.try_recv().expect("the request has completed").expect("moved");
+    moved.try_recv().expect("the request has completed").expect("the move succeeds");
     let terms = |node: &TwoCores| {
-        let raft = node.core(other_core).replica(GROUP).expect("it moved");
-        (1..=raft.last().index.0).map(|index| raft.entry_term(LogIndex(index)).expect("it has it").0).collect()
+        let raft = node.core(other_core).replica(GROUP).expect("the group has moved");
+        (1..=raft.last().index.0)
+            .map(|index| raft.entry_term(LogIndex(index)).expect("the entry is in the log").0)
+            .collect()
     };
     let terms_in_log: Vec<u64> = terms(&node);
     assert!(

@@ -31,7 +31,7 @@ fn fail_during_a_move(node: &mut TwoCores) {
     let (reply, restarted) = oneshot::channel();
     node.input(home, Input::Mail(Mail::Restart { group: GROUP, reply }));
     while node.turn(home) | node.complete_next_io(home) {}
-    restarted.try_recv().expect("the request has completed").expect("restarted");
+    restarted.try_recv().expect("the request has completed").expect("the restart succeeds");
 }
 
 /// Returns the acknowledged commands, the commands that survive a power failure, and whether the group moved.

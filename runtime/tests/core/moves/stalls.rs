@@ -77,13 +77,13 @@ fn move_to_a_disk_that_hangs(turns: usize) -> bool {
     let (reply, unhealthy) = oneshot::channel();
     cluster.input(home, Input::Mail(Mail::StatusQuery { only: Only::Unhealthy, reply }));
     cluster.advance(Duration::from_millis(1));
-    assert_eq!(unhealthy.try_recv(), Ok(Ok(Vec::new())), "nothing is wrong with a group that moves");
+    assert_eq!(unhealthy.try_recv(), Ok(Ok(Vec::new())), "a moving group is healthy");
     cluster.advance(Duration::from_millis(1_100));
     let pending = waiting.iter().filter(|response| response.try_recv() == Err(oneshot::TryRecvError::Empty)).count();
     assert_eq!(pending, 0, "of {} proposals have no reply, {turns} turns after the move started", waiting.len());
     cluster.resume_disk();
     cluster.advance(Duration::from_millis(50));
-    assert_eq!(moved.try_recv(), Ok(Ok(())), "it gets there as soon as it can");
+    assert_eq!(moved.try_recv(), Ok(Ok(())), "the move completes when the disk resumes");
     assert!(write_commands(&mut cluster, group, 5) > 0, "the group resumes serving");
     is_paused
 }

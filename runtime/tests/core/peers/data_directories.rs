@@ -15,11 +15,15 @@ use std::time::Duration;
 fn a_node_whose_directory_was_replaced_cannot_create_groups() {
     let mut sim = SingleCore::new(config());
     sim.create_group_with(1, &[1, 2]).expect("no peer has rejected this node yet");
-    sim.create_group(2, 1).expect("it concerns no other node");
+    sim.create_group(2, 1).expect("a new group");
     sim.reject_handshakes(Refusal::Store);
-    assert_eq!(sim.status(1).expect("the group exists").role, RoleName::Lost, "it may have voted in this group");
+    assert_eq!(
+        sim.status(1).expect("the group exists").role,
+        RoleName::Lost,
+        "the lost replica may have voted in this group"
+    );
     assert_eq!(sim.status(2).expect("the group exists").role, RoleName::Leader);
-    let error = sim.create_group_with(3, &[1, 2]).expect_err("the peer may have this one, too");
+    let error = sim.create_group_with(3, &[1, 2]).expect_err("the node may have had this group before");
     assert_eq!(error, CreateGroupError::Forgetful { group: GroupId(3) });
 }
 
@@ -35,7 +39,11 @@ fn a_failed_group_is_also_marked_lost_when_a_peer_reports_another_directory() {
     sim.reject_handshakes(Refusal::Store);
     sim.machines.claim_index(0);
     assert_eq!(sim.restart_group(1), Some(Ok(())));
-    assert_eq!(sim.status(1).expect("the group exists").role, RoleName::Lost, "it may have voted in this group");
+    assert_eq!(
+        sim.status(1).expect("the group exists").role,
+        RoleName::Lost,
+        "the lost replica may have voted in this group"
+    );
 }
 
 /// The creation was requested before the peer's report, and no other node can have had a replica of the group.
@@ -49,7 +57,7 @@ fn a_replaced_directory_does_not_affect_a_single_replica_group_being_created() {
     sim.reject_handshakes(Refusal::Store);
     sim.hold_disk = false;
     sim.advance(Duration::from_millis(500));
-    assert_eq!(created.try_recv().expect("the request has completed").expect("taken"), []);
+    assert_eq!(created.try_recv().expect("the request has completed").expect("the request was accepted"), []);
     assert_eq!(sim.status(1).expect("the group exists").role, RoleName::Leader);
 }
 
@@ -57,7 +65,7 @@ fn a_replaced_directory_does_not_affect_a_single_replica_group_being_created() {
 #[test]
 fn a_group_with_commands_is_kept_when_a_peer_reports_another_directory() {
     let mut sim = SingleCore::new(config());
-    sim.create_group(1, 1).expect("created");
+    sim.create_group(1, 1).expect("a new group");
     sim.advance(Duration::from_millis(300));
     let written = sim.propose(1, b"kept");
     let changes = vec![MemberChange::AddLearner(Member { replica: ReplicaId(2), node: NodeId(2) })];
@@ -120,7 +128,7 @@ fn a_peer_with_an_older_directory_is_rejected_despite_a_higher_startup_number() 
 #[test]
 fn a_node_stops_communicating_when_its_directory_is_reported_outdated() {
     let mut sim = SingleCore::new(CoreConfig { start: 5, ..config() });
-    sim.create_group(1, 1).expect("created");
+    sim.create_group(1, 1).expect("a new group");
     sim.reject_handshakes(Refusal::Outdated(4));
     assert!(!sim.notices.iter().any(Notice::is_fatal), "the rejection concerns an earlier startup");
     // The node reconnects after a while.

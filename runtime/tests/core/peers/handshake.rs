@@ -35,7 +35,7 @@ fn connect(sim: &mut SingleCore, hello: &[u8]) -> Result<LinkId, Refusal> {
 #[test]
 fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
     let mut sim = SingleCore::new(CoreConfig { peers: vec![PEER], ..config() });
-    let link = connect(&mut sim, &hello(5)).expect("it is a peer");
+    let link = connect(&mut sim, &hello(5)).expect("the node is a peer");
     sim.input(Input::Mail(Mail::Retire { node: PEER }));
     sim.settle();
     assert!(sim.peer().closed.contains(&link));

@@ -25,7 +25,8 @@ fn a_read_does_not_advance_the_indexes_of_another_group() {
     for node in [1, 2, 3].map(NodeId) {
         let reads = [long, short].map(|group| cluster.read(node, group, ReadMode::Follower));
         cluster.advance(Duration::from_millis(50));
-        let seen = reads.map(|read| read.try_recv().expect("the request has completed").expect("served").index);
+        let seen =
+            reads.map(|read| read.try_recv().expect("the request has completed").expect("the read succeeds").index);
         assert_eq!(seen, [LogIndex(51), LogIndex(1)], "on node {node}");
     }
     assert_eq!(indexes(&cluster, short), [(LogIndex(1), LogIndex(1)); 3]);

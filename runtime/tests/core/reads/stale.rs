@@ -37,10 +37,10 @@ fn with_fresh_follower() -> (SimCluster, NodeId, NodeId, LogIndex) {
     let follower = NodeId(leader.0 % 3 + 1);
     let written = cluster.propose(leader, GROUP);
     cluster.advance(Duration::from_millis(20));
-    let written = written.try_recv().expect("the request has completed").expect("applied").index;
+    let written = written.try_recv().expect("the request has completed").expect("the request succeeds").index;
     let first = start_read(&mut cluster, follower);
     cluster.advance(Duration::from_millis(20));
-    assert_eq!(first.try_recv().expect("the leader answered").expect("served").index, written);
+    assert_eq!(first.try_recv().expect("the leader answered").expect("the read succeeds").index, written);
     (cluster, leader, follower, written)
 }
 
@@ -80,7 +80,7 @@ fn continuous_reads_refresh_the_confirmation_before_any_read_must_wait() {
         cluster.advance(Duration::from_millis(200));
         let index = read_locally(&mut cluster, follower).expect("served at once");
         assert!(index >= written, "{index} lacks {written}");
-        written = proposed.try_recv().expect("the request has completed").expect("applied").index;
+        written = proposed.try_recv().expect("the request has completed").expect("the request succeeds").index;
     }
 }
 
@@ -103,7 +103,7 @@ fn a_read_does_not_wait_for_entries_newer_than_its_bound() {
     assert!(late.try_recv().is_err(), "the missing entry is now older than the bound");
     cluster.resume_disk();
     cluster.advance(Duration::from_millis(10));
-    assert!(late.try_recv().expect("the request has completed").expect("served").index > written);
+    assert!(late.try_recv().expect("the request has completed").expect("the read succeeds").index > written);
 }
 
 /// Some readers accept no staleness, and constantly ask the leader for confirmation. The leader's replies must also

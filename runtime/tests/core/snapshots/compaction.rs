@@ -4,7 +4,7 @@ use crate::harness::{
     SimCluster, SingleCore, Traffic, config, make_follower_lag, three_replicas_in, try_response, with_lagging_follower,
     write_commands,
 };
-use raftyard_raft::{GroupId, LogIndex};
+use raftyard_raft::LogIndex;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::CoreId;
@@ -19,17 +19,13 @@ fn write(sim: &mut SingleCore, from: u32, to: u32) {
     }
 }
 
-fn base(sim: &SingleCore) -> LogIndex {
-    sim.core().replica(GroupId(1)).expect("the group exists").base().position.index
-}
-
 #[test]
 fn a_log_is_compacted_automatically_and_a_restart_restores_the_full_state() {
     let mut sim = SingleCore::new(CoreConfig { retain_entries: 10, ..config() });
     sim.create_group(1, 1).expect("a new group");
     sim.settle();
     write(&mut sim, 0, 500);
-    let first_base = base(&sim);
+    let first_base = sim.base_index(1);
     let last = sim.status(1).expect("the group exists").last_index;
     assert!(
         first_base.0 > last.0 - 25 && first_base.0 <= last.0 - 10,
@@ -39,7 +35,7 @@ fn a_log_is_compacted_automatically_and_a_restart_restores_the_full_state() {
     sim.restart();
     sim.advance(Duration::from_secs(1));
     assert_eq!(sim.applied(1), before);
-    assert!(base(&sim) >= first_base, "compacted entries stay compacted");
+    assert!(sim.base_index(1) >= first_base, "compacted entries stay compacted");
     write(&mut sim, 500, 600);
     sim.restart();
     sim.advance(Duration::from_secs(1));
@@ -55,11 +51,11 @@ fn a_manual_compaction_completes_when_it_is_durable() {
     sim.hold_disk = true;
     let response = sim.compact(1, 40);
     sim.settle();
-    assert!(response.try_recv().is_err(), "it is not durable yet");
+    assert!(response.try_recv().is_err(), "the request is not durable yet");
     sim.hold_disk = false;
     sim.settle();
     assert_eq!(response.try_recv(), Ok(Ok(())));
-    assert_eq!(base(&sim), LogIndex(40));
+    assert_eq!(sim.base_index(1), LogIndex(40));
     for (index, error) in [
         (39, CompactError::Compacted { index: LogIndex(39), base: LogIndex(40) }),
         (99, CompactError::NotApplied { index: LogIndex(99), applied: LogIndex(51) }),
@@ -72,13 +68,13 @@ fn a_manual_compaction_completes_when_it_is_durable() {
     sim.hold_disk = true;
     let response = sim.compact(1, 45);
     sim.settle();
-    assert!(response.try_recv().is_err(), "it is not durable yet");
+    assert!(response.try_recv().is_err(), "the request is not durable yet");
     sim.hold_disk = false;
     sim.settle();
     assert_eq!(response.try_recv(), Ok(Ok(())));
     sim.restart();
     sim.advance(Duration::from_secs(1));
-    assert_eq!((sim.applied(1).len(), base(&sim)), (50, LogIndex(45)));
+    assert_eq!((sim.applied(1).len(), sim.base_index(1)), (50, LogIndex(45)));
 }
 
 #[test]
@@ -88,7 +84,7 @@ fn a_log_is_not_compacted_beyond_the_durable_index_of_its_state_machine() {
     sim.create_group(1, 1).expect("a new group");
     sim.settle();
     write(&mut sim, 0, 100);
-    assert_eq!(base(&sim), LogIndex(0));
+    assert_eq!(sim.base_index(1), LogIndex(0));
     let response = sim.compact(1, 40);
     sim.settle();
     let error = CompactError::NotDurable { index: LogIndex(40), durable: LogIndex(0) };
@@ -129,9 +125,9 @@ pub(crate) fn a_log_retains_the_entries_after_a_snapshot_in_transfer() {
     cluster.start(absent);
     assert!(write_commands(&mut cluster, group, 2_500) > 2_490);
     let (leader_last, follower_last) = (cluster.last_index(leader, group), cluster.last_index(absent, group));
-    assert!(follower_last + 20 > leader_last, "it has {follower_last} of {leader_last} entries");
+    assert!(follower_last + 20 > leader_last, "the follower has {follower_last} of {leader_last} entries");
     let sent = cluster.cores[&(leader, core_of(group, 2))].counters().snapshots_sent;
-    assert_eq!(sent, 1, "one was enough");
+    assert_eq!(sent, 1, "one snapshot is sufficient");
     cluster.advance(Duration::from_secs(11));
     write_commands(&mut cluster, group, 10);
     let base = cluster.raft(leader, group).expect("the node is the leader").base().position.index.0;

@@ -12,10 +12,6 @@ use std::time::Duration;
 
 const SNAPSHOT: &[u8] = ScriptedLeader::SNAPSHOT;
 
-fn base(sim: &SingleCore) -> LogIndex {
-    sim.core().replica(GroupId(1)).expect("the group exists").base().position.index
-}
-
 fn follower(on_disk: bool) -> SingleCore {
     let mut sim = SingleCore::new(config());
     if on_disk {
@@ -40,7 +36,7 @@ fn a_complete_snapshot_replaces_the_state_machine_and_the_log() {
         sim.restart();
         let status = sim.status(1).expect("the group exists");
         assert_eq!((status.applied_index, status.term), (LogIndex(70), Term(5)));
-        assert_eq!((sim.applied(1).len(), base(&sim)), (3, LogIndex(70)));
+        assert_eq!((sim.applied(1).len(), sim.base_index(1)), (3, LogIndex(70)));
     }
 }
 
@@ -64,7 +60,11 @@ fn an_incomplete_or_corrupt_snapshot_changes_nothing() {
     leader.send_begin(&mut sim);
     leader.send_chunk(&mut sim, 0, &SNAPSHOT[..5]);
     sim.restart();
-    assert_eq!((applied_index(&mut sim), base(&sim)), (LogIndex(0), LogIndex(0)), "a restart during the transfer");
+    assert_eq!(
+        (applied_index(&mut sim), sim.base_index(1)),
+        (LogIndex(0), LogIndex(0)),
+        "a restart during the transfer"
+    );
     let leader = ScriptedLeader::connect(&mut sim);
     leader.send_snapshot(&mut sim);
     assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(70), 3), "the transfer starts again");
@@ -84,9 +84,9 @@ fn a_state_machine_ahead_of_its_log_resumes_from_its_own_position() {
     sim.restart();
     sim.hold_disk = false;
     sim.settle();
-    assert_eq!((applied_index(&mut sim), base(&sim), sim.applied(1).len()), (LogIndex(70), LogIndex(70), 3));
+    assert_eq!((applied_index(&mut sim), sim.base_index(1), sim.applied(1).len()), (LogIndex(70), LogIndex(70), 3));
     sim.restart();
-    assert_eq!((applied_index(&mut sim), base(&sim)), (LogIndex(70), LogIndex(70)));
+    assert_eq!((applied_index(&mut sim), sim.base_index(1)), (LogIndex(70), LogIndex(70)));
 }
 
 /// The same failure with an in-memory state machine. The snapshot is discarded, because the record that refers to it is
@@ -100,7 +100,7 @@ fn an_in_memory_state_machine_is_rebuilt_only_from_its_log() {
     sim.restart();
     sim.hold_disk = false;
     sim.settle();
-    assert_eq!((applied_index(&mut sim), base(&sim), sim.applied(1).len()), (LogIndex(0), LogIndex(0), 0));
+    assert_eq!((applied_index(&mut sim), sim.base_index(1), sim.applied(1).len()), (LogIndex(0), LogIndex(0), 0));
 }
 
 #[test]
@@ -145,9 +145,9 @@ fn a_lost_snapshot_is_not_reported_as_installed() {
     sim.restart_group(1).expect("the request has completed").expect("the group reopens with the remaining data");
     assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(0), 0), "nothing is left");
     welcome(&mut sim);
-    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(0), 0), "nothing came since");
+    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(0), 0), "no snapshot has arrived since");
     leader.send_snapshot(&mut sim);
-    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(70), 3), "it is sent again");
+    assert_eq!((applied_index(&mut sim), sim.applied(1).len()), (LogIndex(70), 3), "the snapshot is sent again");
 }
 
 /// Sends the start of a snapshot from node 2, which leads in the given term.

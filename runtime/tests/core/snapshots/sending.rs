@@ -44,7 +44,7 @@ pub(crate) fn snapshot_progress_is_reported_again_when_the_leader_becomes_reacha
         assert_eq!(
             cluster.last_index(absent, group),
             cluster.last_index(leader, group),
-            "its leader does not know, core {core}"
+            "the follower did not catch up, on core {core}"
         );
     }
 }
@@ -89,7 +89,11 @@ pub(crate) fn a_state_machine_that_returned_no_snapshot_is_asked_again() {
     cluster.start(absent);
     cluster.advance(Duration::from_secs(2));
     assert_eq!(cluster.echo.settings().snapshots_to_reject, 0);
-    assert_eq!(cluster.last_index(absent, group), cluster.last_index(leader, group), "it got none later");
+    assert_eq!(
+        cluster.last_index(absent, group),
+        cluster.last_index(leader, group),
+        "the follower received no later snapshot"
+    );
     cluster.echo.settings().snapshots_to_reject = 3;
     write_commands(&mut cluster, group, 1_500);
     let (base, leader_last) = (

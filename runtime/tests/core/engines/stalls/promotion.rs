@@ -32,7 +32,7 @@ fn a_node_of_the_previous_release_is_promoted_and_takes_over_without_reports() {
     cluster.hang(&[ONE]);
     cluster.run(HANDOVER_MS);
     assert!(cluster.write(TWO));
-    assert_eq!(cluster.problems(TWO), [], "it receives no reports");
+    assert_eq!(cluster.problems(TWO), [], "the old node receives no reports");
 }
 
 #[test]

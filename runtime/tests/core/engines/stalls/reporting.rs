@@ -117,7 +117,7 @@ fn readers_and_member_events_do_not_run_ahead_of_the_engine() {
     assert!(followed.try_recv().is_err() && changes(&cluster) == 0);
     cluster.hung.clear();
     cluster.run(5);
-    assert_eq!(followed.try_recv().expect("the request has completed").expect("applied").len(), 1);
+    assert_eq!(followed.try_recv().expect("the request has completed").expect("the request succeeds").len(), 1);
     assert_eq!(changes(&cluster), 1);
 }
 
