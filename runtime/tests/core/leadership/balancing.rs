@@ -4,6 +4,7 @@
 use crate::harness::{SimCluster, fail_replica, three_replicas_in};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, MemberChange, NodeId, ReplicaId, Term};
+use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::CoreStatus;
@@ -30,7 +31,10 @@ fn led_by(cluster: &SimCluster, node: u64) -> usize {
 }
 
 fn cluster_with_groups(handovers_per_second: u32) -> SimCluster {
-    let mut cluster = SimCluster::with_balancing(3, handovers_per_second);
+    with_groups(SimCluster::with_balancing(3, handovers_per_second))
+}
+
+fn with_groups(mut cluster: SimCluster) -> SimCluster {
     (1..=GROUPS).map(GroupId).for_each(|group| cluster.create_group(group));
     cluster.advance(Duration::from_millis(500));
     assert_eq!(leaders(&cluster).len() as u64, GROUPS);
@@ -78,10 +82,15 @@ fn a_restarted_node_gradually_regains_the_groups_that_it_led() {
 
 #[test]
 fn a_flapping_node_waits_longer_for_its_groups_each_time() {
-    let mut cluster = cluster_with_groups(1_000);
+    // Simulating the default pause would take longer than any other test.
+    const PAUSE: Duration = Duration::from_secs(10);
+    assert_eq!(CoreConfig::default().handover_pause, Duration::from_secs(60));
+    let mut cluster = with_groups(SimCluster::with_config(3, |config| {
+        (config.leader_handovers_per_second, config.handover_pause) = (1_000, PAUSE)
+    }));
     cluster.advance(HEALTHY_AFTER);
     let all = led_by(&cluster, 1);
-    for backoff in [HEALTHY_AFTER, Duration::from_secs(60), Duration::from_secs(120)] {
+    for backoff in [HEALTHY_AFTER, PAUSE, PAUSE * 2] {
         cluster.kill(NodeId(1));
         cluster.advance(Duration::from_millis(500));
         cluster.start(NodeId(1));
