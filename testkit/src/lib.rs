@@ -7,6 +7,7 @@
 //! | Free loopback ports | [`free_address`], [`free_addresses`], [`free_port_ranges`] |
 //! | Checking a history of reads and writes | [`linearizability`] |
 //! | Counting allocations | [`allocations`] |
+//! | A cluster of child processes | `processes` (feature `processes`) |
 //! | Three Raft replicas without I/O | `three_replicas` (feature `raft`) |
 //! | A small write-ahead log and a model of its contents | `wal` (feature `wal`) |
 //! | A test that cannot run on this host | [`skip`] |
@@ -20,6 +21,8 @@ mod addresses;
 pub mod allocations;
 pub mod linearizability;
 mod ports;
+#[cfg(feature = "processes")]
+pub mod processes;
 mod rng;
 mod skip;
 #[cfg(feature = "raft")]
