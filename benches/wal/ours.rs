@@ -120,7 +120,7 @@ fn record(log: &mut Log, writers: &mut [Writer], wanting: &mut VecDeque<Write>, 
             if write.entries_left.is_multiple_of(PREFETCH_MAX) {
                 // Prefetch the groups, as a core does in each turn.
                 let next = writers[write.writer].next_groups(PREFETCH_MAX as usize);
-                log.wal.look_ahead(next.map(GroupId));
+                log.wal.prefetch(next.map(GroupId));
             }
             write.sequence = log.record(writers[write.writer].next_entry());
             write.entries_left -= 1;

@@ -5,8 +5,8 @@ use raftyard_raft::{NodeId, Settings, SettingsError};
 use raftyard_runtime::core::CoreConfig;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::driver::address_of_core;
+use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::io::{WalId, WriteMode};
-use raftyard_storage::starts::Starts;
 use raftyard_storage::wal::{StoreId, WalConfig, WalConfigError};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -434,7 +434,7 @@ impl NodeConfig {
         core: CoreId,
         store: StoreId,
         boot: u64,
-        starts: &Starts,
+        starts: &Incarnations,
     ) -> CoreConfig {
         CoreConfig {
             cluster: self.cluster,
@@ -586,7 +586,7 @@ mod tests {
             let send_buffer_bytes_max = entry_bytes_max + NodeConfig::SEND_OVERHEAD_BYTES;
             let config = NodeConfig { entry_bytes_max, send_buffer_bytes_max, ..good() };
             config.validate().expect("the smallest that is allowed");
-            let core = config.core(CoreConfig::default(), CoreId(0), StoreId(1), 1, &Starts::default());
+            let core = config.core(CoreConfig::default(), CoreId(0), StoreId(1), 1, &Incarnations::default());
             let largest = core.raft.append_bytes_max.max(entry_bytes_max) + NodeConfig::SEND_OVERHEAD_BYTES;
             assert!(largest <= core.send_buffer_bytes_max && largest <= core.frame_bytes_max);
             let one_less = NodeConfig { send_buffer_bytes_max: send_buffer_bytes_max - 1, ..config };

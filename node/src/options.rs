@@ -133,7 +133,7 @@ impl NodeOptions {
         }
         check_ranges(&[
             ("append_bytes_max", self.append_bytes_max, Self::APPEND_BYTES_MAX),
-            ("inflight_appends_max", self.inflight_appends_max, Settings::INFLIGHT_APPENDS_MOST),
+            ("inflight_appends_max", self.inflight_appends_max, Settings::INFLIGHT_APPENDS_LIMIT),
             ("inflight_bytes_max", self.inflight_bytes_max, NodeConfig::SEND_BUFFER_BYTES_MAX),
             ("apply_bytes_max", self.apply_bytes_max, NodeConfig::LOG_BYTES_MAX),
             ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
@@ -221,7 +221,7 @@ impl fmt::Debug for NodeOptions {
 mod tests {
     use super::*;
     use crate::CoreId;
-    use raftyard_storage::starts::Starts;
+    use raftyard_storage::incarnations::Incarnations;
     use raftyard_storage::wal::StoreId;
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
             ..NodeOptions::default()
         };
         let config = NodeConfig::default();
-        let core = config.core(options.shared(), CoreId(0), StoreId(1), 1, &Starts::default());
+        let core = config.core(options.shared(), CoreId(0), StoreId(1), 1, &Incarnations::default());
         assert_eq!((core.raft.append_bytes_max, core.raft.inflight_appends_max, core.apply_bytes_max), (3, 5, 7));
         assert_eq!(core.raft.inflight_bytes_max, config.send_buffer_bytes_max - NodeConfig::SEND_OVERHEAD_BYTES);
         let refused = NodeOptions { inflight_appends_max: 0, ..options }.validate().expect_err("nothing would be sent");

@@ -212,7 +212,7 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
     create_dir_durably(path).map_err(failed)?;
     device::check_durable(path).map_err(|error| refused(path, error))?;
     let lock = lock(path)?;
-    if let Some(doubt) = device::doubt(path) {
+    if let Some(doubt) = device::durability_warning(path) {
         tracing::warn!(target: LOG_TARGET, "data_dir = {}: {doubt}", path.display());
     }
     Ok(lock)

@@ -12,10 +12,10 @@ use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{self, CoreRunning, CoreStart, CoreStarting, StartError, address_of_core};
 use raftyard_runtime::group::StateMachineFactory;
 use raftyard_storage::device::UringDisk;
+use raftyard_storage::incarnations::{Incarnations, StartsError};
 use raftyard_storage::io::WalId;
 use raftyard_storage::manifest::{ClusterId, Manifest, ManifestError};
 use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, forget, redistribute};
-use raftyard_storage::starts::{Starts, StartsError};
 use raftyard_storage::wal::StoreId;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -126,7 +126,7 @@ pub(crate) fn start(
     wal_dirs.stamp()?;
     let found = found.map(|manifest| settle(&mut disk, manifest, config)).transpose()?;
     wal_dirs.remove_unused(config.cores)?;
-    let starts = Starts::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
+    let starts = Incarnations::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
     let found = match found {
         Some(manifest) if starts.outdated => Some(forget_replicas(&manifest, config)?),
         found => found,
@@ -205,9 +205,9 @@ fn settle(disk: &mut UringDisk, manifest: Manifest, config: &NodeConfig) -> Resu
 }
 
 /// Gives this startup a random name, and appends the name to the record of earlier startups.
-fn begin_start(disk: &mut UringDisk, starts: Starts, path: &Path) -> Result<(u64, Starts), OpenError> {
+fn begin_start(disk: &mut UringDisk, starts: Incarnations, path: &Path) -> Result<(u64, Incarnations), OpenError> {
     let boot = random()? as u64;
-    let begun = starts.begin_next(disk, boot).map_err(|error| OpenError::Starts { path: path.to_owned(), error })?;
+    let begun = starts.add_startup(disk, boot).map_err(|error| OpenError::Starts { path: path.to_owned(), error })?;
     Ok((boot, begun))
 }
 
@@ -246,7 +246,7 @@ fn open_cores(
     starting: &mut Vec<CoreStarting>,
     config: &NodeConfig,
     (store, initialised): (StoreId, bool),
-    (boot, starts): &(u64, Starts),
+    (boot, starts): &(u64, Incarnations),
     cpus: Option<&[usize]>,
     options: &NodeOptions,
     machines: Arc<dyn StateMachineFactory>,

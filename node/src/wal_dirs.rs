@@ -85,7 +85,7 @@ impl<'a> WalDirs<'a> {
                     dir.display()
                 );
             }
-            if let Some(doubt) = device::doubt(dir) {
+            if let Some(doubt) = device::durability_warning(dir) {
                 tracing::warn!(target: LOG_TARGET, "wal_dirs: {}: {doubt}", dir.display());
             }
         }

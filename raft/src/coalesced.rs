@@ -23,7 +23,7 @@ impl Raft {
             // A message that was received after `at` may have set a later deadline.
             self.deadline = self.deadline.max(before);
         }
-        self.remind();
+        self.repeat_requests();
     }
 
     /// Reports that `peer` has acknowledged the coalesced heartbeat that was sent at `sent`.
@@ -89,13 +89,13 @@ impl Raft {
 
     /// Repeats this replica's pending requests to its leader and its disk, as every individual heartbeat does. Returns whether
     /// there were any.
-    pub fn remind(&mut self) -> bool {
+    pub fn repeat_requests(&mut self) -> bool {
         // Not `||`: both have to run.
         self.resend_read_request() | self.fetch_again()
     }
 
     /// Returns whether this replica has unanswered requests to its leader or its disk, or has committed entries to apply. If
-    /// so, call [`remind`](Raft::remind) once per heartbeat interval.
+    /// so, call [`repeat_requests`](Raft::repeat_requests) once per heartbeat interval.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         let asks = self

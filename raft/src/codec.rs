@@ -48,7 +48,7 @@ impl Configuration {
     /// Appends the encoded configuration to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let count = u8::try_from(self.members().len()).expect("at most MEMBERS_MAX members");
-        out.extend_from_slice(&[VERSION, count, self.preferred_place(), 0]);
+        out.extend_from_slice(&[VERSION, count, self.preferred_position(), 0]);
         for slots in [self.voters, self.outgoing, self.marked()] {
             out.extend_from_slice(&slots.to_le_bytes());
         }

@@ -193,19 +193,19 @@ impl Configuration {
     /// first entry in [`members`](Configuration::members), 2 for the second, and so on. Zero means that there is no
     /// preferred leader.
     #[must_use]
-    pub fn preferred_place(&self) -> u8 {
+    pub fn preferred_position(&self) -> u8 {
         let slot = self.member_on(self.preferred).and_then(|member| self.member_index(member.replica));
         slot.map_or(0, |slot| u8::try_from(slot + 1).expect("at most MEMBERS_MAX members"))
     }
 
-    /// Sets the preferred leader from the value that [`preferred_place`](Configuration::preferred_place) returns.
-    /// Returns `None` if `place` exceeds the number of members, or if `preferred_place` would return a different number
+    /// Sets the preferred leader from the value that [`preferred_position`](Configuration::preferred_position) returns.
+    /// Returns `None` if `place` exceeds the number of members, or if `preferred_position` would return a different number
     /// for that member's node.
     #[must_use]
-    pub fn preferring_place(self, place: u8) -> Option<Configuration> {
+    pub fn preferring_position(self, place: u8) -> Option<Configuration> {
         let Some(slot) = usize::from(place).checked_sub(1) else { return Some(self) };
         let node = self.members.get(slot)?.node;
-        Some(self.preferring(node)).filter(|configuration| configuration.preferred_place() == place)
+        Some(self.preferring(node)).filter(|configuration| configuration.preferred_position() == place)
     }
 
     /// Returns all members, sorted by replica id.
@@ -577,7 +577,7 @@ pub(crate) struct Parts {
     /// A marked outgoing voter stays as a learner. Any other marked member is promoted once it has caught up.
     pub(crate) marked: u32,
     pub(crate) highest: ReplicaId,
-    /// The value of [`Configuration::preferred_place`].
+    /// The value of [`Configuration::preferred_position`].
     pub(crate) preferred: u8,
 }
 
@@ -614,7 +614,7 @@ impl Parts {
         let distinct = members.windows(2).all(|pair| pair[0].replica < pair[1].replica);
         let marks = whole.demoted == demoted && whole.promoting == promoting;
         let right = same && old_ids && distinct && marks && whole.highest == highest;
-        whole.preferring_place(preferred).filter(|_| right)
+        whole.preferring_position(preferred).filter(|_| right)
     }
 }
 

@@ -86,7 +86,7 @@ impl Raft {
 
     /// Postpones an expired election deadline by another timeout. Call this when the caller cannot afford to start another
     /// election now. Has no effect on a leader.
-    pub fn put_off(&mut self, now: Instant) {
+    pub fn postpone_election(&mut self, now: Instant) {
         if now >= self.deadline && !matches!(self.state, State::Leader(_)) {
             self.reset_deadline(now);
         }

@@ -51,8 +51,8 @@ pub enum SettingsError {
     ElectionTimeoutMin,
     /// `election_timeout_max` is not greater than `election_timeout_min`, or exceeds 24 hours.
     #[error(
-        "election_timeout_max must be above election_timeout_min ({min:?}) and at most {most:?}, not {max:?}",
-        most = Settings::ELECTION_TIMEOUT_MOST
+        "election_timeout_max must be above election_timeout_min ({min:?}) and at most {max:?}, not {max:?}",
+        max = Settings::ELECTION_TIMEOUT_LIMIT
     )]
     ElectionTimeoutMax {
         /// The minimum.
@@ -64,7 +64,7 @@ pub enum SettingsError {
     #[error("append_bytes_max must be above zero")]
     AppendBytesMax,
     /// `inflight_appends_max` is zero or exceeds 65,536.
-    #[error("inflight_appends_max must be from 1 to {most}, not {0}", most = Settings::INFLIGHT_APPENDS_MOST)]
+    #[error("inflight_appends_max must be from 1 to {max}, not {0}", max = Settings::INFLIGHT_APPENDS_LIMIT)]
     InflightAppendsMax(usize),
     /// `inflight_bytes_max` is zero.
     #[error("inflight_bytes_max must be above zero")]
@@ -73,17 +73,17 @@ pub enum SettingsError {
     #[error("uncommitted_bytes_max must be above zero")]
     UncommittedBytesMax,
     /// `clock_drift_max_ppm` is zero or exceeds 200,000.
-    #[error("clock_drift_max_ppm must be from 1 to {most}, not {0}", most = Settings::CLOCK_DRIFT_MOST_PPM)]
+    #[error("clock_drift_max_ppm must be from 1 to {max}, not {0}", max = Settings::CLOCK_DRIFT_LIMIT_PPM)]
     ClockDriftMaxPpm(u32),
 }
 
 impl Settings {
     /// Highest value of [`Settings::clock_drift_max_ppm`].
-    pub const CLOCK_DRIFT_MOST_PPM: u32 = 200_000;
+    pub const CLOCK_DRIFT_LIMIT_PPM: u32 = 200_000;
     /// Highest value of [`Settings::election_timeout_max`].
-    pub const ELECTION_TIMEOUT_MOST: Duration = Duration::from_secs(24 * 60 * 60);
+    pub const ELECTION_TIMEOUT_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
     /// Highest value of [`Settings::inflight_appends_max`].
-    pub const INFLIGHT_APPENDS_MOST: usize = 65_536;
+    pub const INFLIGHT_APPENDS_LIMIT: usize = 65_536;
 
     /// Checks every field.
     ///
@@ -95,13 +95,13 @@ impl Settings {
         if min.is_zero() {
             return Err(SettingsError::ElectionTimeoutMin);
         }
-        if max <= min || max > Self::ELECTION_TIMEOUT_MOST {
+        if max <= min || max > Self::ELECTION_TIMEOUT_LIMIT {
             return Err(SettingsError::ElectionTimeoutMax { min, max });
         }
         if self.append_bytes_max == 0 {
             return Err(SettingsError::AppendBytesMax);
         }
-        if self.inflight_appends_max == 0 || self.inflight_appends_max > Self::INFLIGHT_APPENDS_MOST {
+        if self.inflight_appends_max == 0 || self.inflight_appends_max > Self::INFLIGHT_APPENDS_LIMIT {
             return Err(SettingsError::InflightAppendsMax(self.inflight_appends_max));
         }
         if self.inflight_bytes_max == 0 {
@@ -110,7 +110,7 @@ impl Settings {
         if self.uncommitted_bytes_max == 0 {
             return Err(SettingsError::UncommittedBytesMax);
         }
-        if !(1..=Self::CLOCK_DRIFT_MOST_PPM).contains(&self.clock_drift_max_ppm) {
+        if !(1..=Self::CLOCK_DRIFT_LIMIT_PPM).contains(&self.clock_drift_max_ppm) {
             return Err(SettingsError::ClockDriftMaxPpm(self.clock_drift_max_ppm));
         }
         Ok(())

@@ -90,7 +90,7 @@ impl Raft {
     /// Starts a joining replica from an imported state instead of an empty state. An operator gives the same state to every
     /// member of a new group. The state must already be complete and durable on this node. Returns false, and changes
     /// nothing, if this replica has a log, knows any members, or has lost data.
-    pub fn begin_with(&mut self, now: Instant, base: Base) -> bool {
+    pub fn start_from(&mut self, now: Instant, base: Base) -> bool {
         let is_new = self.configuration.is_empty() && self.log.last() == LogPosition::default();
         if !is_new || self.limit() != DiskLoss::None {
             return false;

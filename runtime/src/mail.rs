@@ -10,7 +10,7 @@ use crate::health::CoreHealth;
 use crate::identity::{GroupIdentity, HistoryPin};
 use bytes::Bytes;
 use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId, ReplicaId};
-use raftyard_storage::starts::Lineage;
+use raftyard_storage::incarnations::Lineage;
 use std::fmt;
 use std::pin::Pin;
 use std::time::Duration;

@@ -7,13 +7,17 @@
 pub mod aligned;
 mod atomic_file;
 mod checksum;
+mod deprecated;
 pub mod device;
 pub mod format;
+pub mod incarnations;
 pub mod io;
 pub mod manifest;
 pub mod prefetch;
 pub mod redistribute;
 mod seed;
 pub mod sim;
-pub mod starts;
 pub mod wal;
+
+#[doc(hidden)]
+pub use deprecated::starts;

@@ -124,7 +124,7 @@ pub fn clear_copies(disk: &mut dyn Disk, manifest: &Manifest) -> Result<(), Redi
 }
 
 /// Discards the state of every replica whose group has members on other nodes, by marking the replica's log as unknown. Call
-/// this when the directory is an outdated copy ([`Starts::outdated`](crate::starts::Starts)). Those groups then give the
+/// this when the directory is an outdated copy ([`Incarnations::outdated`](crate::incarnations::Incarnations)). Those groups then give the
 /// node new replicas. A group whose members are all on this node is unchanged. Returns the new manifest. This call blocks.
 ///
 /// # Errors

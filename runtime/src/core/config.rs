@@ -3,7 +3,7 @@
 use super::ids::CoreId;
 use super::permits::Permits;
 use raftyard_raft::{NodeId, Settings};
-use raftyard_storage::starts::Names;
+use raftyard_storage::incarnations::BootIds;
 use raftyard_storage::wal::StoreId;
 use std::fmt;
 use std::sync::Arc;
@@ -41,11 +41,11 @@ pub struct CoreConfig {
     pub store: StoreId,
     /// A random number, new at every start of the process.
     pub boot: u64,
-    /// The incarnation number of this process, which increases with each startup ([`raftyard_storage::starts`]). If it is 0,
+    /// The incarnation number of this process, which increases with each startup ([`raftyard_storage::incarnations`]). If it is 0,
     /// startups are not numbered, so peers cannot detect that the data directory is an older copy.
     pub start: u64,
     /// The random ids that the data directory has recorded for this startup and for recent earlier startups.
-    pub names: Names,
+    pub names: BootIds,
     /// The initial peers.
     pub peers: Vec<NodeId>,
     /// Reports which other nodes can be resolved.
@@ -113,7 +113,7 @@ impl Default for CoreConfig {
             store: StoreId(0),
             boot: 0,
             start: 0,
-            names: Names::UNKNOWN,
+            names: BootIds::UNKNOWN,
             peers: Vec::new(),
             directory: Directory::default(),
             raft: Settings::default(),

@@ -8,8 +8,8 @@ use crate::mail::{Answer, Mail, Unavailable};
 use crate::wire::HeartbeatPart;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
+use raftyard_storage::incarnations::LogMark;
 use raftyard_storage::io::{IoId, IoOp, IoResult};
-use raftyard_storage::starts::LogMark;
 use std::collections::VecDeque;
 
 /// Data that the cores of one node exchange with every heartbeat. Losing a value has the same effect as losing a heartbeat.
@@ -176,7 +176,7 @@ pub enum Notice {
         failure: String,
     },
     /// A peer has seen a later incarnation of this node than the data directory records, so the directory is an older copy. The
-    /// driver must record this in the directory ([`Starts::outdate`](raftyard_storage::starts::Starts::outdate)). The next
+    /// driver must record this in the directory ([`Incarnations::mark_outdated`](raftyard_storage::incarnations::Incarnations::mark_outdated)). The next
     /// startup then discards the data that cannot be trusted.
     #[error(
         "core {}: data_dir is an older copy: another node has seen a later state of this node (startup number {met}), \

@@ -48,6 +48,6 @@ impl Host {
         }
         let groups = || seen[..count].iter().copied();
         groups().for_each(Replica::prefetch_parts);
-        groups().for_each(|group| group.raft.show_peers(&Prefetcher));
+        groups().for_each(|group| group.raft.visit_peers(&Prefetcher));
     }
 }

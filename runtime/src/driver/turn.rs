@@ -12,8 +12,8 @@ use crate::mail::{Answer, Mail};
 use crate::mailbox::Mailbox;
 use raftyard_raft::Instant;
 use raftyard_storage::device::UringDisk;
+use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::io::IoOp;
-use raftyard_storage::starts::Starts;
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
@@ -362,7 +362,8 @@ fn outdate(data_dir: &Path, met: u64) {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let disk = UringDisk::open(data_dir.to_owned(), 1).map_err(|error| error.to_string());
-    let outdated = disk.and_then(|mut disk| Starts::outdate(&mut disk, met).map_err(|error| error.to_string()));
+    let outdated =
+        disk.and_then(|mut disk| Incarnations::mark_outdated(&mut disk, met).map_err(|error| error.to_string()));
     if let Err(error) = outdated {
         // After a restart, the peers report the outdated directory again.
         tracing::error!(data_dir = %data_dir.display(), error, "can't record that the data directory is an older copy");

@@ -4,7 +4,7 @@
 use super::frame::{FrameError, WIRE_VERSION, WIRE_VERSION_NEWEST};
 use crate::core::port::CoreId;
 use raftyard_raft::NodeId;
-use raftyard_storage::starts::{Lineage, Names};
+use raftyard_storage::incarnations::{BootIds, Lineage};
 use raftyard_storage::wal::{BatchSeq, StoreId};
 
 /// What a connection is used for.
@@ -72,10 +72,10 @@ pub struct Welcome {
 pub struct Introduction {
     /// The newest wire version that the node supports.
     pub speaks: u8,
-    /// The node's startup number ([`raftyard_storage::starts`]), or 0 if the node does not number its startups.
+    /// The node's startup number ([`raftyard_storage::incarnations`]), or 0 if the node does not number its startups.
     pub start: u64,
     /// The random ids of this startup and the preceding startups.
-    pub names: Names,
+    pub names: BootIds,
     /// The number of the last batch that this startup found in the node's first log, or 0 if unknown.
     pub opened_at: BatchSeq,
 }
@@ -143,7 +143,7 @@ pub enum Refusal {
 impl Introduction {
     /// Creates the introduction that this build sends.
     #[must_use]
-    pub const fn new(start: u64, names: Names, opened_at: BatchSeq) -> Introduction {
+    pub const fn new(start: u64, names: BootIds, opened_at: BatchSeq) -> Introduction {
         Introduction { speaks: WIRE_VERSION_NEWEST, start, names, opened_at }
     }
 
@@ -170,13 +170,18 @@ impl Introduction {
     /// Fails if the payload is truncated but not empty.
     pub fn read(mut payload: &[u8]) -> Result<Introduction, FrameError> {
         if payload.is_empty() {
-            return Ok(Introduction { speaks: WIRE_VERSION, start: 0, names: Names::UNKNOWN, opened_at: BatchSeq(0) });
+            return Ok(Introduction {
+                speaks: WIRE_VERSION,
+                start: 0,
+                names: BootIds::UNKNOWN,
+                opened_at: BatchSeq(0),
+            });
         }
         let [speaks] = take(&mut payload)?;
         let start = u64::from_le_bytes(take(&mut payload)?);
-        let mut rest = payload.get(Names::BYTES..).unwrap_or_default();
+        let mut rest = payload.get(BootIds::BYTES..).unwrap_or_default();
         let opened_at = BatchSeq(take(&mut rest).map_or(0, u64::from_le_bytes));
-        Ok(Introduction { speaks, start, names: Names::decode(payload), opened_at })
+        Ok(Introduction { speaks, start, names: BootIds::decode(payload), opened_at })
     }
 }
 
@@ -405,9 +410,9 @@ mod tests {
     fn an_empty_introduction_means_version_5_and_extra_bytes_are_ignored() {
         assert_eq!(
             Introduction::read(&[]),
-            Ok(Introduction { speaks: 5, start: 0, names: Names::UNKNOWN, opened_at: BatchSeq(0) })
+            Ok(Introduction { speaks: 5, start: 0, names: BootIds::UNKNOWN, opened_at: BatchSeq(0) })
         );
-        let introduction = Introduction::new(0x0102, Names::UNKNOWN.and(0x0304).and(0x0506), BatchSeq(7));
+        let introduction = Introduction::new(0x0102, BootIds::UNKNOWN.and(0x0304).and(0x0506), BatchSeq(7));
         let mut bytes = introduction.encode();
         assert_eq!(
             hex(&bytes),

@@ -103,7 +103,7 @@ pub fn check_log_directory(directory: &Path) -> Result<(), DirectoryError> {
 /// Returns a warning if fsynced data in the directory might still be lost. This covers only risks that do not justify
 /// rejecting the directory.
 #[must_use]
-pub fn doubt(directory: &Path) -> Option<&'static str> {
+pub fn durability_warning(directory: &Path) -> Option<&'static str> {
     let opened = File::open(directory).ok()?;
     if !KNOWN.contains(&filesystem::status(&opened).ok()?.kind) {
         return Some("the filesystem is not known to honor fsync; use ext4 or xfs");

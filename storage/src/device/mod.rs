@@ -23,7 +23,10 @@ mod readonly;
 mod request;
 mod shared;
 
-pub use directory::{DirectoryError, check_durable, check_log_directory, doubt};
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released name")]
+pub use crate::deprecated::doubt;
+pub use directory::{DirectoryError, check_durable, check_log_directory, durability_warning};
 pub use probe::{ProbeError, explain_ring_error, probe};
 pub use raw::{RAW_DEPTH_MAX, RawFile, RawFileError, RawWrites};
 pub use readonly::ReadOnlyDisk;

@@ -454,7 +454,7 @@ fn decode_creation<'a>(body: &mut Fields<'_>, voters: u32) -> Result<Record<'a>,
         (true, true) => Configuration::joining(),
         _ => Configuration::with_learners(voters, learners).map_err(|_| RecordFault::Field)?,
     };
-    let preferring = u8::try_from(preferred).ok().and_then(|place| configuration.preferring_place(place));
+    let preferring = u8::try_from(preferred).ok().and_then(|place| configuration.preferring_position(place));
     Ok(Record::Creation { group, replica, configuration: preferring.ok_or(RecordFault::Field)? })
 }
 

@@ -32,11 +32,11 @@ impl SimDisk {
         let (used, held) = (self.used(), self.files.get(&inode).map_or(0, |file| file.len()));
         let longer = offset.saturating_add(len as u64).saturating_sub(held);
         if longer > 0 && used + longer > capacity {
-            self.struck.full += 1;
+            self.fault_counts.full += 1;
             return Err(ENOSPC);
         }
         if self.copies && used + len as u64 > capacity {
-            self.struck.full_rewrites += 1;
+            self.fault_counts.full_rewrites += 1;
             return Err(ENOSPC);
         }
         Ok(())
@@ -47,7 +47,7 @@ impl SimDisk {
         if self.capacity.is_none_or(|capacity| self.used() < capacity) {
             return Ok(());
         }
-        self.struck.full += 1;
+        self.fault_counts.full += 1;
         Err(ENOSPC)
     }
 }

@@ -32,7 +32,7 @@ impl SimDisk {
     pub fn land_late_write(&mut self, place: usize) {
         let late = self.late.remove(place);
         let harmful = self.names.inodes().contains(&late.inode) || self.open.values().any(|inode| *inode == late.inode);
-        self.struck.late_writes += u64::from(harmful);
+        self.fault_counts.late_writes += u64::from(harmful);
         self.land(&late);
     }
 

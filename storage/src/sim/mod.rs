@@ -14,7 +14,7 @@
 //!
 //! Killing the process ([`SimDisk::kill`]) loses no completed operation, but makes nothing durable either.
 //!
-//! All other faults are disabled until a test enables them, and [`SimDisk::struck`] counts them: failed operations,
+//! All other faults are disabled until a test enables them, and [`SimDisk::fault_counts`] counts them: failed operations,
 //! writes that arrive after their process has exited, and a full disk.
 
 mod capacity;
@@ -23,6 +23,9 @@ mod image;
 mod late_writes;
 mod names;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released name")]
+pub use crate::deprecated::Struck;
 use crate::io::{Directory, Disk, FileId, FilePath, IoError, IoId, IoOp, IoOutput, IoResult, WriteMode};
 use file::SimFile;
 use late_writes::LateWrite;
@@ -54,12 +57,12 @@ pub struct SimDisk {
     copies: bool,
     late: Vec<LateWrite>,
     late_allowed: bool,
-    struck: Struck,
+    fault_counts: FaultCounts,
 }
 
 /// The number of times that each kind of fault occurred. Tests use it to check that they exercised every fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Struck {
+pub struct FaultCounts {
     /// Writes from killed processes that later reached a file that still existed.
     pub late_writes: u64,
     /// Files that could not be created or extended because the disk was full.
@@ -218,8 +221,8 @@ impl SimDisk {
 
     /// Returns how often each kind of fault has occurred so far.
     #[must_use]
-    pub fn struck(&self) -> Struck {
-        self.struck
+    pub fn fault_counts(&self) -> FaultCounts {
+        self.fault_counts
     }
 
     /// Returns the files of a directory, as a reader sees them now.
@@ -274,7 +277,7 @@ impl SimDisk {
             IoOp::Write { file, offset, buffer, .. } if fault.target == FaultTarget::LinkedSync => {
                 if let Ok(file) = self.file(file) {
                     file.write(offset, &buffer);
-                    self.struck.parted += 1;
+                    self.fault_counts.parted += 1;
                 }
             }
             IoOp::Write { file, offset, buffer, .. } => {

@@ -13,7 +13,7 @@ use crate::format::StoreId;
 use crate::format::checkpoint::{Item, Part};
 use crate::format::record::RECORD_OVERHEAD_BYTES_MAX;
 use crate::format::segment::BatchPlace;
-use crate::starts::PeerStart;
+use crate::incarnations::Incarnation;
 use crate::wal::batch::{ActiveBatch, Recorder, Space};
 use crate::wal::config::WalConfig;
 use crate::wal::index::{Away, Index, Slot};
@@ -292,7 +292,7 @@ fn last_items(index: &Index, begin: BatchPlace, previous: Option<BatchPlace>, it
     Item::Promise { wait: index.promise }.write(items);
     let is_retired = |node| index.peers.get(&node) == Some(&StoreId::RETIRED);
     for (&node, &store) in &index.peers {
-        if !PeerStart::recorded(node, store).is_some_and(|(node, _)| is_retired(node)) {
+        if !Incarnation::recorded(node, store).is_some_and(|(node, _)| is_retired(node)) {
             Item::Peer { node, store }.write(items);
         }
     }

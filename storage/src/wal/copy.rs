@@ -26,7 +26,12 @@ const GROUP_BYTES: u64 = 1024;
 /// # Errors
 /// Fails if the disk fails or an entry cannot be read. Each group is then complete in one of the two logs. At the next
 /// startup, [`Wal::settle_moves`] determines which of the two has the group.
-pub fn carry(disk: &mut dyn Disk, from: &mut Wal, to: &mut Wal, groups: &BTreeSet<GroupId>) -> Result<(), WalError> {
+pub fn move_groups(
+    disk: &mut dyn Disk,
+    from: &mut Wal,
+    to: &mut Wal,
+    groups: &BTreeSet<GroupId>,
+) -> Result<(), WalError> {
     copy(disk, from, to, groups)?;
     let here = groups.iter().filter_map(|group| Some((*group, from.index().group(*group)?.replica)));
     let here: Vec<_> = here.collect();
@@ -79,7 +84,7 @@ fn begin(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, group: GroupId) -> Resul
         }
     }
     to.ensure_space(disk)?;
-    to.record_state(group, known.replica, StateChange::whole(&known));
+    to.record_state(group, known.replica, StateChange::full(&known));
     Ok(())
 }
 
@@ -91,7 +96,7 @@ fn copy_entries(disk: &mut dyn Disk, from: &Wal, to: &mut Wal, runs: Vec<(Run, G
         let mut rest = &entries[..];
         while !rest.is_empty() {
             to.ensure_space(disk)?;
-            let (now, later) = rest.split_at(to.fitting(rest));
+            let (now, later) = rest.split_at(to.entries_that_fit(rest));
             to.record_group(group, replica, None, (now, &[]));
             rest = later;
         }

@@ -38,10 +38,13 @@ mod startup;
 pub mod tools;
 mod writes;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "a released name")]
+pub use crate::deprecated::carry;
 pub use crate::format::{BatchSeq, StoreId};
 pub use batch::StateChange;
 pub use config::{WalConfig, WalConfigError};
-pub use copy::carry;
+pub use copy::move_groups;
 pub(crate) use copy::{copy, copy_bytes};
 pub(crate) use error::is_out_of_space;
 pub use error::{Place, WalError, WalFailure};

@@ -344,7 +344,7 @@ fn late_write_of_a_killed_process_does_not_corrupt_the_log() {
             let lived = run.round(operations);
             lived.unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
         }
-        late += run.disk.struck().late_writes;
+        late += run.disk.fault_counts().late_writes;
     }
     println!("{late} writes landed late in a file that was still there");
     assert!(late > 0);

@@ -4,7 +4,7 @@
 use raftyard_raft::{DiskLoss, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId, Term};
 use raftyard_storage::io::{Directory, Disk, FileName, IoError, IoOp, WalId};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
-use raftyard_storage::wal::{BatchSeq, StoreId, Wal, WalConfig, WalError, carry};
+use raftyard_storage::wal::{BatchSeq, StoreId, Wal, WalConfig, WalError, move_groups};
 use raftyard_testkit::wal as fixture;
 use raftyard_testkit::wal::{GroupState, Model, Step, config, entry, settle, state};
 use std::collections::BTreeSet;
@@ -304,7 +304,7 @@ fn blocking_call_fails_on_a_full_disk() {
     let (mut to, _) = Wal::open(&mut disk, WalConfig { wal: WalId(1), ..small(false) }, 2).unwrap();
     disk.set_capacity(disk.used());
     let groups = BTreeSet::from([GroupId(1)]);
-    let WalError::Failed(failure) = carry(&mut disk, &mut from, &mut to, &groups).unwrap_err() else { panic!() };
+    let WalError::Failed(failure) = move_groups(&mut disk, &mut from, &mut to, &groups).unwrap_err() else { panic!() };
     assert_eq!((failure.error.errno, failure.file.directory), (ENOSPC, Directory::Wal(WalId(1))));
 }
 
@@ -388,7 +388,7 @@ fn full_log_can_record_votes_shut_down_and_restart() {
         resume(&mut wal, &mut disk);
         assert!(wal.is_idle() && index < 100, "every accepted record is written");
     }
-    assert!(wal.is_full() && wal.is_cramped() && !wal.awaits_room() && wal.failure().is_none());
+    assert!(wal.is_full() && wal.is_confined() && !wal.awaits_room() && wal.failure().is_none());
     let vote = |wal: &mut Wal, disk: &mut SimDisk, term| {
         let voted = HardState { term: Term(term), vote: Some(ReplicaId(2)) };
         assert!(wal.has_room_for(0), "term {term}");
@@ -473,7 +473,7 @@ fn compaction_frees_space_after_a_startup_on_a_full_disk() {
         disk.kill(&mut || 0);
         let mut wal = Wal::open(&mut disk, small(true), 2).unwrap().0;
         run_until_idle(&mut wal, &mut disk);
-        full += u64::from(wal.is_cramped());
+        full += u64::from(wal.is_confined());
         model.record(&mut wal, Step::Compact(GroupId(1), index));
         let mut looked = 0;
         while wal.is_full() || !wal.has_room() {
@@ -498,7 +498,7 @@ fn startup_on_a_full_disk_uses_whole_blocks_of_the_reserve() {
     disk.damage(reserve, |bytes| bytes.truncate(bytes.len() - 1024));
     disk.set_capacity(disk.used());
     let (wal, released) = (Wal::open(&mut disk, small(true), 2).unwrap().0, wal.released());
-    assert!(wal.is_cramped());
+    assert!(wal.is_confined());
     disk.kill(&mut || 0);
     model.check(&mut disk, released);
     Wal::open(&mut disk, small(true), 3).unwrap();
@@ -520,7 +520,7 @@ fn batch_is_written_again_once_space_is_available() {
             // Another program uses up all free space and later releases it.
             disk.set_capacity(disk.used() + 4096);
             wal.record_group(GroupId(1), ReplicaId(1), None, (&[entry(1, index, &[1; 20_000])], &[]));
-            let filling = wal.filling();
+            let filling = wal.active_batch();
             resume(&mut wal, &mut disk);
             if wal.awaits_room() {
                 others += 1;
@@ -534,7 +534,7 @@ fn batch_is_written_again_once_space_is_available() {
             resume(&mut wal, &mut disk);
             assert!(wal.is_idle() && wal.released() >= filling && !wal.is_full());
         }
-        assert!(others > 0 && disk.struck().full_rewrites > 0);
+        assert!(others > 0 && disk.fault_counts().full_rewrites > 0);
         assert_eq!(state(&mut disk).unwrap().0.groups[0].entries.len(), 40);
     }
 }

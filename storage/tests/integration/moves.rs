@@ -5,7 +5,7 @@
 use raftyard_raft::{DiskLoss, Entry, GroupId, LogIndex, ReplicaId};
 use raftyard_storage::io::{BLOCK_BYTES, Disk, FilePath, IoError, IoId, IoOp, IoResult, WalId};
 use raftyard_storage::sim::SimDisk;
-use raftyard_storage::wal::{Recovered, Settled, StateChange, Wal, WalConfig, WalError, carry};
+use raftyard_storage::wal::{Recovered, Settled, StateChange, Wal, WalConfig, WalError, move_groups};
 use raftyard_testkit::wal::{Random, config, configuration, entry};
 use std::collections::BTreeMap;
 
@@ -150,7 +150,7 @@ impl Node {
                     let some = self.groups.keys().copied();
                     let some = some.filter(|other| *other == group || self.random.below(3) == 0);
                     let some = some.filter(|other| here.describe(*other).is_some());
-                    carry(&mut self.disk, here, there, &some.collect())?;
+                    move_groups(&mut self.disk, here, there, &some.collect())?;
                     self.moved += 1;
                 }
                 4 => {
@@ -251,7 +251,7 @@ fn wrong_epochs_from_release_0_1_0_are_harmless() {
         }
         flush(&mut node.disk, &mut wals[1]).unwrap();
         let [first, third] = wals.get_disjoint_mut([0, 2]).unwrap();
-        carry(&mut node.disk, first, third, &[group].into()).unwrap();
+        move_groups(&mut node.disk, first, third, &[group].into()).unwrap();
         if removed {
             third.record_removal(group, replica);
         } else {
@@ -304,7 +304,7 @@ fn missing() -> Node {
     let segment = wals[1].segment();
     let before = node.disk.disk.content(segment).unwrap().to_vec();
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
-    carry(&mut node.disk, first, second, &[GROUP].into()).unwrap();
+    move_groups(&mut node.disk, first, second, &[GROUP].into()).unwrap();
     node.disk.disk.crash(&mut || 0);
     node.disk.disk.damage(segment, |bytes| bytes.clone_from(&before));
     node
@@ -316,7 +316,7 @@ fn missing() -> Node {
 fn moved_to_ignores_a_log_that_no_longer_exists() {
     let (mut node, mut wals) = bootstrapped(0);
     let [first, third] = wals.get_disjoint_mut([0, 2]).unwrap();
-    carry(&mut node.disk, first, third, &[GROUP].into()).unwrap();
+    move_groups(&mut node.disk, first, third, &[GROUP].into()).unwrap();
     assert_eq!(wals[0].moved_to(GROUP), Some(WalId(2)));
     for (logs, found) in [(3, Some(WalId(2))), (2, None)] {
         node.disk.disk.kill(&mut || 0);
@@ -393,11 +393,11 @@ fn lose(disk: &mut CrashingDisk, batches: &[(FilePath, usize)]) {
 fn group_that_moved_back_is_found_even_if_its_arrival_is_lost() {
     let (mut node, mut wals) = bootstrapped(0);
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
-    carry(&mut node.disk, first, second, &[GROUP].into()).unwrap();
+    move_groups(&mut node.disk, first, second, &[GROUP].into()).unwrap();
     first.record_arrival(GROUP, REPLICA, second.epoch(GROUP), WalId(1));
     flush(&mut node.disk, first).unwrap();
     let arrival = newest(&node.disk, first);
-    first.record_state(GROUP, REPLICA, StateChange::whole(&second.describe(GROUP).unwrap()));
+    first.record_state(GROUP, REPLICA, StateChange::full(&second.describe(GROUP).unwrap()));
     first.record_group(GROUP, REPLICA, None, (&[entry(1, 1, &[7; 100])], &[]));
     flush(&mut node.disk, first).unwrap();
     first.record_moved_in(GROUP, REPLICA);
@@ -426,7 +426,7 @@ fn holders(node: &mut Node) -> Vec<(usize, ReplicaId)> {
 fn old_replica_does_not_come_back_when_its_moved_out_record_is_lost() {
     let (mut node, mut wals) = bootstrapped(0);
     let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
-    carry(&mut node.disk, first, second, &[GROUP].into()).unwrap();
+    move_groups(&mut node.disk, first, second, &[GROUP].into()).unwrap();
     let moved_out = newest(&node.disk, first);
     first.record_creation(GroupId(2), REPLICA, &configuration());
     flush(&mut node.disk, first).unwrap();
@@ -452,7 +452,7 @@ fn copy_does_not_become_the_owner_when_its_arrival_is_lost() {
     first.record_creation(GroupId(2), REPLICA, &configuration());
     flush(&mut node.disk, first).unwrap();
     let behind = newest(&node.disk, first);
-    first.record_state(GROUP, REPLICA, StateChange::whole(&second.describe(GROUP).unwrap()));
+    first.record_state(GROUP, REPLICA, StateChange::full(&second.describe(GROUP).unwrap()));
     flush(&mut node.disk, first).unwrap();
     lose(&mut node.disk, &[arrival, behind]);
     assert_eq!(holders(&mut node), [(1, REPLICA)]);

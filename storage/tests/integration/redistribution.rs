@@ -2,11 +2,11 @@
 //! any number of logs, must put every group in its home log with all acknowledged data.
 
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
+use raftyard_storage::incarnations::Incarnation;
 use raftyard_storage::io::{Disk, FileName, IoError, IoId, IoOp, IoResult, WalId};
 use raftyard_storage::manifest::{ClusterId, Manifest};
 use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, redistribute};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
-use raftyard_storage::starts::PeerStart;
 use raftyard_storage::wal::{Settled, StateChange, StoreId, Wal, WalConfig};
 use raftyard_testkit::wal as fixture;
 use raftyard_testkit::wal::{Random, config, configuration, entry, settle};
@@ -124,7 +124,7 @@ fn every_group_moves_to_its_home_log() {
 /// them.
 #[test]
 fn every_log_learns_the_latest_startup_of_a_peer() {
-    let met = |number| PeerStart { number, boot: number }.record(PEER.0).unwrap();
+    let met = |number| Incarnation { number, boot: number }.record(PEER.0).unwrap();
     for (logs, next) in [(2, 2), (2, 1), (2, 3), (3, 2)] {
         let mut disk = bootstrapped(logs);
         for (wal, number) in [(0, 7), (1, 9)] {

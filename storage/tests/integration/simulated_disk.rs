@@ -5,7 +5,7 @@ use raftyard_storage::aligned::AlignedBuf;
 use raftyard_storage::io::{
     BLOCK_BYTES, Directory, Disk, FileId, FileName, FilePath, IoId, IoOp, IoOutput, SegmentNumber, WalId, WriteMode,
 };
-use raftyard_storage::sim::{FaultTarget, SimDisk, Struck};
+use raftyard_storage::sim::{FaultCounts, FaultTarget, SimDisk};
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 const WAL: Directory = Directory::Wal(WalId(0));
@@ -59,7 +59,7 @@ fn late_write_overwrites_data_of_the_next_process() {
     disk.let_writes_be_late();
     disk.submit(IoId(1), write(id, 1, 7, WriteMode::Dsync));
     disk.kill(&mut late_after(3));
-    assert_eq!((disk.late_writes(), disk.struck()), (1, Struck::default()));
+    assert_eq!((disk.late_writes(), disk.fault_counts()), (1, FaultCounts::default()));
     assert_eq!(disk.content(segment(1)).unwrap()[BLOCK_BYTES..], [[7; 1536].as_slice(), &[0; 2560]].concat());
     disk.execute(IoOp::Rename { from: segment(1), to: segment(2) }).unwrap();
     let id = file(&mut disk, IoOp::Open(segment(2)));
@@ -68,7 +68,7 @@ fn late_write_overwrites_data_of_the_next_process() {
     // The late write overwrites the next process's durable data, even after the rename, but is not durable itself.
     let mixed = [[9; 1536].as_slice(), &[7; 2560]].concat();
     assert_eq!(disk.content(segment(2)).unwrap()[BLOCK_BYTES..], mixed);
-    assert_eq!((disk.late_writes(), disk.struck().late_writes), (0, 1));
+    assert_eq!((disk.late_writes(), disk.fault_counts().late_writes), (0, 1));
     disk.execute(IoOp::SyncDirectory(WAL)).unwrap();
     disk.crash(&mut || 0);
     assert_eq!(disk.content(segment(2)).unwrap()[BLOCK_BYTES..], [9; BLOCK_BYTES]);
@@ -86,7 +86,7 @@ fn late_write_to_a_removed_file_is_harmless() {
     disk.execute(IoOp::Zero { file: id, offset: 0, len: BLOCK }).unwrap();
     disk.land_late_write(0);
     assert_eq!(disk.content(segment(1)).unwrap(), [0; BLOCK_BYTES]);
-    assert_eq!((disk.used(), disk.struck().late_writes), (BLOCK, 0));
+    assert_eq!((disk.used(), disk.fault_counts().late_writes), (BLOCK, 0));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn removing_and_closing_a_file_frees_its_space() {
     disk.execute(write(other, 0, 1, WriteMode::Dsync)).unwrap();
     assert_eq!(errno(&mut disk, write(other, 1, 1, WriteMode::Dsync)), ENOSPC);
     assert_eq!(errno(&mut disk, IoOp::Create(segment(3))), ENOSPC);
-    assert_eq!((disk.free_bytes(), disk.struck().full), (Some(0), 3));
+    assert_eq!((disk.free_bytes(), disk.fault_counts().full), (Some(0), 3));
     // Overwriting allocated blocks needs no free space.
     disk.execute(write(id, 2, 1, WriteMode::Dsync)).unwrap();
     disk.execute(IoOp::Remove(segment(1))).unwrap();
@@ -143,7 +143,7 @@ fn copy_on_write_disk_rejects_overwrites_when_full() {
     disk.set_capacity(3 * BLOCK);
     assert_eq!(errno(&mut disk, write(id, 0, 2, WriteMode::Dsync)), ENOSPC);
     assert_eq!(disk.content(segment(1)).unwrap()[0], 1);
-    assert_eq!(disk.struck(), Struck { full_rewrites: 1, ..Struck::default() });
+    assert_eq!(disk.fault_counts(), FaultCounts { full_rewrites: 1, ..FaultCounts::default() });
     disk.set_capacity(4 * BLOCK);
     disk.execute(write(id, 0, 2, WriteMode::Dsync)).unwrap();
 }
@@ -154,7 +154,7 @@ fn write_can_succeed_while_its_linked_fsync_fails() {
     disk.inject_fault(FaultTarget::LinkedSync, 0, 5);
     disk.execute(write(id, 0, 1, WriteMode::Dsync)).unwrap();
     assert_eq!(errno(&mut disk, write(id, 1, 1, WriteMode::Adaptive)), 5);
-    assert_eq!((disk.content(segment(1)).unwrap()[BLOCK_BYTES], disk.struck().parted), (1, 1));
+    assert_eq!((disk.content(segment(1)).unwrap()[BLOCK_BYTES], disk.fault_counts().parted), (1, 1));
     disk.crash(&mut || 0);
     assert_eq!(disk.content(segment(1)).unwrap()[BLOCK_BYTES], 0);
 }

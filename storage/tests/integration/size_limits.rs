@@ -6,7 +6,7 @@ use raftyard_storage::format::segment::{BATCHES_OFFSET, PreviousSegment, decode_
 use raftyard_storage::io::{BLOCK_BYTES, Directory, Disk, IoOp, WalId};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::tools::verify;
-use raftyard_storage::wal::{StateChange, StoreId, Wal, WalConfig, carry};
+use raftyard_storage::wal::{StateChange, StoreId, Wal, WalConfig, move_groups};
 use raftyard_testkit::wal as fixture;
 use raftyard_testkit::wal::{SEGMENT_BYTES, config, configuration, entry, segment, settle};
 use std::collections::BTreeSet;
@@ -173,7 +173,7 @@ fn oversized_records_can_move_to_a_log_with_smaller_limits() {
     let mut from = large(&mut disk, once);
     let small = |initialised| WalConfig { wal: WalId(1), entry_bytes_max: 1000, ..config(initialised) };
     let (mut to, _) = Wal::open(&mut disk, small(false), 2).unwrap();
-    carry(&mut disk, &mut from, &mut to, &BTreeSet::from([1, 2, 3].map(GroupId))).unwrap();
+    move_groups(&mut disk, &mut from, &mut to, &BTreeSet::from([1, 2, 3].map(GroupId))).unwrap();
     drop((from, to));
     disk.crash(&mut || 0);
     let (to, _) = Wal::open(&mut disk, small(true), 3).unwrap();

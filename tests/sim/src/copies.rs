@@ -5,8 +5,8 @@ use crate::node::SimNode;
 use crate::starting::Options;
 use crate::world::World;
 use raftyard_raft::Instant;
+use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::sim::SimDisk;
-use raftyard_storage::starts::Starts;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ impl World {
     pub(crate) fn found_out(&mut self, node: usize, met: u64) {
         self.hits.hit("old copy found out");
         // If this write fails, the peers notify the node again after its restart.
-        let _ = Starts::outdate(&mut self.nodes[node].disk, met);
+        let _ = Incarnations::mark_outdated(&mut self.nodes[node].disk, met);
         self.crash(node, false);
     }
 }

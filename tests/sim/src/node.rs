@@ -13,9 +13,9 @@ use raftyard_raft::{GroupId, Instant, NodeId, Settings};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::core::{Counters, Directory};
+use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::io::WalId;
 use raftyard_storage::sim::SimDisk;
-use raftyard_storage::starts::Starts;
 use raftyard_storage::wal::{StoreId, WalConfig};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -165,7 +165,7 @@ impl Shape {
         options: &Options,
         core: CoreId,
         node: NodeId,
-        (store, boot, starts): (StoreId, u64, &Starts),
+        (store, boot, starts): (StoreId, u64, &Incarnations),
     ) -> CoreConfig {
         let defaults = CoreConfig::default();
         let others = (1..=self.all() as u64).map(NodeId).filter(|id| *id != node);

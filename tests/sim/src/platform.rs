@@ -82,7 +82,7 @@ impl World {
     /// Adds the disks' fault counters to the hits.
     pub(crate) fn count_struck(&mut self) {
         for node in 0..self.nodes.len() {
-            let struck = self.nodes[node].disk.struck();
+            let struck = self.nodes[node].disk.fault_counts();
             for (class, count) in [
                 ("write of a dead process landed", struck.late_writes),
                 ("no room on the disk", struck.full),

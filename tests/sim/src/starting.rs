@@ -12,11 +12,11 @@ use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::engine::ApplyThreads;
 use raftyard_runtime::group::{GroupOptions, StateMachineFactory};
+use raftyard_storage::incarnations::{Incarnations, StartsError};
 use raftyard_storage::io::{Disk, IoError, IoId, IoOp, IoResult, WalId};
 use raftyard_storage::manifest::{ClusterId, Manifest, ManifestError};
 use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, forget, redistribute};
 use raftyard_storage::sim::SimDisk;
-use raftyard_storage::starts::{Starts, StartsError};
 use raftyard_storage::wal::{Settled, Wal, WalError};
 use std::sync::Arc;
 
@@ -169,13 +169,13 @@ impl SimNode {
             }
             None => None,
         };
-        let starts = Starts::load(disk)?;
+        let starts = Incarnations::load(disk)?;
         let found = match found {
             Some(manifest) if starts.outdated => Some(forget(disk, &manifest, &plan())?),
             found => found,
         };
         let boot = rng.next();
-        let starts = starts.begin_next(disk, boot)?;
+        let starts = starts.add_startup(disk, boot)?;
         // Real cores open their logs concurrently, so use a random order to vary their progress at a crash.
         let mut order: Vec<u16> = (0..cores).collect();
         (1..order.len()).for_each(|place| order.swap(place, rng.below(place as u64 + 1) as usize));

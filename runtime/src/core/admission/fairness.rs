@@ -232,7 +232,7 @@ impl Host {
     /// The units that a group may use of one turn, and of one batch.
     fn share_of(&self, slot: Slot) -> usize {
         let (last, since) = self.groups.recorded;
-        let alone = last == slot && self.log.wal.filling().0 > since.0 + ALONE_AFTER;
+        let alone = last == slot && self.log.wal.active_batch().0 > since.0 + ALONE_AFTER;
         usize::from(self.cx.config.turn_share) * if alone { ALONE_TIMES } else { 1 }
     }
 
@@ -248,7 +248,7 @@ impl Host {
     /// How many more bytes of a group's entries the current batch may take. A single entry may exceed this, whatever
     /// its size.
     pub(in crate::core) fn room_in_batch(&self, slot: Slot) -> usize {
-        let taken = self.groups[slot].bytes_in(self.log.wal.filling());
+        let taken = self.groups[slot].bytes_in(self.log.wal.active_batch());
         (self.share_of(slot) * UNIT_BYTES).saturating_sub(taken)
     }
 

@@ -37,21 +37,21 @@ impl Core {
 
     pub(super) fn can_poll_postponed(&self) -> bool {
         let wal = &self.host.log.wal;
-        !self.host.groups.postponed.is_empty() && (wal.is_cramped() || wal.has_room())
+        !self.host.groups.postponed.is_empty() && (wal.is_confined() || wal.has_room())
     }
 
     pub(super) fn poll_groups(&mut self) {
         let (mut polled, mut budget) = (0, self.poll_postponed());
         let mut dirty = std::mem::take(&mut self.host.groups.dirty);
         // On a full disk, the batch may have no space for a long time. Groups that have nothing to record must not wait for it.
-        let cramped = self.host.log.wal.is_cramped();
+        let cramped = self.host.log.wal.is_confined();
         for (place, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
             if !cramped && !self.host.log.wal.has_room() {
                 break;
             }
             if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.prefetches() {
                 let next = dirty[place..].iter().take(Self::PREFETCH_MAX);
-                self.host.log.wal.look_ahead(next.map(|&slot| self.host.groups[slot].raft.group()));
+                self.host.log.wal.prefetch(next.map(|&slot| self.host.groups[slot].raft.group()));
             }
             self.host.groups[slot].dirty = false;
             self.poll_group(slot, &mut budget);

@@ -72,7 +72,7 @@ impl Core {
     ///
     /// A shutdown does not wait for space on a full disk. Operations in progress then end as they would in a crash.
     pub(super) fn end_shutdown(&mut self) {
-        let cramped = self.host.log.wal.is_cramped();
+        let cramped = self.host.log.wal.is_confined();
         if cramped && self.host.cx.phase == Phase::Stopping {
             for group in self.host.groups.iter_mut().filter(|group| group.raft.has_to_persist()) {
                 group.give_up(Unknown::Stopped, &mut self.host.cx.outputs);

@@ -57,9 +57,9 @@ impl Core {
         self.clean_up_failed();
         self.serve_readers();
         self.queries.collect(&mut self.host);
-        let filling = self.host.log.wal.filling();
+        let filling = self.host.log.wal.active_batch();
         self.host.log.wal.submit();
-        if self.host.log.wal.filling() != filling {
+        if self.host.log.wal.active_batch() != filling {
             self.admission.go_on_recording(&mut self.host);
         }
         self.host.log.meter.note_turn(&self.host.log.wal, self.host.cx.now);

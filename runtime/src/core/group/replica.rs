@@ -149,10 +149,10 @@ impl Replica {
         self.life.runs()
     }
 
-    /// Prefetches the replica's heap allocations into the CPU caches. See [`Raft::show_parts`].
+    /// Prefetches the replica's heap allocations into the CPU caches. See [`Raft::visit_allocations`].
     #[inline]
     pub(in crate::core) fn prefetch_parts(&self) {
-        self.raft.show_parts(&Prefetcher);
+        self.raft.visit_allocations(&Prefetcher);
         prefetch_start(&*self.machine);
         if let Some(first) = self.pending.front() {
             prefetch(first);

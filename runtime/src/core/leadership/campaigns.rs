@@ -82,13 +82,13 @@ impl Leadership {
         let raft = &host.groups[slot].raft;
         let campaigns = raft.role() != Role::Leader && raft.deadline().is_some_and(|deadline| deadline <= now);
         if campaigns && self.abstains(host, slot) {
-            return host.groups[slot].raft.put_off(now);
+            return host.groups[slot].raft.postpone_election(now);
         }
         // Replicas in `first` have priority, and this replica may be among them.
         let room = self.campaigns.first.is_empty() && self.has_room_to_campaign(host, now);
         if campaigns && !room {
             let held = &mut host.groups[slot];
-            held.raft.put_off(now);
+            held.raft.postpone_election(now);
             if !std::mem::replace(&mut held.waits_to_campaign, true) {
                 let timeouts =
                     now.0 / u64::try_from(host.cx.settings.election_timeout_min.as_nanos()).unwrap_or(u64::MAX).max(1);

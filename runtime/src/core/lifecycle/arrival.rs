@@ -142,14 +142,14 @@ impl Lifecycle {
             }
             Todo::Entries(entries, end) if !arrival.state_recorded => {
                 arrival.state_recorded = true;
-                let whole = StateChange::whole(&arrival.known);
+                let whole = StateChange::full(&arrival.known);
                 let hard_state = whole.hard_state.filter(|_| !planted(Bug::VoteLeftBehind));
                 let change = StateChange { hard_state, ..whole };
                 arrival.todo = Todo::Entries(entries, end);
                 host.log.wal.record_state(group, replica, change);
             }
             Todo::Entries(mut entries, end) if !entries.is_empty() => {
-                let rest = entries.split_off(host.log.wal.fitting(&entries));
+                let rest = entries.split_off(host.log.wal.entries_that_fit(&entries));
                 arrival.todo = Todo::Entries(rest, end);
                 host.log.wal.record_group(group, replica, None, (&entries, &[]));
             }

@@ -185,7 +185,7 @@ impl Lifecycle {
     /// the request if this core should handle it.
     pub(in crate::core) fn route_mail(&mut self, host: &mut Host, mail: Mail) -> Option<Mail> {
         let moves = &mut self.moves;
-        if moves.departures.is_empty() && moves.arrivals.is_empty() && host.log.wal.has_all() {
+        if moves.departures.is_empty() && moves.arrivals.is_empty() && host.log.wal.has_all_groups() {
             return Some(mail);
         }
         let Some(group) = mail.group() else { return Some(mail) };

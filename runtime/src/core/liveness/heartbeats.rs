@@ -288,7 +288,7 @@ impl Host {
         if needs_heartbeat {
             self.groups[slot].raft.send_heartbeats(now);
         }
-        if needs_heartbeat || (waits && self.groups[slot].raft.remind()) {
+        if needs_heartbeat || (waits && self.groups[slot].raft.repeat_requests()) {
             self.mark_dirty(slot);
         } else if waits || behind != Behind::Nothing {
             self.enlist(slot);

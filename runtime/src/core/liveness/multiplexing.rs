@@ -16,7 +16,7 @@ use crate::core::port::{Aggregate, Output};
 use crate::core::transport::error::LinkError;
 use crate::wire::{Frame, FrameKind, HeartbeatPart};
 use raftyard_raft::{Instant, Sender};
-use raftyard_storage::starts::LogMark;
+use raftyard_storage::incarnations::LogMark;
 use std::collections::BTreeMap;
 
 impl Host {

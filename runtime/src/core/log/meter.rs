@@ -36,7 +36,7 @@ impl Meter {
             self.writes.record(now.since(submitted));
         }
         let known = self.pending.back().map_or(released, |&(seq, _)| seq);
-        self.pending.extend((known.0 + 1..wal.filling().0).map(|seq| (BatchSeq(seq), now)));
+        self.pending.extend((known.0 + 1..wal.active_batch().0).map(|seq| (BatchSeq(seq), now)));
     }
 
     pub(in crate::core) fn health(&self, wal: &Wal, now: Instant) -> DiskHealth {

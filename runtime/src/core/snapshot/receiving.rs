@@ -312,7 +312,7 @@ impl Snapshots {
 impl Host {
     fn notify_protocol(&mut self, now: Instant, sender: Sender, slot: Slot, begin: &SnapshotBegin) {
         if sender.node == self.cx.config.node {
-            self.update(slot, |replica, _| replica.raft.begin_with(now, begin.base.clone()));
+            self.update(slot, |replica, _| replica.raft.start_from(now, begin.base.clone()));
             return;
         }
         let message = begin.message();

@@ -7,7 +7,7 @@ use crate::core::port::Output;
 use crate::wire::{FrameKind, Hello, Refusal, finish_frame, start_frame};
 use raftyard_raft::NodeId;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_storage::starts::Lineage;
+use raftyard_storage::incarnations::Lineage;
 use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
 
 /// Maximum size of a handshake frame.

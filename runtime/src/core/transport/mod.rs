@@ -26,7 +26,7 @@ use crate::wire::{
 use accepted::Received;
 use peers::Peer;
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
-use raftyard_storage::starts::PeerStart;
+use raftyard_storage::incarnations::Incarnation;
 use raftyard_storage::wal::{BatchSeq, StoreId};
 use retired::Retired;
 use rustc_hash::FxHashMap;
@@ -136,7 +136,7 @@ impl Links {
         for (node, store) in known {
             // The directory of a node whose id has the highest bit looks like a start, so such a record is read as both.
             remembered.entry(*node).or_default().store = Some((*store, BatchSeq(0)));
-            if let Some((node, start)) = PeerStart::recorded(*node, *store) {
+            if let Some((node, start)) = Incarnation::recorded(*node, *store) {
                 remembered.entry(node).or_default().start = Some((start, BatchSeq(0)));
             }
         }

@@ -7,7 +7,7 @@ use crate::core::ids::CoreId;
 use crate::core::port::Output;
 use crate::mail::Mail;
 use raftyard_raft::NodeId;
-use raftyard_storage::starts::{LogMark, PeerStart};
+use raftyard_storage::incarnations::{Incarnation, LogMark};
 use raftyard_storage::wal::{BatchSeq, StoreId};
 
 /// The number of election timeouts between two sweeps for nodes to forget.
@@ -23,7 +23,7 @@ pub(in crate::core) struct Peer {
     /// Its data directory, and the batch of this core's log that records it.
     pub(in crate::core) store: Option<(StoreId, BatchSeq)>,
     /// Its last known incarnation, and the batch that records that.
-    pub(in crate::core) start: Option<(PeerStart, BatchSeq)>,
+    pub(in crate::core) start: Option<(Incarnation, BatchSeq)>,
     /// The progress of its first core's log, according to its heartbeats. This is not persisted.
     pub(in crate::core) mark: LogMark,
     /// Whether the peer has accepted this process. If so, it knows no other data directory or later incarnation of this node.

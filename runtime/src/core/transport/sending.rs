@@ -6,7 +6,7 @@ use crate::core::port::Output;
 use crate::identity::GroupIdentity;
 use crate::wire::{BatchWriter, FrameKind, HEADER_BYTES, HeartbeatPart, Purpose, finish_frame, start_frame};
 use raftyard_raft::{GroupId, Message, NodeId};
-use raftyard_storage::starts::LogMark;
+use raftyard_storage::incarnations::LogMark;
 use std::collections::VecDeque;
 
 /// A send buffer that a burst has grown beyond this is freed.

@@ -3,7 +3,7 @@
 //!
 //! Such a node has unknowingly lost everything that it acknowledged since the copy was made, including votes. To detect this,
 //! each incarnation (start) of a node has a random name and a number higher than all earlier numbers. The number is on disk
-//! before the node contacts a peer ([`raftyard_storage::starts`]). A core records the name and the number, as it does the store
+//! before the node contacts a peer ([`raftyard_storage::incarnations`]). A core records the name and the number, as it does the store
 //! id, before it responds to that node or accepts its messages. It also shares them with the other cores of its own node.
 //!
 //! A peer that later connects with a lower number, or with a different name for the recorded incarnation, is rejected with that
@@ -21,7 +21,7 @@
 //!   or if all its peers restarted after their last contact with it.
 //! - Starts on a full disk on which every write needs new space (btrfs, or ext4 with data journaling). Such starts have no
 //!   number.
-//! - A copy that was started [`Names::MAX`](raftyard_storage::starts::Names) times before it connects to a node that has seen a
+//! - A copy that was started [`BootIds::MAX`](raftyard_storage::incarnations::BootIds) times before it connects to a node that has seen a
 //!   later incarnation.
 //!
 //! A group whose only replica was on the node when the copy was made is kept, even if other nodes joined it later, because its
@@ -37,8 +37,8 @@ use crate::mail::Mail;
 use crate::wire::Introduction;
 use raftyard_raft::NodeId;
 use raftyard_raft::planted::{Bug, planted};
+use raftyard_storage::incarnations::{Incarnation, Lineage, LogMark};
 use raftyard_storage::io::WriteMode;
-use raftyard_storage::starts::{Lineage, LogMark, PeerStart};
 use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
 
 /// The number of batches by which a mark lags behind the durable position. Corruption of the newest batches looks like a torn
@@ -68,7 +68,7 @@ impl Host {
             self.cx.outputs.push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Wrote(grown) });
         }
         growth.behind = growth.behind.saturating_sub(grown);
-        if growth.behind > 0 && self.cx.phase == Phase::Running && !wal.is_cramped() && wal.has_room_for(0) {
+        if growth.behind > 0 && self.cx.phase == Phase::Running && !wal.is_confined() && wal.has_room_for(0) {
             wal.record_noop();
         }
     }
@@ -121,7 +121,7 @@ impl Host {
 
     /// Records a node's incarnation unless it is already recorded. Returns the batch that holds the record, or `None` if the
     /// current batch has no space.
-    pub(super) fn record_start(&mut self, node: NodeId, start: PeerStart) -> Option<BatchSeq> {
+    pub(super) fn record_start(&mut self, node: NodeId, start: Incarnation) -> Option<BatchSeq> {
         // The record must not overwrite the record of a retired node with a large id.
         let record = start.record(node).filter(|(id, _)| !self.links.retired.contains(*id));
         let Some((id, store)) = record else { return Some(BatchSeq(0)) };
@@ -162,10 +162,10 @@ impl Host {
 mod tests {
     use super::*;
     use crate::core::testing::TestHost;
-    use raftyard_storage::starts::Names;
+    use raftyard_storage::incarnations::BootIds;
 
     fn meet(host: &mut TestHost, number: u64, boot: u64) -> Identity {
-        let lineage = Lineage::new(number, boot, Names::UNKNOWN);
+        let lineage = Lineage::new(number, boot, BootIds::UNKNOWN);
         host.identify(NodeId(2), StoreId(5), lineage, LinkId::accepted(1))
     }
 

@@ -7,7 +7,7 @@ use raftyard_runtime::wire::{
     BatchWriter, FrameKind, Hello, Introduction, Purpose, ReplacementAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd,
     TransferId, finish_frame, format_descriptor, start_frame,
 };
-use raftyard_storage::starts::Names;
+use raftyard_storage::incarnations::BootIds;
 use raftyard_storage::wal::StoreId;
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub(crate) fn hello(purpose: Purpose, to_core: CoreId) -> Vec<u8> {
 
 /// Like `hello`, but with a startup number. `earlier_boots` contains the boot ids of the earlier startups, oldest first.
 pub(crate) fn hello_with_startup(number: u64, earlier_boots: &[u64], boot: u64) -> Vec<u8> {
-    let names = earlier_boots.iter().fold(Names::UNKNOWN, |names, boot| names.and(*boot)).and(boot);
+    let names = earlier_boots.iter().fold(BootIds::UNKNOWN, |names, boot| names.and(*boot)).and(boot);
     let payload = Introduction::new(number, names, Default::default()).encode();
     encode(FrameKind::Hello, &payload, |body| Hello { boot, ..hello_body(Purpose::Messages) }.write(body))
 }

@@ -6,7 +6,7 @@ use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::{CoreId, Input, LinkId};
 use raftyard_runtime::mail::Mail;
 use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal};
-use raftyard_storage::starts::Names;
+use raftyard_storage::incarnations::BootIds;
 use raftyard_storage::wal::{BatchSeq, StoreId};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ fn hello(store: u128) -> Vec<u8> {
 
 fn hello_of(node: NodeId, store: u128) -> Vec<u8> {
     let hello = Hello { node, store: StoreId(store), ..frames::hello_body(Purpose::Messages) };
-    let payload = Introduction::new(1, Names::UNKNOWN.and(1), BatchSeq(1)).encode();
+    let payload = Introduction::new(1, BootIds::UNKNOWN.and(1), BatchSeq(1)).encode();
     frames::encode(FrameKind::Hello, &payload, |body| hello.write(body))
 }
 

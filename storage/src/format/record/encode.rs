@@ -21,7 +21,7 @@ pub(crate) fn encode_creation(out: &mut AlignedBuf, group: GroupId, replica: Rep
     let start = begin(out, KIND_CREATION, 0, voters);
     put_u64(out, group.0);
     put_u64(out, replica.0);
-    put_u64(out, configuration.learners().count() as u64 | u64::from(configuration.preferred_place()) << 32);
+    put_u64(out, configuration.learners().count() as u64 | u64::from(configuration.preferred_position()) << 32);
     for member in configuration.voters().chain(configuration.learners()) {
         put_u64(out, member.replica.0);
         put_u64(out, member.node.0);

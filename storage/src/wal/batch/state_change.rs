@@ -28,7 +28,7 @@ impl StateChange {
     /// Returns a change that sets all of a replica's state. Use it to copy the replica to another log. The replica's entries
     /// and snapshot chunks must be recorded separately.
     #[must_use]
-    pub fn whole(known: &RecoveredGroup) -> StateChange {
+    pub fn full(known: &RecoveredGroup) -> StateChange {
         StateChange {
             base: Some((known.base, (*known.configuration).clone(), known.configuration_index)),
             reset: true,

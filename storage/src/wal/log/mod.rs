@@ -6,10 +6,12 @@
 //! | `records.rs` | Adding records to the active batch |
 //! | `io.rs` | Submitting batches, fetching, dispatching completions, and shutdown |
 //! | `blocking.rs` | Startup and other calls that block while no core is running on the log |
+//! | `deprecated.rs` | Former names |
 //!
 //! A method here only passes values between the parts. A decision that one part can make belongs in that part.
 
 mod blocking;
+mod deprecated;
 mod io;
 mod records;
 
@@ -81,7 +83,7 @@ impl Wal {
 
     /// Returns the sequence number of the active batch, which receives new records.
     #[must_use]
-    pub const fn filling(&self) -> BatchSeq {
+    pub const fn active_batch(&self) -> BatchSeq {
         self.batch.sequence()
     }
 
@@ -151,7 +153,7 @@ impl Wal {
     }
 
     /// Like [`Wal::has_room`], for a record with `entry_bytes` bytes of entries ([`raftyard_raft::Entry::cost`]). The
-    /// results differ only while [`Wal::is_cramped`] is true.
+    /// results differ only while [`Wal::is_confined`] is true.
     #[inline]
     #[must_use]
     pub fn has_room_for(&self, entry_bytes: usize) -> bool {
@@ -168,7 +170,7 @@ impl Wal {
 
     /// Returns how many of these entries currently fit in one record. The result is at least one.
     #[must_use]
-    pub fn fitting(&self, entries: &[Entry]) -> usize {
+    pub fn entries_that_fit(&self, entries: &[Entry]) -> usize {
         let (mut bytes, bytes_max) = (0, self.room_bytes());
         let fit = entries.iter().take_while(|entry| {
             bytes += entry.cost();
@@ -182,7 +184,7 @@ impl Wal {
     /// `has_room`.
     #[inline]
     #[must_use]
-    pub fn is_cramped(&self) -> bool {
+    pub fn is_confined(&self) -> bool {
         self.writes.are_out_of_space() || self.segments.pipeline().is_next_unavailable()
     }
 
@@ -192,13 +194,13 @@ impl Wal {
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.segments.pipeline().ran_out_of_space(&self.config, &self.files) || self.is_cramped()
+        self.segments.pipeline().ran_out_of_space(&self.config, &self.files) || self.is_confined()
     }
 
     /// Returns whether a batch is waiting for disk space.
     #[must_use]
     pub fn awaits_room(&self) -> bool {
-        self.writes.are_out_of_space() || (self.segments.pipeline().is_awaited() && self.is_cramped())
+        self.writes.are_out_of_space() || (self.segments.pipeline().is_awaited() && self.is_confined())
     }
 
     /// Returns the current limits of the active batch. The result borrows only `config`, so that the caller can add records
@@ -208,7 +210,7 @@ impl Wal {
         Space {
             config,
             accepts_records: self.failure.is_none() && !self.checkpoints.is_exclusive(),
-            is_confined: self.is_cramped(),
+            is_confined: self.is_confined(),
             segment_bytes_left: self.segments.active().bytes_left(),
         }
     }
@@ -267,7 +269,7 @@ impl Wal {
 
     /// Returns whether every group that ever moved out of this log has moved back.
     #[must_use]
-    pub fn has_all(&self) -> bool {
+    pub fn has_all_groups(&self) -> bool {
         self.index.away.is_empty()
     }
 
@@ -286,7 +288,7 @@ impl Wal {
     /// Loads the log's in-memory index for the given groups into the CPU cache. Pass the groups that will be recorded next,
     /// up to a few dozen. With many thousands of groups, most of the index is not cached, and prefetching lets the cache
     /// misses overlap.
-    pub fn look_ahead(&self, groups: impl IntoIterator<Item = GroupId>) {
+    pub fn prefetch(&self, groups: impl IntoIterator<Item = GroupId>) {
         groups.into_iter().for_each(|group| self.index.prefetch(group));
     }
 

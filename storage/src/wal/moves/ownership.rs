@@ -12,8 +12,8 @@
 //! the outcome to each log.
 
 use crate::format::{BatchSeq, StoreId};
+use crate::incarnations::Incarnation;
 use crate::io::WalId;
-use crate::starts::PeerStart;
 use crate::wal::index::{Away, Index, MovedGroup, Whereabouts};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
@@ -251,7 +251,7 @@ impl Settled {
         let mut peers = BTreeMap::new();
         for (node, store) in logs.iter().flat_map(|log| &log.peers) {
             let known = peers.entry(*node).or_insert(*store);
-            if PeerStart::is_later(*node, *store, *known) {
+            if Incarnation::is_later(*node, *store, *known) {
                 *known = *store;
             }
         }

@@ -3,8 +3,8 @@
 
 use super::ownership::{Outcome, Placement, Settled};
 use crate::format::StoreId;
+use crate::incarnations::Incarnation;
 use crate::io::WalId;
-use crate::starts::PeerStart;
 use crate::wal::index::{Away, Index, RecoveredGroup};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
@@ -144,7 +144,7 @@ pub(crate) fn inherit_peers(settled: &Settled, peers: &mut Vec<(NodeId, StoreId)
     for (node, store) in settled.peers().filter(|_| !planted(Bug::PeersLeftBehind)) {
         let known = peers.iter_mut().find(|(known, _)| *known == node);
         match known {
-            Some((_, known)) if !PeerStart::is_later(node, store, *known) => continue,
+            Some((_, known)) if !Incarnation::is_later(node, store, *known) => continue,
             Some((_, known)) => *known = store,
             None => peers.push((node, store)),
         }

@@ -184,7 +184,7 @@ impl Run {
                 records -= 1;
                 self.seen.unasked += u64::from(!wal.has_room());
                 self.record(wal);
-                self.after.insert(wal.filling(), self.model.clone());
+                self.after.insert(wal.active_batch(), self.model.clone());
             }
             wal.submit();
             while let Some((id, op)) = wal.poll_io() {
@@ -278,7 +278,7 @@ impl Run {
                 entry(term, first + 1 + place, &vec![self.random.below(256) as u8; len as usize])
             })
             .collect();
-        let entries = &entries[..wal.fitting(&entries).min(entries.len())];
+        let entries = &entries[..wal.entries_that_fit(&entries).min(entries.len())];
         wal.record_group(held.group, held.replica, hard_state, (entries, &[]));
         self.model.write(held.group, hard_state, entries);
     }

@@ -6,7 +6,7 @@ use super::words::{at, groups};
 use clap::Args;
 use raftyard_raft::{DiskLoss, NodeId};
 use raftyard_storage::format::segment::BatchPlace;
-use raftyard_storage::starts::PeerStart;
+use raftyard_storage::incarnations::Incarnation;
 use raftyard_storage::wal::StoreId;
 use raftyard_storage::wal::tools::{GroupSummary, Inspection, SegmentState, SegmentSummary, inspect};
 use raftyard_terminal::numbers::thousands;
@@ -164,7 +164,7 @@ fn place(place: &BatchPlace) -> String {
 /// are filtered out.
 fn peers(log: &Inspection) -> impl Iterator<Item = (NodeId, StoreId)> {
     let known = log.recovered.peers.iter().copied();
-    known.filter(|(node, store)| PeerStart::recorded(*node, *store).is_none())
+    known.filter(|(node, store)| Incarnation::recorded(*node, *store).is_none())
 }
 
 fn limited(log: &Inspection) -> impl Iterator<Item = &GroupSummary> {

@@ -13,7 +13,7 @@ pub trait Viewer {
 impl Raft {
     /// Visits the replica's most frequently used heap allocations. This method reads the replica, so the replica itself
     /// should already be in the CPU cache.
-    pub fn show_parts(&self, viewer: &impl Viewer) {
+    pub fn visit_allocations(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             viewer.view(&**leadership);
         }
@@ -22,9 +22,9 @@ impl Raft {
         }
     }
 
-    /// Visits the allocations that are reached through the parts from `show_parts`: the progress of each peer, and the data
+    /// Visits the allocations that are reached through the parts from `visit_allocations`: the progress of each peer, and the data
     /// of the newest entry.
-    pub fn show_peers(&self, viewer: &impl Viewer) {
+    pub fn visit_peers(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             leadership.peers.iter().for_each(|peer| viewer.view(peer));
         }

@@ -1,11 +1,11 @@
-//! Counts a node's startups, so that peers can detect a node that runs on an older copy of its data directory.
+//! Counts a node's startups (its incarnations), so that peers can detect a node that runs on an older copy of its data directory.
 //!
 //! Such a node has lost everything that it acknowledged after the copy was made, so its peers must not rely on it. Each
 //! startup's number is on disk before the node connects to any peer, and peers remember the last number that they saw.
 //!
 //! The number is not sufficient. A startup is counted even if it fails or reaches no peer that knows a later number, so
 //! an older copy can eventually overtake the number that the peers remember. Each startup therefore also has a random
-//! id, and the directory keeps the ids of its most recent startups ([`Names`]). A peer that saw one of those numbers
+//! id, and the directory keeps the ids of its most recent startups ([`BootIds`]). A peer that saw one of those numbers
 //! with a different id has seen a startup that this directory never had.
 //!
 //! The file is one block and is replaced as a unit. A node without peers does not need it. A directory that predates
@@ -24,8 +24,8 @@ const VERSION: u16 = 1;
 const CHECKSUM_AT: usize = 12;
 const NUMBER_AT: usize = 16;
 const OUTDATED_AT: usize = 24;
-const NAMES_AT: usize = 32;
-const END: usize = NAMES_AT + Names::BYTES;
+const BOOT_IDS_AT: usize = 32;
+const END: usize = BOOT_IDS_AT + BootIds::BYTES;
 
 /// A log stores the last seen startup of a peer in a peer record, under the peer's node id with this bit set.
 const INCARNATION_BIT: u64 = 1 << 63;
@@ -37,37 +37,37 @@ const DISCARD_STEP: u64 = 1 << 32;
 /// Short ids of a directory's most recent startups, newest first. Each id is the low bits of that startup's random boot
 /// id, or 0 if it is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Names([u16; Names::MAX]);
+pub struct BootIds([u16; BootIds::MAX]);
 
-impl Names {
+impl BootIds {
     /// The number of ids that are kept, which is as many as fit in the handshake.
     pub const MAX: usize = 48;
     /// The encoded size, in bytes.
-    pub const BYTES: usize = 2 * Names::MAX;
+    pub const BYTES: usize = 2 * BootIds::MAX;
     /// The value in which no id is known.
-    pub const UNKNOWN: Names = Names([0; Names::MAX]);
+    pub const UNKNOWN: BootIds = BootIds([0; BootIds::MAX]);
 
     /// Returns these ids with the id of a new startup added.
     #[must_use]
-    pub fn and(self, boot: u64) -> Names {
+    pub fn and(self, boot: u64) -> BootIds {
         let mut names = self.0;
         names.rotate_right(1);
-        names[0] = Names::cut(boot);
-        Names(names)
+        names[0] = BootIds::cut(boot);
+        BootIds(names)
     }
 
     /// Encodes the ids.
     #[must_use]
-    pub fn encode(&self) -> [u8; Names::BYTES] {
-        let mut bytes = [0; Names::BYTES];
+    pub fn encode(&self) -> [u8; BootIds::BYTES] {
+        let mut bytes = [0; BootIds::BYTES];
         bytes.as_chunks_mut().0.iter_mut().zip(self.0).for_each(|(bytes, name)| *bytes = name.to_le_bytes());
         bytes
     }
 
     /// Decodes the ids. If the input is too short, the missing ids are unknown.
     #[must_use]
-    pub fn decode(bytes: &[u8]) -> Names {
-        let mut names = Names::UNKNOWN;
+    pub fn decode(bytes: &[u8]) -> BootIds {
+        let mut names = BootIds::UNKNOWN;
         names.0.iter_mut().zip(bytes.as_chunks().0).for_each(|(name, bytes)| *name = u16::from_le_bytes(*bytes));
         names
     }
@@ -76,7 +76,7 @@ impl Names {
     /// `boot`.
     fn contradict(&self, back: u64, boot: u64) -> bool {
         let name = usize::try_from(back).ok().and_then(|back| self.0.get(back));
-        name.is_some_and(|name| *name != 0 && *name != Names::cut(boot))
+        name.is_some_and(|name| *name != 0 && *name != BootIds::cut(boot))
     }
 
     const fn cut(boot: u64) -> u16 {
@@ -86,14 +86,14 @@ impl Names {
 
 /// One startup of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerStart {
+pub struct Incarnation {
     /// The startup's number, which is greater than 0.
     pub number: u64,
     /// The startup's random boot id.
     pub boot: u64,
 }
 
-impl PeerStart {
+impl Incarnation {
     /// Converts the startup to the form that [`Wal::record_peer`](crate::wal::Wal::record_peer) stores. Returns `None`
     /// if the node id has its highest bit set.
     #[must_use]
@@ -110,11 +110,11 @@ impl PeerStart {
 
     /// Converts a peer record back to a startup. Returns `None` if the record describes a data directory instead.
     #[must_use]
-    pub const fn recorded(node: NodeId, store: StoreId) -> Option<(NodeId, PeerStart)> {
+    pub const fn recorded(node: NodeId, store: StoreId) -> Option<(NodeId, Incarnation)> {
         if node.0 & INCARNATION_BIT == 0 || store.0 == StoreId::RETIRED.0 {
             return None;
         }
-        Some((NodeId(node.0 & !INCARNATION_BIT), PeerStart { number: (store.0 >> 64) as u64, boot: store.0 as u64 }))
+        Some((NodeId(node.0 & !INCARNATION_BIT), Incarnation { number: (store.0 >> 64) as u64, boot: store.0 as u64 }))
     }
 }
 
@@ -122,22 +122,22 @@ impl PeerStart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lineage {
     /// The current startup.
-    pub start: PeerStart,
+    pub start: Incarnation,
     /// The ids of the current and previous startups.
-    pub names: Names,
+    pub names: BootIds,
 }
 
 impl Lineage {
     /// Creates the history. Returns `None` if the node's startups are not numbered.
     #[must_use]
-    pub const fn new(number: u64, boot: u64, names: Names) -> Option<Lineage> {
-        if number == 0 { None } else { Some(Lineage { start: PeerStart { number, boot }, names }) }
+    pub const fn new(number: u64, boot: u64, names: BootIds) -> Option<Lineage> {
+        if number == 0 { None } else { Some(Lineage { start: Incarnation { number, boot }, names }) }
     }
 
     /// Returns whether the node is running on an older copy of its data directory. `met` is a startup of that node which the
     /// caller has seen before. The directory is an older copy if its history lacks that startup.
     #[must_use]
-    pub fn lacks(&self, met: PeerStart) -> bool {
+    pub fn lacks(&self, met: Incarnation) -> bool {
         match self.start.number.checked_sub(met.number) {
             None => true,
             Some(0) => self.start.boot != met.boot,
@@ -186,11 +186,11 @@ impl LogMark {
 
 /// The history of startups that is stored in a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Starts {
+pub struct Incarnations {
     /// The number of the last startup, or 0 if there was none or it is unknown.
     pub last: u64,
     /// The ids of the last startup and of the startups before it.
-    pub names: Names,
+    pub names: BootIds,
     /// Whether a peer has seen a later startup. If so, this directory is an outdated copy, and the logs of its replicas
     /// cannot be trusted.
     pub outdated: bool,
@@ -212,22 +212,22 @@ impl From<atomic_file::FileError> for StartsError {
     }
 }
 
-impl Default for Starts {
+impl Default for Incarnations {
     fn default() -> Self {
-        Starts { last: 0, names: Names::UNKNOWN, outdated: false }
+        Incarnations { last: 0, names: BootIds::UNKNOWN, outdated: false }
     }
 }
 
-impl Starts {
+impl Incarnations {
     /// Reads the history. A corrupt file is treated as missing. Peers that have seen the node then report that they know of
     /// later startups. This call blocks.
     ///
     /// # Errors
     /// Returns a [`StartsError`] if the disk fails.
-    pub fn load(disk: &mut dyn Disk) -> Result<Starts, StartsError> {
-        let Some((block, len)) = atomic_file::read(disk, FileName::Starts)? else { return Ok(Starts::default()) };
+    pub fn load(disk: &mut dyn Disk) -> Result<Incarnations, StartsError> {
+        let Some((block, len)) = atomic_file::read(disk, FileName::Starts)? else { return Ok(Incarnations::default()) };
         let is_valid = (len == BLOCK_BYTES as u64).then_some(block);
-        let starts = is_valid.and_then(|block| Starts::decode(&block));
+        let starts = is_valid.and_then(|block| Incarnations::decode(&block));
         if starts.is_none() {
             tracing::warn!(
                 "this node has lost count of its startups because the file `starts` is corrupt; the node ignores the \
@@ -261,7 +261,7 @@ impl Starts {
         put(&mut block, VERSION_AT, VERSION.to_le_bytes());
         put(&mut block, NUMBER_AT, self.last.to_le_bytes());
         put(&mut block, OUTDATED_AT, [u8::from(self.outdated)]);
-        put(&mut block, NAMES_AT, self.names.encode());
+        put(&mut block, BOOT_IDS_AT, self.names.encode());
         let checksum = checksum_around(0, &block, CHECKSUM_AT);
         put(&mut block, CHECKSUM_AT, checksum.to_le_bytes());
         block
@@ -274,13 +274,13 @@ impl Starts {
     ///
     /// # Errors
     /// Returns a [`StartsError`] if the disk fails. The call can be retried.
-    pub fn begin_next(self, disk: &mut dyn Disk, boot: u64) -> Result<Starts, StartsError> {
+    pub fn add_startup(self, disk: &mut dyn Disk, boot: u64) -> Result<Incarnations, StartsError> {
         let next = if self.outdated {
             // The replicas of the earlier startups were discarded, so discard the ids of those startups too.
             let last = (self.last / DISCARD_STEP).saturating_add(1).saturating_mul(DISCARD_STEP);
-            Starts { last, names: Names::UNKNOWN.and(boot), outdated: false }
+            Incarnations { last, names: BootIds::UNKNOWN.and(boot), outdated: false }
         } else {
-            Starts { last: self.last.saturating_add(1), names: self.names.and(boot), outdated: false }
+            Incarnations { last: self.last.saturating_add(1), names: self.names.and(boot), outdated: false }
         };
         match next.replace(disk) {
             Ok(()) => Ok(next),
@@ -291,7 +291,7 @@ impl Starts {
                     "no disk space to update the start counter; if the data directory is later replaced with an \
                      older copy, peers may not detect the rollback"
                 );
-                Ok(Starts { last: 0, ..next })
+                Ok(Incarnations { last: 0, ..next })
             }
             Err(error) => Err(error),
         }
@@ -302,22 +302,22 @@ impl Starts {
     /// # Errors
     /// Returns a [`StartsError`] if the disk fails. The call can be retried, and the peers will report the mismatch
     /// again.
-    pub fn outdate(disk: &mut dyn Disk, met: u64) -> Result<(), StartsError> {
-        let known = Starts::load(disk)?;
-        Starts { last: known.last.max(met), outdated: true, ..known }.replace(disk)
+    pub fn mark_outdated(disk: &mut dyn Disk, met: u64) -> Result<(), StartsError> {
+        let known = Incarnations::load(disk)?;
+        Incarnations { last: known.last.max(met), outdated: true, ..known }.replace(disk)
     }
 
-    fn decode(block: &[u8]) -> Option<Starts> {
+    fn decode(block: &[u8]) -> Option<Incarnations> {
         let number = |at: usize| block[at..].first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
         let checksum = block[CHECKSUM_AT..].first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
         let is_valid = block.starts_with(&MAGIC)
             && block[VERSION_AT..].starts_with(&VERSION.to_le_bytes())
             && checksum == Some(checksum_around(0, block, CHECKSUM_AT))
             && block[OUTDATED_AT] <= 1
-            && is_zero(&block[OUTDATED_AT + 1..NAMES_AT])
+            && is_zero(&block[OUTDATED_AT + 1..BOOT_IDS_AT])
             && is_zero(&block[END..]);
-        let names = Names::decode(&block[NAMES_AT..END]);
-        let starts = Starts { last: number(NUMBER_AT)?, names, outdated: block[OUTDATED_AT] == 1 };
+        let names = BootIds::decode(&block[BOOT_IDS_AT..END]);
+        let starts = Incarnations { last: number(NUMBER_AT)?, names, outdated: block[OUTDATED_AT] == 1 };
         is_valid.then_some(starts)
     }
 }
@@ -338,23 +338,23 @@ mod tests {
 
     #[test]
     fn starts_file_is_replaced_atomically() {
-        let old = Starts { last: 6, names: Names::UNKNOWN.and(9), outdated: false };
-        let new = Starts { last: 7, outdated: true, ..old };
+        let old = Incarnations { last: 6, names: BootIds::UNKNOWN.and(9), outdated: false };
+        let new = Incarnations { last: 7, outdated: true, ..old };
         let mut seen = [false; 2];
         for operation in 0..12 {
             for seed in 0..64u64 {
                 let mut disk = SimDisk::new();
-                assert_eq!(Starts::load(&mut disk), Ok(Starts::default()));
+                assert_eq!(Incarnations::load(&mut disk), Ok(Incarnations::default()));
                 old.replace(&mut disk).unwrap();
                 disk.inject_fault(FaultTarget::Any, operation, 5);
-                let replaced = Starts::outdate(&mut disk, 7).is_ok();
+                let replaced = Incarnations::mark_outdated(&mut disk, 7).is_ok();
                 disk.clear_faults();
                 let mut coins = seed;
                 disk.crash(&mut || {
                     coins = coins.rotate_right(1);
                     coins
                 });
-                let found = Starts::load(&mut disk).unwrap();
+                let found = Incarnations::load(&mut disk).unwrap();
                 assert!(found == new || found == old && !replaced, "{found:?}");
                 seen[usize::from(found == new)] = true;
             }
@@ -365,41 +365,41 @@ mod tests {
     #[test]
     fn starts_file_is_overwritten_in_place_on_a_full_disk() {
         let mut disk = SimDisk::new();
-        let old = Starts { last: 6, ..Starts::default() };
+        let old = Incarnations { last: 6, ..Incarnations::default() };
         old.replace(&mut disk).unwrap();
         disk.set_capacity(disk.used());
-        let next = old.begin_next(&mut disk, 9).expect("the file is overwritten in place");
-        assert_eq!((next.last, Starts::load(&mut disk)), (7, Ok(next)));
-        Starts::outdate(&mut disk, 8).expect("the file is overwritten in place");
-        assert_eq!(Starts::load(&mut disk), Ok(Starts { last: 8, outdated: true, ..next }));
+        let next = old.add_startup(&mut disk, 9).expect("the file is overwritten in place");
+        assert_eq!((next.last, Incarnations::load(&mut disk)), (7, Ok(next)));
+        Incarnations::mark_outdated(&mut disk, 8).expect("the file is overwritten in place");
+        assert_eq!(Incarnations::load(&mut disk), Ok(Incarnations { last: 8, outdated: true, ..next }));
         // If overwriting also needs free space, the write fails and the old contents remain.
         disk.copy_on_write();
-        assert!(Starts::outdate(&mut disk, 9).is_err());
-        assert_eq!(Starts::load(&mut disk).map(|starts| starts.last), Ok(8));
+        assert!(Incarnations::mark_outdated(&mut disk, 9).is_err());
+        assert_eq!(Incarnations::load(&mut disk).map(|starts| starts.last), Ok(8));
     }
 
     #[test]
     fn peer_record_of_a_startup_is_distinct_from_a_store_id() {
-        let start = PeerStart { number: 3, boot: u64::MAX };
+        let start = Incarnation { number: 3, boot: u64::MAX };
         let (node, store) = start.record(NodeId(7)).expect("an ordinary id");
-        assert_eq!(PeerStart::recorded(node, store), Some((NodeId(7), start)));
-        assert_eq!(PeerStart::recorded(NodeId(7), store), None);
+        assert_eq!(Incarnation::recorded(node, store), Some((NodeId(7), start)));
+        assert_eq!(Incarnation::recorded(NodeId(7), store), None);
         assert_eq!(start.record(NodeId(u64::MAX)), None);
     }
 
     #[test]
     fn corrupt_starts_file_is_treated_as_missing() {
         let mut disk = SimDisk::new();
-        Starts { last: 6, ..Starts::default() }.replace(&mut disk).unwrap();
+        Incarnations { last: 6, ..Incarnations::default() }.replace(&mut disk).unwrap();
         let path = atomic_file::path(FileName::Starts);
         for bit in 0..BLOCK_BYTES * 8 {
             disk.damage(path, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-            assert_eq!(Starts::load(&mut disk), Ok(Starts::default()), "bit {bit}");
+            assert_eq!(Incarnations::load(&mut disk), Ok(Incarnations::default()), "bit {bit}");
             disk.damage(path, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
         }
         for bytes in [100, 10, 0] {
             disk.damage(path, |file| file.truncate(bytes));
-            assert_eq!(Starts::load(&mut disk), Ok(Starts::default()));
+            assert_eq!(Incarnations::load(&mut disk), Ok(Incarnations::default()));
         }
     }
 
@@ -407,24 +407,27 @@ mod tests {
     #[test]
     fn marking_as_outdated_never_lowers_the_startup_number() {
         let mut disk = SimDisk::new();
-        Starts { last: 9, ..Starts::default() }.replace(&mut disk).unwrap();
-        Starts::outdate(&mut disk, 5).unwrap();
-        assert_eq!(Starts::load(&mut disk), Ok(Starts { last: 9, outdated: true, ..Starts::default() }));
+        Incarnations { last: 9, ..Incarnations::default() }.replace(&mut disk).unwrap();
+        Incarnations::mark_outdated(&mut disk, 5).unwrap();
+        assert_eq!(
+            Incarnations::load(&mut disk),
+            Ok(Incarnations { last: 9, outdated: true, ..Incarnations::default() })
+        );
     }
 
-    fn met(starts: &Starts, boot: u64) -> PeerStart {
-        PeerStart { number: starts.last, boot }
+    fn met(starts: &Incarnations, boot: u64) -> Incarnation {
+        Incarnation { number: starts.last, boot }
     }
 
     #[test]
     fn older_copy_is_still_detected_after_many_restarts() {
         let mut disk = SimDisk::new();
-        let begin = |disk: &mut SimDisk, boot| Starts::load(disk).unwrap().begin_next(disk, boot).unwrap();
-        let lineage = |starts: &Starts, boot| Lineage::new(starts.last, boot, starts.names).unwrap();
+        let begin = |disk: &mut SimDisk, boot| Incarnations::load(disk).unwrap().add_startup(disk, boot).unwrap();
+        let lineage = |starts: &Incarnations, boot| Lineage::new(starts.last, boot, starts.names).unwrap();
         let first = met(&begin(&mut disk, 1), 1);
         let mut copy = disk.copy();
         let second = met(&begin(&mut disk, 2), 2);
-        for boot in 3..3 + Names::MAX as u64 {
+        for boot in 3..3 + BootIds::MAX as u64 {
             let (is_valid, older) = (begin(&mut disk, boot), begin(&mut copy, boot + 1000));
             assert!(!lineage(&is_valid, boot).lacks(first) && !lineage(&is_valid, boot).lacks(second));
             assert!(lineage(&older, boot + 1000).lacks(second), "start {}", older.last);
@@ -436,14 +439,14 @@ mod tests {
     #[test]
     fn startup_number_exceeds_all_earlier_numbers_after_discarding_replicas() {
         let mut disk = SimDisk::new();
-        Starts { last: 6, ..Starts::default() }.replace(&mut disk).unwrap();
+        Incarnations { last: 6, ..Incarnations::default() }.replace(&mut disk).unwrap();
         for given_up in 1..3 {
-            let known = Starts::load(&mut disk).unwrap();
-            Starts::outdate(&mut disk, known.last + 2).unwrap();
-            let next = Starts::load(&mut disk).unwrap().begin_next(&mut disk, 5).unwrap();
+            let known = Incarnations::load(&mut disk).unwrap();
+            Incarnations::mark_outdated(&mut disk, known.last + 2).unwrap();
+            let next = Incarnations::load(&mut disk).unwrap().add_startup(&mut disk, 5).unwrap();
             assert_eq!((next.last, next.outdated), (given_up * DISCARD_STEP, false));
             let lineage = Lineage::new(next.last, 5, next.names).unwrap();
-            assert!(!lineage.lacks(PeerStart { number: next.last - 1, boot: 77 }));
+            assert!(!lineage.lacks(Incarnation { number: next.last - 1, boot: 77 }));
         }
     }
 
@@ -452,12 +455,12 @@ mod tests {
     fn outdated_directory_fails_to_start_without_space_to_record_the_startup() {
         let mut disk = SimDisk::new();
         disk.inject_fault(FaultTarget::Write, 0, 28);
-        assert_eq!(Starts::default().begin_next(&mut disk, 5).map(|starts| starts.last), Ok(0));
+        assert_eq!(Incarnations::default().add_startup(&mut disk, 5).map(|starts| starts.last), Ok(0));
         disk.clear_faults();
-        Starts::outdate(&mut disk, 3).unwrap();
-        let outdated = Starts::load(&mut disk).unwrap();
+        Incarnations::mark_outdated(&mut disk, 3).unwrap();
+        let outdated = Incarnations::load(&mut disk).unwrap();
         disk.copy_on_write();
         disk.set_capacity(disk.used());
-        assert!(outdated.begin_next(&mut disk, 5).is_err());
+        assert!(outdated.add_startup(&mut disk, 5).is_err());
     }
 }
