@@ -20,6 +20,8 @@
 mod addresses;
 pub mod allocations;
 pub mod linearizability;
+// The published benchmark needs the same allocator and cannot depend on this crate, so it owns the source file.
+#[path = "../../tools/bench/src/ports.rs"]
 mod ports;
 #[cfg(feature = "processes")]
 pub mod processes;

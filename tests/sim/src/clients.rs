@@ -1,12 +1,12 @@
 //! Simulated clients. Each client sends one request at a time to the node that it assumes is the leader, and records the results.
 
-use crate::linear::{History, Op, OpId};
 use crate::machine::{command, fingerprint, operation, query};
 use crate::node::PROPOSAL_TIMEOUT;
-use crate::rng::Rng;
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::mail::{Applied, Mail, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode};
+use raftyard_testkit::Rng;
+use raftyard_testkit::linearizability::{History, Op, OpId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -65,9 +65,9 @@ pub(crate) struct Clients {
 impl Clients {
     pub(crate) fn new(count: usize, rng: &mut Rng) -> Clients {
         let mut habit = || Habit {
-            writes: [5, 50, 90][rng.below(3) as usize],
+            writes: [5, 50, 90][rng.index(3)],
             loyal: rng.chance(50),
-            patience: [rng.micros(20_000, 200_000), PROPOSAL_TIMEOUT * 10][rng.below(2) as usize],
+            patience: [rng.micros(20_000, 200_000), PROPOSAL_TIMEOUT * 10][rng.index(2)],
         };
         Clients {
             habits: (0..count).map(|_| habit()).collect(),
@@ -159,7 +159,7 @@ impl World {
                 1 => ReadMode::Follower,
                 _ => ReadMode::Index,
             };
-            let anybody = self.rng.below(self.nodes.len() as u64) as usize;
+            let anybody = self.rng.index(self.nodes.len());
             let node = if mode == ReadMode::Follower { anybody } else { node };
             let (reply, receiver) = oneshot::channel();
             let query = query(key);
@@ -187,7 +187,7 @@ impl World {
             self.hits.hit("client impatient");
             self.tell(|_| format!("client {client} waits no longer for node {}", asked.node + 1));
             if matches!(asked.waits, Waits::Read { .. }) {
-                self.clients.history.refused(self.now.0, asked.id);
+                self.clients.history.rejected(self.now.0, asked.id);
             }
             self.clients.believed.remove(&(client, asked.group));
             self.clients.turns[client] += 1;
@@ -198,7 +198,7 @@ impl World {
     /// Picks the node for a request. This is usually the client's assumed leader, sometimes a node that currently claims to lead,
     /// and occasionally a random node.
     fn guess(&mut self, client: usize, group: GroupId) -> usize {
-        let anybody = self.rng.below(self.nodes.len() as u64) as usize;
+        let anybody = self.rng.index(self.nodes.len());
         if self.rng.chance(5) {
             return anybody;
         }
@@ -252,7 +252,7 @@ impl World {
                     self.hits.hit("write refused");
                     self.tell(|_| format!("client {client} did not write {operation}: {why}"));
                     self.checks.refused(*operation);
-                    self.clients.history.refused(now, id);
+                    self.clients.history.rejected(now, id);
                     match why {
                         NotProposed::NotLeader { leader: Some(leader) } => {
                             self.clients.believed.insert((client, group), leader.0 as usize - 1);
@@ -282,7 +282,7 @@ impl World {
                 }
                 Err(oneshot::TryRecvError::Disconnected) | Ok(Err(_)) => {
                     self.hits.hit("read failed");
-                    self.clients.history.refused(now, id);
+                    self.clients.history.rejected(now, id);
                     self.clients.believed.remove(&(client, group));
                 }
             },

@@ -50,7 +50,7 @@ impl World {
         if !self.stormy {
             return;
         }
-        let node = self.rng.below(self.nodes.len() as u64) as usize;
+        let node = self.rng.index(self.nodes.len());
         if self.rng.chance(40) {
             self.move_some_group(node);
         }
@@ -298,7 +298,7 @@ impl World {
         let all = self.rng.chance(40);
         let both_ways = self.rng.chance(60);
         self.hits.hit(if both_ways { "partition both ways" } else { "partition one way" });
-        let other = self.rng.below(self.nodes.len() as u64) as usize;
+        let other = self.rng.index(self.nodes.len());
         for peer in (0..self.nodes.len()).filter(|&peer| peer != node && (all || peer == other)) {
             self.net.blocked.insert((node, peer));
             if both_ways {
@@ -333,7 +333,7 @@ impl World {
 
     fn slow_down(&mut self, node: usize) {
         self.hits.hit("slow link");
-        let other = self.rng.below(self.nodes.len() as u64) as usize;
+        let other = self.rng.index(self.nodes.len());
         let by = self.rng.micros(5_000, 250_000);
         self.net.slow.insert((node, other), by);
     }

@@ -3,8 +3,8 @@
 //! They are drawn from a separate random stream, so adding one does not change the shape of any seed's cluster.
 
 use crate::node::Shape;
-use crate::rng::Rng;
 use raftyard_runtime::wire::FrameKind;
+use raftyard_testkit::Rng;
 
 /// The wire version of the previous release.
 pub(crate) const OLD_WIRE_VERSION: u8 = 6;

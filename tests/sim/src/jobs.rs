@@ -1,9 +1,9 @@
 //! The threads on which engines run. Each job takes a random time, and the jobs of a lane run in order.
 
-use crate::rng::Rng;
 use crate::world::{Event, World};
 use raftyard_runtime::core::jobs::{Job, Lane};
 use raftyard_runtime::mail::Mail;
+use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, VecDeque};
 
 /// The jobs of a node's cores, by lane, each with the core that submitted it.

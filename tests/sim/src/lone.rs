@@ -72,7 +72,7 @@ impl World {
         if !self.stormy {
             return Ok(());
         }
-        let place = self.rng.below(self.lone.groups.len() as u64) as usize;
+        let place = self.rng.index(self.lone.groups.len());
         let Lone { node, group, there, ref asked, .. } = self.lone.groups[place];
         if self.nodes[node].core.is_some() && asked.is_none() && !self.nodes[node].rotten && !self.nodes[node].lost {
             match self.rng.below(100) {

@@ -1,10 +1,10 @@
 //! A simulated network of byte streams. Streams are delayed, split at any byte, reset in the middle of a frame, or blocked in one
 //! direction. Unlike TCP, the network can also drop, duplicate, reorder or corrupt whole frames.
 
-use crate::rng::Rng;
 use raftyard_raft::{Instant, Message};
 use raftyard_runtime::core::port::LinkId;
 use raftyard_runtime::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, SnapshotBegin};
+use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

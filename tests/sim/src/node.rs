@@ -6,7 +6,6 @@ use crate::jobs::Jobs;
 use crate::ledger::Ledger;
 use crate::lone::FIRST_GROUP;
 use crate::machine::{Kind, Machines, TOLD_TO_PANIC};
-use crate::rng::Rng;
 use crate::starting::Options;
 use crate::threads::Standing;
 use raftyard_raft::{GroupId, Instant, NodeId, Settings};
@@ -17,6 +16,7 @@ use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::io::WalId;
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StoreId, WalConfig};
+use raftyard_testkit::Rng;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -94,15 +94,15 @@ impl Shape {
             segment_bytes: 256 << 10,
             batch_bytes_max: 16 << 10,
             entry_bytes_max: 4 << 10,
-            checkpoint_bytes: [64 << 10, 256 << 10, 1 << 20][rng.below(3) as usize],
+            checkpoint_bytes: [64 << 10, 256 << 10, 1 << 20][rng.index(3)],
         };
         let mut shape = Shape {
             nodes: [if rng.chance(25) { 5 } else { 3 }, 1][usize::from(alone)],
-            spares: if alone { 0 } else { 1 + rng.below(2) as usize },
+            spares: if alone { 0 } else { 1 + rng.index(2) },
             groups: 1 + rng.below(4),
-            clients: 3 + rng.below(6) as usize,
-            wal_depth: 1 + rng.below(3) as usize,
-            spare_segments: rng.below(4) as usize,
+            clients: 3 + rng.index(6),
+            wal_depth: 1 + rng.index(3),
+            spare_segments: rng.index(4),
             mailbox_max: if rng.chance(30) { 2 } else { 64 },
             mailbox_bytes_max: 200,
             proposals_max: if rng.chance(20) { 2 } else { 64 },
@@ -381,11 +381,11 @@ impl SimNode {
         self.paused_until = Instant(0);
         self.standing = Standing::default();
         if power {
-            self.disk.crash(&mut || rng.next());
+            self.disk.crash(&mut || rng.next_u64());
             // The host reboots, which resets its monotonic clock.
             self.clock.set(now, 1 + rng.below(1_000_000_000));
         } else {
-            self.disk.kill(&mut || rng.next());
+            self.disk.kill(&mut || rng.next_u64());
         }
     }
 
@@ -393,7 +393,7 @@ impl SimNode {
     pub(crate) fn lose_disk(&mut self, shape: &Shape, rng: &mut Rng) {
         (self.disk, self.full) = (shape.new_disk(), false);
         (self.settled, self.unfinished) = (None, false);
-        self.store = StoreId(u128::from(rng.next()));
+        self.store = StoreId(u128::from(rng.next_u64()));
         (self.machines, self.copy) = (Machines::default(), None);
         self.lost = true;
     }

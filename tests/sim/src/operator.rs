@@ -15,6 +15,7 @@ use raftyard_runtime::mail::{
     CampaignError, CreateGroupError, EntriesError, ImportStep, Mail, RemoveError, RestartError, SnapshotError,
     TransferError,
 };
+use raftyard_testkit::Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,7 +102,7 @@ impl Operator {
         self.groups.keys().copied().collect()
     }
 
-    pub(crate) fn any_group(&self, rng: &mut crate::rng::Rng) -> Option<GroupId> {
+    pub(crate) fn any_group(&self, rng: &mut Rng) -> Option<GroupId> {
         rng.pick(&self.groups())
     }
 
@@ -310,7 +311,7 @@ impl World {
 
     /// Reads a group's log on a random node.
     fn read_log(&mut self, group: GroupId) {
-        let node = self.rng.below(self.nodes.len() as u64) as usize;
+        let node = self.rng.index(self.nodes.len());
         let raft = self.nodes[node].core.as_ref().and_then(|cores| cores.replica(group));
         let Some(last) = raft.map(|raft| raft.last().index.0) else { return };
         let first = LogIndex(last.saturating_sub(self.rng.below(60)) + self.rng.below(3));
@@ -333,7 +334,7 @@ impl World {
                 match self.rng.below(100) {
                     0..20 => self.transfer(group),
                     20..30 => {
-                        let node = self.rng.below(self.nodes.len() as u64) as usize;
+                        let node = self.rng.index(self.nodes.len());
                         self.campaign(node, group);
                     }
                     30..36
@@ -416,7 +417,7 @@ impl World {
 
     fn transfer(&mut self, group: GroupId) {
         let Some((node, _)) = self.leader(group) else { return };
-        let to = self.rng.below(self.nodes.len() as u64) as usize;
+        let to = self.rng.index(self.nodes.len());
         self.transfer_to(group, node, to);
     }
 

@@ -37,7 +37,7 @@ impl World {
         if self.nodes[node].full || self.shape.copies_on_write && self.nodes[node].rotten {
             return;
         }
-        let left = [0, 4 << 10, 100 << 10, 600 << 10][self.rng.below(4) as usize];
+        let left = [0, 4 << 10, 100 << 10, 600 << 10][self.rng.index(4)];
         self.nodes[node].leave_room(Some(left));
         self.tell(|_| format!("the disk of node {} has room for {left} B more", node + 1));
         let wait = self.rng.micros(20_000, 2_000_000);
@@ -74,7 +74,7 @@ impl World {
     pub(crate) fn land_late_write(&mut self, node: usize) {
         let disk = &mut self.nodes[node].disk;
         if let late @ 1.. = disk.late_writes() {
-            disk.land_late_write(self.rng.below(late as u64) as usize);
+            disk.land_late_write(self.rng.index(late));
             self.tell(|_| format!("node {}: a write of a killed process lands", node + 1));
         }
     }

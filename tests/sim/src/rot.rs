@@ -93,7 +93,7 @@ impl World {
 
     fn spoil(&mut self, node: usize, batch: &Place, kind: u64) {
         let &Place { file, start, end, sequence, .. } = batch;
-        let (at, other) = (self.rng.below((end - start) as u64) as usize, self.rng.next());
+        let (at, other) = (self.rng.below((end - start) as u64) as usize, self.rng.next_u64());
         self.tell(|_| format!("node {}: batch {sequence} in {file} goes bad ({kind})", node + 1));
         if kind == 4 {
             self.hits.hit("sector unreadable");

@@ -4,7 +4,6 @@
 use crate::cores::NodeCores;
 use crate::features::OLD_WIRE_VERSION;
 use crate::node::{CLUSTER, CORES_MAX, Shape, SimNode};
-use crate::rng::Rng;
 use crate::world::{Event, TICK, World};
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::Core;
@@ -18,6 +17,7 @@ use raftyard_storage::manifest::{ClusterId, Manifest, ManifestError};
 use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, forget, redistribute};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{Settled, Wal, WalError};
+use raftyard_testkit::Rng;
 use std::sync::Arc;
 
 const EIO: i32 = 5;
@@ -37,10 +37,10 @@ impl Options {
     /// whole log.
     pub(crate) fn limits_changed(self, rng: &mut Rng) -> Options {
         Options {
-            segment_bytes: [256 << 10, 320 << 10, 512 << 10][rng.below(3) as usize],
-            batch_bytes_max: [1 << 10, 4 << 10, 16 << 10, 64 << 10][rng.below(4) as usize],
-            entry_bytes_max: [4 << 10, 8 << 10, 16 << 10][rng.below(3) as usize],
-            checkpoint_bytes: [16 << 10, 64 << 10, 256 << 10, 1 << 20][rng.below(4) as usize],
+            segment_bytes: [256 << 10, 320 << 10, 512 << 10][rng.index(3)],
+            batch_bytes_max: [1 << 10, 4 << 10, 16 << 10, 64 << 10][rng.index(4)],
+            entry_bytes_max: [4 << 10, 8 << 10, 16 << 10][rng.index(3)],
+            checkpoint_bytes: [16 << 10, 64 << 10, 256 << 10, 1 << 20][rng.index(4)],
             ..self
         }
     }
@@ -158,7 +158,7 @@ impl SimNode {
         let cores = self.options.cores;
         let home = |group| WalId(core_of(group, cores).0);
         let config = |wal: WalId, initialised| shape.wal(&self.options, wal, initialised);
-        let mut plan = || Plan { logs: cores, config: &config, home: &home, seed: rng.next() };
+        let mut plan = || Plan { logs: cores, config: &config, home: &home, seed: rng.next_u64() };
         let found = match Manifest::load(disk)? {
             Some(manifest) if manifest.wals.len() != usize::from(cores) || manifest.unsettled => {
                 Some(redistribute(disk, &manifest, &plan())?)
@@ -174,14 +174,14 @@ impl SimNode {
             Some(manifest) if starts.outdated => Some(forget(disk, &manifest, &plan())?),
             found => found,
         };
-        let boot = rng.next();
+        let boot = rng.next_u64();
         let starts = starts.add_startup(disk, boot)?;
         // Real cores open their logs concurrently, so use a random order to vary their progress at a crash.
         let mut order: Vec<u16> = (0..cores).collect();
         (1..order.len()).for_each(|place| order.swap(place, rng.below(place as u64 + 1) as usize));
         let mut logs = Vec::new();
         for &core in &order {
-            logs.push(Wal::open(disk, config(WalId(core), found.is_some()), rng.next())?);
+            logs.push(Wal::open(disk, config(WalId(core), found.is_some()), rng.next_u64())?);
         }
         let mut places: Vec<_> = logs.iter().map(|(wal, _)| (wal.config().wal, wal.places())).collect();
         places.sort_unstable_by_key(|(wal, _)| *wal);
@@ -204,7 +204,7 @@ impl SimNode {
             let core = CoreId(wal.config().wal.0);
             let config = shape.core(&self.options, core, self.id, (self.store, boot, &starts));
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
-            let open = Core::open(config, wal, recovered, factory, &mut load, self.local(now), rng.next());
+            let open = Core::open(config, wal, recovered, factory, &mut load, self.local(now), rng.next_u64());
             let mut opened_core = open.map_err(|error| StartError::Core(error.to_string()))?;
             if let Some(timeout) = shape.engine_stall_timeout {
                 opened_core.set_engine_stall_timeout(timeout);

@@ -30,7 +30,7 @@ impl World {
             return;
         };
         // Prefer the first core, because the other cores learn about other nodes through it.
-        let core = if self.rng.chance(50) { 0 } else { self.rng.below(cores as u64) as usize };
+        let core = if self.rng.chance(50) { 0 } else { self.rng.index(cores) };
         let soon = Some(self.rng.micros(5_000, 2_500_000));
         self.nodes[node].standing = Standing { core, until: Instant(0), soon };
     }

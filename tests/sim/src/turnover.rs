@@ -43,7 +43,7 @@ impl World {
             self.drain_all(false);
             return Ok(());
         }
-        let node = self.rng.below(self.nodes.len() as u64) as usize;
+        let node = self.rng.index(self.nodes.len());
         match self.rng.below(10) {
             0 | 1 => self.add_node()?,
             2 | 3 => self.retire(self.nodes.iter().position(|node| node.lost).unwrap_or(node)),

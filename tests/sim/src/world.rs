@@ -13,7 +13,6 @@ use crate::node::{Shape, SimNode};
 use crate::operator::Operator;
 use crate::overtaken::Overtaking;
 use crate::returns::Watched;
-use crate::rng::{Rng, Stream};
 use crate::turnover::Turnover;
 use raftyard_raft::{GroupId, Instant, NodeId, Raft, Role};
 use raftyard_runtime::core::jobs::Lane;
@@ -21,6 +20,7 @@ use raftyard_runtime::core::port::{Input, LinkId, Notice, Output};
 use raftyard_runtime::mail::Mail;
 use raftyard_runtime::mailbox::SendError;
 use raftyard_storage::io::IoId;
+use raftyard_testkit::Rng;
 use std::cmp::Ordering;
 use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
@@ -192,6 +192,8 @@ pub(crate) struct World {
     pub(crate) overtaking: Option<Overtaking>,
 }
 
+/// The random stream that selects the optional features of a seed.
+const FEATURES_STREAM: u64 = 1;
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 /// How far a leader may exceed the limit on uncommitted bytes. This allows for one oversized command, membership changes, and the
 /// first entry of each term.
@@ -200,7 +202,7 @@ const UNCOMMITTED_SLACK_BYTES: usize = 16 << 10;
 impl World {
     /// The world of a seed's storm.
     pub(crate) fn new(seed: u64, listen: bool) -> Result<World, String> {
-        let (mut rng, mut features) = (Rng::new(seed), Rng::stream(seed, Stream::Features));
+        let (mut rng, mut features) = (Rng::new(seed), Rng::stream(seed, FEATURES_STREAM));
         let mut shape = Shape::of(&mut rng);
         shape.choose_features(&mut features);
         let callers = Callers::choose(&shape, features);
@@ -429,7 +431,7 @@ impl World {
         let Some(core) = core else { return Ok(()) };
         let count = core.cores.len();
         // One of several cores may be slower than the others.
-        let late = if count > 1 && self.rng.chance(30) { self.rng.below(count as u64) as usize } else { count };
+        let late = if count > 1 && self.rng.chance(30) { self.rng.index(count) } else { count };
         let (now, standing) = (self.now, *standing);
         let acts = |place: &usize| *place != late && !standing.is(*place, now);
         for place in (0..count).filter(acts) {

@@ -2,10 +2,10 @@
 //! by the indexes that it reports. The checks at each restart and at the end show that nothing needed was discarded.
 
 use super::{Caller, Polled, any_replica, poll};
-use crate::rng::Rng;
 use crate::world::World;
 use raftyard_raft::{DiskLoss, GroupId, LogIndex, Raft};
 use raftyard_runtime::mail::{CompactError, Mail};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 #[derive(Default)]

@@ -5,11 +5,11 @@
 
 use super::{Caller, Polled, poll};
 use crate::machine::conditional_context;
-use crate::rng::Rng;
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, MemberChange};
 use raftyard_runtime::mail::{ChangeError, ChangeIfError, Changed, Mail};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// Receives the result of a change of members of either kind.

@@ -1,8 +1,8 @@
 //! Engines that hang for the rest of the storm, or until their node restarts.
 
 use super::Caller;
-use crate::rng::Rng;
 use crate::world::World;
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// Keeps the engines of one node stalled at a time.
@@ -12,7 +12,7 @@ pub(super) struct Staller(Option<usize>);
 impl Caller for Staller {
     fn act(&mut self, world: &mut World, rng: &mut Rng) -> Duration {
         self.end_storm(world);
-        let node = rng.below(world.nodes.len() as u64) as usize;
+        let node = rng.index(world.nodes.len());
         world.stall_engines(node);
         self.0 = Some(node);
         rng.micros(1_000_000, 6_000_000)

@@ -1,11 +1,11 @@
 //! Exports. The chunks must add up to exactly the group's state at the position that the export reports.
 
 use super::{Caller, Polled, any_replica, poll};
-use crate::rng::Rng;
 use crate::state::State;
 use crate::world::World;
 use raftyard_raft::{GroupId, LogIndex, LogPosition, Role, Term};
 use raftyard_runtime::mail::{Exported, Mail, SnapshotError};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// Runs one export at a time, and abandons some of them halfway.

@@ -1,15 +1,15 @@
 //! The background thread of state machines that sync their disks long after they have applied a command.
 
 use super::Caller;
-use crate::rng::Rng;
 use crate::world::World;
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 pub(super) struct Syncer;
 
 impl Caller for Syncer {
     fn act(&mut self, world: &mut World, rng: &mut Rng) -> Duration {
-        let node = &world.nodes[rng.below(world.nodes.len() as u64) as usize];
+        let node = &world.nodes[rng.index(world.nodes.len())];
         if node.core.is_some() {
             node.machines.look().sync();
         }

@@ -14,9 +14,9 @@ mod stale_reads;
 mod verifications;
 
 use crate::node::Shape;
-use crate::rng::Rng;
 use crate::world::{Event, World};
 use raftyard_raft::GroupId;
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// The percentage of seeds that have a given caller.

@@ -5,13 +5,13 @@
 
 use super::{Caller, Polled, poll};
 use crate::machine::{command, operation};
-use crate::rng::Rng;
 use crate::state::SESSIONS_MAX;
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_raft::GroupId;
 use raftyard_runtime::mail::{Applied, Mail, ProposeError};
 use raftyard_runtime::session::{Session, SessionError};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// The operation numbers and the key of this client are used by no other.

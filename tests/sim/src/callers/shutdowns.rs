@@ -2,9 +2,9 @@
 //! node then loses power, and the checks at its next start show that its log is complete.
 
 use super::{Caller, Polled, poll};
-use crate::rng::Rng;
 use crate::world::World;
 use raftyard_runtime::mail::Mail;
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// The shutdown of one incarnation of a node.
@@ -64,7 +64,7 @@ impl Caller for Stopper {
         if self.0.is_some() {
             self.end_storm(world);
         } else {
-            self.0 = Shutdown::begin(world, rng.below(world.nodes.len() as u64) as usize);
+            self.0 = Shutdown::begin(world, rng.index(world.nodes.len()));
         }
         rng.micros(500_000, 2_500_000)
     }

@@ -3,10 +3,10 @@
 use super::{Caller, Polled, any_replica, poll};
 use crate::machine::{fingerprint, query};
 use crate::node::DRIFT_MAX_PPM;
-use crate::rng::Rng;
 use crate::world::World;
 use raftyard_raft::{GroupId, Instant, Term};
 use raftyard_runtime::mail::{Mail, ReadAnswer, ReadError};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// Reads that may be pending at a time.
@@ -33,7 +33,7 @@ impl Caller for StaleReader {
             self.target = any_replica(world, rng);
         }
         if let Some((group, node)) = self.target.filter(|_| self.pending.len() < PENDING_MAX) {
-            let staleness_max = Duration::from_millis([0, 20, 100, 400][rng.below(4) as usize]);
+            let staleness_max = Duration::from_millis([0, 20, 100, 400][rng.index(4)]);
             let (reply, receiver) = oneshot::channel();
             world.mail(node, Mail::ReadStale { group, staleness_max, query: query(0), reply });
             self.pending.push(Read { group, node, asked_at: world.now, staleness_max, receiver });

@@ -3,11 +3,11 @@
 
 use super::{Caller, Polled, poll};
 use crate::ledger::Fingerprint;
-use crate::rng::Rng;
 use crate::world::World;
 use raftyard_raft::GroupId;
 use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport, VerifyError};
 use raftyard_runtime::mail::Mail;
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 #[derive(Default)]

@@ -30,7 +30,7 @@ fn round_trip(drill: &mut Drill) -> Result<(), String> {
 
     // The copy's history does not start with an empty state.
     drill.allow_forks(COPY);
-    let (members, first) = (configuration(&NODES, 1), drill.rng.below(3) as usize);
+    let (members, first) = (configuration(&NODES, 1), drill.rng.index(3));
     for node in NODES.map(|node| (node + first) % NODES.len()) {
         drill.disturb(COPY);
         check_imported(backup.import(drill, node, COPY, &members)?)?;
@@ -82,7 +82,7 @@ impl Backup {
         let configuration = Arc::new(members.clone());
         let base = Base { position: self.position, configuration, configuration_index: self.position.index };
         drill.retry("an import ends", PATIENCE, |drill| {
-            let number = drill.rng.next();
+            let number = drill.rng.next_u64();
             for step in [ImportStep::Begin(base.clone()), ImportStep::Piece(self.bytes.clone()), ImportStep::End] {
                 match drill.call(node, |reply| Mail::Import { group, number, step, reply })? {
                     Some(Ok(true)) => return Ok(Some(Ok(()))),

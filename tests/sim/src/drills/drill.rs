@@ -4,15 +4,17 @@ use super::{Scenario, ensure};
 use crate::ledger::Fingerprint;
 use crate::machine::{command, fingerprint, query};
 use crate::node::Shape;
-use crate::rng::{Rng, Stream};
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_raft::{Configuration, GroupId, LogIndex, Member, MemberChange, NodeId, Raft, ReplicaId};
 use raftyard_runtime::group::{GroupConfig, Joining};
 use raftyard_runtime::health::{CoreHealth, GroupProblem};
 use raftyard_runtime::mail::{Applied, CreateGroupError, Mail, ProposeError, ReadMode, Reply};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
+/// The random stream of a drill, which differs from the streams of the storm with the same seed.
+const DRILL_STREAM: u64 = 2;
 /// The deadline of a step that does not specify its own.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 /// The interval at which a step checks for a reply.
@@ -44,7 +46,7 @@ impl Proposal {
 
 impl Drill {
     pub(crate) fn new(scenario: &Scenario, number: u64, listen: bool) -> Result<Drill, String> {
-        let mut rng = Rng::stream(number, Stream::Drill);
+        let mut rng = Rng::stream(number, DRILL_STREAM);
         let mut shape = Shape {
             nodes: 3,
             spares: 0,
@@ -64,7 +66,7 @@ impl Drill {
         shape.options.cores = 1 + u16::from(rng.chance(30));
         shape.machines.deletes = true;
         (scenario.prepare)(&mut shape, &mut rng);
-        let mut world = World::with_shape(shape, Rng::new(rng.next()), listen)?;
+        let mut world = World::with_shape(shape, Rng::new(rng.next_u64()), listen)?;
         world.tell(|_| format!("drill {number}: {}", scenario.name));
         Ok(Drill { world, rng, operations: 0, acknowledged: Vec::new() })
     }
@@ -230,7 +232,7 @@ impl Drill {
         self.retry("writes are acknowledged", PATIENCE, |drill| {
             while drill.acknowledged.len() < target {
                 let Some((node, _)) = drill.world.leader(group) else { return Ok(None) };
-                let burst = (target - drill.acknowledged.len()).min(1 + drill.rng.below(6) as usize);
+                let burst = (target - drill.acknowledged.len()).min(1 + drill.rng.index(6));
                 let proposals: Vec<Proposal> = (0..burst).map(|_| drill.propose(node, group, 0)).collect();
                 let before = drill.acknowledged.len();
                 proposals.iter().try_for_each(|proposal| drill.outcome(proposal).map(drop))?;
@@ -296,7 +298,7 @@ impl Drill {
 impl Drill {
     /// Injects one random fault from which the cluster recovers without help.
     pub(super) fn disturb(&mut self, group: GroupId) {
-        let node = self.rng.below(self.world.nodes.len() as u64) as usize;
+        let node = self.rng.index(self.world.nodes.len());
         match self.rng.below(8) {
             0 => self.world.crash(node, self.rng.chance(50)),
             1 | 2 => self.world.reset_any(),

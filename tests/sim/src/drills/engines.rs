@@ -3,11 +3,11 @@
 use super::drill::{PATIENCE, member, node_id};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use crate::node::Shape;
-use crate::rng::Rng;
 use raftyard_raft::{Configuration, MemberChange, Raft};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::health::GroupProblem;
 use raftyard_runtime::mail::Mail;
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// The engine of one replica hangs. The group must move to another leader and stay there, and health must name the replica.

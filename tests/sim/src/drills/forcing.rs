@@ -15,7 +15,7 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
     drill.settle(GROUP, &NODES)?;
     check_leader_refuses(drill)?;
 
-    let survivor = drill.rng.below(3) as usize;
+    let survivor = drill.rng.index(3);
     let known = drill.applied(survivor, GROUP);
     if drill.rng.chance(50) {
         drill.isolate(survivor);

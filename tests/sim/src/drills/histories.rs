@@ -24,8 +24,8 @@ fn mixed_origins(drill: &mut Drill) -> Result<(), String> {
     drill.allow_forks(GROUP);
     let (files, members) = ([initial_state(1_000), initial_state(2_000)], configuration(&NODES, 1));
     // The index of the file that each node imports. Any other value means that the node creates the group.
-    let origins = NODES.map(|_| drill.rng.below(3) as usize);
-    let first = drill.rng.below(3) as usize;
+    let origins = NODES.map(|_| drill.rng.index(3));
+    let first = drill.rng.index(3);
     for (step, node) in NODES.map(|node| (node + first) % NODES.len()).into_iter().enumerate() {
         let [one, other] = others(node);
         if step == 2 && origins[one] == origins[other] && drill.rng.chance(60) {
@@ -89,7 +89,7 @@ fn restore_in_place(drill: &mut Drill) -> Result<(), String> {
     drill.settle(GROUP, &NODES)?;
 
     drill.allow_forks(GROUP);
-    let (members, first) = (configuration(&NODES, 11), drill.rng.below(3) as usize);
+    let (members, first) = (configuration(&NODES, 11), drill.rng.index(3));
     for node in NODES.map(|node| (node + first) % NODES.len()) {
         drill.remove(node, GROUP)?;
         check_imported(backup.import(drill, node, GROUP, &members)?)?;
@@ -114,7 +114,7 @@ fn diverged(drill: &mut Drill) -> Result<(), String> {
     ensure(differing.is_empty(), || format!("verify names the equal replicas {differing:?}"))?;
 
     drill.allow_forks(GROUP);
-    let victim = drill.rng.below(3) as usize;
+    let victim = drill.rng.index(3);
     drill.world.nodes[victim].machines.look().diverging.insert(GROUP);
     drill.write(GROUP, 1)?;
     drill.settle(GROUP, &NODES)?;

@@ -3,9 +3,9 @@
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::machine::query;
 use crate::node::Shape;
-use crate::rng::Rng;
 use raftyard_raft::{Raft, Role};
 use raftyard_runtime::mail::{Mail, ReadMode};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// The leader stops receiving messages, and another replica takes over as early as the protocol allows. Once that

@@ -4,8 +4,8 @@ use super::drill::Proposal;
 use super::{Drill, GROUP, NODES, Scenario, ensure};
 use crate::machine::query;
 use crate::node::Shape;
-use crate::rng::Rng;
 use raftyard_runtime::mail::{Mail, NotProposed, ProposeError, ReadError, ReadMode, Unavailable};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// A leader that is cut off receives more requests than it may queue. It must reject the excess at once.
@@ -21,8 +21,8 @@ pub(super) const MEMORY: Scenario = Scenario { name: "memory limit", prepare: pr
 const FLOOD: usize = 24;
 
 fn prepare_queues(shape: &mut Shape, rng: &mut Rng) {
-    shape.proposals_max = 2 + rng.below(12) as usize;
-    shape.reads_max = 1 + rng.below(12) as usize;
+    shape.proposals_max = 2 + rng.index(12);
+    shape.reads_max = 1 + rng.index(12);
 }
 
 fn queues(drill: &mut Drill) -> Result<(), String> {
@@ -109,7 +109,7 @@ fn retention(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;
     drill.write_under_faults(GROUP)?;
     drill.settle(GROUP, &NODES)?;
-    let absent = drill.rng.below(3) as usize;
+    let absent = drill.rng.index(3);
     drill.kill(absent);
     drill.write(GROUP, 3 * retained + 4)?;
     let present = super::others(absent);

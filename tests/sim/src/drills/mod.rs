@@ -22,8 +22,8 @@ mod witnesses;
 pub(crate) use drill::Drill;
 
 use crate::node::Shape;
-use crate::rng::Rng;
 use raftyard_raft::GroupId;
+use raftyard_testkit::Rng;
 
 /// The group of a drill.
 const GROUP: GroupId = GroupId(1);

@@ -37,7 +37,7 @@ fn with_outage(drill: &mut Drill, outages: &[Outage]) -> Result<(), String> {
         // The heartbeats of an idle group are coalesced, and its failures are detected by other code.
         drill.pass(Duration::from_millis(400))?;
     }
-    let (outage, victim) = (drill.rng.pick(outages).expect("there is an outage"), drill.rng.below(3) as usize);
+    let (outage, victim) = (drill.rng.pick(outages).expect("there is an outage"), drill.rng.index(3));
     let class = outage(drill, victim)?;
     drill.world.hits.hit(class);
     drill.write(GROUP, 1)?;

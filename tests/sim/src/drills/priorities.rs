@@ -2,8 +2,8 @@
 
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::node::Shape;
-use crate::rng::Rng;
 use raftyard_raft::{Raft, Role};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// The leader crashes, and the two survivors have equal logs. The survivor with the higher priority refuses the other's
@@ -16,7 +16,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_micros(50);
 fn prepare(shape: &mut Shape, rng: &mut Rng) {
     shape.hands_back = false;
     shape.priorities = vec![0, 1 + rng.below(100) as u8, 254];
-    shape.priorities.rotate_left(rng.below(3) as usize);
+    shape.priorities.rotate_left(rng.index(3));
 }
 
 fn election(drill: &mut Drill) -> Result<(), String> {

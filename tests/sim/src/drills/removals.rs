@@ -20,7 +20,7 @@ fn notified(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;
     drill.write_under_faults(GROUP)?;
     drill.settle(GROUP, &NODES)?;
-    let node = drill.rng.below(3) as usize;
+    let node = drill.rng.index(3);
     let replica = ReplicaId(node as u64 + 1);
     match drill.rng.below(3) {
         0 => drill.isolate(node),
@@ -49,7 +49,7 @@ fn interrupted(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;
     drill.write_under_faults(GROUP)?;
     drill.settle(GROUP, &NODES)?;
-    let node = drill.rng.below(3) as usize;
+    let node = drill.rng.index(3);
     let replica = ReplicaId(node as u64 + 1);
     drill.change(GROUP, MemberChange::Remove(replica), |members| members.node_of(replica).is_none())?;
 

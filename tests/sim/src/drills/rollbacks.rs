@@ -3,9 +3,9 @@
 use super::drill::PATIENCE;
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::node::Shape;
-use crate::rng::Rng;
 use raftyard_runtime::health::GroupProblem;
 use raftyard_runtime::mail::{Mail, RestartError};
+use raftyard_testkit::Rng;
 
 /// `restart` must repair a minority from the other members. It must not discard the logs of a majority: either the group serves
 /// afterwards, or the call fails and the group recovers once the right files are back.
@@ -30,8 +30,8 @@ fn restart(drill: &mut Drill) -> Result<(), String> {
 
     // A replica that discards its log breaks the checks that its log and its commit index never shrink.
     drill.allow_forks(GROUP);
-    let intact = drill.rng.below(3) as usize;
-    let victims = &others(intact)[..1 + drill.rng.below(2) as usize];
+    let intact = drill.rng.index(3);
+    let victims = &others(intact)[..1 + drill.rng.index(2)];
     let mut good = Vec::new();
     for &node in victims {
         drill.kill(node);

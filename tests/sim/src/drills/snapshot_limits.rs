@@ -3,10 +3,10 @@
 use super::drill::{PATIENCE, member};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use crate::node::{DRIFT_MAX_PPM, Shape};
-use crate::rng::Rng;
 use raftyard_raft::{GroupId, Instant, MemberChange};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::mail::Mail;
+use raftyard_testkit::Rng;
 
 /// A node returns and needs snapshots of two groups. The transfers must complete, and must not exceed the limit together.
 pub(super) const RATE: Scenario = Scenario { name: "snapshot rate limit", prepare, run: rate };
@@ -36,7 +36,7 @@ fn prepare(shape: &mut Shape, _: &mut Rng) {
 }
 
 fn rate(drill: &mut Drill) -> Result<(), String> {
-    let receiver = drill.rng.below(3) as usize;
+    let receiver = drill.rng.index(3);
     let senders = others(receiver);
     for group in GROUPS {
         drill.create(group, &NODES)?;
@@ -78,7 +78,7 @@ fn held_log(drill: &mut Drill) -> Result<(), String> {
     const PADDING: u64 = 4_000;
     // A state machine syncs only every third entry, and an engine reports that late.
     const SLACK_ENTRIES: u64 = 24;
-    let receiver = drill.rng.below(3) as usize;
+    let receiver = drill.rng.index(3);
     drill.create(GROUP, &NODES)?;
     drill.kill(receiver);
     compact_past_the_end(drill, GROUP)?;
@@ -108,7 +108,7 @@ fn prepare_receivers(shape: &mut Shape, rng: &mut Rng) {
 }
 
 fn hung_receiver(drill: &mut Drill) -> Result<(), String> {
-    let receiver = drill.rng.below(3) as usize;
+    let receiver = drill.rng.index(3);
     drill.create(GROUP, &NODES)?;
     drill.kill(receiver);
     compact_past_the_end(drill, GROUP)?;

@@ -13,7 +13,7 @@ pub(super) const ROLLING: Scenario =
 fn rolling(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;
     drill.write_under_faults(GROUP)?;
-    let first = drill.rng.below(3) as usize;
+    let first = drill.rng.index(3);
     for node in NODES.map(|node| (node + first) % NODES.len()) {
         drill.settle(GROUP, &NODES)?;
         shut_down_under_load(drill, node)?;

@@ -3,8 +3,8 @@
 use super::drill::{member, node_id};
 use super::{Drill, GROUP, NODES, SPARE, Scenario};
 use crate::node::Shape;
-use crate::rng::Rng;
 use raftyard_raft::ReplicaId;
+use raftyard_testkit::Rng;
 
 /// One data replica loses its disk, possibly while the other lags. The witness then holds the only copy of acknowledged writes.
 /// None may be lost, and the group must serve again without an operator.
@@ -21,7 +21,7 @@ fn data_disk_lost(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;
     drill.write_under_faults(GROUP)?;
     drill.settle(GROUP, &NODES)?;
-    let lost = drill.rng.below(2) as usize;
+    let lost = drill.rng.index(2);
     let survivor = 1 - lost;
     let lags = drill.rng.chance(70);
     if lags {
