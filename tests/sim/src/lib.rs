@@ -5,41 +5,19 @@
 //! invariants are checked after every step, and the clients' history is checked at the end. The same seed always produces the
 //! same schedule and the same trace hash. `raftyard-sim sim --seeds A..B` runs many seeds.
 
-mod aftershock;
 mod callers;
-mod changes;
 mod checks;
-mod clients;
-mod copies;
-mod cores;
+mod coverage;
 mod drills;
 mod faults;
-mod features;
-mod hits;
-mod jobs;
-mod late_snapshots;
-mod late_votes;
-mod ledger;
-mod lone;
 mod machine;
-mod memory;
-mod moves;
-mod net;
+mod network;
 mod node;
-mod operator;
-mod overtaken;
-mod platform;
-mod progress;
-mod returns;
-mod rot;
+mod panics;
 mod schedule;
-mod starting;
-mod state;
-mod tell;
-mod threads;
-mod traffic;
-mod turnover;
+mod shape;
+mod workload;
 mod world;
 
-pub use hits::{CLASSES, Hits};
+pub use coverage::{CLASSES, Hits};
 pub use schedule::{Report, Violation, run, run_drill};

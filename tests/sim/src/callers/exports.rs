@@ -1,7 +1,7 @@
 //! Exports. The chunks must add up to exactly the group's state at the position that the export reports.
 
 use super::{Caller, Polled, any_replica, poll};
-use crate::state::State;
+use crate::machine::state::State;
 use crate::world::World;
 use raftyard_raft::{GroupId, LogIndex, LogPosition, Role, Term};
 use raftyard_runtime::mail::{Exported, Mail, SnapshotError};

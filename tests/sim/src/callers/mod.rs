@@ -13,7 +13,7 @@ pub(crate) mod shutdowns;
 mod stale_reads;
 mod verifications;
 
-use crate::node::Shape;
+use crate::shape::Shape;
 use crate::world::{Event, World};
 use raftyard_raft::GroupId;
 use raftyard_testkit::Rng;

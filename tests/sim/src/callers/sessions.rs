@@ -4,8 +4,8 @@
 //! that the command was applied exactly once.
 
 use super::{Caller, Polled, poll};
+use crate::machine::state::SESSIONS_MAX;
 use crate::machine::{command, operation};
-use crate::state::SESSIONS_MAX;
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_raft::GroupId;

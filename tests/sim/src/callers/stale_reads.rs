@@ -2,7 +2,7 @@
 
 use super::{Caller, Polled, any_replica, poll};
 use crate::machine::{fingerprint, query};
-use crate::node::DRIFT_MAX_PPM;
+use crate::shape::DRIFT_MAX_PPM;
 use crate::world::World;
 use raftyard_raft::{GroupId, Instant, Term};
 use raftyard_runtime::mail::{Mail, ReadAnswer, ReadError};

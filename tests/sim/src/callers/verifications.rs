@@ -2,7 +2,7 @@
 //! never reported as inconsistent.
 
 use super::{Caller, Polled, poll};
-use crate::ledger::Fingerprint;
+use crate::checks::ledger::Fingerprint;
 use crate::world::World;
 use raftyard_raft::GroupId;
 use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport, VerifyError};

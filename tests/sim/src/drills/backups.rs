@@ -2,7 +2,7 @@
 
 use super::drill::{PATIENCE, configuration, node_id};
 use super::{Drill, GROUP, NODES, Scenario, ensure};
-use crate::state::State;
+use crate::machine::state::State;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogPosition};
 use raftyard_runtime::group::Joining;

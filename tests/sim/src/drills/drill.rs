@@ -1,9 +1,9 @@
 //! The steps from which drills are built. Each step advances the simulation until it is complete, or fails after a deadline.
 
 use super::{Scenario, ensure};
-use crate::ledger::Fingerprint;
+use crate::checks::ledger::Fingerprint;
 use crate::machine::{command, fingerprint, query};
-use crate::node::Shape;
+use crate::shape::Shape;
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_raft::{Configuration, GroupId, LogIndex, Member, MemberChange, NodeId, Raft, ReplicaId};

@@ -2,7 +2,7 @@
 
 use super::drill::{PATIENCE, member, node_id};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
-use crate::node::Shape;
+use crate::shape::Shape;
 use raftyard_raft::{Configuration, MemberChange, Raft};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::health::GroupProblem;

@@ -3,7 +3,7 @@
 use super::backups::{Backup, check_imported};
 use super::drill::{PATIENCE, configuration, member};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
-use crate::state::State;
+use crate::machine::state::State;
 use raftyard_raft::{LogIndex, LogPosition, ReplicaId, Term};
 use raftyard_runtime::health::GroupProblem;
 use raftyard_runtime::mail::Mail;

@@ -2,7 +2,7 @@
 
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::machine::query;
-use crate::node::Shape;
+use crate::shape::Shape;
 use raftyard_raft::{Raft, Role};
 use raftyard_runtime::mail::{Mail, ReadMode};
 use raftyard_testkit::Rng;

@@ -3,7 +3,7 @@
 use super::drill::Proposal;
 use super::{Drill, GROUP, NODES, Scenario, ensure};
 use crate::machine::query;
-use crate::node::Shape;
+use crate::shape::Shape;
 use raftyard_runtime::mail::{Mail, NotProposed, ProposeError, ReadError, ReadMode, Unavailable};
 use raftyard_testkit::Rng;
 use std::time::Duration;

@@ -21,7 +21,7 @@ mod witnesses;
 
 pub(crate) use drill::Drill;
 
-use crate::node::Shape;
+use crate::shape::Shape;
 use raftyard_raft::GroupId;
 use raftyard_testkit::Rng;
 

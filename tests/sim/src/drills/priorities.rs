@@ -1,7 +1,7 @@
 //! Election priorities.
 
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
-use crate::node::Shape;
+use crate::shape::Shape;
 use raftyard_raft::{Raft, Role};
 use raftyard_testkit::Rng;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 
 use super::drill::PATIENCE;
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
-use crate::node::Shape;
+use crate::shape::Shape;
 use raftyard_runtime::health::GroupProblem;
 use raftyard_runtime::mail::{Mail, RestartError};
 use raftyard_testkit::Rng;

@@ -2,7 +2,7 @@
 
 use super::drill::{PATIENCE, member};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
-use crate::node::{DRIFT_MAX_PPM, Shape};
+use crate::shape::{DRIFT_MAX_PPM, Shape};
 use raftyard_raft::{GroupId, Instant, MemberChange};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::mail::Mail;

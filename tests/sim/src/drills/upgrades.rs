@@ -3,7 +3,7 @@
 use super::drill::Proposal;
 use super::{Drill, GROUP, NODES, Scenario, ensure};
 use crate::callers::shutdowns::Shutdown;
-use crate::node::PROPOSAL_TIMEOUT;
+use crate::shape::PROPOSAL_TIMEOUT;
 use std::time::Duration;
 
 /// Each node shuts down with writes in flight and must respond to all of them. The group serves at every stage.

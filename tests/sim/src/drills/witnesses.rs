@@ -2,7 +2,7 @@
 
 use super::drill::{member, node_id};
 use super::{Drill, GROUP, NODES, SPARE, Scenario};
-use crate::node::Shape;
+use crate::shape::Shape;
 use raftyard_raft::ReplicaId;
 use raftyard_testkit::Rng;
 

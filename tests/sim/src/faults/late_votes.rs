@@ -1,7 +1,7 @@
 //! Delays votes until their candidate is already campaigning in a later term. In a race, each candidate starts a new term every
 //! few milliseconds, and the voter may have given its next vote to another candidate by then.
 
-use crate::net::find_message;
+use crate::network::find_message;
 use crate::world::{Event, World};
 use raftyard_raft::Body;
 

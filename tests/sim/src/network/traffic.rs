@@ -1,7 +1,7 @@
 //! Transports bytes between nodes: dials, sends, delays, delivers and resets.
 
-use crate::features::OLD_FRAME_KIND_MAX;
-use crate::net::{End, Fate, frames, kind, payload_bytes};
+use crate::network::{End, Fate, frames, kind, payload_bytes};
+use crate::shape::features::OLD_FRAME_KIND_MAX;
 use crate::world::{Event, World};
 use raftyard_runtime::core::port::{Input, LinkId};
 use raftyard_runtime::wire::FrameKind;

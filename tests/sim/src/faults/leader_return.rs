@@ -1,8 +1,8 @@
 //! Ambushes a leader that returns from a partition. The followers' promises are about to expire, and a rival campaigns just as
 //! the cores agree to coalesce the group's heartbeats again. That agreement is not a promise, so the leader must not rely on it.
 
-use crate::faults::{Ambush, Trap};
-use crate::net::kind;
+use crate::faults::ambush::{Ambush, Trap};
+use crate::network::kind;
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::wire::{CoreHeartbeat, Frame, FrameKind};

@@ -1,6 +1,6 @@
 //! The readable trace. Tracing has no side effects, so a schedule is the same with and without it.
 
-use crate::net::{find_message, kind};
+use crate::network::{find_message, kind};
 use crate::world::World;
 use raftyard_raft::{GroupId, Member, NodeId, Raft, Role};
 use raftyard_runtime::wire::{

@@ -1,7 +1,7 @@
 //! Moves a group while its log changes. A new leader's entries overwrite some of a follower's entries after those have been
 //! copied to the target core.
 
-use crate::net::find_message;
+use crate::network::find_message;
 use crate::world::{Event, World};
 use raftyard_raft::{Body, GroupId, Message};
 use raftyard_runtime::core::port::Input;

@@ -1,6 +1,18 @@
 //! The faults that are injected during a storm.
 
-use crate::threads::Standing;
+pub(crate) mod ambush;
+pub(crate) mod core_pause;
+mod corruption;
+mod disk;
+pub(crate) mod disk_rollback;
+mod late_snapshots;
+mod late_votes;
+pub(crate) mod leader_return;
+mod lost_configuration;
+mod lost_snapshot;
+pub(crate) mod overwrite_during_move;
+
+use crate::faults::core_pause::Standing;
 use crate::world::{Event, World};
 use raftyard_raft::GroupId;
 use raftyard_storage::sim::FaultTarget;
@@ -8,41 +20,6 @@ use std::time::Duration;
 
 const EIO: i32 = 5;
 const ENOSPC: i32 = 28;
-
-/// The kinds and stages of an ambush, which is a fault that is timed to hit a leader at its most vulnerable moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Trap {
-    /// The followers that made a promise to the leader restart.
-    Restart,
-    /// The followers' promises are about to expire.
-    Wait,
-    /// The leader has just asked another replica to take over.
-    Transfer,
-    /// All replicas campaign at once over an unreliable network, and some restart during the election.
-    Race,
-    /// A follower is about to lose acknowledged entries that the rival lacks.
-    Rot,
-    /// That follower loses the entries and restarts.
-    Rotten,
-    /// The leader is cut off until the promises are about to expire.
-    Leave,
-    /// The leader reconnects and agrees with its followers to coalesce heartbeats again.
-    Return,
-    /// A follower has agreed to coalesce and is then cut off from the leader.
-    Apart,
-    /// A follower has applied a membership change and then loses its entry.
-    Change,
-}
-
-/// A scheduled ambush of a leader.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ambush {
-    pub(crate) group: GroupId,
-    pub(crate) leader: usize,
-    /// The node that tries to replace the leader.
-    pub(crate) rival: usize,
-    pub(crate) trap: Trap,
-}
 
 impl World {
     /// Injects a random fault and schedules the next one.
@@ -130,127 +107,6 @@ impl World {
         self.after(pause, Event::Restart { node, life });
     }
 
-    /// Picks a leader, a rival and a trap. Some traps cut the link between the two now, so that the rival's promise has expired
-    /// when [`ambush`](World::ambush) runs.
-    fn prepare_ambush(&mut self, returns: bool) {
-        let Some(group) = self.operator.any_group(&mut self.rng) else { return };
-        let Some((leader, _)) = self.leader(group) else { return };
-        let votes = |raft: &raftyard_raft::Raft| raft.configuration().is_voter(raft.replica());
-        let others: Vec<usize> =
-            self.replicas(group).filter(|(node, raft)| *node != leader && votes(raft)).map(|(node, _)| node).collect();
-        let Some(rival) = self.rng.pick(&others) else { return };
-        if returns {
-            return self.prepare_return(Ambush { group, leader, rival, trap: Trap::Leave });
-        }
-        let trap = match self.rng.below(8) {
-            0..3 => Trap::Restart,
-            3 => Trap::Wait,
-            4 | 5 => Trap::Transfer,
-            6 => Trap::Rot,
-            _ => Trap::Race,
-        };
-        if matches!(trap, Trap::Restart | Trap::Wait | Trap::Rot) {
-            self.net.blocked.extend([(leader, rival), (rival, leader)]);
-            self.tell(|_| format!("group {group}: node {} loses its leader, node {}", rival + 1, leader + 1));
-        }
-        if trap == Trap::Transfer {
-            // A lagging follower would not be asked to take over.
-            self.mend();
-        }
-        let wait = self.rng.micros(350_000, 550_000);
-        if trap != Trap::Rot {
-            self.clients.hush(group, self.now.after(wait));
-        }
-        self.after(wait, Event::Ambush { ambush: Ambush { group, leader, rival, trap } });
-    }
-
-    /// Cuts a leader off from all its peers, but not from the clients. The moment is chosen so that a rival could be elected too
-    /// early if the implementation ignored a promise, the clock drift, or the end of a lease.
-    pub(crate) fn ambush(&mut self, ambush: Ambush) {
-        let Ambush { group, leader, rival, trap } = ambush;
-        if trap == Trap::Apart && self.stormy {
-            return self.keep_apart(ambush);
-        }
-        if !self.stormy || self.leader(group).is_none_or(|(node, _)| node != leader) {
-            return;
-        }
-        if trap == Trap::Rot {
-            // Wait until later batches prove that the last acknowledged batch was durable, and only then corrupt it.
-            self.clients.hush(group, self.now.after(Duration::from_millis(40)));
-            let ambush = Ambush { trap: Trap::Rotten, ..ambush };
-            return self.after(Duration::from_millis(30), Event::Ambush { ambush });
-        }
-        if trap == Trap::Leave {
-            return self.leave(ambush);
-        }
-        if trap == Trap::Return {
-            return self.come_back(ambush);
-        }
-        if trap == Trap::Change {
-            return self.lose_change(ambush);
-        }
-        self.hits.hit("leader ambushed");
-        self.clients.gather(group, self.now.after(Duration::from_millis(450)));
-        let campaigns = match trap {
-            Trap::Restart => {
-                for node in (0..self.nodes.len()).filter(|&node| node != leader && node != rival) {
-                    if self.rng.chance(70) {
-                        self.restart_at_once(node);
-                    }
-                }
-                [30, 60, 90, 130, 180]
-            }
-            Trap::Wait => [265, 275, 285, 295, 305],
-            Trap::Transfer => {
-                self.transfer_to(group, leader, rival);
-                if self.rng.chance(60) {
-                    return self.deafen(leader);
-                }
-                let wait = self.rng.micros(200, 5_000);
-                self.after(wait, Event::CutOff { node: leader });
-                return;
-            }
-            Trap::Rot | Trap::Leave | Trap::Return | Trap::Apart | Trap::Change => return,
-            Trap::Rotten => {
-                let others: Vec<usize> = self.replicas(group).map(|(node, _)| node).collect();
-                for node in others.into_iter().filter(|&node| node != leader && node != rival) {
-                    if self.rot_last_of(node, group) {
-                        self.restart_at_once(node);
-                        break;
-                    }
-                }
-                [60, 200, 340, 700, 1_100]
-            }
-            Trap::Race => {
-                self.cut_off(leader);
-                self.after(Duration::from_millis(320), Event::Mend);
-                return self.race(group, Duration::from_millis(330));
-            }
-        };
-        self.cut_off(leader);
-        for millis in campaigns {
-            self.after(Duration::from_millis(millis), Event::Campaign { node: rival, group });
-        }
-    }
-
-    /// Makes all nodes campaign at once, repeatedly, while the network delays or duplicates most messages. Some nodes restart
-    /// during the race.
-    pub(crate) fn race(&mut self, group: GroupId, wait: Duration) {
-        self.hits.hit("race for a leadership");
-        self.net.wild_until = self.now.after(wait + Duration::from_millis(500));
-        self.net.raving_until = self.net.wild_until;
-        for round in 0..12 {
-            for node in 0..self.nodes.len() {
-                let campaign = wait + Duration::from_millis(20 * round) + self.rng.micros(0, 8_000);
-                self.after(campaign, Event::Campaign { node, group });
-                if self.rng.chance(5) {
-                    let blink = campaign + self.rng.micros(100, 6_000);
-                    self.after(blink, Event::Blink { node });
-                }
-            }
-        }
-    }
-
     /// Heals all partitions and slow links. The storm continues.
     pub(crate) fn mend(&mut self) {
         self.tell(|_| "the network is whole".to_owned());
@@ -265,12 +121,6 @@ impl World {
                 self.net.blocked.extend([(node, other), (other, node)]);
             }
         }
-    }
-
-    /// Blocks only the traffic to a node, so that it never learns of a new leader.
-    fn deafen(&mut self, node: usize) {
-        self.tell(|_| format!("node {} hears nobody", node + 1));
-        self.net.blocked.extend((0..self.nodes.len()).filter(|&other| other != node).map(|other| (other, node)));
     }
 
     /// Crashes a process and restarts it within milliseconds.

@@ -1,9 +1,10 @@
 //! Starts a simulated node with the same steps as `Node::open`. The process may crash at any disk operation, and the number of
 //! cores and the limits may differ from the previous start.
 
-use crate::cores::NodeCores;
-use crate::features::OLD_WIRE_VERSION;
-use crate::node::{CLUSTER, CORES_MAX, Shape, SimNode};
+use crate::node::SimNode;
+use crate::node::cores::NodeCores;
+use crate::shape::features::OLD_WIRE_VERSION;
+use crate::shape::{CLUSTER, CORES_MAX, Shape};
 use crate::world::{Event, TICK, World};
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::Core;

@@ -1,7 +1,12 @@
 //! The invariants that must hold after every step and at the end of a run.
 
+pub(crate) mod ledger;
+mod lost_state;
+mod progress;
+mod recovery;
+
+use crate::checks::lost_state::Memory;
 use crate::machine::operation;
-use crate::memory::Memory;
 use raftyard_raft::{DiskLoss, EntryKind, GroupId, LogIndex, Raft, ReplicaId, Role, Term};
 use raftyard_runtime::group::{EntryContent, LogEntry};
 use std::collections::{BTreeMap, BTreeSet};

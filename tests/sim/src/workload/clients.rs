@@ -1,7 +1,7 @@
 //! Simulated clients. Each client sends one request at a time to the node that it assumes is the leader, and records the results.
 
 use crate::machine::{command, fingerprint, operation, query};
-use crate::node::PROPOSAL_TIMEOUT;
+use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::mail::{Applied, Mail, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode};

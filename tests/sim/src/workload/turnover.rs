@@ -2,7 +2,7 @@
 //! reconnect. The guarantees of draining and retirement are checked after the cluster has recovered.
 
 use crate::faults::CALM;
-use crate::net::kind;
+use crate::network::kind;
 use crate::node::SimNode;
 use crate::world::{Event, TICK, World};
 use raftyard_raft::{GroupId, NodeId};

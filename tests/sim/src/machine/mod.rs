@@ -4,9 +4,11 @@
 //! have no snapshot for a while, or panic. A command consists of an operation number, a key and padding; the number is also the
 //! value. A query is a key, and its response is the value and the fingerprint of the whole state.
 
-use crate::ledger::{Fingerprint, Ledger};
-use crate::lone::FIRST_GROUP;
-use crate::state::{State, Store};
+pub(crate) mod state;
+
+use crate::checks::ledger::{Fingerprint, Ledger};
+use crate::machine::state::{State, Store};
+use crate::workload::single_replica::FIRST_GROUP;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition};
 use raftyard_runtime::consistency::Checksum;

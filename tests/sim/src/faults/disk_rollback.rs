@@ -2,7 +2,7 @@
 
 use crate::machine::Machines;
 use crate::node::SimNode;
-use crate::starting::Options;
+use crate::node::startup::Options;
 use crate::world::World;
 use raftyard_raft::Instant;
 use raftyard_storage::incarnations::Incarnations;

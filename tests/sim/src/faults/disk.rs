@@ -1,7 +1,8 @@
 //! Disk faults that come from the platform: a full disk, writes of a killed process that land while the next process runs, and a
 //! write that completes without its fsync.
 
-use crate::node::{Shape, SimNode};
+use crate::node::SimNode;
+use crate::shape::Shape;
 use crate::world::{Event, World};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
 

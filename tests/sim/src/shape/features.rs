@@ -2,7 +2,7 @@
 //!
 //! They are drawn from a separate random stream, so adding one does not change the shape of any seed's cluster.
 
-use crate::node::Shape;
+use crate::shape::Shape;
 use raftyard_runtime::wire::FrameKind;
 use raftyard_testkit::Rng;
 

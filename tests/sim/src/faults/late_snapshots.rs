@@ -1,6 +1,6 @@
 //! Delays a snapshot until its group has a new leader. The receiver has seen a later term by then, so the snapshot is stale.
 
-use crate::net::snapshot_begin;
+use crate::network::snapshot_begin;
 use crate::world::{Event, World};
 use raftyard_raft::GroupId;
 

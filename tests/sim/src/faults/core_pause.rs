@@ -1,7 +1,7 @@
 //! Pauses one core while the node's other cores keep running. Its inputs queue up. When it resumes, it finishes its interrupted
 //! turn with the clock reading from before the pause.
 
-use crate::cores::of_core;
+use crate::node::cores::of_core;
 use crate::world::{Event, World};
 use raftyard_raft::Instant;
 use std::time::Duration;

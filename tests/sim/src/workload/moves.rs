@@ -1,6 +1,6 @@
 //! Moves groups between the cores of a node, and crashes nodes during moves.
 
-use crate::net::snapshot_begin;
+use crate::network::snapshot_begin;
 use crate::world::{Event, World};
 use raftyard_raft::GroupId;
 use raftyard_runtime::core::port::CoreId;

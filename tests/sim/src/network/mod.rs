@@ -1,6 +1,8 @@
 //! A simulated network of byte streams. Streams are delayed, split at any byte, reset in the middle of a frame, or blocked in one
 //! direction. Unlike TCP, the network can also drop, duplicate, reorder or corrupt whole frames.
 
+mod traffic;
+
 use raftyard_raft::{Instant, Message};
 use raftyard_runtime::core::port::LinkId;
 use raftyard_runtime::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, SnapshotBegin};

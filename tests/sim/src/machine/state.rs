@@ -1,6 +1,6 @@
 //! The replicated state of a simulated state machine, and its encoding as a snapshot.
 
-use crate::ledger::Fingerprint;
+use crate::checks::ledger::Fingerprint;
 use raftyard_runtime::session::Sessions;
 use std::collections::BTreeMap;
 

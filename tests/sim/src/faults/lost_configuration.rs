@@ -1,7 +1,7 @@
 //! Corrupts the log entry of a membership change after it was applied. A state machine with its own disk may then hold later
 //! entries without knowing the new members.
 
-use crate::faults::{Ambush, Trap};
+use crate::faults::ambush::{Ambush, Trap};
 use crate::machine::Kind;
 use crate::world::{Event, World};
 use raftyard_raft::{LogIndex, Raft, Role};

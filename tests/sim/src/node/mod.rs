@@ -1,0 +1,199 @@
+//! A simulated node: the production core, log, wire format and mailbox on a simulated disk. Each incarnation is called a "life".
+
+pub(crate) mod cores;
+mod jobs;
+pub(crate) mod startup;
+
+use crate::faults::core_pause::Standing;
+use crate::faults::disk_rollback::{Copy, MetBy};
+use crate::machine::Machines;
+use crate::node::cores::NodeCores;
+use crate::node::jobs::Jobs;
+use crate::node::startup::Options;
+use crate::shape::{DRIFT_MAX_PPM, Shape};
+use raftyard_raft::{GroupId, Instant, NodeId};
+use raftyard_runtime::core::Counters;
+use raftyard_storage::sim::SimDisk;
+use raftyard_storage::wal::StoreId;
+use raftyard_testkit::Rng;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// A node's clock. It has a random offset and runs slightly fast or slow.
+#[derive(Clone, Copy, Debug)]
+struct Clock {
+    /// The true time at which the clock showed `at_origin`.
+    origin: Instant,
+    at_origin: u64,
+    drift_ppm: i64,
+}
+
+impl Clock {
+    fn read(&self, now: Instant) -> Instant {
+        let passed = i128::from(now.0 - self.origin.0);
+        let passed = passed + passed * i128::from(self.drift_ppm) / 1_000_000;
+        Instant(self.at_origin + u64::try_from(passed).expect("time passes"))
+    }
+
+    fn set(&mut self, now: Instant, at_origin: u64) {
+        (self.origin, self.at_origin) = (now, at_origin);
+    }
+}
+
+pub(crate) struct SimNode {
+    pub(crate) id: NodeId,
+    pub(crate) disk: SimDisk,
+    /// Whether other data has used up the disk's free space.
+    pub(crate) full: bool,
+    pub(crate) store: StoreId,
+    /// `None` while it is down.
+    pub(crate) core: Option<NodeCores>,
+    /// The incarnation number, which counts the starts. Events of an earlier incarnation are ignored.
+    pub(crate) life: u64,
+    /// The options of the latest start.
+    pub(crate) options: Options,
+    /// How many cores it had when it last ran.
+    pub(crate) settled: Option<u16>,
+    /// Whether a start with a different number of cores has been interrupted since.
+    pub(crate) unfinished: bool,
+    /// The number of disk operations in the last successful start.
+    pub(crate) operations: u64,
+    /// The node crashes after this many more disk operations.
+    pub(crate) ends_after: Option<u64>,
+    pub(crate) machines: Machines,
+    /// The unfinished jobs that its cores submitted to their engines.
+    pub(crate) jobs: Jobs,
+    /// The cores' counters at the last check.
+    pub(crate) counted: Counters,
+    /// The groups that have failed in this incarnation.
+    pub(crate) ailing: BTreeSet<GroupId>,
+    /// Whether a turn is scheduled. All inputs until then share that turn.
+    pub(crate) turn_due: bool,
+    /// The disk completes no operation until this time.
+    pub(crate) stalled_until: Instant,
+    /// The process is paused until this time, while its clock keeps running.
+    pub(crate) paused_until: Instant,
+    /// The pause of a single core, if any.
+    pub(crate) standing: Standing,
+    /// The disk was lost or the node was retired, so it will never host a group again.
+    pub(crate) lost: bool,
+    /// Data on the disk was corrupted or rolled back.
+    pub(crate) rotten: bool,
+    /// Some state machine data was deleted.
+    pub(crate) deleted: bool,
+    /// One of its replicas is restricted after a bounded data loss.
+    pub(crate) limited: bool,
+    /// One of its replicas has amnesia.
+    pub(crate) forgetful: bool,
+    /// The nodes that have durably recorded this node's store id (the old id, if its disk was lost).
+    pub(crate) known_by: BTreeSet<usize>,
+    /// The nodes that have seen this incarnation.
+    pub(crate) met_by: MetBy,
+    /// An older copy of its disk.
+    pub(crate) copy: Option<Copy>,
+    /// The node was restored from that copy and has not run since.
+    pub(crate) put_back: bool,
+    /// The disk may have been too full to record this incarnation, so the peers may not know its number.
+    pub(crate) uncounted: bool,
+    /// It runs the previous release.
+    pub(crate) old: bool,
+    /// Bytes of snapshot chunks that it has sent.
+    pub(crate) snapshot_bytes_sent: u64,
+    clock: Clock,
+    names: Option<Arc<AtomicU64>>,
+}
+
+impl SimNode {
+    pub(crate) fn new(id: NodeId, shape: &Shape, rng: &mut Rng) -> SimNode {
+        let drift = i64::from(DRIFT_MAX_PPM - 2_000);
+        SimNode {
+            id,
+            disk: shape.new_disk(),
+            full: false,
+            store: StoreId(u128::from(id.0) + 100),
+            core: None,
+            life: 0,
+            options: shape.options,
+            settled: None,
+            unfinished: false,
+            operations: 0,
+            ends_after: None,
+            machines: Machines::default(),
+            jobs: Jobs::default(),
+            counted: Counters::default(),
+            ailing: BTreeSet::new(),
+            turn_due: false,
+            stalled_until: Instant(0),
+            paused_until: Instant(0),
+            standing: Standing::default(),
+            lost: false,
+            rotten: false,
+            deleted: false,
+            limited: false,
+            forgetful: false,
+            known_by: BTreeSet::new(),
+            met_by: MetBy::new(),
+            copy: None,
+            put_back: false,
+            uncounted: false,
+            old: shape.old_nodes.contains(&(id.0 as usize - 1)),
+            snapshot_bytes_sent: 0,
+            clock: Clock {
+                origin: Instant(0),
+                at_origin: 1 + rng.below(10_000_000_000),
+                drift_ppm: rng.below(2 * drift as u64 + 1) as i64 - drift,
+            },
+            names: shape.names.clone(),
+        }
+    }
+
+    /// Sets whether other nodes can look this node up.
+    pub(crate) fn can_be_found(&self, found: bool) {
+        if let Some(names) = &self.names {
+            let bit = 1 << self.id.0;
+            let _ =
+                if found { names.fetch_or(bit, Ordering::Relaxed) } else { names.fetch_and(!bit, Ordering::Relaxed) };
+        }
+    }
+
+    /// The time on the node's clock.
+    pub(crate) fn local(&self, now: Instant) -> Instant {
+        self.clock.read(now)
+    }
+
+    /// Moves the node's clock forward, as if its host had been suspended for that long.
+    pub(crate) fn jump(&mut self, now: Instant, by: Duration) {
+        let shown = self.local(now).after(by);
+        self.clock.set(now, shown.0);
+    }
+
+    /// Kills the process, with or without a power loss. A random part of the unsynced writes survives.
+    pub(crate) fn crash(&mut self, now: Instant, power: bool, rng: &mut Rng) {
+        // Fail the requests that wait in the mailboxes.
+        if let Some(cores) = self.core.take() {
+            cores.close();
+        }
+        self.can_be_found(false);
+        self.jobs.end(rng);
+        self.paused_until = Instant(0);
+        self.standing = Standing::default();
+        if power {
+            self.disk.crash(&mut || rng.next_u64());
+            // The host reboots, which resets its monotonic clock.
+            self.clock.set(now, 1 + rng.below(1_000_000_000));
+        } else {
+            self.disk.kill(&mut || rng.next_u64());
+        }
+    }
+
+    /// Replaces the disk with an empty one.
+    pub(crate) fn lose_disk(&mut self, shape: &Shape, rng: &mut Rng) {
+        (self.disk, self.full) = (shape.new_disk(), false);
+        (self.settled, self.unfinished) = (None, false);
+        self.store = StoreId(u128::from(rng.next_u64()));
+        (self.machines, self.copy) = (Machines::default(), None);
+        self.lost = true;
+    }
+}

@@ -1,0 +1,37 @@
+//! Catches the panics of a schedule, and distinguishes injected panics from real ones.
+
+use crate::machine::TOLD_TO_PANIC;
+
+/// Runs a schedule without printing its panics. Injected panics are ignored, and the message and location of any other panic are
+/// saved.
+pub(crate) fn catch_panics<T>(schedule: impl FnOnce() -> T) -> std::thread::Result<T> {
+    use std::sync::Once;
+    static ONCE: Once = Once::new();
+    ONCE.call_once(|| {
+        let print = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            if !IN_SCHEDULE.get() {
+                return print(info);
+            }
+            let text = info.payload_as_str().unwrap_or("a panic without words");
+            if !text.contains(TOLD_TO_PANIC) {
+                let place = info.location().map(ToString::to_string).unwrap_or_default();
+                LAST_PANIC.with(|last| *last.borrow_mut() = Some(format!("{text} ({place})")));
+            }
+        }));
+    });
+    IN_SCHEDULE.set(true);
+    let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(schedule));
+    IN_SCHEDULE.set(false);
+    ended
+}
+
+thread_local! {
+    static IN_SCHEDULE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    static LAST_PANIC: std::cell::RefCell<Option<String>> = const { std::cell::RefCell::new(None) };
+}
+
+/// Takes the message and location of this thread's last unexpected panic.
+pub(crate) fn last_panic() -> Option<String> {
+    LAST_PANIC.with(|last| last.borrow_mut().take())
+}

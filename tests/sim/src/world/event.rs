@@ -1,0 +1,200 @@
+//! The events of a simulation, and their order in the queue.
+
+use crate::faults::ambush::Ambush;
+use raftyard_raft::{GroupId, Instant};
+use raftyard_runtime::core::jobs::Lane;
+use raftyard_runtime::core::port::LinkId;
+use raftyard_storage::io::IoId;
+use std::cmp::Ordering;
+
+/// An event at one point in simulated time.
+#[derive(Debug)]
+pub(crate) enum Event {
+    Turn {
+        node: usize,
+        life: u64,
+    },
+    Tick {
+        node: usize,
+        life: u64,
+    },
+    Io {
+        node: usize,
+        life: u64,
+        id: IoId,
+    },
+    /// An engine runs its next job.
+    Job {
+        node: usize,
+        life: u64,
+        lane: Lane,
+    },
+    Up {
+        connection: usize,
+        side: usize,
+    },
+    DialFailed {
+        node: usize,
+        core: usize,
+        life: u64,
+        link: LinkId,
+    },
+    Bytes {
+        connection: usize,
+        side: usize,
+        bytes: Vec<u8>,
+    },
+    /// A frame that was held back is sent.
+    LateFrame {
+        connection: usize,
+        side: usize,
+        bytes: Vec<u8>,
+    },
+    Sent {
+        connection: usize,
+        side: usize,
+        buffer: Vec<u8>,
+    },
+    Down {
+        connection: usize,
+        side: usize,
+    },
+    Client {
+        client: usize,
+    },
+    /// A caller makes its next request.
+    Caller {
+        caller: usize,
+    },
+    /// A client abandons its request.
+    Impatience {
+        client: usize,
+        turn: u64,
+    },
+    /// The next stage of an ambush of a leader.
+    Ambush {
+        ambush: Ambush,
+    },
+    CutOff {
+        node: usize,
+    },
+    /// A paused core resumes.
+    Wake {
+        node: usize,
+        life: u64,
+        core: usize,
+    },
+    Blink {
+        node: usize,
+    },
+    /// The next move of a group that is moved repeatedly.
+    Leg {
+        node: usize,
+        group: GroupId,
+        legs: u32,
+    },
+    /// The next action on a single-replica group.
+    Lone,
+    /// A full disk has free space again.
+    Room {
+        node: usize,
+    },
+    /// A write of a killed process reaches the disk.
+    LateWrite {
+        node: usize,
+    },
+    Mend,
+    /// The operator lets a replica campaign.
+    Campaign {
+        node: usize,
+        group: GroupId,
+    },
+    /// A leader is asked to hand over, but not to that node.
+    HandOver {
+        leader: usize,
+        group: GroupId,
+        not_to: usize,
+    },
+    /// The operator adds, drains or retires a node.
+    Turnover,
+    Operator,
+    Fault,
+    Restart {
+        node: usize,
+        life: u64,
+    },
+    /// The operator restarts a failed group on a node.
+    Revival {
+        node: usize,
+        life: u64,
+        group: GroupId,
+    },
+    /// The operator kills a node, for example because its log or one of its groups has failed.
+    Service {
+        node: usize,
+        life: u64,
+    },
+}
+
+pub(super) struct Scheduled {
+    pub(super) at: Instant,
+    pub(super) number: u64,
+    pub(super) event: Event,
+}
+
+pub(super) fn discriminant_of(event: &Event) -> u64 {
+    match event {
+        Event::Turn { node, .. } => 1 << 8 | *node as u64,
+        Event::Tick { node, .. } => 2 << 8 | *node as u64,
+        Event::Io { node, id, .. } => 3 << 8 | *node as u64 | id.0 << 16,
+        Event::Job { node, .. } => 27 << 8 | *node as u64,
+        Event::Up { connection, side } => 4 << 8 | (connection * 2 + side) as u64,
+        Event::DialFailed { node, .. } => 5 << 8 | *node as u64,
+        Event::Bytes { connection, side, bytes } | Event::LateFrame { connection, side, bytes } => {
+            6 << 8 | (connection * 2 + side) as u64 | u64::from(crc32c::crc32c(bytes)) << 24
+        }
+        Event::Sent { connection, side, .. } => 7 << 8 | (connection * 2 + side) as u64,
+        Event::Down { connection, side } => 8 << 8 | (connection * 2 + side) as u64,
+        Event::Client { client } => 9 << 8 | *client as u64,
+        Event::Caller { caller } => 29 << 8 | *caller as u64,
+        Event::Impatience { client, .. } => 14 << 8 | *client as u64,
+        Event::Ambush { ambush } => 15 << 8 | ambush.leader as u64,
+        Event::CutOff { node } => 16 << 8 | *node as u64,
+        Event::Wake { node, core, .. } => 25 << 8 | *node as u64 | (*core as u64) << 16,
+        Event::Blink { node } => 18 << 8 | *node as u64,
+        Event::Leg { node, group, .. } => 21 << 8 | *node as u64 | group.0 << 16,
+        Event::Lone => 22 << 8,
+        Event::Room { node } => 23 << 8 | *node as u64,
+        Event::LateWrite { node } => 24 << 8 | *node as u64,
+        Event::Mend => 19 << 8,
+        Event::Campaign { node, .. } => 17 << 8 | *node as u64,
+        Event::HandOver { leader, group, .. } => 26 << 8 | *leader as u64 | group.0 << 16,
+        Event::Turnover => 28 << 8,
+        Event::Fault => 10 << 8,
+        Event::Restart { node, .. } => 11 << 8 | *node as u64,
+        Event::Operator => 12 << 8,
+        Event::Revival { node, group, .. } => 20 << 8 | *node as u64 | group.0 << 16,
+        Event::Service { node, .. } => 13 << 8 | *node as u64,
+    }
+}
+
+impl PartialEq for Scheduled {
+    fn eq(&self, other: &Scheduled) -> bool {
+        (self.at, self.number) == (other.at, other.number)
+    }
+}
+
+impl Eq for Scheduled {}
+
+impl PartialOrd for Scheduled {
+    fn partial_cmp(&self, other: &Scheduled) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Scheduled {
+    /// The order is reversed, so that the max-heap returns the earliest event first.
+    fn cmp(&self, other: &Scheduled) -> Ordering {
+        (other.at, other.number).cmp(&(self.at, self.number))
+    }
+}

@@ -1,0 +1,175 @@
+//! The simulated world: one event queue, and the nodes whose inputs and outputs it carries.
+
+mod dispatch;
+mod event;
+mod trace;
+mod turn;
+
+pub(crate) use event::Event;
+
+use crate::callers::Callers;
+use crate::checks::Checks;
+use crate::coverage::Hits;
+use crate::faults::leader_return::Watched;
+use crate::faults::overwrite_during_move::Overtaking;
+use crate::network::Net;
+use crate::node::SimNode;
+use crate::shape::Shape;
+use crate::workload::clients::Clients;
+use crate::workload::moves::Moves;
+use crate::workload::operator::Operator;
+use crate::workload::single_replica::LoneGroups;
+use crate::workload::turnover::Turnover;
+use crate::world::event::Scheduled;
+use raftyard_raft::{GroupId, Instant, NodeId, Raft, Role};
+use raftyard_runtime::core::port::Input;
+use raftyard_runtime::mail::Mail;
+use raftyard_runtime::mailbox::SendError;
+use raftyard_testkit::Rng;
+use std::collections::{BinaryHeap, VecDeque};
+use std::time::Duration;
+
+pub(crate) struct World {
+    pub(crate) shape: Shape,
+    /// The true time. Each node has a separate clock.
+    pub(crate) now: Instant,
+    pub(crate) rng: Rng,
+    queue: BinaryHeap<Scheduled>,
+    scheduled: u64,
+    pub(crate) nodes: Vec<SimNode>,
+    pub(crate) net: Net,
+    pub(crate) checks: Checks,
+    pub(crate) clients: Clients,
+    pub(crate) callers: Callers,
+    pub(crate) operator: Operator,
+    pub(crate) hits: Hits,
+    pub(crate) moves: Moves,
+    /// Whether this schedule adds, drains and retires nodes.
+    pub(crate) turns_over: bool,
+    pub(crate) turnover: Turnover,
+    pub(crate) lone: LoneGroups,
+    /// A hash of all events in order. Two runs of the same seed produce the same hash.
+    pub(crate) trace: u64,
+    /// The latest lines of the readable trace, if tracing is enabled.
+    pub(crate) told: Option<VecDeque<String>>,
+    /// Whether the storm of faults and load is still running.
+    pub(crate) stormy: bool,
+    /// Whether one more node may crash while it installs a snapshot, after the storm.
+    pub(crate) aftershock: bool,
+    pub(crate) roles: Vec<(usize, GroupId, String)>,
+    pub(crate) watched: Watched,
+    pub(crate) overtaking: Option<Overtaking>,
+}
+
+/// The random stream that selects the optional features of a seed.
+const FEATURES_STREAM: u64 = 1;
+pub(crate) const TICK: Duration = Duration::from_millis(10);
+
+impl World {
+    /// The world of a seed's storm.
+    pub(crate) fn new(seed: u64, listen: bool) -> Result<World, String> {
+        let (mut rng, mut features) = (Rng::new(seed), Rng::stream(seed, FEATURES_STREAM));
+        let mut shape = Shape::of(&mut rng);
+        shape.choose_features(&mut features);
+        let callers = Callers::choose(&shape, features);
+        let mut world = World::with_shape(shape, rng, listen)?;
+        world.turns_over = seed % 3 == 2 && world.shape.nodes > 1;
+        world.callers = callers;
+        Ok(world)
+    }
+
+    /// Starts the nodes and the groups of `shape`.
+    pub(crate) fn with_shape(shape: Shape, mut rng: Rng, listen: bool) -> Result<World, String> {
+        let nodes = (1..=shape.all() as u64).map(|id| SimNode::new(NodeId(id), &shape, &mut rng)).collect();
+        let mut world = World {
+            clients: Clients::new(shape.clients, &mut rng),
+            operator: Operator::default(),
+            callers: Callers::none(),
+            turns_over: false,
+            stormy: !shape.scripted,
+            aftershock: !shape.scripted,
+            turnover: Turnover::default(),
+            shape,
+            now: Instant(1),
+            rng,
+            queue: BinaryHeap::new(),
+            scheduled: 0,
+            nodes,
+            net: Net::default(),
+            checks: Checks::default(),
+            hits: Hits::default(),
+            moves: Moves::default(),
+            lone: LoneGroups::default(),
+            trace: 0xcbf2_9ce4_8422_2325,
+            told: listen.then(VecDeque::new),
+            watched: None,
+            overtaking: None,
+            roles: Vec::new(),
+        };
+        world.tell(|world| format!("{:?}", world.shape));
+        world.found_groups();
+        if world.shape.restless {
+            world.plan_lone_groups();
+        }
+        for node in 0..world.nodes.len() {
+            world.start(node)?;
+        }
+        Ok(world)
+    }
+
+    pub(crate) fn schedule(&mut self, at: Instant, event: Event) {
+        self.scheduled += 1;
+        self.queue.push(Scheduled { at, number: self.scheduled, event });
+    }
+
+    pub(crate) fn after(&mut self, delay: Duration, event: Event) {
+        self.schedule(self.now.after(delay), event);
+    }
+
+    pub(crate) fn lives(&self, node: usize, life: u64) -> bool {
+        self.nodes[node].core.is_some() && self.nodes[node].life == life
+    }
+
+    pub(crate) fn input(&mut self, node: usize, core: usize, input: Input<'_>) {
+        let local = self.nodes[node].local(self.now);
+        if let Some(cores) = &mut self.nodes[node].core {
+            cores.cores[core].handle(local, input);
+            self.turn_soon(node);
+            self.maybe_stand(node, core);
+        }
+    }
+
+    /// Sends a request to a node, as any application thread would. Returns false if the node is down or its mailbox is full.
+    pub(crate) fn mail(&mut self, node: usize, mail: Mail) -> bool {
+        let Some(cores) = &self.nodes[node].core else { return false };
+        match cores.send(mail) {
+            Ok(()) => {
+                self.turn_soon(node);
+                true
+            }
+            Err(SendError::Full(..)) => {
+                self.hits.hit("mailbox full");
+                false
+            }
+            Err(SendError::Closed(_)) => false,
+        }
+    }
+
+    pub(crate) fn note(&mut self, words: &[u64]) {
+        for word in words {
+            self.trace = (self.trace ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(5);
+        }
+    }
+
+    /// The replicas of a group that are up, with their nodes.
+    pub(crate) fn replicas(&self, group: GroupId) -> impl Iterator<Item = (usize, &Raft)> {
+        let nodes = self.nodes.iter().enumerate();
+        nodes.filter_map(move |(place, node)| Some((place, node.core.as_ref()?.replica(group)?)))
+    }
+
+    /// The node that leads a group in its highest term.
+    pub(crate) fn leader(&self, group: GroupId) -> Option<(usize, &Raft)> {
+        let leads = self.replicas(group).filter(|(_, raft)| raft.role() == Role::Leader);
+        leads.max_by_key(|(_, raft)| raft.term())
+    }
+}
