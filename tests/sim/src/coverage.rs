@@ -195,26 +195,26 @@ pub const CLASSES: &[&str] = &[
 
 /// Counters by class.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Hits(BTreeMap<&'static str, u64>);
+pub struct Coverage(BTreeMap<&'static str, u64>);
 
-impl Hits {
-    pub(crate) fn hit(&mut self, class: &'static str) {
-        self.hit_often(class, 1);
+impl Coverage {
+    pub(crate) fn record(&mut self, class: &'static str) {
+        self.record_many(class, 1);
     }
 
-    pub(crate) fn hit_often(&mut self, class: &'static str, count: u64) {
+    pub(crate) fn record_many(&mut self, class: &'static str, count: u64) {
         debug_assert!(CLASSES.contains(&class), "{class}");
         *self.0.entry(class).or_default() += count;
     }
 
     /// How often a class was hit.
     #[must_use]
-    pub fn of(&self, class: &str) -> u64 {
+    pub fn count(&self, class: &str) -> u64 {
         self.0.get(class).copied().unwrap_or_default()
     }
 
     /// Adds the counters of another run.
-    pub fn add(&mut self, other: &Hits) {
+    pub fn add(&mut self, other: &Coverage) {
         for (class, count) in &other.0 {
             *self.0.entry(class).or_default() += count;
         }
@@ -223,12 +223,12 @@ impl Hits {
     /// Classes that were never hit.
     #[must_use]
     pub fn missing(&self) -> Vec<&'static str> {
-        CLASSES.iter().copied().filter(|class| self.of(class) == 0).collect()
+        CLASSES.iter().copied().filter(|class| self.count(class) == 0).collect()
     }
 }
 
 /// Maps the cores' own counters to classes, each with its value before and after a turn.
-pub(crate) fn counted_by_cores(before: &Counters, now: &Counters) -> [(&'static str, u64, u64); 20] {
+pub(crate) fn core_counter_classes(before: &Counters, now: &Counters) -> [(&'static str, u64, u64); 20] {
     [
         ("proposal deferred", before.proposals_deferred, now.proposals_deferred),
         ("memory full", before.appends_refused, now.appends_refused),

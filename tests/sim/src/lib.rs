@@ -19,5 +19,5 @@ mod shape;
 mod workload;
 mod world;
 
-pub use coverage::{CLASSES, Hits};
+pub use coverage::{CLASSES, Coverage};
 pub use schedule::{Report, Violation, run, run_drill};

@@ -5,7 +5,7 @@ mod planted;
 
 use clap::{Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use raftyard_sim::{CLASSES, Hits, Report, Violation, run, run_drill};
+use raftyard_sim::{CLASSES, Coverage, Report, Violation, run, run_drill};
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -13,7 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 #[derive(Debug, Parser)]
-#[command(name = "raftyard-sim", version, about = "Whole Raftyard nodes in one thread, driven by a seed")]
+#[command(
+    name = "raftyard-sim",
+    version,
+    about = "Simulates Raftyard nodes in one thread, deterministically from a seed"
+)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -23,48 +27,48 @@ struct Arguments {
 enum Command {
     /// Run the schedules of many seeds; stop at the first violation.
     Sim {
-        /// Seeds, A..B: from A to below B.
+        /// The range of seeds, A..B, which excludes B.
         #[arg(long, value_parser = seeds, default_value = "0..5000")]
         seeds: Range<u64>,
-        /// Stop after so many minutes, whatever seeds are left.
+        /// Stop after this many minutes, even if seeds are left.
         #[arg(long)]
         minutes: Option<f64>,
-        /// Threads; all CPUs by default.
+        /// Number of threads. The default is the number of CPUs.
         #[arg(long, value_parser = clap::value_parser!(u16).range(1..=1024))]
         threads: Option<u16>,
         /// Lines of the trace to print before a violation.
         #[arg(long, default_value_t = 150)]
         lines: usize,
-        /// Go on after a violation, and tell in the end what every seed found.
+        /// Continue after a violation, and list all violations at the end.
         #[arg(long)]
         all: bool,
         /// Run only the drills of these numbers, without storms.
         #[arg(long)]
         drills: bool,
     },
-    /// Plant one bug after the other and see each found.
+    /// Enable each planted bug in turn, and check that the simulator finds it.
     ///
-    /// Needs a build that has them: RUSTFLAGS="--cfg raftyard_planted" cargo run --target-dir target/planted ...
+    /// This requires a build with planted bugs: RUSTFLAGS="--cfg raftyard_planted" cargo run --target-dir target/planted ...
     Bugs {
-        /// Seeds to find each in, A..B.
+        /// The range of seeds to search for each bug, A..B.
         #[arg(long, value_parser = seeds, default_value = "0..2000")]
         seeds: Range<u64>,
-        /// Only the bugs of these numbers.
+        /// Check only the bugs with these numbers.
         #[arg(long, value_delimiter = ',')]
         only: Vec<u32>,
     },
-    /// Run one seed and tell what happens.
+    /// Run one seed and print its trace.
     Trace {
         /// The seed.
         #[arg(long)]
         seed: u64,
-        /// The last so many lines.
+        /// Number of lines to print from the end of the trace.
         #[arg(long, default_value_t = 400)]
         lines: usize,
         /// Run only the drill of this number, without a storm.
         #[arg(long)]
         drills: bool,
-        /// With the planted bug of this number.
+        /// Enable the planted bug with this number.
         #[cfg(raftyard_planted)]
         #[arg(long)]
         plant: Option<u32>,
@@ -79,8 +83,8 @@ fn runner(drills: bool) -> Runner {
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
-    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is no number; A..B is wanted"));
-    let (first, end) = text.split_once("..").ok_or("A..B is wanted")?;
+    let number = |text: &str| text.parse::<u64>().map_err(|_| format!("{text:?} is not a number; expected A..B"));
+    let (first, end) = text.split_once("..").ok_or("expected A..B")?;
     let range = number(first)?..number(end)?;
     if range.is_empty() { Err("no seeds: A must be below B".to_owned()) } else { Ok(range) }
 }
@@ -106,7 +110,7 @@ fn main() -> ExitCode {
 #[cfg(not(raftyard_planted))]
 fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
     eprintln!(
-        "this build has no planted bugs; build it so: RUSTFLAGS=\"--cfg raftyard_planted\" cargo run -p raftyard-sim \
+        "this build has no planted bugs; build it with: RUSTFLAGS=\"--cfg raftyard_planted\" cargo run -p raftyard-sim \
          --release --target-dir target/planted -- bugs"
     );
     ExitCode::from(2)
@@ -135,7 +139,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
             if test.is_some() { seeds.end.min(seeds.start.saturating_add(SEEDS_WITH_TEST_MAX)) } else { seeds.end };
         let campaign = campaign(run, &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
         if let Some(violation) = campaign.found.first() {
-            let what: String = violation.what.lines().next().unwrap_or_default().chars().take(120).collect();
+            let what: String = violation.description.lines().next().unwrap_or_default().chars().take(120).collect();
             let found: Vec<String> = [Some(what.replace('|', "/")), test].into_iter().flatten().collect();
             println!("| {number} | {text} | {} | {} |", violation.seed - seeds.start + 1, found.join("; "));
         } else {
@@ -155,7 +159,7 @@ fn cpus() -> usize {
 /// The combined result of many schedules.
 struct Campaign {
     done: u64,
-    hits: Hits,
+    coverage: Coverage,
     /// The violations that were found, by their seeds.
     found: Vec<Violation>,
 }
@@ -169,12 +173,12 @@ fn campaign(
     all: bool,
     bar: &ProgressBar,
 ) -> Campaign {
-    let go_on = all;
+    let continues = all;
     let next = AtomicU64::new(seeds.start);
     let stop = AtomicBool::new(false);
-    let all = Mutex::new(Campaign { done: 0, hits: Hits::default(), found: Vec::new() });
+    let all = Mutex::new(Campaign { done: 0, coverage: Coverage::default(), found: Vec::new() });
     let work = || {
-        let mut own = Hits::default();
+        let mut own = Coverage::default();
         let mut done = 0;
         while !stop.load(Ordering::Relaxed) && end.is_none_or(|end| Instant::now() < end) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -182,17 +186,17 @@ fn campaign(
                 break;
             }
             match run(seed, false) {
-                Ok(report) => own.add(&report.hits),
+                Ok(report) => own.add(&report.coverage),
                 Err(violation) => {
-                    stop.store(!go_on, Ordering::Relaxed);
-                    all.lock().expect("nobody panics while it is held").found.push(violation);
+                    stop.store(!continues, Ordering::Relaxed);
+                    all.lock().expect("no thread panics while it holds the lock").found.push(violation);
                 }
             }
             done += 1;
             bar.inc(1);
         }
-        let mut all = all.lock().expect("nobody panics while it is held");
-        all.hits.add(&own);
+        let mut all = all.lock().expect("no thread panics while it holds the lock");
+        all.coverage.add(&own);
         all.done += done;
     };
     std::thread::scope(|scope| {
@@ -200,23 +204,24 @@ fn campaign(
             scope.spawn(work);
         }
     });
-    let mut all = all.into_inner().expect("nobody panicked");
+    let mut all = all.into_inner().expect("no thread panicked");
     all.found.sort_by_key(|violation| violation.seed);
     all
 }
 
 /// Runs a campaign. If `lines` is set, stops at the first violation and prints that many preceding trace lines.
 fn simulate(drills: bool, seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Option<usize>) -> ExitCode {
-    let began = Instant::now();
-    let end = minutes.map(|minutes| began + Duration::from_secs_f64(minutes.max(0.0) * 60.0));
+    let start = Instant::now();
+    let end = minutes.map(|minutes| start + Duration::from_secs_f64(minutes.max(0.0) * 60.0));
     let bar = ProgressBar::new(seeds.end - seeds.start);
-    let style = "{elapsed_precise} {wide_bar} {pos}/{len} schedules, {per_sec}, {eta} to go";
+    let style = "{elapsed_precise} {wide_bar} {pos}/{len} schedules, {per_sec}, {eta} left";
     bar.set_style(ProgressStyle::with_template(style).expect("a valid template"));
-    let Campaign { done, hits, found } = campaign(runner(drills), seeds, end, threads, lines.is_none(), &bar);
+    let Campaign { done, coverage, found } = campaign(runner(drills), seeds, end, threads, lines.is_none(), &bar);
     bar.finish_and_clear();
-    println!("{done} schedules in {:.1} s", began.elapsed().as_secs_f64());
+    println!("{done} schedules in {:.1} s", start.elapsed().as_secs_f64());
     for classes in CLASSES.chunks(3) {
-        let cells: Vec<String> = classes.iter().map(|class| format!("{:<28}{:>11}", class, hits.of(class))).collect();
+        let cells: Vec<String> =
+            classes.iter().map(|class| format!("{:<28}{:>11}", class, coverage.count(class))).collect();
         println!("{}", cells.join("   ").trim_end());
     }
     if let (Some(violation), Some(lines)) = (found.first(), lines) {
@@ -225,10 +230,10 @@ fn simulate(drills: bool, seeds: &Range<u64>, minutes: Option<f64>, threads: usi
     }
     if !found.is_empty() {
         found.iter().for_each(|violation| println!("{violation}"));
-        println!("{} of {done} schedules broke a promise", found.len());
+        println!("{} of {done} schedules had a violation", found.len());
         return ExitCode::from(1);
     }
-    let missing = hits.missing();
+    let missing = coverage.missing();
     if !missing.is_empty() && !drills {
         println!("never hit: {}", missing.join(", "));
         // A small number of schedules cannot hit every class.
@@ -241,19 +246,19 @@ fn simulate(drills: bool, seeds: &Range<u64>, minutes: Option<f64>, threads: usi
 fn trace(drills: bool, seed: u64, lines: usize) -> ExitCode {
     match runner(drills)(seed, true) {
         Ok(report) => {
-            let skipped = report.told.len().saturating_sub(lines);
-            report.told[skipped..].iter().for_each(|line| println!("{line}"));
-            println!("seed {seed}: every promise was kept; trace {:016x}", report.trace);
+            let skipped = report.trace_lines.len().saturating_sub(lines);
+            report.trace_lines[skipped..].iter().for_each(|line| println!("{line}"));
+            println!("seed {seed}: every promise was kept; trace {:016x}", report.trace_hash);
             ExitCode::SUCCESS
         }
         Err(violation) => {
-            let skipped = violation.told.len().saturating_sub(lines);
-            for line in &violation.told[skipped..] {
+            let skipped = violation.trace_lines.len().saturating_sub(lines);
+            for line in &violation.trace_lines[skipped..] {
                 println!("{line}");
             }
             println!("{violation}");
             let flag = if drills { " --drills" } else { "" };
-            println!("again: cargo run -p raftyard-sim --release -- trace{flag} --seed {seed} --lines {lines}");
+            println!("to reproduce: cargo run -p raftyard-sim --release -- trace{flag} --seed {seed} --lines {lines}");
             ExitCode::from(1)
         }
     }

@@ -1,6 +1,6 @@
 //! Catches the panics of a schedule, and distinguishes injected panics from real ones.
 
-use crate::machine::TOLD_TO_PANIC;
+use crate::machine::INJECTED_PANIC;
 
 /// Runs a schedule without printing its panics. Injected panics are ignored, and the message and location of any other panic are
 /// saved.
@@ -13,8 +13,8 @@ pub(crate) fn catch_panics<T>(schedule: impl FnOnce() -> T) -> std::thread::Resu
             if !IN_SCHEDULE.get() {
                 return print(info);
             }
-            let text = info.payload_as_str().unwrap_or("a panic without words");
-            if !text.contains(TOLD_TO_PANIC) {
+            let text = info.payload_as_str().unwrap_or("a panic without a message");
+            if !text.contains(INJECTED_PANIC) {
                 let place = info.location().map(ToString::to_string).unwrap_or_default();
                 LAST_PANIC.with(|last| *last.borrow_mut() = Some(format!("{text} ({place})")));
             }

@@ -1,8 +1,8 @@
 //! Runs one schedule, from the first start to the final checks.
 
-use crate::coverage::Hits;
+use crate::coverage::Coverage;
 use crate::drills::{self, Drill};
-use crate::faults::{AFTERMATH, CALM, PEACE, STORM};
+use crate::faults::{AFTERMATH, CALM, STABLE_PERIOD, STORM};
 use crate::panics::{catch_panics, last_panic};
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Instant, ReplicaId, Term};
@@ -16,11 +16,11 @@ const SEEDS_PER_DRILL: u64 = 2;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Hash of everything that happened, in order.
-    pub trace: u64,
+    pub trace_hash: u64,
     /// How often each fault and outcome occurred.
-    pub hits: Hits,
+    pub coverage: Coverage,
     /// The trace, one event per line. It is empty unless it was requested.
-    pub told: Vec<String>,
+    pub trace_lines: Vec<String>,
 }
 
 /// A violated guarantee.
@@ -29,32 +29,32 @@ pub struct Violation {
     /// The seed of the schedule.
     pub seed: u64,
     /// A description of the violation.
-    pub what: String,
+    pub description: String,
     /// The trace before the violation, one event per line. It is empty unless it was requested.
-    pub told: Vec<String>,
+    pub trace_lines: Vec<String>,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seed {}: {}", self.seed, self.what)
+        write!(f, "seed {}: {}", self.seed, self.description)
     }
 }
 
-/// Runs the schedule of a seed. If `listen` is set, the result includes a readable trace, which is slower.
+/// Runs the schedule of a seed. If `tracing` is set, the result includes a readable trace, which is slower.
 ///
 /// # Errors
 ///
 /// Returns the first violation or panic.
-pub fn run(seed: u64, listen: bool) -> Result<Report, Violation> {
+pub fn run(seed: u64, tracing: bool) -> Result<Report, Violation> {
     let mut world: Option<World> = None;
     // The world is kept outside the closure, so that its trace survives a panic.
-    let lived = catch_panics(|| world.insert(World::new(seed, listen)?).live());
-    let mut report = conclude(seed, world, lived)?;
+    let outcome = catch_panics(|| world.insert(World::new(seed, tracing)?).run_phases());
+    let mut report = conclude(seed, world, outcome)?;
     if seed.is_multiple_of(SEEDS_PER_DRILL) {
-        let drill = run_drill(seed / SEEDS_PER_DRILL, listen).map_err(|violation| Violation { seed, ..violation })?;
-        report.trace ^= drill.trace;
-        report.hits.add(&drill.hits);
-        report.told.extend(drill.told);
+        let drill = run_drill(seed / SEEDS_PER_DRILL, tracing).map_err(|violation| Violation { seed, ..violation })?;
+        report.trace_hash ^= drill.trace_hash;
+        report.coverage.add(&drill.coverage);
+        report.trace_lines.extend(drill.trace_lines);
     }
     Ok(report)
 }
@@ -63,37 +63,37 @@ pub fn run(seed: u64, listen: bool) -> Result<Report, Violation> {
 ///
 /// # Errors
 /// The first guarantee that was violated, or a panic.
-pub fn run_drill(number: u64, listen: bool) -> Result<Report, Violation> {
+pub fn run_drill(number: u64, tracing: bool) -> Result<Report, Violation> {
     let scenario = drills::scenario(number);
     let mut drill: Option<Drill> = None;
-    let lived = catch_panics(|| (scenario.run)(drill.insert(Drill::new(scenario, number, listen)?)));
-    conclude(number, drill.map(|drill| drill.world), lived).map_err(|violation| {
-        let what = format!("drill {number} ({}): {}", scenario.name, violation.what);
-        Violation { what, ..violation }
+    let outcome = catch_panics(|| (scenario.run)(drill.insert(Drill::new(scenario, number, tracing)?)));
+    conclude(number, drill.map(|drill| drill.world), outcome).map_err(|violation| {
+        let description = format!("drill {number} ({}): {}", scenario.name, violation.description);
+        Violation { description, ..violation }
     })
 }
 
 fn conclude(
     seed: u64,
     world: Option<World>,
-    lived: std::thread::Result<Result<(), String>>,
+    outcome: std::thread::Result<Result<(), String>>,
 ) -> Result<Report, Violation> {
-    let what = match lived {
+    let description = match outcome {
         Ok(Ok(())) => {
-            let world = world.expect("it lived");
-            let told = world.told.map(Vec::from).unwrap_or_default();
-            return Ok(Report { trace: world.trace, hits: world.hits, told });
+            let world = world.expect("the schedule has run");
+            let trace_lines = world.trace_lines.map(Vec::from).unwrap_or_default();
+            return Ok(Report { trace_hash: world.trace_hash, coverage: world.coverage, trace_lines });
         }
-        Ok(Err(what)) => what,
+        Ok(Err(description)) => description,
         Err(_) => format!("a panic: {}", last_panic().unwrap_or_default()),
     };
-    let told = world.and_then(|world| world.told).map(Vec::from).unwrap_or_default();
-    Err(Violation { seed, what, told })
+    let trace_lines = world.and_then(|world| world.trace_lines).map(Vec::from).unwrap_or_default();
+    Err(Violation { seed, description, trace_lines })
 }
 
 impl World {
     /// Runs the storm, waits for the cluster to recover, checks that the leaders stay stable, and runs the final checks.
-    fn live(&mut self) -> Result<(), String> {
+    fn run_phases(&mut self) -> Result<(), String> {
         for client in 0..self.clients.count() {
             let pause = self.rng.micros(1_000, 300_000);
             self.after(pause, Event::Client { client });
@@ -101,36 +101,36 @@ impl World {
         self.start_callers();
         self.after(Duration::from_millis(300), Event::Fault);
         self.after(Duration::from_millis(400), Event::Operator);
-        if self.turns_over {
+        if self.has_turnover {
             self.after(Duration::from_millis(500), Event::Turnover);
         }
         self.run(Instant(0).after(STORM))?;
         self.end_storm()?;
-        self.go_on_without_one()?;
+        self.check_progress_without_one_node()?;
         let end = self.now.after(CALM);
         // This allows for the messages that are still in flight and for reconnection backoffs.
         self.run(self.now.after(AFTERMATH))?;
-        self.aftershock = false;
-        self.wait_until_right(end)?;
-        self.tell(|_| "everything came right".to_owned());
+        self.may_lose_snapshot = false;
+        self.wait_for_recovery(end)?;
+        self.log(|_| "everything came right".to_owned());
         let leaders = self.leaders();
         let hosts: Vec<_> = leaders.iter().map(|(group, _)| self.leader(*group).map(|(node, _)| node)).collect();
         self.checks.take_restricted();
-        self.run(self.now.after(PEACE))?;
+        self.run(self.now.after(STABLE_PERIOD))?;
         let (now, restricted) = (self.leaders(), self.checks.take_restricted());
         // A leader must step down if it only now detects that the storm corrupted its own log.
         let excused = |index: usize| hosts[index].is_some_and(|node| restricted.contains(&(node, leaders[index].0)));
         if now.len() != leaders.len() || (0..now.len()).any(|index| now[index] != leaders[index] && !excused(index)) {
-            return Err(format!("a leader that everybody hears was disturbed: {leaders:?} became {now:?}"));
+            return Err(format!("a leader changed although all nodes are connected: {leaders:?} became {now:?}"));
         }
-        if self.came_right().is_err() {
+        if self.check_recovered().is_err() {
             // A node has only now detected corruption from the storm, and is being repaired by its peers.
-            self.wait_until_right(self.now.after(CALM))?;
+            self.wait_for_recovery(self.now.after(CALM))?;
         }
-        if self.turns_over {
-            self.judge_turnover()?;
+        if self.has_turnover {
+            self.check_turnover()?;
         }
-        self.judge()
+        self.check_final_state()
     }
 
     fn leaders(&self) -> Vec<(GroupId, Option<(ReplicaId, Term)>)> {

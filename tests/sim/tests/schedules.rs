@@ -1,6 +1,6 @@
 //! Runs a small number of simulator schedules. `scripts/sim.sh` runs many more.
 
-use raftyard_sim::{Hits, Report, run, run_drill};
+use raftyard_sim::{Coverage, Report, run, run_drill};
 use std::ops::Range;
 
 /// Runs the seeds on two threads, and panics on the first violation.
@@ -11,21 +11,21 @@ fn run_all(seeds: Range<u64>) -> Vec<Report> {
         let second = scope.spawn(|| half(middle..seeds.end));
         (half(seeds.start..middle), second.join().expect("a violation is returned, not panicked"))
     });
-    let again = |violation| panic!("{violation}\nagain: cargo run -p raftyard-sim --release -- trace --seed N");
-    let mut reports = first.unwrap_or_else(again);
-    reports.extend(second.unwrap_or_else(again));
+    let fail = |violation| panic!("{violation}\nto reproduce: cargo run -p raftyard-sim --release -- trace --seed N");
+    let mut reports = first.unwrap_or_else(fail);
+    reports.extend(second.unwrap_or_else(fail));
     reports
 }
 
 #[test]
 fn invariants_hold_in_a_few_hundred_schedules() {
-    let mut hits = Hits::default();
-    run_all(0..300).iter().for_each(|report| hits.add(&report.hits));
+    let mut coverage = Coverage::default();
+    run_all(0..300).iter().for_each(|report| coverage.add(&report.coverage));
     // These seeds include only a few drills of each kind, which do not reach every variant.
     for number in 150..600 {
-        hits.add(&run_drill(number, false).unwrap_or_else(|violation| panic!("{violation}")).hits);
+        coverage.add(&run_drill(number, false).unwrap_or_else(|violation| panic!("{violation}")).coverage);
     }
-    println!("{hits:?}");
+    println!("{coverage:?}");
     // The rarest classes need more schedules than this test runs.
     let rare = [
         "start failed",
@@ -37,7 +37,7 @@ fn invariants_hold_in_a_few_hundred_schedules() {
         "forgotten replica renewed",
         "lost member replaced",
     ];
-    let missing: Vec<_> = hits.missing().into_iter().filter(|class| !rare.contains(class)).collect();
+    let missing: Vec<_> = coverage.missing().into_iter().filter(|class| !rare.contains(class)).collect();
     assert!(missing.is_empty(), "never hit: {missing:?}");
 }
 
@@ -46,10 +46,10 @@ fn the_same_seed_gives_the_same_trace() {
     let (first, second) = (run_all(10_000..10_100), run_all(10_000..10_100));
     assert_eq!(first.len(), 100);
     for (seed, (first, second)) in (10_000..).zip(first.iter().zip(&second)) {
-        assert_eq!(first.trace, second.trace, "seed {seed}");
-        assert_eq!(first.hits, second.hits, "seed {seed}");
+        assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
+        assert_eq!(first.coverage, second.coverage, "seed {seed}");
     }
-    let mut traces: Vec<u64> = first.iter().map(|report| report.trace).collect();
+    let mut traces: Vec<u64> = first.iter().map(|report| report.trace_hash).collect();
     traces.sort_unstable();
     traces.dedup();
     assert_eq!(traces.len(), 100, "different seeds give different traces");
@@ -59,10 +59,10 @@ fn the_same_seed_gives_the_same_trace() {
 #[test]
 fn tracing_does_not_change_a_schedule() {
     for seed in 0..5 {
-        let (deaf, listening) = (run(seed, false), run(seed, true));
-        let (deaf, listening) = (deaf.expect("kept"), listening.expect("kept"));
-        assert_eq!(deaf.trace, listening.trace, "seed {seed}");
-        assert!(deaf.told.is_empty() && !listening.told.is_empty());
+        let (untraced, traced) = (run(seed, false), run(seed, true));
+        let (untraced, traced) = (untraced.expect("no violation"), traced.expect("no violation"));
+        assert_eq!(untraced.trace_hash, traced.trace_hash, "seed {seed}");
+        assert!(untraced.trace_lines.is_empty() && !traced.trace_lines.is_empty());
     }
 }
 
@@ -71,6 +71,6 @@ fn tracing_does_not_change_a_schedule() {
 fn a_shutdown_on_a_full_disk_closes_every_engine() {
     for seed in [6716, 10_354] {
         let report = run(seed, false).unwrap_or_else(|violation| panic!("{violation}"));
-        assert!(!report.hits.missing().contains(&"orderly shutdown"), "seed {seed} no longer shuts a node down");
+        assert!(!report.coverage.missing().contains(&"orderly shutdown"), "seed {seed} no longer shuts a node down");
     }
 }

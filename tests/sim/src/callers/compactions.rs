@@ -26,7 +26,7 @@ impl Caller for Compactor {
         {
             // Some requests are above the applied index, and some are below the start of the log.
             let index = LogIndex((applied.0 + 2).saturating_sub(rng.below(10)));
-            world.tell(|_| format!("node {}: group {group} is asked to compact up to {index}", node + 1));
+            world.log(|_| format!("node {}: group {group} is asked to compact up to {index}", node + 1));
             let (reply, receiver) = oneshot::channel();
             world.mail(node, Mail::Compact { group, index, reply });
             self.0 = Some(Compaction { group, node, index, receiver });
@@ -45,7 +45,7 @@ impl Caller for Compactor {
         let Some(result) = result else { return Ok(()) };
         // A replica whose disk lost data may have been reopened with an earlier log since the reply.
         let intact = replica(world, node, group).filter(|raft| raft.limit() == DiskLoss::None);
-        let base = intact.filter(|_| !world.nodes[node].rotten).map(|raft| raft.base().position.index);
+        let base = intact.filter(|_| !world.nodes[node].corrupted).map(|raft| raft.base().position.index);
         let is_justified = match result {
             Ok(()) => base.is_none_or(|base| base >= index),
             Err(CompactError::NotApplied { applied: limit, .. } | CompactError::NotDurable { durable: limit, .. }) => {
@@ -60,7 +60,7 @@ impl Caller for Compactor {
                 "node {node} group {group}: compact({index}) returned {result:?}; the base is {base:?}"
             ));
         }
-        world.hits.hit(if result.is_ok() { "compacted on request" } else { "compaction refused" });
+        world.coverage.record(if result.is_ok() { "compacted on request" } else { "compaction refused" });
         Ok(())
     }
 

@@ -68,7 +68,7 @@ impl Caller for OutdatedChanger {
             Polled::Ready(Ok(Changed { index })) => {
                 return Err(format!("group {group}: a change that expected outdated members was made at {index}"));
             }
-            Polled::Ready(Err(ChangeIfError::Changed { .. })) => world.hits.hit("outdated change rejected"),
+            Polled::Ready(Err(ChangeIfError::Changed { .. })) => world.coverage.record("outdated change rejected"),
             Polled::Ready(Err(_)) | Polled::Dropped => {}
         }
         self.0 = None;

@@ -28,7 +28,7 @@ impl Caller for Exporter {
         if (self.0.is_none() || rng.chance(20))
             && let Some((group, node)) = any_replica(world, rng)
         {
-            world.tell(|_| format!("node {}: group {group} is exported", node + 1));
+            world.log(|_| format!("node {}: group {group} is exported", node + 1));
             let acknowledged = |term| (term, world.shape.ledger.lock().acknowledged_before(group, world.now, term));
             let led = term_as_leader(world, node, group).map(acknowledged);
             let receiver = request(world, node, group, 0);
@@ -43,14 +43,14 @@ impl Caller for Exporter {
             Polled::Pending => return Ok(()),
             Polled::Ready(Ok(exported)) => exported,
             // A move to another core interrupts an export, and `GroupHandle::export` then starts it again.
-            Polled::Ready(Err(SnapshotError::Interrupted)) if world.stormy => {
-                world.hits.hit("export restarted");
+            Polled::Ready(Err(SnapshotError::Interrupted)) if world.in_storm => {
+                world.coverage.record("export restarted");
                 (export.position, export.bytes) = (None, Vec::new());
                 export.receiver = request(world, export.node, export.group, Exported::RESTART);
                 return Ok(());
             }
             Polled::Ready(Err(_)) | Polled::Dropped => {
-                world.hits.hit("export failed");
+                world.coverage.record("export failed");
                 self.0 = None;
                 return Ok(());
             }
@@ -59,7 +59,7 @@ impl Caller for Exporter {
         let context =
             |what: String| format!("node {} group {group}: the export at {}: {what}", node + 1, position.index);
         if *export.position.get_or_insert(position) != position {
-            return Err(context(format!("its first piece was at {:?}", export.position)));
+            return Err(context(format!("its first chunk was at {:?}", export.position)));
         }
         if let Some(piece) = piece {
             export.bytes.extend_from_slice(&piece);
@@ -72,11 +72,11 @@ impl Caller for Exporter {
             if position.index < acknowledged {
                 return Err(context(format!("the replica leads, and {acknowledged} was acknowledged before the call")));
             }
-            world.hits.hit("leader exported");
+            world.coverage.record("leader exported");
         }
         let state = State::decode(&export.bytes).ok_or_else(|| context("it is incomplete".to_owned()))?;
         world.shape.ledger.lock().check_state(group, position.index, state.store.fingerprint()).map_err(context)?;
-        world.hits.hit("group exported");
+        world.coverage.record("group exported");
         self.0 = None;
         Ok(())
     }

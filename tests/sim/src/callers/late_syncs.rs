@@ -11,7 +11,7 @@ impl Caller for Syncer {
     fn act(&mut self, world: &mut World, rng: &mut Rng) -> Duration {
         let node = &world.nodes[rng.index(world.nodes.len())];
         if node.core.is_some() {
-            node.machines.look().sync();
+            node.machines.lock().sync();
         }
         rng.micros(10_000, 300_000)
     }

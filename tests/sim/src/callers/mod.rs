@@ -85,7 +85,7 @@ impl World {
     }
 
     pub(crate) fn run_caller(&mut self, caller: usize) {
-        if self.stormy {
+        if self.in_storm {
             let pause = self.with_callers(|world, Callers { rng, all, .. }| all[caller].act(world, rng));
             self.after(pause, Event::Caller { caller });
         }

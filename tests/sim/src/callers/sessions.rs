@@ -113,12 +113,16 @@ impl SessionClient {
         let current = self.current.as_mut().expect("the attempt belongs to a command");
         match Session::response(&applied.response) {
             Ok(response) if response.len() == 8 && operation(&response) == current.operation => {
-                world.hits.hit(if current.attempts > 1 { "session command repeated" } else { "session command" });
+                world.coverage.record(if current.attempts > 1 {
+                    "session command repeated"
+                } else {
+                    "session command"
+                });
                 current.acknowledged = true;
                 world.checks.expect_applied(GROUP, current.operation, applied.index);
             }
             Err(SessionError::Expired) if self.later_opens + self.unknown_opens >= SESSIONS_MAX => {
-                world.hits.hit("client session expired");
+                world.coverage.record("client session expired");
                 (self.session, self.current) = (None, None);
             }
             other => return Err(format!("operation {} of a session got {other:?}", current.operation)),

@@ -10,14 +10,14 @@ use std::time::Duration;
 /// The shutdown of one incarnation of a node.
 pub(crate) struct Shutdown {
     node: usize,
-    life: u64,
+    incarnation: u64,
     /// The cores that have not confirmed it yet.
     running: Vec<(usize, oneshot::Receiver<()>)>,
 }
 
 impl Shutdown {
     /// Returns `None` if the node is down.
-    pub(crate) fn begin(world: &mut World, node: usize) -> Option<Shutdown> {
+    pub(crate) fn start(world: &mut World, node: usize) -> Option<Shutdown> {
         let cores = world.nodes[node].core.as_ref()?;
         let request = |core| {
             let (reply, receiver) = oneshot::channel();
@@ -25,31 +25,31 @@ impl Shutdown {
             (core, receiver)
         };
         let running = (0..cores.cores.len()).map(request).collect();
-        world.tell(|_| format!("node {} shuts down", node + 1));
+        world.log(|_| format!("node {} shuts down", node + 1));
         world.turn_soon(node);
-        Some(Shutdown { node, life: world.nodes[node].life, running })
+        Some(Shutdown { node, incarnation: world.nodes[node].incarnation, running })
     }
 
     /// Returns whether the incarnation has ended, in order or by a crash.
     pub(crate) fn poll(&mut self, world: &mut World) -> Result<bool, String> {
         let node = self.node;
-        let Some(cores) = world.nodes[node].core.as_ref().filter(|_| world.lives(node, self.life)) else {
+        let Some(cores) = world.nodes[node].core.as_ref().filter(|_| world.is_running(node, self.incarnation)) else {
             return Ok(true);
         };
         // The driver closes the mailbox of a core that has ended.
-        let ended = self.running.extract_if(.., |(_, receiver)| !matches!(poll(receiver), Polled::Pending));
-        ended.for_each(|(core, _)| cores.close_mailbox(core));
+        let stopped = self.running.extract_if(.., |(_, receiver)| !matches!(poll(receiver), Polled::Pending));
+        stopped.for_each(|(core, _)| cores.close_mailbox(core));
         if !self.running.is_empty() {
             return Ok(false);
         }
-        world.collect_answers()?;
+        world.collect_responses()?;
         if let Some(request) = world.clients.waiting_at(node) {
             return Err(format!("node {} has shut down without answering {request}", node + 1));
         }
-        if world.shape.machines.engines && world.nodes[node].machines.look().any_open() {
+        if world.shape.machines.engines && world.nodes[node].machines.lock().any_open() {
             return Err(format!("node {} has shut down with an open engine", node + 1));
         }
-        world.hits.hit("orderly shutdown");
+        world.coverage.record("orderly shutdown");
         world.crash(node, true);
         Ok(true)
     }
@@ -64,7 +64,7 @@ impl Caller for Stopper {
         if self.0.is_some() {
             self.end_storm(world);
         } else {
-            self.0 = Shutdown::begin(world, rng.index(world.nodes.len()));
+            self.0 = Shutdown::start(world, rng.index(world.nodes.len()));
         }
         rng.micros(500_000, 2_500_000)
     }
@@ -83,10 +83,10 @@ impl Caller for Stopper {
     }
 
     fn end_storm(&mut self, world: &mut World) {
-        if let Some(Shutdown { node, life, .. }) = self.0.take()
-            && world.lives(node, life)
+        if let Some(Shutdown { node, incarnation, .. }) = self.0.take()
+            && world.is_running(node, incarnation)
         {
-            world.hits.hit("killed during a shutdown");
+            world.coverage.record("killed during a shutdown");
             world.crash(node, false);
         }
     }

@@ -45,8 +45,8 @@ impl Caller for StaleReader {
         let mut checked = Ok(());
         self.pending.retain(|read| match poll(&read.receiver) {
             Polled::Pending => true,
-            Polled::Ready(Ok(answer)) if checked.is_ok() => {
-                checked = read.check(world, &answer);
+            Polled::Ready(Ok(response)) if checked.is_ok() => {
+                checked = read.check(world, &response);
                 false
             }
             Polled::Ready(_) | Polled::Dropped => false,
@@ -60,23 +60,23 @@ impl Caller for StaleReader {
 }
 
 impl Read {
-    fn check(&self, world: &mut World, answer: &ReadAnswer) -> Result<(), String> {
+    fn check(&self, world: &mut World, response: &ReadAnswer) -> Result<(), String> {
         let Read { group, node, asked_at, staleness_max, .. } = *self;
         let ledger = world.shape.ledger.lock();
-        ledger.check_state(group, answer.index, fingerprint(&answer.response))?;
+        ledger.check_state(group, response.index, fingerprint(&response.response))?;
         // The bound is a time on the node's clock, which may run slow.
         let bound = staleness_max.as_nanos() as u64 * 1_000_000 / u64::from(1_000_000 - DRIFT_MAX_PPM);
         let required = ledger.acknowledged_before(group, Instant(asked_at.0.saturating_sub(bound)), Term::MAX);
-        if answer.index < required {
+        if response.index < required {
             return Err(format!(
                 "node {} group {group}: a read that may be {staleness_max:?} old returned index {}, but {required} was \
                  acknowledged before that",
                 node + 1,
-                answer.index
+                response.index
             ));
         }
-        let is_old = answer.index < ledger.acknowledged_before(group, asked_at, Term::MAX);
-        world.hits.hit(if is_old { "stale read of an old state" } else { "stale read" });
+        let is_old = response.index < ledger.acknowledged_before(group, asked_at, Term::MAX);
+        world.coverage.record(if is_old { "stale read of an old state" } else { "stale read" });
         Ok(())
     }
 }

@@ -19,7 +19,7 @@ impl Caller for Verifier {
             && let Some(group) = world.operator.any_group(rng)
             && let Some((node, _)) = world.leader(group)
         {
-            world.tell(|_| format!("node {}: group {group} is verified", node + 1));
+            world.log(|_| format!("node {}: group {group} is verified", node + 1));
             let (reply, receiver) = oneshot::channel();
             world.mail(node, Mail::Verify { group, timeout: rng.micros(10_000, 500_000), reply });
             self.0 = Some((group, receiver));
@@ -57,6 +57,6 @@ fn check_report(world: &mut World, group: GroupId, report: &ConsistencyReport) -
             return Err(format!("group {group}: verify at index {} wrongly reported {replica:?}", report.index));
         }
     }
-    world.hits.hit(if report.is_consistent() { "group verified" } else { "verification incomplete" });
+    world.coverage.record(if report.is_consistent() { "group verified" } else { "verification incomplete" });
     Ok(())
 }

@@ -5,7 +5,7 @@ mod lost_state;
 mod progress;
 mod recovery;
 
-use crate::checks::lost_state::Memory;
+use crate::checks::lost_state::LostState;
 use crate::machine::operation;
 use raftyard_raft::{DiskLoss, EntryKind, GroupId, LogIndex, Raft, ReplicaId, Role, Term};
 use raftyard_runtime::group::{EntryContent, LogEntry};
@@ -19,7 +19,7 @@ pub(crate) struct Checks {
     /// no replica had the entry in memory when it was committed.
     committed: BTreeMap<GroupId, Vec<(Term, Option<u64>)>>,
     /// What has been observed of each replica in its node's current incarnation, by node and group.
-    compared: BTreeMap<(usize, GroupId), Compared>,
+    compared: BTreeMap<(usize, GroupId), Observed>,
     /// Replicas that a node's disk lost. Their ids must never be reused, because one id must not have two histories.
     forgotten: BTreeSet<(usize, GroupId, ReplicaId)>,
     /// Replicas that were permanently removed from their nodes.
@@ -29,8 +29,8 @@ pub(crate) struct Checks {
     /// Operations that were acknowledged as applied, with their group and index.
     acknowledged: BTreeMap<u64, (GroupId, LogIndex)>,
     /// Operations that were rejected and must never be applied.
-    refused: BTreeSet<u64>,
-    memory: Memory,
+    rejected: BTreeSet<u64>,
+    lost_state: LostState,
     /// The replicas that were seen restricted since the last call to [`Checks::take_restricted`], by node and group.
     restricted: BTreeSet<(usize, GroupId)>,
     /// Groups that a drill gives more than one history on purpose.
@@ -41,12 +41,12 @@ pub(crate) struct Checks {
 const UNKNOWN: (Term, Option<u64>) = (Term(0), None);
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Compared {
+struct Observed {
     replica: ReplicaId,
     /// The index up to which the replica's committed entries have been compared.
     upto: LogIndex,
     /// The index up to which the replica's log is committed and durable. It must never lose these entries.
-    kept: LogIndex,
+    durable_commit: LogIndex,
     /// Whether the replica has had a term, members or a restriction. Until then it cannot have voted or acknowledged anything.
     has_history: bool,
 }
@@ -58,7 +58,7 @@ impl Checks {
         if self.forked.contains(&group) {
             return Ok(());
         }
-        let place = || format!("node {} group {group}", node + 1);
+        let location = || format!("node {} group {group}", node + 1);
         if raft.role() == Role::Leader {
             let leader = *self.leaders.entry((group, raft.term())).or_insert(raft.replica());
             if leader != raft.replica() {
@@ -66,27 +66,27 @@ impl Checks {
                 return Err(format!("group {group} term {term} has two leaders: replicas {leader} and {replica}"));
             }
         }
-        self.memory.observe(node, raft)?;
+        self.lost_state.observe(node, raft)?;
         if raft.applied() > raft.commit().min(raft.durable()) {
-            return Err(format!("{}: applied beyond what is committed and durable", place()));
+            return Err(format!("{}: applied beyond what is committed and durable", location()));
         }
         if self.forgotten.contains(&(node, group, raft.replica())) {
-            return Err(format!("{}: replica {} was forgotten, and is here again", place(), raft.replica()));
+            return Err(format!("{}: replica {} was lost, but exists again", location(), raft.replica()));
         }
         if self.removed.contains(&(node, group, raft.replica())) {
-            return Err(format!("{}: replica {} was removed, and is here again", place(), raft.replica()));
+            return Err(format!("{}: replica {} was removed, but exists again", location(), raft.replica()));
         }
         let known = self.compared.entry((node, group)).or_default();
         if known.replica != raft.replica() {
             // This is a new replica, so the earlier observations do not apply.
-            *known = Compared { replica: raft.replica(), ..Compared::default() };
+            *known = Observed { replica: raft.replica(), ..Observed::default() };
         }
         known.has_history |=
             raft.term() > Term(0) || !raft.configuration().is_empty() || raft.limit() != DiskLoss::None;
         // A snapshot from the leader replaces the log before it is durable. A durable entry after the base proves that the base
         // is durable too.
         if raft.durable() > raft.base().position.index {
-            known.kept = raft.commit().min(raft.durable());
+            known.durable_commit = raft.commit().min(raft.durable());
         }
         let compared = &mut known.upto;
         if raft.limit() != DiskLoss::None {
@@ -95,7 +95,7 @@ impl Checks {
             *compared = raft.commit().min(*compared);
         }
         if raft.commit() < *compared {
-            return Err(format!("{}: the commit index went back from {compared} to {}", place(), raft.commit()));
+            return Err(format!("{}: the commit index went back from {compared} to {}", location(), raft.commit()));
         }
         let committed = self.committed.entry(group).or_default();
         let (left, right) = raft.entries(compared.next(), raft.commit());
@@ -114,12 +114,12 @@ impl Checks {
             let found = (term, operation);
             match committed.get_mut(index.0 as usize - 1) {
                 None if next == index.0 => committed.push(found),
-                None => return Err(format!("{}: commits skip to {index}", place())),
+                None => return Err(format!("{}: commits skip to {index}", location())),
                 Some(known) if *known == UNKNOWN => *known = found,
                 Some((known, of)) if *known != term || (of.is_some() && operation.is_some() && *of != operation) => {
                     return Err(format!(
                         "{}: entry {index} was committed as {known:?} {of:?}, now as {found:?}",
-                        place()
+                        location()
                     ));
                 }
                 Some((_, of)) => *of = of.or(operation),
@@ -130,27 +130,27 @@ impl Checks {
     }
 
     /// Checks a restarted node, which has lost its volatile state. `found` contains the replicas on its disk, or is `None` if the
-    /// disk was replaced. If the disk is `honest` (not corrupt), it must still have every replica with all its committed, durable
+    /// disk was replaced. If the disk is `is_intact` (not corrupt), it must still have every replica with all its committed, durable
     /// entries.
     pub(crate) fn restarted(
         &mut self,
         node: usize,
         found: Option<BTreeMap<GroupId, &Raft>>,
-        honest: bool,
+        is_intact: bool,
     ) -> Result<(), String> {
         for ((_, group), known) in self.compared.extract_if(.., |(of, _), _| *of == node) {
             let Some(found) = &found else {
-                self.memory.bereave(node, group, known.replica, known.kept);
+                self.lost_state.record_loss(node, group, known.replica, known.durable_commit);
                 continue;
             };
             let raft = found.get(&group).filter(|raft| raft.replica() == known.replica);
             let last = raft.map(|raft| raft.last().index);
-            let leaves = self.leaving.contains(&(node, group));
-            if honest && last.is_none_or(|last| last < known.kept) && !(leaves && last.is_none()) {
-                let (place, Compared { replica, kept, .. }) = (node + 1, known);
+            let is_leaving = self.leaving.contains(&(node, group));
+            if is_intact && last.is_none_or(|last| last < known.durable_commit) && !(is_leaving && last.is_none()) {
+                let (location, Observed { replica, durable_commit, .. }) = (node + 1, known);
                 let what = last.map_or("nothing".to_owned(), |last| format!("its log up to {last}"));
                 return Err(format!(
-                    "node {place} group {group}: replica {replica} had its log up to {kept}, committed and durable; on a disk \
+                    "node {location} group {group}: replica {replica} had its log up to {durable_commit}, committed and durable; on a disk \
                      that lost nothing a start finds {what} of it"
                 ));
             }
@@ -165,7 +165,7 @@ impl Checks {
             // The replicas that the old disk lost do not apply to a new disk.
             self.forgotten.retain(|(of, ..)| *of != node);
         }
-        if found.is_none() || !honest {
+        if found.is_none() || !is_intact {
             // The record of a removal may be among the lost data.
             self.removed.retain(|(of, ..)| *of != node);
         }
@@ -178,12 +178,12 @@ impl Checks {
     }
 
     /// Records that a node is restored from an older disk copy, which may contain replicas that the node has lost since.
-    pub(crate) fn put_back(&mut self, node: usize) {
+    pub(crate) fn rolled_back(&mut self, node: usize) {
         self.forgotten.retain(|(of, ..)| *of != node);
     }
 
     /// Records that a node is asked to remove its replica of a group.
-    pub(crate) fn leaves(&mut self, node: usize, group: GroupId) {
+    pub(crate) fn removal_requested(&mut self, node: usize, group: GroupId) {
         self.leaving.insert((node, group));
     }
 
@@ -194,10 +194,10 @@ impl Checks {
     }
 
     /// Forgets a group that was permanently removed from all its nodes and is created again.
-    pub(crate) fn begin_anew(&mut self, group: GroupId) {
+    pub(crate) fn reset_group(&mut self, group: GroupId) {
         self.leaders.retain(|(of, _), _| *of != group);
         self.committed.remove(&group);
-        self.memory.begin_anew(group);
+        self.lost_state.reset_group(group);
         self.acknowledged.retain(|_, (of, _)| *of != group);
     }
 
@@ -246,15 +246,15 @@ impl Checks {
     }
 
     /// Records that an operation was rejected, so it must never be applied.
-    pub(crate) fn refused(&mut self, operation: u64) {
-        self.refused.insert(operation);
+    pub(crate) fn rejected(&mut self, operation: u64) {
+        self.rejected.insert(operation);
     }
 
     /// Checks that all replicas of a group applied the same operations, including every acknowledged operation exactly once.
     pub(crate) fn converged(&self, group: GroupId, replicas: &[Vec<u64>]) -> Result<(), String> {
         if let Some(other) = replicas.iter().find(|other| **other != replicas[0]) {
             let same = other.iter().zip(&replicas[0]).take_while(|(a, b)| a == b).count();
-            return Err(format!("group {group}: replicas applied different commands from the {same}. on"));
+            return Err(format!("group {group}: replicas applied different commands from position {same} on"));
         }
         let mut counts: BTreeMap<u64, u32> = BTreeMap::new();
         for operation in &replicas[0] {
@@ -263,8 +263,8 @@ impl Checks {
         if let Some((operation, count)) = counts.iter().find(|(_, count)| **count > 1) {
             return Err(format!("group {group}: operation {operation} was applied {count} times"));
         }
-        if let Some(operation) = counts.keys().find(|operation| self.refused.contains(operation)) {
-            return Err(format!("group {group}: operation {operation} was refused and is applied"));
+        if let Some(operation) = counts.keys().find(|operation| self.rejected.contains(operation)) {
+            return Err(format!("group {group}: operation {operation} was rejected but is applied"));
         }
         for (operation, _) in self.acknowledged.iter().filter(|(_, (of, _))| *of == group) {
             if !counts.contains_key(operation) {

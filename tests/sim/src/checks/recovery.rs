@@ -7,27 +7,27 @@ use raftyard_runtime::core::preferred_leaders;
 use std::time::Duration;
 
 impl World {
-    pub(crate) fn wait_until_right(&mut self, end: Instant) -> Result<(), String> {
-        let mut last = Err("not looked at yet".to_owned());
+    pub(crate) fn wait_for_recovery(&mut self, end: Instant) -> Result<(), String> {
+        let mut last = Err("recovery was not checked".to_owned());
         while last.is_err() && self.now < end {
             let until = self.now.after(Duration::from_millis(100));
             self.run(until)?;
-            last = self.came_right();
+            last = self.check_recovered();
         }
-        last.map_err(|why| format!("did not come right in {CALM:?} of calm: {why}"))
+        last.map_err(|reason| format!("did not recover within {CALM:?}: {reason}"))
     }
 
     /// Checks that the cluster has recovered: no request is pending, and every member of every group has applied its leader's
     /// whole log.
-    pub(crate) fn came_right(&self) -> Result<(), String> {
+    pub(crate) fn check_recovered(&self) -> Result<(), String> {
         if let Some(waiting) = self.clients.waiting().or_else(|| self.callers.waiting()) {
-            return Err(format!("{waiting} has no answer"));
+            return Err(format!("{waiting} has no response"));
         }
-        if self.operator.waits() {
-            return Err("the operator waits for an answer".to_owned());
+        if self.operator.has_pending_request() {
+            return Err("the operator waits for a response".to_owned());
         }
-        if let Some(node) = self.nodes.iter().find(|node| node.core.is_none() || !node.ailing.is_empty()) {
-            return Err(format!("node {} is down, or a group of it", node.id));
+        if let Some(node) = self.nodes.iter().find(|node| node.core.is_none() || !node.failed_groups.is_empty()) {
+            return Err(format!("node {} is down or has a failed group", node.id));
         }
         for group in self.operator.groups() {
             let Some((_, leader)) = self.leader(group) else { return Err(format!("group {group} has no leader")) };
@@ -41,10 +41,10 @@ impl World {
                 return Err(format!("group {group} is led by replica {}, not on node {preferred:?}", leader.replica()));
             }
             if configuration.is_joint() || leader.configuration_index() > leader.commit() {
-                return Err(format!("group {group} is amid a change of members"));
+                return Err(format!("group {group} is in a membership change"));
             }
             if let Some(member) = configuration.promoting().next() {
-                return Err(format!("group {group}: replica {} waits for its vote", member.replica));
+                return Err(format!("group {group}: replica {} waits for its promotion", member.replica));
             }
             for member in configuration.members() {
                 let node = member.node.0 as usize - 1;
@@ -52,8 +52,9 @@ impl World {
                     return Err(format!("group {group} has a member on node {}, whose disk is lost", member.node));
                 }
                 // Another node may have a replica with the same id that never became a member.
-                let is_it = |(place, raft): &(usize, &Raft)| *place == node && raft.replica() == member.replica;
-                let found = self.replicas(group).find(is_it);
+                let is_member =
+                    |(position, raft): &(usize, &Raft)| *position == node && raft.replica() == member.replica;
+                let found = self.replicas(group).find(is_member);
                 let (_, raft) = found.ok_or_else(|| format!("group {group} lacks replica {}", member.replica))?;
                 let same = raft.last() == leader.last() && raft.leader() == leader.leader();
                 if !same || raft.applied() != leader.last().index {
@@ -64,28 +65,28 @@ impl World {
         Ok(())
     }
 
-    pub(crate) fn judge(&mut self) -> Result<(), String> {
-        self.count_struck();
+    pub(crate) fn check_final_state(&mut self) -> Result<(), String> {
+        self.record_disk_faults();
         if self.nodes.iter().any(|node| node.lost) {
-            self.hits.hit("lost node replaced");
+            self.coverage.record("lost node replaced");
         }
         for group in self.operator.groups() {
-            let (_, leader) = self.leader(group).expect("it was there a moment ago");
+            let (_, leader) = self.leader(group).expect("the cluster has recovered");
             let nodes = leader.configuration().members().iter().map(|member| member.node);
             let nodes = nodes.filter(|node| !self.shape.is_witness(*node, group));
             let nodes: Vec<usize> = nodes.map(|node| node.0 as usize - 1).collect();
             assert!(leader.applied() > LogIndex(0), "a leader has committed in its term");
             let applied: Vec<Vec<u64>> = nodes
                 .into_iter()
-                .map(|node| self.nodes[node].machines.look().applied.get(&group).cloned().unwrap_or_default())
+                .map(|node| self.nodes[node].machines.lock().applied.get(&group).cloned().unwrap_or_default())
                 .collect();
             self.checks.converged(group, &applied)?;
         }
         let end = self.now.after(CALM);
-        while self.lone_group_replays() && self.now < end {
+        while self.single_group_replays() && self.now < end {
             self.run(self.now.after(Duration::from_millis(100)))?;
         }
-        self.judge_lone()?;
+        self.check_single_groups()?;
         self.clients.history.check().map_err(|violation| violation.to_string())
     }
 }

@@ -1,6 +1,6 @@
 //! Backups: a group is exported, and the file becomes the initial state of another group.
 
-use super::drill::{PATIENCE, configuration, node_id};
+use super::drill::{TIMEOUT, configuration, node_id};
 use super::{Drill, GROUP, NODES, Scenario, ensure};
 use crate::machine::state::State;
 use bytes::Bytes;
@@ -38,7 +38,7 @@ fn round_trip(drill: &mut Drill) -> Result<(), String> {
     drill.write_under_faults(COPY)?;
     drill.check_equal(COPY, &NODES)?;
     ensure(drill.applied(0, COPY).starts_with(&saved), || "the copy lacks the data of the backup".to_owned())?;
-    drill.world.hits.hit("backup restored");
+    drill.world.coverage.record("backup restored");
     Ok(())
 }
 
@@ -49,7 +49,7 @@ pub(super) fn check_imported(result: Result<(), SnapshotError>) -> Result<(), St
 
 impl Backup {
     pub(super) fn export(drill: &mut Drill, node: usize, group: GroupId) -> Result<Backup, String> {
-        drill.retry("an export is complete", PATIENCE, |drill| {
+        drill.retry("an export is complete", TIMEOUT, |drill| {
             let (mut number, mut bytes) = (0, Vec::new());
             while let Some(Ok(exported)) = drill.call(node, |reply| Mail::Export { group, number, reply })? {
                 let Some(piece) = exported.piece else {
@@ -81,7 +81,7 @@ impl Backup {
         drill.create_with(node, |reply| Mail::JoinToImport { joining, identity, reply })?;
         let configuration = Arc::new(members.clone());
         let base = Base { position: self.position, configuration, configuration_index: self.position.index };
-        drill.retry("an import ends", PATIENCE, |drill| {
+        drill.retry("an import ends", TIMEOUT, |drill| {
             let number = drill.rng.next_u64();
             for step in [ImportStep::Begin(base.clone()), ImportStep::Piece(self.bytes.clone()), ImportStep::End] {
                 match drill.call(node, |reply| Mail::Import { group, number, step, reply })? {

@@ -16,7 +16,7 @@ use std::time::Duration;
 /// The random stream of a drill, which differs from the streams of the storm with the same seed.
 const DRILL_STREAM: u64 = 2;
 /// The deadline of a step that does not specify its own.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval at which a step checks for a reply.
 const POLL_INTERVAL: Duration = Duration::from_micros(500);
 /// The interval at which a step repeats an attempt.
@@ -45,7 +45,7 @@ impl Proposal {
 }
 
 impl Drill {
-    pub(crate) fn new(scenario: &Scenario, number: u64, listen: bool) -> Result<Drill, String> {
+    pub(crate) fn new(scenario: &Scenario, number: u64, tracing: bool) -> Result<Drill, String> {
         let mut rng = Rng::stream(number, DRILL_STREAM);
         let mut shape = Shape {
             nodes: 3,
@@ -61,40 +61,40 @@ impl Drill {
             names: None,
             witness: None,
             scripted: true,
-            ..Shape::of(&mut rng)
+            ..Shape::random(&mut rng)
         };
         shape.options.cores = 1 + u16::from(rng.chance(30));
         shape.machines.deletes = true;
         (scenario.prepare)(&mut shape, &mut rng);
-        let mut world = World::with_shape(shape, Rng::new(rng.next_u64()), listen)?;
-        world.tell(|_| format!("drill {number}: {}", scenario.name));
+        let mut world = World::with_shape(shape, Rng::new(rng.next_u64()), tracing)?;
+        world.log(|_| format!("drill {number}: {}", scenario.name));
         Ok(Drill { world, rng, operations: 0, acknowledged: Vec::new() })
     }
 
-    pub(super) fn pass(&mut self, time: Duration) -> Result<(), String> {
+    pub(super) fn advance(&mut self, time: Duration) -> Result<(), String> {
         self.world.run(self.world.now.after(time))
     }
 
-    /// Repeats `attempt` until it returns a value. Fails if that takes longer than `patience`.
+    /// Repeats `attempt` until it returns a value. Fails if that takes longer than `timeout`.
     pub(super) fn retry<T>(
         &mut self,
         goal: &str,
-        patience: Duration,
+        timeout: Duration,
         mut attempt: impl FnMut(&mut Drill) -> Result<Option<T>, String>,
     ) -> Result<T, String> {
-        self.world.tell(|_| format!("drill: waiting until {goal}"));
-        let deadline = self.world.now.after(patience);
+        self.world.log(|_| format!("drill: waiting until {goal}"));
+        let deadline = self.world.now.after(timeout);
         loop {
             if let Some(value) = attempt(self)? {
                 return Ok(value);
             }
-            ensure(self.world.now < deadline, || format!("not within {patience:?}: {goal}"))?;
-            self.pass(RETRY_INTERVAL)?;
+            ensure(self.world.now < deadline, || format!("not within {timeout:?}: {goal}"))?;
+            self.advance(RETRY_INTERVAL)?;
         }
     }
 
     pub(super) fn wait_until(&mut self, goal: &str, holds: impl Fn(&Drill) -> bool) -> Result<(), String> {
-        self.retry(goal, PATIENCE, |drill| Ok(holds(drill).then_some(())))
+        self.retry(goal, TIMEOUT, |drill| Ok(holds(drill).then_some(())))
     }
 
     /// Sends a request without waiting for the reply.
@@ -106,14 +106,14 @@ impl Drill {
 
     /// Waits for a reply. Returns `None` if the node is down, or crashes before it replies.
     pub(super) fn receive<T>(&mut self, receiver: &oneshot::Receiver<T>) -> Result<Option<T>, String> {
-        let deadline = self.world.now.after(PATIENCE);
+        let deadline = self.world.now.after(TIMEOUT);
         while self.world.now < deadline {
             match receiver.try_recv() {
-                Err(oneshot::TryRecvError::Empty) => self.pass(POLL_INTERVAL)?,
+                Err(oneshot::TryRecvError::Empty) => self.advance(POLL_INTERVAL)?,
                 result => return Ok(result.ok()),
             }
         }
-        Err(format!("no reply within {PATIENCE:?}: {}", std::any::type_name::<T>()))
+        Err(format!("no reply within {TIMEOUT:?}: {}", std::any::type_name::<T>()))
     }
 
     pub(super) fn call<T>(&mut self, node: usize, mail: impl FnOnce(Reply<T>) -> Mail) -> Result<Option<T>, String> {
@@ -127,12 +127,12 @@ impl Drill {
 
     /// Waits until the group has a leader, and returns its node.
     pub(super) fn leader(&mut self, group: GroupId) -> Result<usize, String> {
-        self.retry("a leader is elected", PATIENCE, |drill| Ok(drill.world.leader(group).map(|(node, _)| node)))
+        self.retry("a leader is elected", TIMEOUT, |drill| Ok(drill.world.leader(group).map(|(node, _)| node)))
     }
 
     /// The operations that a node's state machine has applied.
     pub(super) fn applied(&self, node: usize, group: GroupId) -> Vec<u64> {
-        self.world.nodes[node].machines.look().applied.get(&group).cloned().unwrap_or_default()
+        self.world.nodes[node].machines.lock().applied.get(&group).cloned().unwrap_or_default()
     }
 }
 
@@ -159,7 +159,7 @@ impl Drill {
         node: usize,
         mail: impl Fn(Reply<Result<(), CreateGroupError>>) -> Mail,
     ) -> Result<(), String> {
-        self.retry("a replica is created", PATIENCE, |drill| match drill.call(node, &mail)? {
+        self.retry("a replica is created", TIMEOUT, |drill| match drill.call(node, &mail)? {
             Some(Ok(()) | Err(CreateGroupError::Exists(_))) => Ok(Some(())),
             Some(Err(error)) => Err(format!("node {} creates no replica: {error}", node + 1)),
             None => Ok(None),
@@ -182,7 +182,7 @@ impl Drill {
         change: MemberChange,
         is_done: impl Fn(&Configuration) -> bool,
     ) -> Result<(), String> {
-        self.retry(&format!("{change:?} is committed"), PATIENCE, |drill| {
+        self.retry(&format!("{change:?} is committed"), TIMEOUT, |drill| {
             let Some((node, leader)) = drill.world.leader(group) else { return Ok(None) };
             let (committed, _) = leader.committed_configuration();
             if is_done(committed) && !committed.is_joint() {
@@ -220,7 +220,7 @@ impl Drill {
                 self.acknowledged.push((proposal.operation, applied.index));
                 self.world.checks.expect_applied(proposal.group, proposal.operation, applied.index);
             }
-            Some(Err(ProposeError::NotProposed(_))) => self.world.checks.refused(proposal.operation),
+            Some(Err(ProposeError::NotProposed(_))) => self.world.checks.rejected(proposal.operation),
             Some(Err(ProposeError::Unknown(_))) | None => {}
         }
         Ok(result)
@@ -229,7 +229,7 @@ impl Drill {
     /// Writes until `count` more writes are acknowledged.
     pub(super) fn write(&mut self, group: GroupId, count: u64) -> Result<(), String> {
         let target = self.acknowledged.len() + count as usize;
-        self.retry("writes are acknowledged", PATIENCE, |drill| {
+        self.retry("writes are acknowledged", TIMEOUT, |drill| {
             while drill.acknowledged.len() < target {
                 let Some((node, _)) = drill.world.leader(group) else { return Ok(None) };
                 let burst = (target - drill.acknowledged.len()).min(1 + drill.rng.index(6));
@@ -251,13 +251,13 @@ impl Drill {
             let count = 1 + self.rng.below(8);
             self.write(group, count)?;
         }
-        self.world.net.wild_until = self.world.now;
+        self.world.net.unreliable_until = self.world.now;
         self.write(group, 1)
     }
 
     /// Waits until the replicas on `nodes` follow one leader and have applied its whole log. Returns the leader's node.
     pub(super) fn settle(&mut self, group: GroupId, nodes: &[usize]) -> Result<usize, String> {
-        self.retry("all replicas have caught up", PATIENCE, |drill| {
+        self.retry("all replicas have caught up", TIMEOUT, |drill| {
             let Some((node, leader)) = drill.world.leader(group) else { return Ok(None) };
             let is_current = |raft: &Raft| {
                 (raft.leader(), raft.last(), raft.applied()) == (leader.leader(), leader.last(), leader.last().index)
@@ -268,14 +268,15 @@ impl Drill {
 
     /// A linearizable read of a node's state. Returns `None` if the read fails.
     pub(super) fn read(&mut self, node: usize, group: GroupId) -> Result<Option<Fingerprint>, String> {
-        let answer = self.call(node, |reply| Mail::Read { group, mode: ReadMode::Follower, query: query(0), reply })?;
-        Ok(answer.and_then(Result::ok).map(|answer| fingerprint(&answer.response)))
+        let response =
+            self.call(node, |reply| Mail::Read { group, mode: ReadMode::Follower, query: query(0), reply })?;
+        Ok(response.and_then(Result::ok).map(|response| fingerprint(&response.response)))
     }
 
     /// Checks that the replicas on `nodes` serve reads and return the same state.
     pub(super) fn check_equal(&mut self, group: GroupId, nodes: &[usize]) -> Result<(), String> {
         self.settle(group, nodes)?;
-        let read = |node: &usize| self.retry("a replica serves a read", PATIENCE, |drill| drill.read(*node, group));
+        let read = |node: &usize| self.retry("a replica serves a read", TIMEOUT, |drill| drill.read(*node, group));
         let states = nodes.iter().map(read).collect::<Result<Vec<_>, _>>()?;
         ensure(states.iter().all(|state| *state == states[0]), || format!("reads return different states: {states:x?}"))
     }
@@ -302,7 +303,7 @@ impl Drill {
         match self.rng.below(8) {
             0 => self.world.crash(node, self.rng.chance(50)),
             1 | 2 => self.world.reset_any(),
-            3 => self.world.net.wild_until = self.world.now.after(self.rng.micros(5_000, 100_000)),
+            3 => self.world.net.unreliable_until = self.world.now.after(self.rng.micros(5_000, 100_000)),
             4 => drop(self.world.move_group(node, group)),
             5 => self.world.nodes[node].stalled_until = self.world.now.after(self.rng.micros(5_000, 200_000)),
             _ => {}
@@ -313,7 +314,7 @@ impl Drill {
     pub(super) fn kill(&mut self, node: usize) {
         self.world.crash(node, self.rng.chance(50));
         // This cancels the automatic restart, which belongs to the previous incarnation.
-        self.world.nodes[node].life += 1;
+        self.world.nodes[node].incarnation += 1;
     }
 
     pub(super) fn revive(&mut self, node: usize) -> Result<(), String> {
@@ -322,7 +323,7 @@ impl Drill {
 
     /// Cuts a node off from all others, until the network is healed.
     pub(super) fn isolate(&mut self, node: usize) {
-        self.world.tell(|_| format!("node {} is cut off", node + 1));
+        self.world.log(|_| format!("node {} is cut off", node + 1));
         for other in (0..self.world.nodes.len()).filter(|other| *other != node) {
             self.world.net.blocked.extend([(node, other), (other, node)]);
         }
@@ -355,15 +356,15 @@ impl Drill {
         &mut self,
         nodes: &[usize],
         problem: GroupProblem,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<(), String> {
         let goal = format!("health reports {problem:?}");
-        self.retry(&goal, patience, |drill| Ok(drill.problems(nodes)?.contains(&problem).then_some(())))
+        self.retry(&goal, timeout, |drill| Ok(drill.problems(nodes)?.contains(&problem).then_some(())))
     }
 
     /// Waits until the health of `nodes` lists no problem.
     pub(super) fn expect_healthy(&mut self, nodes: &[usize]) -> Result<(), String> {
-        self.retry("health reports no problem", PATIENCE, |drill| Ok(drill.problems(nodes)?.is_empty().then_some(())))
+        self.retry("health reports no problem", TIMEOUT, |drill| Ok(drill.problems(nodes)?.is_empty().then_some(())))
     }
 }
 

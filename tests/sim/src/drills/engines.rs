@@ -1,6 +1,6 @@
 //! Engines that hang, and engines that sync late.
 
-use super::drill::{PATIENCE, member, node_id};
+use super::drill::{TIMEOUT, member, node_id};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use crate::shape::Shape;
 use raftyard_raft::{Configuration, MemberChange, Raft};
@@ -28,7 +28,7 @@ const STALL_TIMEOUT: Duration = Duration::from_millis(700);
 /// The stall timeout, and time for a few attempts to hand over.
 const HANDOVER: Duration = Duration::from_secs(5);
 /// How long a drill watches for a change of leader that must not happen.
-const WATCHED: Duration = Duration::from_millis(1_500);
+const OBSERVATION: Duration = Duration::from_millis(1_500);
 
 fn prepare(shape: &mut Shape, _: &mut Rng) {
     shape.machines.engines = true;
@@ -56,8 +56,8 @@ fn one_stalls(drill: &mut Drill) -> Result<(), String> {
     let cores = drill.world.nodes[victim].core.as_ref().ok_or("the node is down")?;
     let to = CoreId(cores.core_of(GROUP).0 ^ 1);
     let moved = drill.send(victim, |reply| Mail::MoveGroup { group: GROUP, to, reply });
-    let end = drill.world.now.after(WATCHED);
-    drill.retry("the watch ends", PATIENCE, |drill| {
+    let end = drill.world.now.after(OBSERVATION);
+    drill.retry("the watch ends", TIMEOUT, |drill| {
         let leads = drill.world.leader(GROUP).is_some_and(|(node, _)| node == victim);
         ensure(!leads, || format!("node {} got the leadership although its engine hangs", victim + 1))?;
         Ok((drill.world.now >= end).then_some(()))
@@ -65,7 +65,7 @@ fn one_stalls(drill: &mut Drill) -> Result<(), String> {
     let results = (drill.receive(&transfer)?, drill.receive(&moved)?);
     ensure(matches!(results, (Some(Err(_)), Some(Err(_)))), || format!("a transfer and a move returned {results:?}"))?;
     drill.write(GROUP, 1)?;
-    drill.world.hits.hit(if victim == leader { "stalled leader handed over" } else { "health: engine stalled" });
+    drill.world.coverage.record(if victim == leader { "stalled leader handed over" } else { "health: engine stalled" });
     recover(drill)
 }
 
@@ -80,10 +80,10 @@ fn all_stall(drill: &mut Drill) -> Result<(), String> {
     }
     let term = |drill: &Drill| drill.replica(leader, GROUP).map(Raft::term).unwrap_or_default();
     let before = term(drill);
-    drill.pass(2 * WATCHED)?;
+    drill.advance(2 * OBSERVATION)?;
     // One election may have been in progress, or may be caused by a slow network.
     ensure(term(drill).0 <= before.0 + 1, || format!("leadership circles: from term {before} to {}", term(drill)))?;
-    drill.world.hits.hit("all engines stalled");
+    drill.world.coverage.record("all engines stalled");
     recover(drill)
 }
 
@@ -102,7 +102,7 @@ fn learner_stalls(drill: &mut Drill) -> Result<(), String> {
     let is_member = |members: &Configuration| members.node_of(learner.replica).is_some();
     drill.change(GROUP, MemberChange::AddVoterWhenCaughtUp(learner), is_member)?;
     let pause = drill.rng.micros(100_000, 2_000_000);
-    drill.pass(pause)?;
+    drill.advance(pause)?;
     drill.write(GROUP, 2)?;
     let votes =
         |drill: &Drill| drill.world.replicas(GROUP).any(|(_, raft)| raft.configuration().is_voter(learner.replica));
@@ -110,7 +110,7 @@ fn learner_stalls(drill: &mut Drill) -> Result<(), String> {
 
     drill.world.resume_engines(SPARE);
     drill.wait_until("the learner is promoted", votes)?;
-    drill.world.hits.hit("stalled learner held back");
+    drill.world.coverage.record("stalled learner held back");
     drill.check_converged(GROUP, &[0, 1, 2, SPARE])
 }
 
@@ -134,34 +134,34 @@ fn prepare_late_sync(shape: &mut Shape, rng: &mut Rng) {
 fn late_sync(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &[0])?;
     drill.write(GROUP, 1)?;
-    let room = 4 * drill.world.shape.options.segment_bytes;
-    drill.world.nodes[0].leave_room(Some(room));
+    let free_bytes = 4 * drill.world.shape.options.segment_bytes;
+    drill.world.nodes[0].limit_free_space(Some(free_bytes));
     let padding = 4_000;
     while write_large(drill, padding)? {
-        ensure(drill.acknowledged.len() * padding < 3 * room as usize, || "the disk never fills up".to_owned())?;
+        ensure(drill.acknowledged.len() * padding < 3 * free_bytes as usize, || "the disk never fills up".to_owned())?;
     }
     // The client keeps trying. Its writes must not use up the space that the compaction needs.
-    let mut refusals = 0;
-    drill.retry("health reports that the disk stays full", 10 * PATIENCE, |drill| {
+    let mut rejections = 0;
+    drill.retry("health reports that the disk stays full", 10 * TIMEOUT, |drill| {
         while write_large(drill, padding)? {
-            refusals = 0;
+            rejections = 0;
         }
         let pause = drill.rng.micros(100_000, 400_000);
-        drill.pass(pause)?;
-        refusals = if drill.health(0)?.iter().any(|core| core.disk.full) { refusals + 1 } else { 0 };
-        Ok((refusals >= 3).then_some(()))
+        drill.advance(pause)?;
+        rejections = if drill.health(0)?.iter().any(|core| core.disk.full) { rejections + 1 } else { 0 };
+        Ok((rejections >= 3).then_some(()))
     })?;
 
-    drill.world.nodes[0].machines.look().sync();
-    drill.retry("the log is compacted", PATIENCE, |drill| {
+    drill.world.nodes[0].machines.lock().sync();
+    drill.retry("the log is compacted", TIMEOUT, |drill| {
         write_large(drill, padding)?;
         Ok(drill.replica(0, GROUP).is_some_and(|raft| raft.base().position.index.0 > 0).then_some(()))
     })?;
-    drill.retry("the disk has space again", PATIENCE, |drill| {
+    drill.retry("the disk has space again", TIMEOUT, |drill| {
         Ok(drill.health(0)?.iter().all(|core| !core.disk.full).then_some(()))
     })?;
     drill.write(GROUP, 3)?;
-    drill.world.hits.hit("late sync freed a full disk");
+    drill.world.coverage.record("late sync freed a full disk");
     drill.world.crash(0, true);
     drill.write(GROUP, 1)?;
     drill.check_converged(GROUP, &[0])

@@ -1,6 +1,6 @@
 //! Recovery from the permanent loss of a majority with `force_membership`.
 
-use super::drill::{PATIENCE, member};
+use super::drill::{TIMEOUT, member};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use raftyard_raft::{MemberChange, Raft};
 use raftyard_runtime::mail::{ForceError, Mail};
@@ -13,7 +13,7 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;
     drill.write_under_faults(GROUP)?;
     drill.settle(GROUP, &NODES)?;
-    check_leader_refuses(drill)?;
+    check_leader_rejects(drill)?;
 
     let survivor = drill.rng.index(3);
     let known = drill.applied(survivor, GROUP);
@@ -22,14 +22,14 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
         drill.write(GROUP, 3)?;
     }
     others(survivor).into_iter().for_each(|node| drill.kill(node));
-    drill.world.mend();
+    drill.world.heal_network();
     // The writes that only the lost majority had are gone, and others will take their indexes.
     drill.allow_forks(GROUP);
     drill.acknowledged.clear();
 
     let newcomer = member(SPARE, 4);
     let is_forced = |raft: &Raft| raft.committed_configuration().0.is_learner(newcomer.replica);
-    let confirmed = drill.retry("the membership is forced", PATIENCE, |drill| {
+    let confirmed = drill.retry("the membership is forced", TIMEOUT, |drill| {
         let learners = vec![newcomer];
         let result = drill.call(survivor, |reply| Mail::ForceMembership { group: GROUP, learners, reply })?;
         let confirmed = matches!(result, Some(Ok(_)));
@@ -49,15 +49,15 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
     let applied = drill.applied(SPARE, GROUP);
     let is_complete = applied.starts_with(&known) && drill.acknowledged.iter().all(|(op, _)| applied.contains(op));
     ensure(is_complete, || "the forced group lost writes that the survivor had applied".to_owned())?;
-    drill.world.hits.hit("membership forced");
+    drill.world.coverage.record("membership forced");
     Ok(())
 }
 
 /// A leader has a majority, so it must refuse.
-fn check_leader_refuses(drill: &mut Drill) -> Result<(), String> {
+fn check_leader_rejects(drill: &mut Drill) -> Result<(), String> {
     let leader = drill.leader(GROUP)?;
     match drill.call(leader, |reply| Mail::ForceMembership { group: GROUP, learners: Vec::new(), reply })? {
-        Some(Err(ForceError::Refused(_))) => drill.world.hits.hit("force refused"),
+        Some(Err(ForceError::Refused(_))) => drill.world.coverage.record("force refused"),
         other => return Err(format!("force_membership in a healthy group returned {other:?}")),
     }
     Ok(())

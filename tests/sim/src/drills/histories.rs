@@ -1,7 +1,7 @@
 //! Operators who give one group id two histories. Replicas that serve reads must still be equal, and health must name the rest.
 
 use super::backups::{Backup, check_imported};
-use super::drill::{PATIENCE, configuration, member};
+use super::drill::{TIMEOUT, configuration, member};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::machine::state::State;
 use raftyard_raft::{LogIndex, LogPosition, ReplicaId, Term};
@@ -47,12 +47,12 @@ fn mixed_origins(drill: &mut Drill) -> Result<(), String> {
         }
     }
     if let Some(odd) = NODES.into_iter().find(|node| !serving.contains(node)) {
-        drill.world.hits.hit("odd replica stopped");
+        drill.world.coverage.record("odd replica stopped");
         drill.remove(odd, GROUP)?;
         drill.replace(GROUP, ReplicaId(odd as u64 + 1), member(odd, 4))?;
         drill.check_converged(GROUP, &NODES)?;
     } else if origins.iter().any(|origin| *origin != origins[0]) {
-        drill.world.hits.hit("empty replica adopted");
+        drill.world.coverage.record("empty replica adopted");
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ fn initial_state(operation: u64) -> Backup {
 
 /// Waits until each replica either serves reads or is reported as failed. Returns the nodes that serve reads.
 fn serving_replicas(drill: &mut Drill) -> Result<Vec<usize>, String> {
-    drill.retry("each replica serves reads or is reported as failed", PATIENCE, |drill| {
+    drill.retry("each replica serves reads or is reported as failed", TIMEOUT, |drill| {
         let mut serving = Vec::new();
         for node in NODES {
             if drill.read(node, GROUP)?.is_some() {
@@ -95,14 +95,14 @@ fn restore_in_place(drill: &mut Drill) -> Result<(), String> {
         check_imported(backup.import(drill, node, GROUP, &members)?)?;
         let longest = if drill.rng.chance(20) { 2_000_000 } else { 100_000 };
         let pause = drill.rng.micros(0, longest);
-        drill.pass(pause)?;
+        drill.advance(pause)?;
     }
     drill.check_equal(GROUP, &NODES)?;
     let is_restored = drill.applied(first, GROUP) == backup.operations()?;
     ensure(is_restored, || "the restored group holds other data than the backup".to_owned())?;
     drill.write_under_faults(GROUP)?;
     drill.check_equal(GROUP, &NODES)?;
-    drill.world.hits.hit("restored node by node");
+    drill.world.coverage.record("restored node by node");
     Ok(())
 }
 
@@ -115,19 +115,19 @@ fn diverged(drill: &mut Drill) -> Result<(), String> {
 
     drill.allow_forks(GROUP);
     let victim = drill.rng.index(3);
-    drill.world.nodes[victim].machines.look().diverging.insert(GROUP);
+    drill.world.nodes[victim].machines.lock().diverging.insert(GROUP);
     drill.write(GROUP, 1)?;
     drill.settle(GROUP, &NODES)?;
     let differing = verify(drill)?;
     let expected = ReplicaId(victim as u64 + 1);
     ensure(differing == [expected], || format!("replica {expected} has diverged, but verify names {differing:?}"))?;
-    drill.world.hits.hit("divergence detected");
+    drill.world.coverage.record("divergence detected");
     Ok(())
 }
 
 /// Repeats the check, with a write in flight, until every replica reports a checksum. Returns the replicas that differ.
 fn verify(drill: &mut Drill) -> Result<Vec<ReplicaId>, String> {
-    drill.retry("every replica reports a checksum", PATIENCE, |drill| {
+    drill.retry("every replica reports a checksum", TIMEOUT, |drill| {
         let (leader, timeout) = (drill.leader(GROUP)?, Duration::from_secs(1));
         drill.propose(leader, GROUP, 0);
         let report = drill.call(leader, |reply| Mail::Verify { group: GROUP, timeout, reply })?.and_then(Result::ok);

@@ -32,7 +32,7 @@ fn deposed_leader(drill: &mut Drill) -> Result<(), String> {
         // The rival's promise has expired. The voter's promise has not, and it must survive the voter's restart.
         0 => {
             drill.world.net.blocked.extend([(leader, rival), (rival, leader)]);
-            drill.pass(Duration::from_millis(400))?;
+            drill.advance(Duration::from_millis(400))?;
             drill.write(GROUP, 1)?;
             drill.isolate(leader);
             drill.kill(voter);
@@ -61,15 +61,15 @@ fn deposed_leader(drill: &mut Drill) -> Result<(), String> {
         if drill.replica(node, GROUP).is_some_and(|raft| matches!(raft.role(), Role::Follower | Role::PreCandidate)) {
             drop(drill.send(node, |reply| Mail::Campaign { group: GROUP, reply }));
         }
-        drill.pass(STEP)?;
+        drill.advance(STEP)?;
     }
     let read = drill.send(leader, |reply| Mail::Read { group: GROUP, mode: ReadMode::Lease, query: query(0), reply });
     ensure(!matches!(drill.receive(&read)?, Some(Ok(_))), || {
         format!("node {} serves a lease read after another leader has committed an entry", leader + 1)
     })?;
-    drill.world.hits.hit(class);
+    drill.world.coverage.record(class);
 
-    drill.world.mend();
+    drill.world.heal_network();
     drill.write_under_faults(GROUP)?;
     drill.check_converged(GROUP, &NODES)
 }

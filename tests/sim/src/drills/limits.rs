@@ -35,21 +35,21 @@ fn queues(drill: &mut Drill) -> Result<(), String> {
     let read = |reply| Mail::Read { group: GROUP, mode: ReadMode::Index, query: query(0), reply };
     let reads: Vec<_> = (0..FLOOD).map(|_| drill.send(leader, read)).collect();
     let proposals: Vec<Proposal> = (0..FLOOD).map(|_| drill.propose(leader, GROUP, 0)).collect();
-    drill.pass(Duration::from_millis(20))?;
+    drill.advance(Duration::from_millis(20))?;
     let (proposals_max, reads_max) = (drill.world.shape.proposals_max, drill.world.shape.reads_max);
-    let answers: Vec<_> = reads.iter().filter_map(|read| read.try_recv().ok()).collect();
-    let waiting = FLOOD - answers.len();
+    let responses: Vec<_> = reads.iter().filter_map(|read| read.try_recv().ok()).collect();
+    let waiting = FLOOD - responses.len();
     ensure(waiting <= reads_max, || format!("{waiting} reads wait, but reads_max is {reads_max}"))?;
-    if answers.iter().any(|answer| matches!(answer, Err(ReadError::Unavailable(Unavailable::Overloaded(_))))) {
-        drill.world.hits.hit("read limit held");
+    if responses.iter().any(|response| matches!(response, Err(ReadError::Unavailable(Unavailable::Overloaded(_))))) {
+        drill.world.coverage.record("read limit held");
     }
     let waiting = proposals.iter().filter(|proposal| proposal.is_pending()).count();
     ensure(waiting <= proposals_max, || format!("{waiting} proposals wait, but proposals_max is {proposals_max}"))?;
 
-    drill.world.mend();
+    drill.world.heal_network();
     for proposal in &proposals {
         if let Some(Err(ProposeError::NotProposed(NotProposed::Overloaded(_)))) = drill.outcome(proposal)? {
-            drill.world.hits.hit("proposal limit held");
+            drill.world.coverage.record("proposal limit held");
         }
     }
     drill.write(GROUP, 1)?;
@@ -65,7 +65,7 @@ fn check_command_size(drill: &mut Drill, leader: usize) -> Result<(), String> {
         let is_rejected = matches!(result, Some(Err(ProposeError::NotProposed(NotProposed::TooLarge { .. }))));
         ensure(is_rejected == is_too_large, || format!("a command of {} bytes got {result:?}", padding + 16))?;
     }
-    drill.world.hits.hit("command size limit held");
+    drill.world.coverage.record("command size limit held");
     Ok(())
 }
 
@@ -87,10 +87,10 @@ fn memory(drill: &mut Drill) -> Result<(), String> {
         let bytes = drill.health(leader)?.iter().map(|core| core.load.log_bytes).max().unwrap_or_default();
         ensure(bytes <= bytes_max, || format!("{bytes} bytes of entries are in memory, more than {bytes_max}"))?;
     }
-    drill.world.mend();
+    drill.world.heal_network();
     for proposal in &proposals {
         if let Some(Err(ProposeError::NotProposed(NotProposed::Overloaded(_)))) = drill.outcome(proposal)? {
-            drill.world.hits.hit("memory limit held");
+            drill.world.coverage.record("memory limit held");
         }
     }
     drill.write(GROUP, 1)?;
@@ -117,11 +117,11 @@ fn retention(drill: &mut Drill) -> Result<(), String> {
     drill.write(GROUP, 2)?;
     drill.wait_until("the logs are compacted to twice retain_entries", |drill| {
         // An engine may still be applying commands, so one sync is not enough.
-        present.iter().for_each(|node| drill.world.nodes[*node].machines.look().sync());
+        present.iter().for_each(|node| drill.world.nodes[*node].machines.lock().sync());
         let mut replicas = drill.world.replicas(GROUP);
         replicas.all(|(_, raft)| raft.applied().0 - raft.base().position.index.0 <= 2 * retained)
     })?;
-    drill.world.hits.hit("log retention held");
+    drill.world.coverage.record("log retention held");
     drill.revive(absent)?;
     drill.write_under_faults(GROUP)?;
     drill.check_converged(GROUP, &NODES)

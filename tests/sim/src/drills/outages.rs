@@ -1,6 +1,6 @@
 //! Every outage must appear in the health report, a healthy majority must keep serving, and the report must clear afterwards.
 
-use super::drill::{PATIENCE, node_id};
+use super::drill::{TIMEOUT, node_id};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use raftyard_runtime::health::GroupProblem;
 use raftyard_runtime::mail::Mail;
@@ -35,11 +35,11 @@ fn with_outage(drill: &mut Drill, outages: &[Outage]) -> Result<(), String> {
     drill.expect_healthy(&NODES)?;
     if drill.rng.chance(50) {
         // The heartbeats of an idle group are coalesced, and its failures are detected by other code.
-        drill.pass(Duration::from_millis(400))?;
+        drill.advance(Duration::from_millis(400))?;
     }
     let (outage, victim) = (drill.rng.pick(outages).expect("there is an outage"), drill.rng.index(3));
     let class = outage(drill, victim)?;
-    drill.world.hits.hit(class);
+    drill.world.coverage.record(class);
     drill.write(GROUP, 1)?;
     drill.check_converged(GROUP, &NODES)?;
     drill.expect_healthy(&NODES)
@@ -69,7 +69,7 @@ fn node_cut_off(drill: &mut Drill, victim: usize) -> Result<&'static str, String
     drill.isolate(victim);
     drill.expect_problem(&[victim], GroupProblem::Leaderless, DETECTION)?;
     expect_missed(drill, victim)?;
-    drill.world.mend();
+    drill.world.heal_network();
     Ok("health: node cut off")
 }
 
@@ -83,10 +83,10 @@ fn majority_down(drill: &mut Drill, survivor: usize) -> Result<&'static str, Str
 }
 
 fn replica_failed(drill: &mut Drill, victim: usize) -> Result<&'static str, String> {
-    drill.world.nodes[victim].machines.look().armed.insert(GROUP);
-    drill.retry("the state machine panics", PATIENCE, |drill| {
+    drill.world.nodes[victim].machines.lock().panics_on_apply.insert(GROUP);
+    drill.retry("the state machine panics", TIMEOUT, |drill| {
         drill.write(GROUP, 1)?;
-        Ok(drill.world.nodes[victim].ailing.contains(&GROUP).then_some(()))
+        Ok(drill.world.nodes[victim].failed_groups.contains(&GROUP).then_some(()))
     })?;
     drill.expect_problem(&[victim], GroupProblem::Failed, Duration::ZERO)?;
     drill.expect_problem(&others(victim), GroupProblem::ReplicaDown(node_id(victim)), DETECTION)?;
@@ -113,9 +113,9 @@ fn disk_stalled(drill: &mut Drill, victim: usize) -> Result<&'static str, String
 
 fn log_failed(drill: &mut Drill, victim: usize) -> Result<&'static str, String> {
     drill.world.nodes[victim].disk.inject_fault(FaultTarget::Write, 0, EIO);
-    drill.retry("the log fails", PATIENCE, |drill| {
+    drill.retry("the log fails", TIMEOUT, |drill| {
         drill.write(GROUP, 1)?;
-        Ok((drill.world.hits.of("log latched") > 0).then_some(()))
+        Ok((drill.world.coverage.count("log latched") > 0).then_some(()))
     })?;
     let is_reported = drill.health(victim)?.iter().any(|core| core.disk.failure.is_some());
     ensure(is_reported, || "the log failed, but health does not report it".to_owned())?;

@@ -35,10 +35,10 @@ fn election(drill: &mut Drill) -> Result<(), String> {
             format!("node {} got the pre-vote of node {}, which has a higher priority", low + 1, high + 1)
         })?;
         ensure(drill.world.now < deadline, || "the replica with the highest priority does not campaign".to_owned())?;
-        drill.pass(SAMPLE_INTERVAL)?;
+        drill.advance(SAMPLE_INTERVAL)?;
     }
     if drill.leader(GROUP)? == high {
-        drill.world.hits.hit("higher priority elected");
+        drill.world.coverage.record("higher priority elected");
     }
     drill.revive(leader)?;
     drill.write_under_faults(GROUP)?;

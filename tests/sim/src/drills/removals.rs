@@ -1,6 +1,6 @@
 //! Removal of a replica, and deletion of its state machine's data.
 
-use super::drill::{PATIENCE, member};
+use super::drill::{TIMEOUT, member};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use raftyard_raft::{MemberChange, ReplicaId};
 use raftyard_runtime::health::GroupProblem;
@@ -29,9 +29,9 @@ fn notified(drill: &mut Drill) -> Result<(), String> {
     }
     drill.change(GROUP, MemberChange::Remove(replica), |members| members.node_of(replica).is_none())?;
     drill.write(GROUP, 2)?;
-    drill.world.mend();
+    drill.world.heal_network();
     drill.revive(node)?;
-    drill.expect_problem(&[node], GroupProblem::Removed, PATIENCE)?;
+    drill.expect_problem(&[node], GroupProblem::Removed, TIMEOUT)?;
 
     let asked_at = drill.world.now;
     let is_rejected = drill.read(node, GROUP)?.is_none() && drill.world.now.since(asked_at) < Duration::from_millis(50);
@@ -40,7 +40,7 @@ fn notified(drill: &mut Drill) -> Result<(), String> {
     let removed = drill.call(node, |reply| Mail::RemoveGroup { group: GROUP, anyway: false, reply })?;
     ensure(removed == Some(Ok(())), || format!("remove_group of a removed replica returned {removed:?}"))?;
     drill.world.check_destroyed(node, GROUP)?;
-    drill.world.hits.hit("health: replica removed");
+    drill.world.coverage.record("health: replica removed");
     drill.check_converged(GROUP, &others(node))?;
     drill.expect_healthy(&NODES)
 }
@@ -59,18 +59,18 @@ fn interrupted(drill: &mut Drill) -> Result<(), String> {
     let remove = |reply| Mail::RemoveGroup { group: GROUP, anyway: true, reply };
     let first = drill.send(node, remove);
     let delay = drill.rng.micros(50, 1_500);
-    drill.pass(delay)?;
+    drill.advance(delay)?;
     let confirmed = matches!(first.try_recv(), Ok(Ok(())));
     drill.world.crash(node, true);
     drill.revive(node)?;
 
     drill.world.expect_removal(node, GROUP);
-    match drill.retry("the removal is repeated", PATIENCE, |drill| drill.call(node, remove))? {
+    match drill.retry("the removal is repeated", TIMEOUT, |drill| drill.call(node, remove))? {
         Err(RemoveError::Unavailable(Unavailable::NoSuchGroup)) => {}
-        Ok(()) if !confirmed => drill.world.hits.hit("removal interrupted"),
+        Ok(()) if !confirmed => drill.world.coverage.record("removal interrupted"),
         other => return Err(format!("the first removal was confirmed: {confirmed}; the second returned {other:?}")),
     }
-    let has_data = drill.world.nodes[node].machines.look().has_data(GROUP);
+    let has_data = drill.world.nodes[node].machines.lock().has_data(GROUP);
     ensure(!has_data, || "the replica is removed, but its state machine's data is still there".to_owned())?;
     drill.world.checks.removed(node, GROUP, replica);
 

@@ -1,6 +1,6 @@
 //! State machines whose own storage is rolled back to before the start of their log.
 
-use super::drill::PATIENCE;
+use super::drill::TIMEOUT;
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::shape::Shape;
 use raftyard_runtime::health::GroupProblem;
@@ -22,7 +22,7 @@ fn restart(drill: &mut Drill) -> Result<(), String> {
     drill.settle(GROUP, &NODES)?;
     let old_end = drill.replica(0, GROUP).ok_or("the replica is gone")?.last().index;
     let old = NODES.map(|node| drill.world.nodes[node].machines.copy());
-    drill.retry("the logs start after the copies", PATIENCE, |drill| {
+    drill.retry("the logs start after the copies", TIMEOUT, |drill| {
         drill.write(GROUP, 1)?;
         drill.settle(GROUP, &NODES)?;
         Ok(drill.world.replicas(GROUP).all(|(_, raft)| raft.base().position.index.0 > old_end.0 + 6).then_some(()))
@@ -36,19 +36,19 @@ fn restart(drill: &mut Drill) -> Result<(), String> {
     for &node in victims {
         drill.kill(node);
         good.push(std::mem::replace(&mut drill.world.nodes[node].machines, old[node].clone()));
-        drill.world.nodes[node].rotten = true;
+        drill.world.nodes[node].corrupted = true;
     }
     for &node in victims {
         drill.revive(node)?;
-        drill.expect_problem(&[node], GroupProblem::Failed, PATIENCE)?;
+        drill.expect_problem(&[node], GroupProblem::Failed, TIMEOUT)?;
     }
     for (&node, good) in victims.iter().zip(good) {
         match drill.call(node, |reply| Mail::Restart { group: GROUP, reply })? {
-            Some(Ok(())) => drill.world.hits.hit("rolled back replica refilled"),
+            Some(Ok(())) => drill.world.coverage.record("rolled back replica refilled"),
             Some(Err(RestartError::NotOpened)) => {
                 let is_needed = victims.len() > 1;
                 ensure(is_needed, || "restart() fails although the other replicas are a majority".to_owned())?;
-                drill.world.hits.hit("restart kept a needed log");
+                drill.world.coverage.record("restart kept a needed log");
                 drill.kill(node);
                 drill.world.nodes[node].machines = good;
                 drill.revive(node)?;

@@ -1,6 +1,6 @@
 //! The limits on snapshot transfers: their rate, the log that they hold, and the slots that they occupy.
 
-use super::drill::{PATIENCE, member};
+use super::drill::{TIMEOUT, member};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use crate::shape::{DRIFT_MAX_PPM, Shape};
 use raftyard_raft::{GroupId, Instant, MemberChange};
@@ -52,7 +52,7 @@ fn rate(drill: &mut Drill) -> Result<(), String> {
     }
     let (start, sent_before) = (drill.world.now, senders.map(|node| drill.world.nodes[node].snapshot_bytes_sent));
     let installed_before = drill.world.nodes[receiver].counted.snapshots_installed;
-    drill.retry("both snapshots are installed", PATIENCE, |drill| {
+    drill.retry("both snapshots are installed", TIMEOUT, |drill| {
         let allowed = allowance(start, drill.world.now, bytes_per_second);
         let installed = drill.world.nodes[receiver].counted.snapshots_installed - installed_before;
         let sent = [0, 1].map(|n| drill.world.nodes[senders[n]].snapshot_bytes_sent - sent_before[n]);
@@ -63,9 +63,9 @@ fn rate(drill: &mut Drill) -> Result<(), String> {
         Ok((installed >= GROUPS.len() as u64).then_some(()))
     })?;
     // The receiver has one slot. No snapshot may be taken while it is busy, but a change of leader may waste one.
-    let taken: usize = senders.iter().map(|node| drill.world.nodes[*node].machines.look().snapshots_taken).sum();
+    let taken: usize = senders.iter().map(|node| drill.world.nodes[*node].machines.lock().snapshots_taken).sum();
     ensure(taken <= 3 * GROUPS.len(), || format!("{taken} snapshots were taken to install {}", GROUPS.len()))?;
-    drill.world.hits.hit(if limits_senders { "send limit held" } else { "receive limit held" });
+    drill.world.coverage.record(if limits_senders { "send limit held" } else { "receive limit held" });
     GROUPS.into_iter().try_for_each(|group| drill.check_converged(group, &NODES))
 }
 
@@ -95,7 +95,7 @@ fn held_log(drill: &mut Drill) -> Result<(), String> {
         let entries = drill.replica(leader, GROUP).map_or(0, |raft| raft.applied().0 - raft.base().position.index.0);
         ensure(entries <= entries_max, || format!("a slow snapshot holds {entries} entries of {PADDING} bytes"))?;
     }
-    drill.world.hits.hit("held log stayed bounded");
+    drill.world.coverage.record("held log stayed bounded");
     limit(drill, receiver, 100 << 20);
     drill.check_converged(GROUP, &NODES)
 }
@@ -115,14 +115,14 @@ fn hung_receiver(drill: &mut Drill) -> Result<(), String> {
     drill.revive(receiver)?;
     drill.world.stall_engines(receiver);
     let pause = drill.rng.micros(0, 600_000);
-    drill.pass(pause)?;
+    drill.advance(pause)?;
 
     let learner = member(SPARE, 4);
     drill.join(GROUP, learner)?;
     drill.change(GROUP, MemberChange::AddLearner(learner), |members| members.is_learner(learner.replica))?;
     let [one, other] = others(receiver);
     drill.check_converged(GROUP, &[one, other, SPARE])?;
-    drill.world.hits.hit("hung receiver bypassed");
+    drill.world.coverage.record("hung receiver bypassed");
     drill.world.resume_engines(receiver);
     drill.check_converged(GROUP, &[0, 1, 2, SPARE])
 }
@@ -130,7 +130,7 @@ fn hung_receiver(drill: &mut Drill) -> Result<(), String> {
 /// Writes until the logs of the running replicas start after their present end, so that an absent replica needs a snapshot.
 fn compact_past_the_end(drill: &mut Drill, group: GroupId) -> Result<(), String> {
     let last = drill.world.replicas(group).map(|(_, raft)| raft.last().index).max().unwrap_or_default();
-    drill.retry("the logs are compacted", PATIENCE, |drill| {
+    drill.retry("the logs are compacted", TIMEOUT, |drill| {
         drill.write(group, 2)?;
         Ok(drill.world.replicas(group).all(|(_, raft)| raft.base().position.index > last).then_some(()))
     })

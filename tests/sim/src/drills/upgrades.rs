@@ -25,7 +25,7 @@ fn rolling(drill: &mut Drill) -> Result<(), String> {
     drill.write_under_faults(GROUP)?;
     drill.check_converged(GROUP, &NODES)?;
     drill.expect_healthy(&NODES)?;
-    drill.world.hits.hit("rolling upgrade");
+    drill.world.coverage.record("rolling upgrade");
     Ok(())
 }
 
@@ -33,12 +33,12 @@ fn shut_down_under_load(drill: &mut Drill, node: usize) -> Result<(), String> {
     let proposals: Vec<Proposal> = (0..3).map(|_| drill.propose(node, GROUP, 0)).collect();
     // The node takes the proposals from its mailbox in this time.
     let delay = drill.rng.micros(2_000, 3_000);
-    drill.pass(delay)?;
-    let mut shutdown = Shutdown::begin(&mut drill.world, node).ok_or("the node is down")?;
-    let patience = PROPOSAL_TIMEOUT + Duration::from_secs(1);
-    drill.retry("the node shuts down", patience, |drill| Ok(shutdown.poll(&mut drill.world)?.then_some(())))?;
+    drill.advance(delay)?;
+    let mut shutdown = Shutdown::start(&mut drill.world, node).ok_or("the node is down")?;
+    let timeout = PROPOSAL_TIMEOUT + Duration::from_secs(1);
+    drill.retry("the node shuts down", timeout, |drill| Ok(shutdown.poll(&mut drill.world)?.then_some(())))?;
     for proposal in &proposals {
-        ensure(drill.outcome(proposal)?.is_some(), || "a shutdown left a proposal without an answer".to_owned())?;
+        ensure(drill.outcome(proposal)?.is_some(), || "a shutdown left a proposal without a response".to_owned())?;
     }
     Ok(())
 }

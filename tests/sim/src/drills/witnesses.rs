@@ -36,13 +36,13 @@ fn data_disk_lost(drill: &mut Drill) -> Result<(), String> {
     drill.kill(lost);
     let world = &mut drill.world;
     world.nodes[lost].lose_disk(&world.shape, &mut drill.rng);
-    world.hits.hit("witness group lost a disk");
-    world.mend();
+    world.coverage.record("witness group lost a disk");
+    world.heal_network();
     drill.revive(survivor)?;
     drill.write_under_faults(GROUP)?;
     drill.check_converged(GROUP, &[survivor])?;
     if lags {
-        drill.world.hits.hit("witness repaired a replica");
+        drill.world.coverage.record("witness repaired a replica");
     }
     drill.replace(GROUP, ReplicaId(lost as u64 + 1), member(SPARE, 4))?;
     drill.write(GROUP, 1)?;

@@ -16,15 +16,15 @@ pub(crate) enum Trap {
     /// All replicas campaign at once over an unreliable network, and some restart during the election.
     Race,
     /// A follower is about to lose acknowledged entries that the rival lacks.
-    Rot,
+    PrepareCorruption,
     /// That follower loses the entries and restarts.
-    Rotten,
+    Corrupt,
     /// The leader is cut off until the promises are about to expire.
     Leave,
     /// The leader reconnects and agrees with its followers to coalesce heartbeats again.
     Return,
     /// A follower has agreed to coalesce and is then cut off from the leader.
-    Apart,
+    Separate,
     /// A follower has applied a membership change and then loses its entry.
     Change,
 }
@@ -56,20 +56,20 @@ impl World {
             0..3 => Trap::Restart,
             3 => Trap::Wait,
             4 | 5 => Trap::Transfer,
-            6 => Trap::Rot,
+            6 => Trap::PrepareCorruption,
             _ => Trap::Race,
         };
-        if matches!(trap, Trap::Restart | Trap::Wait | Trap::Rot) {
+        if matches!(trap, Trap::Restart | Trap::Wait | Trap::PrepareCorruption) {
             self.net.blocked.extend([(leader, rival), (rival, leader)]);
-            self.tell(|_| format!("group {group}: node {} loses its leader, node {}", rival + 1, leader + 1));
+            self.log(|_| format!("group {group}: node {} loses its leader, node {}", rival + 1, leader + 1));
         }
         if trap == Trap::Transfer {
             // A lagging follower would not be asked to take over.
-            self.mend();
+            self.heal_network();
         }
         let wait = self.rng.micros(350_000, 550_000);
-        if trap != Trap::Rot {
-            self.clients.hush(group, self.now.after(wait));
+        if trap != Trap::PrepareCorruption {
+            self.clients.pause_writes(group, self.now.after(wait));
         }
         self.after(wait, Event::Ambush { ambush: Ambush { group, leader, rival, trap } });
     }
@@ -78,29 +78,29 @@ impl World {
     /// early if the implementation ignored a promise, the clock drift, or the end of a lease.
     pub(crate) fn ambush(&mut self, ambush: Ambush) {
         let Ambush { group, leader, rival, trap } = ambush;
-        if trap == Trap::Apart && self.stormy {
-            return self.keep_apart(ambush);
+        if trap == Trap::Separate && self.in_storm {
+            return self.separate_follower(ambush);
         }
-        if !self.stormy || self.leader(group).is_none_or(|(node, _)| node != leader) {
+        if !self.in_storm || self.leader(group).is_none_or(|(node, _)| node != leader) {
             return;
         }
-        if trap == Trap::Rot {
+        if trap == Trap::PrepareCorruption {
             // Wait until later batches prove that the last acknowledged batch was durable, and only then corrupt it.
-            self.clients.hush(group, self.now.after(Duration::from_millis(40)));
-            let ambush = Ambush { trap: Trap::Rotten, ..ambush };
+            self.clients.pause_writes(group, self.now.after(Duration::from_millis(40)));
+            let ambush = Ambush { trap: Trap::Corrupt, ..ambush };
             return self.after(Duration::from_millis(30), Event::Ambush { ambush });
         }
         if trap == Trap::Leave {
-            return self.leave(ambush);
+            return self.isolate_leader(ambush);
         }
         if trap == Trap::Return {
-            return self.come_back(ambush);
+            return self.reconnect_leader(ambush);
         }
         if trap == Trap::Change {
             return self.lose_change(ambush);
         }
-        self.hits.hit("leader ambushed");
-        self.clients.gather(group, self.now.after(Duration::from_millis(450)));
+        self.coverage.record("leader ambushed");
+        self.clients.focus_on(group, self.now.after(Duration::from_millis(450)));
         let campaigns = match trap {
             Trap::Restart => {
                 for node in (0..self.nodes.len()).filter(|&node| node != leader && node != rival) {
@@ -114,17 +114,17 @@ impl World {
             Trap::Transfer => {
                 self.transfer_to(group, leader, rival);
                 if self.rng.chance(60) {
-                    return self.deafen(leader);
+                    return self.block_incoming(leader);
                 }
                 let wait = self.rng.micros(200, 5_000);
                 self.after(wait, Event::CutOff { node: leader });
                 return;
             }
-            Trap::Rot | Trap::Leave | Trap::Return | Trap::Apart | Trap::Change => return,
-            Trap::Rotten => {
+            Trap::PrepareCorruption | Trap::Leave | Trap::Return | Trap::Separate | Trap::Change => return,
+            Trap::Corrupt => {
                 let others: Vec<usize> = self.replicas(group).map(|(node, _)| node).collect();
                 for node in others.into_iter().filter(|&node| node != leader && node != rival) {
-                    if self.rot_last_of(node, group) {
+                    if self.corrupt_last_entries(node, group) {
                         self.restart_at_once(node);
                         break;
                     }
@@ -133,7 +133,7 @@ impl World {
             }
             Trap::Race => {
                 self.cut_off(leader);
-                self.after(Duration::from_millis(320), Event::Mend);
+                self.after(Duration::from_millis(320), Event::HealNetwork);
                 return self.race(group, Duration::from_millis(330));
             }
         };
@@ -146,24 +146,24 @@ impl World {
     /// Makes all nodes campaign at once, repeatedly, while the network delays or duplicates most messages. Some nodes restart
     /// during the race.
     pub(crate) fn race(&mut self, group: GroupId, wait: Duration) {
-        self.hits.hit("race for a leadership");
-        self.net.wild_until = self.now.after(wait + Duration::from_millis(500));
-        self.net.raving_until = self.net.wild_until;
+        self.coverage.record("race for a leadership");
+        self.net.unreliable_until = self.now.after(wait + Duration::from_millis(500));
+        self.net.chaotic_until = self.net.unreliable_until;
         for round in 0..12 {
             for node in 0..self.nodes.len() {
                 let campaign = wait + Duration::from_millis(20 * round) + self.rng.micros(0, 8_000);
                 self.after(campaign, Event::Campaign { node, group });
                 if self.rng.chance(5) {
-                    let blink = campaign + self.rng.micros(100, 6_000);
-                    self.after(blink, Event::Blink { node });
+                    let restart = campaign + self.rng.micros(100, 6_000);
+                    self.after(restart, Event::QuickRestart { node });
                 }
             }
         }
     }
 
     /// Blocks only the traffic to a node, so that it never learns of a new leader.
-    fn deafen(&mut self, node: usize) {
-        self.tell(|_| format!("node {} hears nobody", node + 1));
+    fn block_incoming(&mut self, node: usize) {
+        self.log(|_| format!("node {} hears nobody", node + 1));
         self.net.blocked.extend((0..self.nodes.len()).filter(|&other| other != node).map(|other| (other, node)));
     }
 }

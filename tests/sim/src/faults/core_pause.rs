@@ -8,16 +8,16 @@ use std::time::Duration;
 
 /// A paused core and the end of its pause.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Standing {
+pub(crate) struct CorePause {
     core: usize,
     pub(crate) until: Instant,
     /// The length of a pause that starts at the core's next input.
-    soon: Option<Duration>,
+    upcoming: Option<Duration>,
 }
 
-impl Standing {
+impl CorePause {
     /// Whether `core` is paused.
-    pub(crate) fn is(self, core: usize, now: Instant) -> bool {
+    pub(crate) fn is_paused(self, core: usize, now: Instant) -> bool {
         self.core == core && now < self.until
     }
 }
@@ -31,26 +31,27 @@ impl World {
         };
         // Prefer the first core, because the other cores learn about other nodes through it.
         let core = if self.rng.chance(50) { 0 } else { self.rng.index(cores) };
-        let soon = Some(self.rng.micros(5_000, 2_500_000));
-        self.nodes[node].standing = Standing { core, until: Instant(0), soon };
+        let upcoming = Some(self.rng.micros(5_000, 2_500_000));
+        self.nodes[node].core_pause = CorePause { core, until: Instant(0), upcoming };
     }
 
     /// Starts the pending pause of a core that has just handled an input.
-    pub(crate) fn maybe_stand(&mut self, node: usize, core: usize) {
-        let Some(length) = self.nodes[node].standing.soon.filter(|_| self.nodes[node].standing.core == core) else {
+    pub(crate) fn start_pending_pause(&mut self, node: usize, core: usize) {
+        let Some(length) = self.nodes[node].core_pause.upcoming.filter(|_| self.nodes[node].core_pause.core == core)
+        else {
             return;
         };
         let until = self.now.after(length);
-        self.nodes[node].standing = Standing { core, until, soon: None };
-        self.hits.hit("core paused");
-        self.tell(|_| format!("core {core} of node {} stands still for {length:?}", node + 1));
-        let life = self.nodes[node].life;
+        self.nodes[node].core_pause = CorePause { core, until, upcoming: None };
+        self.coverage.record("core paused");
+        self.log(|_| format!("core {core} of node {} stands still for {length:?}", node + 1));
+        let incarnation = self.nodes[node].incarnation;
         // The core finishes its turn before it reads the clock or handles new input.
-        self.schedule(until, Event::Wake { node, life, core });
+        self.schedule(until, Event::ResumeCore { node, incarnation, core });
     }
 
     /// Returns the end of the pause, if the event is for a paused core.
-    pub(crate) fn waits_for_core(&self, event: &Event) -> Option<Instant> {
+    pub(crate) fn paused_core_until(&self, event: &Event) -> Option<Instant> {
         let (node, core) = match event {
             Event::Up { connection, side }
             | Event::Bytes { connection, side, .. }
@@ -63,18 +64,18 @@ impl World {
             Event::Io { node, id, .. } => (*node, of_core(*id).0),
             _ => return None,
         };
-        let standing = self.nodes[node].standing;
-        standing.is(core, self.now).then_some(standing.until)
+        let core_pause = self.nodes[node].core_pause;
+        core_pause.is_paused(core, self.now).then_some(core_pause.until)
     }
 
     /// Lets a paused core finish its turn.
-    pub(crate) fn wake(&mut self, node: usize, core: usize) {
+    pub(crate) fn resume_core(&mut self, node: usize, core: usize) {
         if let Some(cores) = &mut self.nodes[node].core {
             if cores.cores[core].has_work() {
-                self.hits.hit("turn by an old clock");
+                self.coverage.record("turn by an old clock");
             }
             cores.cores[core].end_turn();
-            self.nodes[node].machines.look().end_turn();
+            self.nodes[node].machines.lock().end_turn();
             self.turn_soon(node);
         }
     }

@@ -11,7 +11,7 @@ use raftyard_storage::sim::{SECTOR_BYTES, SimDisk};
 
 /// One batch on a disk.
 #[derive(Clone, Debug)]
-struct Place {
+struct BatchLocation {
     file: FilePath,
     start: usize,
     end: usize,
@@ -25,25 +25,25 @@ struct Place {
 impl World {
     /// Corrupts part of a node's log, if its groups can survive the loss. At most one node per schedule is corrupted, because
     /// corruption may be detected late.
-    pub(crate) fn rot(&mut self, node: usize) {
-        if !self.may_rot(node) {
+    pub(crate) fn corrupt_log(&mut self, node: usize) {
+        if !self.may_corrupt(node) {
             return;
         }
         let wal = WalId(self.rng.below(u64::from(self.nodes[node].options.cores)) as u16);
         let Some((batches, proved)) = batches(&self.nodes[node].disk, wal) else { return };
-        let sealed: Vec<usize> = (0..batches.len()).filter(|&place| batches[place].sequence <= proved).collect();
-        let Some(place) = self.rng.pick(&sealed) else { return };
-        self.nodes[node].rotten = true;
+        let sealed: Vec<usize> = (0..batches.len()).filter(|&position| batches[position].sequence <= proved).collect();
+        let Some(position) = self.rng.pick(&sealed) else { return };
+        self.nodes[node].corrupted = true;
         let (end, class) = match self.rng.below(10) {
-            0..2 if place + 1 < sealed.len() => (place + 2, "several batches rotten"),
+            0..2 if position + 1 < sealed.len() => (position + 2, "several batches rotten"),
             2 => (sealed.len(), "end of a log rotten"),
-            _ => (place + 1, "batch rotten"),
+            _ => (position + 1, "batch rotten"),
         };
-        self.hits.hit(class);
-        for batch in &batches[place..end] {
+        self.coverage.record(class);
+        for batch in &batches[position..end] {
             // A node does not start on a disk with many unreadable sectors, so use that fault only for short ranges.
-            let kind = self.rng.below(if end - place > 2 { 4 } else { 5 });
-            self.spoil(node, batch, kind);
+            let kind = self.rng.below(if end - position > 2 { 4 } else { 5 });
+            self.corrupt_batch(node, batch, kind);
         }
         // The corruption is usually detected at the next start.
         if self.rng.chance(70) {
@@ -52,8 +52,8 @@ impl World {
         }
     }
 
-    fn may_rot(&self, node: usize) -> bool {
-        let another = self.nodes.iter().enumerate().any(|(other, known)| other != node && known.rotten);
+    fn may_corrupt(&self, node: usize) -> bool {
+        let another = self.nodes.iter().enumerate().any(|(other, known)| other != node && known.corrupted);
         // If the log lost the record of a removal, it would need state machine data that has been deleted.
         let gone = self.shape.machines.durable && self.nodes[node].deleted;
         !another && !gone && !self.nodes[node].lost && self.can_lose(node)
@@ -61,42 +61,42 @@ impl World {
 
     /// Corrupts the last batch with entries of a group on a node, if the group can survive the loss. Sometimes also corrupts the
     /// next batch, which records the groups of the previous batch. Returns whether it corrupted anything.
-    pub(crate) fn rot_last_of(&mut self, node: usize, group: GroupId) -> bool {
-        self.rot_last(node, group, |batch| &batch.groups)
+    pub(crate) fn corrupt_last_entries(&mut self, node: usize, group: GroupId) -> bool {
+        self.corrupt_last_batch(node, group, |batch| &batch.groups)
     }
 
-    /// Like `rot_last_of`, for the last batch that changes the group's members.
-    pub(crate) fn rot_change_of(&mut self, node: usize, group: GroupId) -> bool {
-        self.rot_last(node, group, |batch| &batch.changes)
+    /// Like `corrupt_last_entries`, for the last batch that changes the group's members.
+    pub(crate) fn corrupt_last_configuration(&mut self, node: usize, group: GroupId) -> bool {
+        self.corrupt_last_batch(node, group, |batch| &batch.changes)
     }
 
-    fn rot_last(&mut self, node: usize, group: GroupId, of: fn(&Place) -> &[GroupId]) -> bool {
-        if !self.may_rot(node) {
+    fn corrupt_last_batch(&mut self, node: usize, group: GroupId, of: fn(&BatchLocation) -> &[GroupId]) -> bool {
+        if !self.may_corrupt(node) {
             return false;
         }
         let wal = self.nodes[node].core.as_ref().map_or(WalId(0), |cores| WalId(cores.core_of(group).0));
         let Some((batches, proved)) = batches(&self.nodes[node].disk, wal) else { return false };
-        let Some(place) = batches.iter().rposition(|place| of(place).contains(&group)) else { return false };
-        let is_proved = |place: usize| batches.get(place).is_some_and(|batch| batch.sequence <= proved);
-        if !is_proved(place) {
+        let Some(position) = batches.iter().rposition(|position| of(position).contains(&group)) else { return false };
+        let is_proved = |position: usize| batches.get(position).is_some_and(|batch| batch.sequence <= proved);
+        if !is_proved(position) {
             return false;
         }
-        self.nodes[node].rotten = true;
-        let many = is_proved(place + 1) && self.rng.chance(50);
-        self.hits.hit(if many { "several batches rotten" } else { "batch rotten" });
-        for batch in &batches[place..place + 1 + usize::from(many)] {
+        self.nodes[node].corrupted = true;
+        let many = is_proved(position + 1) && self.rng.chance(50);
+        self.coverage.record(if many { "several batches rotten" } else { "batch rotten" });
+        for batch in &batches[position..position + 1 + usize::from(many)] {
             let kind = self.rng.below(5);
-            self.spoil(node, batch, kind);
+            self.corrupt_batch(node, batch, kind);
         }
         true
     }
 
-    fn spoil(&mut self, node: usize, batch: &Place, kind: u64) {
-        let &Place { file, start, end, sequence, .. } = batch;
+    fn corrupt_batch(&mut self, node: usize, batch: &BatchLocation, kind: u64) {
+        let &BatchLocation { file, start, end, sequence, .. } = batch;
         let (at, other) = (self.rng.below((end - start) as u64) as usize, self.rng.next_u64());
-        self.tell(|_| format!("node {}: batch {sequence} in {file} goes bad ({kind})", node + 1));
+        self.log(|_| format!("node {}: batch {sequence} in {file} goes bad ({kind})", node + 1));
         if kind == 4 {
-            self.hits.hit("sector unreadable");
+            self.coverage.record("sector unreadable");
             return self.nodes[node].disk.make_unreadable(file, (start + at) as u64, 1);
         }
         self.nodes[node].disk.damage(file, |bytes| match kind {
@@ -119,23 +119,23 @@ impl World {
 
     /// Counts the data loss restrictions of a node's replicas. A replica may be restricted only if the node's disk was corrupted
     /// or replaced.
-    pub(crate) fn look_at_limits(&mut self, node: usize) -> Result<(), String> {
+    pub(crate) fn check_restrictions(&mut self, node: usize) -> Result<(), String> {
         let Some(core) = &self.nodes[node].core else { return Ok(()) };
         let limits: Vec<DiskLoss> = core.replicas().map(raftyard_raft::Raft::limit).collect();
         let now = limits.iter().any(|limit| matches!(limit, DiskLoss::Bound(_)));
         let amnesia = limits.contains(&DiskLoss::Amnesia);
-        if (now || amnesia) && !self.nodes[node].rotten && !self.nodes[node].lost {
-            return Err(format!("node {}: a replica is limited, and nothing of its disk went bad", node + 1));
+        if (now || amnesia) && !self.nodes[node].corrupted && !self.nodes[node].lost {
+            return Err(format!("node {}: a replica is restricted, although its disk is intact", node + 1));
         }
-        if !std::mem::replace(&mut self.nodes[node].forgetful, amnesia) && amnesia {
-            self.hits.hit("replica with amnesia");
+        if !std::mem::replace(&mut self.nodes[node].has_amnesia, amnesia) && amnesia {
+            self.coverage.record("replica with amnesia");
         }
-        let before = std::mem::replace(&mut self.nodes[node].limited, now);
+        let before = std::mem::replace(&mut self.nodes[node].restricted, now);
         if now && !before {
-            self.hits.hit("replica limited");
+            self.coverage.record("replica limited");
         }
         if before && !now {
-            self.hits.hit("limited replica whole again");
+            self.coverage.record("limited replica whole again");
         }
         Ok(())
     }
@@ -155,12 +155,12 @@ fn groups(version: u16, batch: &Batch<'_>) -> (Vec<GroupId>, Vec<GroupId>) {
         }
         Ok(())
     });
-    read.expect("a whole batch can be read");
+    read.expect("an intact batch is readable");
     (groups, changes)
 }
 
 /// Returns all intact batches of one of the node's logs in order, and the highest sequence number that they prove to be durable.
-fn batches(disk: &SimDisk, wal: WalId) -> Option<(Vec<Place>, u64)> {
+fn batches(disk: &SimDisk, wal: WalId) -> Option<(Vec<BatchLocation>, u64)> {
     let mut found = Vec::new();
     let mut proved = 0;
     for file in disk.paths(Directory::Wal(wal)) {
@@ -169,20 +169,20 @@ fn batches(disk: &SimDisk, wal: WalId) -> Option<(Vec<Place>, u64)> {
         let seed = header.checksum_seed();
         let mut start = BATCHES_OFFSET as usize;
         while let Some(block) = content.get(start..start + BLOCK_BYTES) {
-            let whole =
+            let claimed =
                 claimed_bytes(block, seed, start as u64).and_then(|bytes| content.get(start..start + bytes as usize));
-            match whole.map(|bytes| (bytes.len(), decode(bytes, seed, start as u64))) {
+            match claimed.map(|bytes| (bytes.len(), decode(bytes, seed, start as u64))) {
                 Some((len, Ok(batch))) => {
                     proved = proved.max(batch.header.durable_upto.0);
                     let (end, sequence) = (start + len, batch.header.sequence.0);
                     let (groups, changes) = groups(header.version, &batch);
-                    found.push(Place { file, start, end, sequence, groups, changes });
+                    found.push(BatchLocation { file, start, end, sequence, groups, changes });
                     start += len;
                 }
                 _ => start += BLOCK_BYTES,
             }
         }
     }
-    found.sort_by_key(|place| place.sequence);
+    found.sort_by_key(|position| position.sequence);
     Some((found, proved))
 }

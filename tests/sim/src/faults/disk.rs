@@ -24,7 +24,7 @@ impl Shape {
 
 impl SimNode {
     /// Limits the disk's free space to `bytes`. `None` removes the limit.
-    pub(crate) fn leave_room(&mut self, bytes: Option<u64>) {
+    pub(crate) fn limit_free_space(&mut self, bytes: Option<u64>) {
         self.full = bytes.is_some();
         let capacity = bytes.map_or(u64::MAX, |bytes| self.disk.used() + bytes);
         self.disk.set_capacity(capacity);
@@ -35,14 +35,14 @@ impl World {
     /// Fills a disk with other data for a while. The node may also restart during that time.
     pub(crate) fn fill_disk(&mut self, node: usize) {
         // A full copy-on-write disk cannot record a new incarnation, so a rollback of that disk would go undetected.
-        if self.nodes[node].full || self.shape.copies_on_write && self.nodes[node].rotten {
+        if self.nodes[node].full || self.shape.copies_on_write && self.nodes[node].corrupted {
             return;
         }
         let left = [0, 4 << 10, 100 << 10, 600 << 10][self.rng.index(4)];
-        self.nodes[node].leave_room(Some(left));
-        self.tell(|_| format!("the disk of node {} has room for {left} B more", node + 1));
+        self.nodes[node].limit_free_space(Some(left));
+        self.log(|_| format!("the disk of node {} has room for {left} B more", node + 1));
         let wait = self.rng.micros(20_000, 2_000_000);
-        self.after(wait, Event::Room { node });
+        self.after(wait, Event::FreeDisk { node });
         if self.rng.chance(30) {
             let power = self.rng.chance(50);
             self.crash(node, power);
@@ -51,16 +51,16 @@ impl World {
 
     pub(crate) fn free_disk(&mut self, node: usize) {
         if self.nodes[node].full {
-            self.tell(|_| format!("the disk of node {} has room again", node + 1));
-            self.nodes[node].leave_room(None);
+            self.log(|_| format!("the disk of node {} has room again", node + 1));
+            self.nodes[node].limit_free_space(None);
         }
     }
 
     /// Makes the fsync of an upcoming write fail, while the write itself succeeds.
-    pub(crate) fn part_sync(&mut self, node: usize) {
+    pub(crate) fn fail_linked_sync(&mut self, node: usize) {
         let after = self.rng.below(30);
         self.nodes[node].disk.inject_fault(FaultTarget::LinkedSync, after, EIO);
-        self.tell(|_| format!("node {}: a write will be parted from its sync", node + 1));
+        self.log(|_| format!("node {}: a write will be parted from its sync", node + 1));
     }
 
     /// Schedules the in-flight writes of a killed process to land after random delays.
@@ -76,21 +76,21 @@ impl World {
         let disk = &mut self.nodes[node].disk;
         if let late @ 1.. = disk.late_writes() {
             disk.land_late_write(self.rng.index(late));
-            self.tell(|_| format!("node {}: a write of a killed process lands", node + 1));
+            self.log(|_| format!("node {}: a write of a killed process lands", node + 1));
         }
     }
 
     /// Adds the disks' fault counters to the hits.
-    pub(crate) fn count_struck(&mut self) {
+    pub(crate) fn record_disk_faults(&mut self) {
         for node in 0..self.nodes.len() {
-            let struck = self.nodes[node].disk.fault_counts();
+            let faults = self.nodes[node].disk.fault_counts();
             for (class, count) in [
-                ("write of a dead process landed", struck.late_writes),
-                ("no room on the disk", struck.full),
-                ("no room to write again", struck.full_rewrites),
-                ("write parted from its sync", struck.parted),
+                ("write of a dead process landed", faults.late_writes),
+                ("no room on the disk", faults.full),
+                ("no room to write again", faults.full_rewrites),
+                ("write parted from its sync", faults.parted),
             ] {
-                self.hits.hit_often(class, count);
+                self.coverage.record_many(class, count);
             }
         }
     }

@@ -11,83 +11,85 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// A copy of a node's persistent state.
-pub(crate) struct Copy {
+pub(crate) struct DiskCopy {
     disk: SimDisk,
     machines: Machines,
     options: Options,
-    settled: Option<u16>,
-    unfinished: bool,
+    running_cores: Option<u16>,
+    core_change_interrupted: bool,
     /// The node's incarnation when the copy was made.
-    life: u64,
+    incarnation: u64,
 }
 
 /// How long after a handshake a peer has durably recorded the node's incarnation.
-const SETTLED: Duration = Duration::from_millis(100);
+const RECORDED_WITHIN: Duration = Duration::from_millis(100);
 /// Enough for more batches than a crash can leave in doubt.
 const WRITES_AFTER_COPY: usize = 12;
 
 impl World {
     /// Sometimes copies the disk of a node that is down.
     pub(crate) fn copy_disk(&mut self, node: usize) {
-        let SimNode { copy, lost, rotten, full, .. } = &self.nodes[node];
-        if copy.is_none() && !lost && !rotten && !full && self.rng.chance(10) {
+        let SimNode { copy, lost, corrupted, full, .. } = &self.nodes[node];
+        if copy.is_none() && !lost && !corrupted && !full && self.rng.chance(10) {
             self.nodes[node].copy = Some(self.nodes[node].copied());
-            self.tell(|_| format!("the disk of node {} is copied", node + 1));
+            self.log(|_| format!("the disk of node {} is copied", node + 1));
         }
     }
 
     /// Tries to restore a random node from its disk copy.
-    pub(crate) fn put_any_copy_back(&mut self) {
+    pub(crate) fn roll_back_any_disk(&mut self) {
         let copied: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.nodes[node].copy.is_some()).collect();
         if let Some(node) = self.rng.pick(&copied) {
-            self.put_copy_back(node);
+            self.try_roll_back(node);
         }
     }
 
     /// Restores a node from its disk copy, if its groups can survive the loss of everything that it wrote since.
-    fn put_copy_back(&mut self, node: usize) {
-        let whole = self.nodes.iter().all(|node| !node.lost && !node.rotten);
-        let older = self.nodes[node].copy.as_ref().is_some_and(|copy| copy.life < self.nodes[node].life);
-        if whole && older && self.is_met(node) && self.can_lose(node) {
+    fn try_roll_back(&mut self, node: usize) {
+        let all_intact = self.nodes.iter().all(|node| !node.lost && !node.corrupted);
+        let older = self.nodes[node].copy.as_ref().is_some_and(|copy| copy.incarnation < self.nodes[node].incarnation);
+        if all_intact && older && self.is_seen_by_all(node) && self.can_lose(node) {
             self.restore(node);
         }
     }
 
     /// Copies a running node, writes more entries, restores the copy, and checks that the rollback is detected. The peers
     /// remember the node's progress only until they restart, so this runs after the storm.
-    pub(crate) fn judge_live_copy(&mut self, node: usize) -> Result<(), String> {
+    pub(crate) fn check_live_copy(&mut self, node: usize) -> Result<(), String> {
         self.nodes[node].copy = Some(self.nodes[node].copied());
         (0..WRITES_AFTER_COPY).try_for_each(|_| self.write_to_all(self.nodes.len()))?;
         self.run(self.now.after(Duration::from_millis(500)))?;
-        let before = self.hits.of("old copy found out");
+        let before = self.coverage.count("old copy found out");
         self.restore(node);
-        self.hits.hit("live copy put back");
-        self.wait_for("a copy of a running node is noticed", |world| world.hits.of("old copy found out") > before)
+        self.coverage.record("live copy put back");
+        self.wait_for("a copy of a running node is noticed", |world| {
+            world.coverage.count("old copy found out") > before
+        })
     }
 
     fn restore(&mut self, node: usize) {
         self.crash(node, true);
-        self.hits.hit("old copy put back");
-        self.nodes[node].put_back();
-        self.checks.put_back(node);
+        self.coverage.record("old copy put back");
+        self.nodes[node].roll_back_disk();
+        self.checks.rolled_back(node);
         // No other node has a replica of these groups, so their history is rolled back too.
-        self.lone_groups_of(node).into_iter().for_each(|group| self.checks.begin_anew(group));
-        self.tell(|_| format!("node {} gets the old copy of its disk", node + 1));
+        self.single_groups_of(node).into_iter().for_each(|group| self.checks.reset_group(group));
+        self.log(|_| format!("node {} gets the old copy of its disk", node + 1));
     }
 
     /// Whether all other nodes have seen this incarnation of the node, so that each of them would detect an older one.
-    fn is_met(&self, node: usize) -> bool {
-        if self.nodes[node].uncounted {
+    fn is_seen_by_all(&self, node: usize) -> bool {
+        if self.nodes[node].incarnation_unrecorded {
             return false;
         }
-        let met = &self.nodes[node].met_by;
-        let knows = |other: usize| met.get(&other).is_some_and(|at| at.after(SETTLED) < self.now);
+        let met = &self.nodes[node].seen_by;
+        let knows = |other: usize| met.get(&other).is_some_and(|at| at.after(RECORDED_WITHIN) < self.now);
         (0..self.nodes.len()).all(|other| other == node || knows(other))
     }
 
     /// Handles a node that has learned that its disk is an older copy. The node records that and exits.
-    pub(crate) fn found_out(&mut self, node: usize, met: u64) {
-        self.hits.hit("old copy found out");
+    pub(crate) fn handle_outdated_disk(&mut self, node: usize, met: u64) {
+        self.coverage.record("old copy found out");
         // If this write fails, the peers notify the node again after its restart.
         let _ = Incarnations::mark_outdated(&mut self.nodes[node].disk, met);
         self.crash(node, false);
@@ -95,25 +97,26 @@ impl World {
 }
 
 impl SimNode {
-    fn copied(&self) -> Copy {
-        Copy {
+    fn copied(&self) -> DiskCopy {
+        DiskCopy {
             disk: self.disk.copy(),
             machines: self.machines.copy(),
             options: self.options,
-            settled: self.settled,
-            unfinished: self.unfinished,
-            life: self.life,
+            running_cores: self.running_cores,
+            core_change_interrupted: self.core_change_interrupted,
+            incarnation: self.incarnation,
         }
     }
 
-    fn put_back(&mut self) {
-        let Copy { disk, machines, options, settled, unfinished, .. } = self.copy.take().expect("there is one");
+    fn roll_back_disk(&mut self) {
+        let DiskCopy { disk, machines, options, running_cores, core_change_interrupted, .. } =
+            self.copy.take().expect("the node has a copy");
         (self.disk, self.machines, self.options) = (disk, machines, options);
-        (self.settled, self.unfinished) = (settled, unfinished);
+        (self.running_cores, self.core_change_interrupted) = (running_cores, core_change_interrupted);
         // The missing data is equivalent to corruption.
-        (self.rotten, self.put_back) = (true, true);
+        (self.corrupted, self.rolled_back) = (true, true);
     }
 }
 
 /// The peers that have seen an incarnation, and when each first saw it.
-pub(crate) type MetBy = BTreeMap<usize, Instant>;
+pub(crate) type SeenBy = BTreeMap<usize, Instant>;

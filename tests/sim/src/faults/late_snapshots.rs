@@ -7,11 +7,11 @@ use raftyard_raft::GroupId;
 impl World {
     /// If the frame announces a snapshot, sometimes delays the rest of it and makes the leader hand over in the meantime.
     pub(crate) fn hold_snapshot_back(&mut self, connection: usize, side: usize, frame: &[u8]) {
-        let Some(begin) = snapshot_begin(frame).filter(|_| self.stormy) else { return };
+        let Some(begin) = snapshot_begin(frame).filter(|_| self.in_storm) else { return };
         if !self.rng.chance(25) {
             return;
         }
-        self.hits.hit("snapshot late");
+        self.coverage.record("snapshot late");
         let ends = self.net.connections[connection].ends;
         let (leader, replica) = (ends[1 - side].node, ends[side].node);
         let delay = self.rng.micros(20_000, 120_000);

@@ -8,10 +8,10 @@ use raftyard_raft::Body;
 impl World {
     /// During a race, sometimes delays a frame that grants a vote. Returns whether it did.
     pub(crate) fn hold_vote_back(&mut self, connection: usize, side: usize, frame: &[u8]) -> bool {
-        if self.now >= self.net.raving_until || !grants_vote(frame) || !self.rng.chance(60) {
+        if self.now >= self.net.chaotic_until || !grants_vote(frame) || !self.rng.chance(60) {
             return false;
         }
-        self.hits.hit("vote late");
+        self.coverage.record("vote late");
         let delay = self.rng.micros(8_000, 50_000);
         self.after(delay, Event::LateFrame { connection, side, bytes: frame.to_vec() });
         true

@@ -10,7 +10,7 @@ impl World {
     /// Called when a membership change at `index` has completed on `leader`. May schedule the loss of that entry on another node.
     pub(crate) fn lose_change_soon(&mut self, leader: usize, index: LogIndex) {
         let Kind { durable, knows_members, .. } = self.shape.machines;
-        if !durable || knows_members || !self.stormy || !self.rng.chance(60) {
+        if !durable || knows_members || !self.in_storm || !self.rng.chance(60) {
             return;
         }
         let changed = |raft: &&Raft| raft.role() == Role::Leader && raft.configuration_index() == index;
@@ -25,8 +25,8 @@ impl World {
 
     /// Corrupts the change on the rival. By now, later batches prove that its batch was durable.
     pub(crate) fn lose_change(&mut self, Ambush { group, rival, .. }: Ambush) {
-        if self.rot_change_of(rival, group) {
-            self.hits.hit("change of members rotten");
+        if self.corrupt_last_configuration(rival, group) {
+            self.coverage.record("change of members rotten");
             self.restart_at_once(rival);
         }
     }

@@ -7,17 +7,17 @@ use std::time::Duration;
 impl World {
     /// Called when a node has replaced a log with a snapshot. May crash the node before that is durable.
     pub(crate) fn lose_snapshot(&mut self, node: usize) {
-        let last = !self.stormy && std::mem::take(&mut self.aftershock);
-        let lost = last || self.stormy && self.rng.chance(10);
+        let last = !self.in_storm && std::mem::take(&mut self.may_lose_snapshot);
+        let lost = last || self.in_storm && self.rng.chance(10);
         if !lost {
             return;
         }
-        self.hits.hit(if last { "snapshot lost after the storm" } else { "snapshot lost" });
+        self.coverage.record(if last { "snapshot lost after the storm" } else { "snapshot lost" });
         // Stall the disk long enough for the acknowledgement to reach the leader.
         let pause = self.rng.micros(1_500, 4_000);
         self.nodes[node].stalled_until = self.now.after(pause + Duration::from_millis(1));
-        self.tell(|_| format!("node {} ends before its disk has the snapshot", node + 1));
-        let life = self.nodes[node].life;
-        self.after(pause, Event::Service { node, life });
+        self.log(|_| format!("node {} ends before its disk has the snapshot", node + 1));
+        let incarnation = self.nodes[node].incarnation;
+        self.after(pause, Event::Kill { node, incarnation });
     }
 }

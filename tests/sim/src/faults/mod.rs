@@ -12,7 +12,7 @@ mod lost_configuration;
 mod lost_snapshot;
 pub(crate) mod overwrite_during_move;
 
-use crate::faults::core_pause::Standing;
+use crate::faults::core_pause::CorePause;
 use crate::world::{Event, World};
 use raftyard_raft::GroupId;
 use raftyard_storage::sim::FaultTarget;
@@ -24,7 +24,7 @@ const ENOSPC: i32 = 28;
 impl World {
     /// Injects a random fault and schedules the next one.
     pub(crate) fn fault(&mut self) {
-        if !self.stormy {
+        if !self.in_storm {
             return;
         }
         let node = self.rng.index(self.nodes.len());
@@ -32,7 +32,7 @@ impl World {
             self.move_some_group(node);
         }
         if self.rng.chance(6) {
-            self.put_any_copy_back();
+            self.roll_back_any_disk();
         }
         match self.rng.below(1_000) {
             0..160 => {
@@ -40,42 +40,42 @@ impl World {
                 self.crash(node, power);
             }
             160..180 => {
-                self.hits.hit("all nodes down");
+                self.coverage.record("all nodes down");
                 let power = self.rng.chance(50);
                 (0..self.nodes.len()).for_each(|node| self.crash(node, power));
             }
             180..350 => self.reset_any(),
             350..500 => self.partition(node),
             500..560 => {
-                self.hits.hit("disk stalled");
+                self.coverage.record("disk stalled");
                 self.nodes[node].stalled_until = self.now.after(self.rng.micros(10_000, 800_000));
-                self.tell(|_| format!("the disk of node {} stalls", node + 1));
+                self.log(|_| format!("the disk of node {} stalls", node + 1));
             }
             560..600 => self.pause(node),
             600..630 => self.pause_core(node),
             630..660 => self.fail_disk(node),
             660..760 => {
                 let longest = if self.rng.chance(30) { 3_000_000 } else { 900_000 };
-                self.net.wild_until = self.now.after(self.rng.micros(50_000, longest));
-                self.tell(|_| "the network goes wild".to_owned());
+                self.net.unreliable_until = self.now.after(self.rng.micros(50_000, longest));
+                self.log(|_| "the network goes wild".to_owned());
             }
             760..790 => self.slow_down(node),
             790..815 => self.panic_soon(node),
             815..835 if !self.shape.leases => {
                 // Leases rely on a bound on clock drift, and a jump violates any such bound.
-                self.hits.hit("clock jumped");
+                self.coverage.record("clock jumped");
                 let by = self.rng.micros(1_000, 2_000_000);
                 let now = self.now;
                 self.nodes[node].jump(now, by);
-                self.tell(|_| format!("the clock of node {} jumps ahead by {by:?}", node + 1));
+                self.log(|_| format!("the clock of node {} jumps ahead by {by:?}", node + 1));
             }
             835..850 => self.lose_disk(node),
-            850..860 => self.put_any_copy_back(),
+            850..860 => self.roll_back_any_disk(),
             860..915 => self.prepare_ambush(false),
-            915..945 => self.rot(node),
+            915..945 => self.corrupt_log(node),
             945..975 => self.prepare_ambush(true),
             975..988 => self.fill_disk(node),
-            _ => self.mend(),
+            _ => self.heal_network(),
         }
         let pause = self.rng.micros(20_000, 400_000);
         self.after(pause, Event::Fault);
@@ -86,13 +86,13 @@ impl World {
         if self.nodes[node].core.is_none() {
             return;
         }
-        self.hits.hit(if power { "power lost" } else { "process killed" });
-        self.tell(|_| format!("node {} {}", node + 1, if power { "loses power" } else { "is killed" }));
+        self.coverage.record(if power { "power lost" } else { "process killed" });
+        self.log(|_| format!("node {} {}", node + 1, if power { "loses power" } else { "is killed" }));
         let connections = self.net.of_node(node);
         // The peers may notice the loss of each connection late, and at different times.
         let one_by_one = self.rng.chance(10);
         if one_by_one && connections.len() > 1 {
-            self.hits.hit("connections broken one by one");
+            self.coverage.record("connections broken one by one");
         }
         let now = self.now;
         self.nodes[node].crash(now, power, &mut self.rng);
@@ -102,21 +102,21 @@ impl World {
         for connection in connections {
             self.reset_within(connection, if one_by_one { 1_500_000 } else { 3_000 });
         }
-        let life = self.nodes[node].life;
+        let incarnation = self.nodes[node].incarnation;
         let pause = if self.rng.chance(30) { self.rng.micros(1_000, 30_000) } else { self.rng.micros(1_000, 900_000) };
-        self.after(pause, Event::Restart { node, life });
+        self.after(pause, Event::Restart { node, incarnation });
     }
 
     /// Heals all partitions and slow links. The storm continues.
-    pub(crate) fn mend(&mut self) {
-        self.tell(|_| "the network is whole".to_owned());
+    pub(crate) fn heal_network(&mut self) {
+        self.log(|_| "the network is whole".to_owned());
         self.unblock();
     }
 
     /// Blocks all traffic between a node and the other nodes.
     pub(crate) fn cut_off(&mut self, node: usize) {
-        if self.stormy {
-            self.tell(|_| format!("node {} is cut off", node + 1));
+        if self.in_storm {
+            self.log(|_| format!("node {} is cut off", node + 1));
             for other in (0..self.nodes.len()).filter(|&other| other != node) {
                 self.net.blocked.extend([(node, other), (other, node)]);
             }
@@ -125,20 +125,20 @@ impl World {
 
     /// Crashes a process and restarts it within milliseconds.
     pub(crate) fn restart_at_once(&mut self, node: usize) {
-        if !self.stormy {
+        if !self.in_storm {
             return;
         }
         let power = self.rng.chance(40);
         self.crash(node, power);
-        let life = self.nodes[node].life;
+        let incarnation = self.nodes[node].incarnation;
         let pause = self.rng.micros(500, 8_000);
-        self.after(pause, Event::Restart { node, life });
+        self.after(pause, Event::Restart { node, incarnation });
     }
 
     pub(crate) fn reset_any(&mut self) {
         let open = self.net.open();
         if let Some(connection) = self.rng.pick(&open) {
-            self.hits.hit("connection reset");
+            self.coverage.record("connection reset");
             self.reset(connection);
         }
     }
@@ -147,7 +147,7 @@ impl World {
     fn partition(&mut self, node: usize) {
         let all = self.rng.chance(40);
         let both_ways = self.rng.chance(60);
-        self.hits.hit(if both_ways { "partition both ways" } else { "partition one way" });
+        self.coverage.record(if both_ways { "partition both ways" } else { "partition one way" });
         let other = self.rng.index(self.nodes.len());
         for peer in (0..self.nodes.len()).filter(|&peer| peer != node && (all || peer == other)) {
             self.net.blocked.insert((node, peer));
@@ -156,33 +156,33 @@ impl World {
             }
         }
         let blocked = self.net.blocked.clone();
-        self.tell(|_| format!("partition: {blocked:?}"));
+        self.log(|_| format!("partition: {blocked:?}"));
     }
 
     /// Pauses a node's process. Its inputs queue up and its clock keeps running.
     fn pause(&mut self, node: usize) {
-        self.hits.hit("node paused");
+        self.coverage.record("node paused");
         let length = self.rng.micros(20_000, 1_500_000);
         self.nodes[node].paused_until = self.now.after(length);
-        self.tell(|_| format!("node {} stands still for {length:?}", node + 1));
+        self.log(|_| format!("node {} stands still for {length:?}", node + 1));
     }
 
     fn fail_disk(&mut self, node: usize) {
         let (class, target, errno) = match self.rng.below(5) {
-            4 => return self.part_sync(node),
+            4 => return self.fail_linked_sync(node),
             0 => ("write failed", FaultTarget::Write, EIO),
             1 => ("disk full", FaultTarget::Write, ENOSPC),
             2 => ("sync failed", FaultTarget::SyncDirectory, EIO),
             _ => ("sync failed", FaultTarget::Sync, EIO),
         };
-        self.hits.hit(class);
+        self.coverage.record(class);
         let after = self.rng.below(30);
         self.nodes[node].disk.inject_fault(target, after, errno);
-        self.tell(|_| format!("node {}: {class}, soon", node + 1));
+        self.log(|_| format!("node {}: {class}, soon", node + 1));
     }
 
     fn slow_down(&mut self, node: usize) {
-        self.hits.hit("slow link");
+        self.coverage.record("slow link");
         let other = self.rng.index(self.nodes.len());
         let by = self.rng.micros(5_000, 250_000);
         self.net.slow.insert((node, other), by);
@@ -192,42 +192,46 @@ impl World {
     /// while.
     fn panic_soon(&mut self, node: usize) {
         let Some(group) = self.operator.any_group(&mut self.rng) else { return };
-        let mut inside = self.nodes[node].machines.look();
+        let mut host = self.nodes[node].machines.lock();
         match self.rng.below(3) {
-            0 => drop(inside.armed.insert(group)),
-            1 => inside.pictureless = 1 + self.rng.below(20) as u32,
-            _ => drop((inside.armed.insert(group), inside.grudging.insert(group))),
+            0 => drop(host.panics_on_apply.insert(group)),
+            1 => host.snapshots_to_reject = 1 + self.rng.below(20) as u32,
+            _ => drop((host.panics_on_apply.insert(group), host.panics_on_drop.insert(group))),
         }
     }
 
     /// Collects the fault classes and violations that a node's state machines recorded.
-    pub(crate) fn look_at_machines(&mut self, node: usize) -> Result<(), String> {
-        let mut inside = self.nodes[node].machines.look();
-        inside.done.drain(..).for_each(|class| self.hits.hit(class));
-        inside.broken.take().map_or(Ok(()), |what| Err(format!("node {}: {what}", node + 1)))
+    pub(crate) fn collect_machine_reports(&mut self, node: usize) -> Result<(), String> {
+        let mut host = self.nodes[node].machines.lock();
+        host.covered.drain(..).for_each(|class| self.coverage.record(class));
+        host.violation.take().map_or(Ok(()), |what| Err(format!("node {}: {what}", node + 1)))
     }
 
     /// Handles the groups whose state machine panicked on a node. After a delay, either the group or the whole node is restarted.
-    pub(crate) fn look_after_panics(&mut self, node: usize) {
-        let mut panicked = std::mem::take(&mut self.nodes[node].machines.look().panicked);
+    pub(crate) fn handle_machine_panics(&mut self, node: usize) {
+        let mut panicked = std::mem::take(&mut self.nodes[node].machines.lock().panicked);
         // A core learns of an engine's panic only later.
         let cores = self.nodes[node].core.as_ref();
         let runs = |group: &GroupId| cores.is_some_and(|cores| cores.replica(*group).is_some());
-        let unheard: Vec<GroupId> = panicked.extract_if(.., runs).collect();
-        self.nodes[node].machines.look().panicked.extend(unheard);
+        let unreported: Vec<GroupId> = panicked.extract_if(.., runs).collect();
+        self.nodes[node].machines.lock().panicked.extend(unreported);
         for group in panicked {
-            self.hits.hit("machine panicked");
-            self.nodes[node].ailing.insert(group);
-            self.tell(|_| format!("node {}: the machine of group {group} panicked", node + 1));
+            self.coverage.record("machine panicked");
+            self.nodes[node].failed_groups.insert(group);
+            self.log(|_| format!("node {}: the machine of group {group} panicked", node + 1));
             // The replica may restart with a lower commit index.
             self.checks.failed(node, group);
             if self.shape.scripted {
                 continue;
             }
-            let life = self.nodes[node].life;
+            let incarnation = self.nodes[node].incarnation;
             let pause = self.rng.micros(10_000, 900_000);
-            let alone = self.rng.chance(70);
-            let event = if alone { Event::Revival { node, life, group } } else { Event::Service { node, life } };
+            let only_group = self.rng.chance(70);
+            let event = if only_group {
+                Event::RestartGroup { node, incarnation, group }
+            } else {
+                Event::Kill { node, incarnation }
+            };
             self.after(pause, event);
         }
     }
@@ -236,30 +240,30 @@ impl World {
     /// under its old id, and its groups are created again. Its peers must reject it.
     fn lose_disk(&mut self, node: usize) {
         let known = (0..self.nodes.len()).all(|other| other == node || self.nodes[node].known_by.contains(&other));
-        if self.nodes.iter().any(|node| node.lost || node.rotten) || !known || !self.can_lose(node) {
+        if self.nodes.iter().any(|node| node.lost || node.corrupted) || !known || !self.can_lose(node) {
             return;
         }
-        self.hits.hit("disk lost");
+        self.coverage.record("disk lost");
         self.crash(node, true);
         self.nodes[node].lose_disk(&self.shape, &mut self.rng);
-        self.tell(|_| format!("the disk of node {} is lost", node + 1));
+        self.log(|_| format!("the disk of node {} is lost", node + 1));
     }
 
     /// Stops injecting faults, clears the active faults, and starts the nodes that are down.
     pub(crate) fn end_storm(&mut self) -> Result<(), String> {
-        self.tell(|_| "the storm is over".to_owned());
+        self.log(|_| "the storm is over".to_owned());
         self.stop_callers();
-        self.stormy = false;
-        self.net.wild_until = self.now;
-        self.net.raving_until = self.now;
+        self.in_storm = false;
+        self.net.unreliable_until = self.now;
+        self.net.chaotic_until = self.now;
         self.unblock();
         for node in 0..self.nodes.len() {
             self.free_disk(node);
             self.nodes[node].disk.clear_faults();
             self.nodes[node].stalled_until = self.now;
             self.nodes[node].paused_until = self.now;
-            self.nodes[node].standing = Standing::default();
-            self.nodes[node].machines.look().calm();
+            self.nodes[node].core_pause = CorePause::default();
+            self.nodes[node].machines.lock().cancel_faults();
             if self.nodes[node].core.is_none() {
                 self.start(node)?;
             }
@@ -275,4 +279,4 @@ pub(crate) const AFTERMATH: Duration = Duration::from_millis(2_500);
 /// The time limit for the cluster to recover after the storm.
 pub(crate) const CALM: Duration = Duration::from_secs(30);
 /// How long all leaders must stay stable after the recovery.
-pub(crate) const PEACE: Duration = Duration::from_secs(2);
+pub(crate) const STABLE_PERIOD: Duration = Duration::from_secs(2);

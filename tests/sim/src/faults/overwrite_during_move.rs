@@ -10,20 +10,20 @@ use std::time::Duration;
 
 /// A frame that is held back until most of a group is copied.
 #[derive(Debug)]
-pub(crate) struct Overtaking {
+pub(crate) struct HeldAppend {
     node: usize,
     core: usize,
     /// The number of messages that the group's core has sent to other cores since.
-    said: u32,
+    messages_sent: u32,
     connection: usize,
     side: usize,
     bytes: Vec<u8>,
 }
 
 /// The source core first announces the group and then sends its log, which takes this many messages.
-const COPIED: u32 = 2;
+const COPY_MESSAGES: u32 = 2;
 /// Maximum time that a frame is held back, in case the move is rejected.
-const LATEST: Duration = Duration::from_millis(10);
+const HOLD_MAX: Duration = Duration::from_millis(10);
 
 impl World {
     /// If the frame would overwrite entries on its receiver, sometimes starts a move of that group and holds the frame back.
@@ -31,7 +31,7 @@ impl World {
     pub(crate) fn move_before_replacement(&mut self, connection: usize, side: usize, frame: &[u8]) -> bool {
         let end = self.net.connections[connection].ends[side];
         let several = self.nodes[end.node].options.cores > 1;
-        if !self.stormy || !several || !self.lives(end.node, end.life) {
+        if !self.in_storm || !several || !self.is_running(end.node, end.incarnation) {
             return false;
         }
         let Some(group) = self.replaced_in(end.node, frame) else { return false };
@@ -40,23 +40,23 @@ impl World {
         }
         let bytes = frame.to_vec();
         // The frame is delivered even if the copy is late or never happens.
-        self.after(LATEST, Event::LateFrame { connection, side, bytes: bytes.clone() });
+        self.after(HOLD_MAX, Event::LateFrame { connection, side, bytes: bytes.clone() });
         let (node, core) = (end.node, end.core);
-        self.overtaking = Some(Overtaking { node, core, said: 0, connection, side, bytes });
+        self.held_append = Some(HeldAppend { node, core, messages_sent: 0, connection, side, bytes });
         true
     }
 
     /// Called when a core sends a message to another core. Delivers the held frame once the log has been copied.
-    pub(crate) fn overtake(&mut self, node: usize, core: usize, mail: &Mail) {
-        let Some(kept) = &mut self.overtaking else { return };
-        if (kept.node, kept.core) != (node, core) || !matches!(mail, Mail::Core(_)) {
+    pub(crate) fn release_held_append(&mut self, node: usize, core: usize, mail: &Mail) {
+        let Some(held) = &mut self.held_append else { return };
+        if (held.node, held.core) != (node, core) || !matches!(mail, Mail::Core(_)) {
             return;
         }
-        kept.said += 1;
-        if kept.said == COPIED {
-            self.hits.hit("entries replaced amid a move");
-            let Overtaking { connection, side, bytes, .. } = self.overtaking.take().expect("looked at above");
-            self.hand_to_end(connection, side, |link| Input::Bytes { link, bytes: &bytes });
+        held.messages_sent += 1;
+        if held.messages_sent == COPY_MESSAGES {
+            self.coverage.record("entries replaced amid a move");
+            let HeldAppend { connection, side, bytes, .. } = self.held_append.take().expect("checked above");
+            self.deliver_to_end(connection, side, |link| Input::Bytes { link, bytes: &bytes });
         }
     }
 

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The message of an injected state machine panic.
-pub(crate) const TOLD_TO_PANIC: &str = "the machine was told to panic";
+pub(crate) const INJECTED_PANIC: &str = "the machine was told to panic";
 /// The estimated cost of each command and each query of a costly state machine.
 const COST: Duration = Duration::from_millis(6);
 /// The estimated cost after which a core postpones further work to its next turn.
@@ -38,7 +38,7 @@ pub(crate) struct Kind {
     pub(crate) durable: bool,
     /// They also store the members there.
     pub(crate) knows_members: bool,
-    /// Their writes become durable only with [`Inside::sync`].
+    /// Their writes become durable only with [`MachineHost::sync`].
     pub(crate) syncs_late: bool,
     /// `destroy` deletes their data. Otherwise the operator deletes it once the removal is durable.
     pub(crate) deletes: bool,
@@ -54,38 +54,38 @@ pub(crate) struct Kind {
 
 /// The content of a state machine's own disk.
 #[derive(Clone, Debug)]
-struct Kept {
+struct Stored {
     base: Base,
     state: State,
 }
 
 /// The part of a node's state machines that the simulator observes and controls.
 #[derive(Debug, Default)]
-pub(crate) struct Inside {
+pub(crate) struct MachineHost {
     kind: Kind,
     ledger: Ledger,
     /// Data that survives the node's process.
-    kept: BTreeMap<GroupId, Kept>,
+    stored: BTreeMap<GroupId, Stored>,
     /// Data that is written but not synced.
-    unsynced: BTreeMap<GroupId, Kept>,
+    unsynced: BTreeMap<GroupId, Stored>,
     /// The number of open state machines of each group.
     open: BTreeMap<GroupId, u32>,
     /// The estimated cost of the commands applied in the current turn.
     turn_cost: Duration,
     /// A guarantee to state machines that the runtime violated.
-    pub(crate) broken: Option<String>,
+    pub(crate) violation: Option<String>,
     /// This many of the next requests for a snapshot return none.
-    pub(crate) pictureless: u32,
+    pub(crate) snapshots_to_reject: u32,
     /// The number of snapshots that were taken.
     pub(crate) snapshots_taken: usize,
     /// Groups whose state machine panics when it is next dropped.
-    pub(crate) grudging: BTreeSet<GroupId>,
+    pub(crate) panics_on_drop: BTreeSet<GroupId>,
     /// Fault classes that were hit since the world last collected them.
-    pub(crate) done: Vec<&'static str>,
+    pub(crate) covered: Vec<&'static str>,
     /// The operations that each group's state machine applied, in order.
     pub(crate) applied: BTreeMap<GroupId, Vec<u64>>,
     /// Groups whose state machine panics at its next command.
-    pub(crate) armed: BTreeSet<GroupId>,
+    pub(crate) panics_on_apply: BTreeSet<GroupId>,
     /// Groups whose state machine panicked.
     pub(crate) panicked: BTreeSet<GroupId>,
     /// Groups whose state machine makes a change at its next command that no other replica makes.
@@ -98,7 +98,7 @@ pub(crate) struct Inside {
 
 /// The state machines of one incarnation of a node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Machines(Arc<Mutex<Inside>>);
+pub(crate) struct Machines(Arc<Mutex<MachineHost>>);
 
 pub(crate) struct Machine {
     group: GroupId,
@@ -112,46 +112,46 @@ pub(crate) struct Machine {
 }
 
 impl Machines {
-    pub(crate) fn look(&self) -> MutexGuard<'_, Inside> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, MachineHost> {
         self.0.lock().expect("no thread panics while it holds the lock")
     }
 
     /// The state machines of the node's next incarnation.
-    pub(crate) fn next_life(&self, kind: Kind, ledger: Ledger) -> Machines {
-        let kept = std::mem::take(&mut self.look().kept);
-        Machines(Arc::new(Mutex::new(Inside { kind, ledger, kept, ..Inside::default() })))
+    pub(crate) fn next_incarnation(&self, kind: Kind, ledger: Ledger) -> Machines {
+        let stored = std::mem::take(&mut self.lock().stored);
+        Machines(Arc::new(Mutex::new(MachineHost { kind, ledger, stored, ..MachineHost::default() })))
     }
 
     /// A copy of their disk.
     pub(crate) fn copy(&self) -> Machines {
-        let kept = self.look().kept.clone();
-        Machines(Arc::new(Mutex::new(Inside { kept, ..Inside::default() })))
+        let stored = self.lock().stored.clone();
+        Machines(Arc::new(Mutex::new(MachineHost { stored, ..MachineHost::default() })))
     }
 
     /// Deletes a group's data from their disk.
     pub(crate) fn delete(&self, group: GroupId) {
-        let mut inside = self.look();
-        inside.kept.remove(&group);
-        inside.unsynced.remove(&group);
+        let mut host = self.lock();
+        host.stored.remove(&group);
+        host.unsynced.remove(&group);
     }
 
     pub(crate) fn open(&self, group: GroupId) -> Machine {
-        let mut inside = self.look();
-        if inside.open.get(&group).is_some_and(|open| *open > 0) {
-            inside.broken = Some(format!("a machine of group {group} is opened while there is another"));
+        let mut host = self.lock();
+        if host.open.get(&group).is_some_and(|open| *open > 0) {
+            host.violation = Some(format!("a machine of group {group} is opened while another is open"));
         }
         // Without a disk, the state machine starts empty and the log is replayed.
-        let (base, state) = inside.kept.get(&group).cloned().map(|kept| (kept.base, kept.state)).unzip();
-        drop(inside);
+        let (base, state) = host.stored.get(&group).cloned().map(|stored| (stored.base, stored.state)).unzip();
+        drop(host);
         self.machine(group, state.unwrap_or_default(), base.as_ref())
     }
 
     fn machine(&self, group: GroupId, state: State, base: Option<&Base>) -> Machine {
         let State { applied, store, sessions } = state;
-        let mut inside = self.look();
-        *inside.open.entry(group).or_default() += 1;
-        inside.applied.insert(group, applied);
-        inside.unsynced.remove(&group);
+        let mut host = self.lock();
+        *host.open.entry(group).or_default() += 1;
+        host.applied.insert(group, applied);
+        host.unsynced.remove(&group);
         let position = base.map(|base| base.position).unwrap_or_default();
         let members = base.map_or((Configuration::joining(), LogIndex(0)), |base| {
             (Configuration::clone(&base.configuration), base.configuration_index)
@@ -160,25 +160,25 @@ impl Machines {
     }
 }
 
-impl Inside {
+impl MachineHost {
     /// Cancels all pending faults.
-    pub(crate) fn calm(&mut self) {
-        self.armed.clear();
-        self.grudging.clear();
-        self.pictureless = 0;
+    pub(crate) fn cancel_faults(&mut self) {
+        self.panics_on_apply.clear();
+        self.panics_on_drop.clear();
+        self.snapshots_to_reject = 0;
     }
 
     /// Makes everything durable that was written. The runtime is not notified.
     pub(crate) fn sync(&mut self) {
         if !self.unsynced.is_empty() {
-            self.done.push("machine synced late");
+            self.covered.push("machine synced late");
         }
-        self.kept.append(&mut self.unsynced);
+        self.stored.append(&mut self.unsynced);
     }
 
     /// Whether a group has data on the state machines' disk.
     pub(crate) fn has_data(&self, group: GroupId) -> bool {
-        self.kept.contains_key(&group)
+        self.stored.contains_key(&group)
     }
 
     /// Whether any state machine is open.
@@ -190,62 +190,62 @@ impl Inside {
     pub(crate) fn end_turn(&mut self) {
         let cost = std::mem::take(&mut self.turn_cost);
         if cost >= TURN_COST_MAX + COST {
-            self.broken = Some(format!("one turn applied commands with an estimated cost of {cost:?}"));
+            self.violation = Some(format!("one turn applied commands with an estimated cost of {cost:?}"));
         } else if cost >= TURN_COST_MAX {
-            self.done.push("turn budget exhausted");
+            self.covered.push("turn budget exhausted");
         }
     }
 
     /// Whether the state machine of a group has its own disk. Those of single-replica groups have none, because the operator
     /// could not delete their data before the group is created again.
-    fn keeps(&self, group: GroupId) -> bool {
+    fn has_disk(&self, group: GroupId) -> bool {
         self.kind.durable && group.0 < FIRST_GROUP
     }
 
-    fn stored(&self, mut base: Base, state: State) -> Kept {
+    fn to_stored(&self, mut base: Base, state: State) -> Stored {
         if !self.kind.knows_members {
             (base.configuration, base.configuration_index) = (Arc::new(Configuration::joining()), LogIndex(0));
         }
-        Kept { base, state }
+        Stored { base, state }
     }
 
     fn report(&mut self, checked: Result<(), String>) {
-        self.broken = self.broken.take().or(checked.err());
+        self.violation = self.violation.take().or(checked.err());
     }
 }
 
 impl Machine {
-    fn state(&self, inside: &Inside) -> State {
-        let applied = inside.applied.get(&self.group).cloned().unwrap_or_default();
+    fn state(&self, host: &MachineHost) -> State {
+        let applied = host.applied.get(&self.group).cloned().unwrap_or_default();
         State { applied, store: self.store.clone(), sessions: self.sessions.clone() }
     }
 
     /// Writes the state to the state machine's own disk, if it has one. One that syncs at once skips most writes.
     fn write(&self, index: LogIndex) {
-        let mut inside = self.machines.look();
-        if inside.keeps(self.group) && (inside.kind.syncs_late || index.0.is_multiple_of(3)) {
+        let mut host = self.machines.lock();
+        if host.has_disk(self.group) && (host.kind.syncs_late || index.0.is_multiple_of(3)) {
             let (configuration, configuration_index) = (Arc::new(self.members.0.clone()), self.members.1);
             let base = Base { position: self.position, configuration, configuration_index };
-            let kept = inside.stored(base, self.state(&inside));
-            let disk = if inside.kind.syncs_late { &mut inside.unsynced } else { &mut inside.kept };
-            disk.insert(self.group, kept);
+            let stored = host.to_stored(base, self.state(&host));
+            let disk = if host.kind.syncs_late { &mut host.unsynced } else { &mut host.stored };
+            disk.insert(self.group, stored);
         }
     }
 
-    fn picture(&self) -> Option<Picture> {
-        let mut inside = self.machines.look();
-        if inside.pictureless > 0 {
-            inside.pictureless -= 1;
-            inside.done.push("machine had no snapshot");
+    fn take_snapshot(&self) -> Option<Snapshot> {
+        let mut host = self.machines.lock();
+        if host.snapshots_to_reject > 0 {
+            host.snapshots_to_reject -= 1;
+            host.covered.push("machine had no snapshot");
             return None;
         }
-        inside.snapshots_taken += 1;
-        let bytes = self.state(&inside).encode(inside.kind.ballast_bytes).into();
-        Some(Picture { bytes, piece_bytes: inside.kind.piece_bytes })
+        host.snapshots_taken += 1;
+        let bytes = self.state(&host).encode(host.kind.ballast_bytes).into();
+        Some(Snapshot { bytes, piece_bytes: host.kind.piece_bytes })
     }
 
-    fn staging(&self) -> Staging {
-        Staging { group: self.group, machines: self.machines.clone(), bytes: Vec::new() }
+    fn start_restore(&self) -> Restore {
+        Restore { group: self.group, machines: self.machines.clone(), bytes: Vec::new() }
     }
 }
 
@@ -273,11 +273,11 @@ impl Engine for Machine {
     }
 
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
-        Ok(self.picture().map(|picture| Box::new(picture) as Box<dyn SnapshotSource + Send>))
+        Ok(self.take_snapshot().map(|snapshot| Box::new(snapshot) as Box<dyn SnapshotSource + Send>))
     }
 
     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
-        Ok(Some(Box::new(self.staging())))
+        Ok(Some(Box::new(self.start_restore())))
     }
 
     fn read(&mut self, query: &Bytes) -> io::Result<Bytes> {
@@ -287,78 +287,78 @@ impl Engine for Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        let grudge = {
-            let mut inside = self.machines.look();
-            *inside.open.entry(self.group).or_default() -= 1;
-            let grudge = !std::thread::panicking() && inside.grudging.remove(&self.group);
-            if grudge {
-                inside.done.push("machine panicked at its end");
+        let must_panic = {
+            let mut host = self.machines.lock();
+            *host.open.entry(self.group).or_default() -= 1;
+            let must_panic = !std::thread::panicking() && host.panics_on_drop.remove(&self.group);
+            if must_panic {
+                host.covered.push("machine panicked at its end");
             }
-            grudge
+            must_panic
         };
-        assert!(!grudge, "{TOLD_TO_PANIC}");
+        assert!(!must_panic, "{INJECTED_PANIC}");
     }
 }
 
 impl StateMachine for Machine {
     fn durable(&self) -> Option<Base> {
-        let inside = self.machines.look();
+        let host = self.machines.lock();
         let none = || Base::initial(Arc::new(Configuration::joining()));
-        inside.keeps(self.group).then(|| inside.kept.get(&self.group).map_or_else(none, |kept| kept.base.clone()))
+        host.has_disk(self.group).then(|| host.stored.get(&self.group).map_or_else(none, |stored| stored.base.clone()))
     }
 
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
         let group = self.group;
         for command in commands {
-            let mut inside = self.machines.look();
-            if inside.armed.remove(&group) {
-                inside.panicked.insert(group);
-                drop(inside);
-                panic!("{TOLD_TO_PANIC}");
+            let mut host = self.machines.lock();
+            if host.panics_on_apply.remove(&group) {
+                host.panicked.insert(group);
+                drop(host);
+                panic!("{INJECTED_PANIC}");
             }
             responses.push(self.sessions.apply(command, |command| {
-                inside.applied.entry(group).or_default().push(operation(command.data));
+                host.applied.entry(group).or_default().push(operation(command.data));
                 self.store.set(number(command.data, 8), operation(command.data));
                 command.data.slice(..8)
             }));
-            if inside.diverging.remove(&group) {
+            if host.diverging.remove(&group) {
                 self.store.set(DIVERGENT_KEY, 1);
             }
             self.position = LogPosition { index: command.index, term: command.term };
-            if inside.kind.costly {
-                inside.turn_cost += COST;
+            if host.kind.costly {
+                host.turn_cost += COST;
             }
             // A single-replica group starts a new history each time it is created.
             if group.0 < FIRST_GROUP {
-                let checked = inside.ledger.lock().record_command(group, command.index, self.store.fingerprint());
-                inside.report(checked);
+                let checked = host.ledger.lock().record_command(group, command.index, self.store.fingerprint());
+                host.report(checked);
             }
         }
         self.write(self.position.index);
     }
 
     fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {
-        self.machines.look().kind.costly.then_some(|_| COST)
+        self.machines.lock().kind.costly.then_some(|_| COST)
     }
 
     fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) {
         self.members = (configuration.clone(), index);
         self.write(index);
         let expected = context.strip_prefix(CONDITIONAL).map(|index| LogIndex(number(index, 0)));
-        let mut inside = self.machines.look();
-        let checked = inside.ledger.lock().record_configuration(self.group, index, configuration, expected);
-        inside.report(checked);
+        let mut host = self.machines.lock();
+        let checked = host.ledger.lock().record_configuration(self.group, index, configuration, expected);
+        host.report(checked);
     }
 
     fn destroy(self: Box<Self>) -> io::Result<()> {
-        let mut inside = self.machines.look();
-        if !inside.removing.contains(&self.group) {
-            inside.broken = Some(format!("the machine of group {} is destroyed without a removal", self.group));
+        let mut host = self.machines.lock();
+        if !host.removing.contains(&self.group) {
+            host.violation = Some(format!("the machine of group {} is destroyed without a removal", self.group));
         }
-        inside.destroyed.insert(self.group);
-        inside.done.push("machine destroyed");
-        let deletes = inside.kind.deletes;
-        drop(inside);
+        host.destroyed.insert(self.group);
+        host.covered.push("machine destroyed");
+        let deletes = host.kind.deletes;
+        drop(host);
         if deletes {
             self.machines.delete(self.group);
         }
@@ -372,11 +372,11 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(self.picture()?))
+        Some(Box::new(self.take_snapshot()?))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
-        Some(Box::new(self.staging()))
+        Some(Box::new(self.start_restore()))
     }
 
     fn read(&mut self, query: &Bytes) -> Bytes {
@@ -385,12 +385,12 @@ impl StateMachine for Machine {
 }
 
 /// A snapshot that is being read.
-struct Picture {
+struct Snapshot {
     bytes: Bytes,
     piece_bytes: usize,
 }
 
-impl SnapshotSource for Picture {
+impl SnapshotSource for Snapshot {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         // The chunks are small, so that the sender's window fills up.
         let len = self.bytes.len().min(bytes_max).min(self.piece_bytes);
@@ -399,46 +399,46 @@ impl SnapshotSource for Picture {
 }
 
 /// A snapshot that is being received.
-struct Staging {
+struct Restore {
     group: GroupId,
     machines: Machines,
     bytes: Vec<u8>,
 }
 
-impl Staging {
-    fn made(self, base: &Base) -> io::Result<Machine> {
-        let Staging { group, machines, bytes } = self;
+impl Restore {
+    fn into_machine(self, base: &Base) -> io::Result<Machine> {
+        let Restore { group, machines, bytes } = self;
         let state = State::decode(&bytes);
         let state = state.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the snapshot is incomplete"))?;
-        let mut inside = machines.look();
-        if inside.keeps(group) {
-            let kept = inside.stored(base.clone(), state.clone());
-            inside.kept.insert(group, kept);
-            inside.done.push("snapshot on a machine's own disk");
+        let mut host = machines.lock();
+        if host.has_disk(group) {
+            let stored = host.to_stored(base.clone(), state.clone());
+            host.stored.insert(group, stored);
+            host.covered.push("snapshot on a machine's own disk");
         }
-        drop(inside);
+        drop(host);
         Ok(machines.machine(group, state, Some(base)))
     }
 }
 
-impl SnapshotSink for Staging {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.bytes.extend_from_slice(piece);
+impl SnapshotSink for Restore {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.bytes.extend_from_slice(chunk);
         Ok(())
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn StateMachine>> {
-        Ok(Box::new(self.made(base)?))
+        Ok(Box::new(self.into_machine(base)?))
     }
 }
 
-impl EngineSink for Staging {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        SnapshotSink::write(self, piece)
+impl EngineSink for Restore {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        SnapshotSink::write(self, chunk)
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
-        Ok(Box::new(self.made(base)?))
+        Ok(Box::new(self.into_machine(base)?))
     }
 }
 

@@ -15,7 +15,7 @@ use std::time::Duration;
 pub(crate) struct End {
     pub(crate) node: usize,
     pub(crate) core: usize,
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     pub(crate) link: LinkId,
 }
 
@@ -39,83 +39,83 @@ pub(crate) struct Net {
     /// The pairs (from, to) with a slow link, and the additional delay.
     pub(crate) slow: BTreeMap<(usize, usize), Duration>,
     /// Until this time, some frames are dropped, duplicated, delayed or corrupted.
-    pub(crate) wild_until: Instant,
+    pub(crate) unreliable_until: Instant,
     /// Until this time, most frames are affected.
-    pub(crate) raving_until: Instant,
+    pub(crate) chaotic_until: Instant,
     accepted: u64,
 }
 
 /// What happens to a frame in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
+pub(crate) enum Delivery {
     Arrives,
     Lost,
-    Doubled,
+    Duplicated,
     Late,
     Corrupted,
 }
 
 impl Net {
-    pub(crate) fn connect(&mut self, now: Instant, dialled: End, node: usize, core: usize, life: u64) -> usize {
+    pub(crate) fn connect(&mut self, now: Instant, dialled: End, node: usize, core: usize, incarnation: u64) -> usize {
         self.accepted += 1;
-        let accepted = End { node, core, life, link: LinkId::accepted(self.accepted) };
-        let place = self.connections.len();
+        let accepted = End { node, core, incarnation, link: LinkId::accepted(self.accepted) };
+        let position = self.connections.len();
         for (side, end) in [dialled, accepted].into_iter().enumerate() {
-            self.by_end.insert((end.node, end.core, end.life, end.link), (place, side));
+            self.by_end.insert((end.node, end.core, end.incarnation, end.link), (position, side));
         }
         let ends = [dialled, accepted];
         self.connections.push(Connection { ends, arrives: [now; 2], blocked: Default::default(), open: true });
-        place
+        position
     }
 
     /// The open connection that an end belongs to, and which side it is.
-    pub(crate) fn find(&self, node: usize, core: usize, life: u64, link: LinkId) -> Option<(usize, usize)> {
-        let found = *self.by_end.get(&(node, core, life, link))?;
+    pub(crate) fn find(&self, node: usize, core: usize, incarnation: u64, link: LinkId) -> Option<(usize, usize)> {
+        let found = *self.by_end.get(&(node, core, incarnation, link))?;
         self.connections[found.0].open.then_some(found)
     }
 
     /// Picks the arrival time of bytes that are sent to `side` now.
-    pub(crate) fn arrival(&mut self, now: Instant, place: usize, side: usize, rng: &mut Rng) -> Instant {
-        let ends = self.connections[place].ends;
+    pub(crate) fn arrival(&mut self, now: Instant, position: usize, side: usize, rng: &mut Rng) -> Instant {
+        let ends = self.connections[position].ends;
         let delay = if rng.chance(2) { rng.micros(5_000, 150_000) } else { rng.micros(30, 2_000) };
         let slow = self.slow.get(&(ends[1 - side].node, ends[side].node)).copied().unwrap_or_default();
-        let connection = &mut self.connections[place];
+        let connection = &mut self.connections[position];
         let at = now.after(delay + slow).max(Instant(connection.arrives[side].0 + 1));
         connection.arrives[side] = at;
         at
     }
 
     /// Holds back everything that is sent to `side` from now on, until `delay` has passed.
-    pub(crate) fn hold(&mut self, now: Instant, place: usize, side: usize, delay: Duration) {
-        let arrives = &mut self.connections[place].arrives[side];
+    pub(crate) fn hold(&mut self, now: Instant, position: usize, side: usize, delay: Duration) {
+        let arrives = &mut self.connections[position].arrives[side];
         *arrives = now.max(*arrives).after(delay);
     }
 
     /// Picks the fate of a frame that is sent now.
-    pub(crate) fn fate(&self, now: Instant, rng: &mut Rng) -> Fate {
-        if now >= self.wild_until {
-            return Fate::Arrives;
+    pub(crate) fn delivery(&self, now: Instant, rng: &mut Rng) -> Delivery {
+        if now >= self.unreliable_until {
+            return Delivery::Arrives;
         }
-        if now < self.raving_until && rng.chance(50) {
-            return if rng.chance(60) { Fate::Late } else { Fate::Doubled };
+        if now < self.chaotic_until && rng.chance(50) {
+            return if rng.chance(60) { Delivery::Late } else { Delivery::Duplicated };
         }
         match rng.below(200) {
-            0..10 => Fate::Lost,
-            10..34 => Fate::Doubled,
-            34..54 => Fate::Late,
-            54 => Fate::Corrupted,
-            _ => Fate::Arrives,
+            0..10 => Delivery::Lost,
+            10..34 => Delivery::Duplicated,
+            34..54 => Delivery::Late,
+            54 => Delivery::Corrupted,
+            _ => Delivery::Arrives,
         }
     }
 
     /// The open connections of a node.
     pub(crate) fn of_node(&self, node: usize) -> Vec<usize> {
         let is_of = |connection: &Connection| connection.open && connection.ends.iter().any(|end| end.node == node);
-        (0..self.connections.len()).filter(|&place| is_of(&self.connections[place])).collect()
+        (0..self.connections.len()).filter(|&position| is_of(&self.connections[position])).collect()
     }
 
     pub(crate) fn open(&self) -> Vec<usize> {
-        (0..self.connections.len()).filter(|&place| self.connections[place].open).collect()
+        (0..self.connections.len()).filter(|&position| self.connections[position].open).collect()
     }
 
     pub(crate) fn is_blocked(&self, from: usize, to: usize) -> bool {

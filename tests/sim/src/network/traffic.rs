@@ -1,6 +1,6 @@
 //! Transports bytes between nodes: dials, sends, delays, delivers and resets.
 
-use crate::network::{End, Fate, frames, kind, payload_bytes};
+use crate::network::{Delivery, End, frames, kind, payload_bytes};
 use crate::shape::features::OLD_FRAME_KIND_MAX;
 use crate::world::{Event, World};
 use raftyard_runtime::core::port::{Input, LinkId};
@@ -13,12 +13,15 @@ impl World {
         let listens = self.nodes[to].core.as_ref().is_some_and(|cores| core < cores.cores.len());
         if blocked || !listens {
             let delay = self.rng.micros(100, 20_000);
-            self.after(delay, Event::DialFailed { node: from.node, core: from.core, life: from.life, link: from.link });
+            self.after(
+                delay,
+                Event::DialFailed { node: from.node, core: from.core, incarnation: from.incarnation, link: from.link },
+            );
             return;
         }
-        let life = self.nodes[to].life;
-        let connection = self.net.connect(self.now, from, to, core, life);
-        self.tell(|_| format!("node {} dials node {}: connection {connection}", from.node + 1, to + 1));
+        let incarnation = self.nodes[to].incarnation;
+        let connection = self.net.connect(self.now, from, to, core, incarnation);
+        self.log(|_| format!("node {} dials node {}: connection {connection}", from.node + 1, to + 1));
         for side in [1, 0] {
             let at = self.net.arrival(self.now, connection, side, &mut self.rng);
             self.schedule(at, Event::Up { connection, side });
@@ -29,19 +32,19 @@ impl World {
         &mut self,
         node: usize,
         core: usize,
-        life: u64,
+        incarnation: u64,
         link: LinkId,
         buffer: Vec<u8>,
     ) -> Result<(), String> {
-        let Some((connection, side)) = self.net.find(node, core, life, link) else { return Ok(()) };
-        let wild = self.now < self.net.wild_until;
+        let Some((connection, side)) = self.net.find(node, core, incarnation, link) else { return Ok(()) };
+        let is_unreliable = self.now < self.net.unreliable_until;
         for frame in frames(&buffer) {
             if kind(frame) == FrameKind::Welcome as u8 {
                 // A node records the caller's store id before it sends the welcome.
                 let caller = self.net.connections[connection].ends[1 - side].node;
                 self.nodes[caller].known_by.insert(node);
                 let now = self.now;
-                self.nodes[caller].met_by.entry(node).or_insert(now);
+                self.nodes[caller].seen_by.entry(node).or_insert(now);
             }
             let to = self.net.connections[connection].ends[1 - side].node;
             if self.nodes[to].old && kind(frame) > OLD_FRAME_KIND_MAX {
@@ -53,16 +56,16 @@ impl World {
             if kind(frame) == FrameKind::SnapshotChunk as u8 {
                 self.nodes[node].snapshot_bytes_sent += payload_bytes(frame) as u64;
             }
-            self.tell_messages(node, to, frame);
+            self.log_messages(node, to, frame);
             self.turnover.note_frame(node, to, frame);
-            self.watch(node, to, frame);
+            self.watch_returning_leader(node, to, frame);
             self.move_with_snapshot(to, frame);
-            if (wild && self.hold_vote_back(connection, 1 - side, frame))
+            if (is_unreliable && self.hold_vote_back(connection, 1 - side, frame))
                 || self.move_before_replacement(connection, 1 - side, frame)
             {
                 // The frame is held back and delivered later.
-            } else if wild {
-                self.send_wildly(connection, 1 - side, frame)
+            } else if is_unreliable {
+                self.send_unreliably(connection, 1 - side, frame)
             } else {
                 self.send_frame(connection, 1 - side, frame)
             }
@@ -85,31 +88,31 @@ impl World {
         }
     }
 
-    fn send_wildly(&mut self, connection: usize, side: usize, frame: &[u8]) {
+    fn send_unreliably(&mut self, connection: usize, side: usize, frame: &[u8]) {
         // Handshake frames are exempt, because a duplicated or reordered handshake frame has no meaning.
-        let fate = if kind(frame) >= FrameKind::Messages as u8 {
-            self.net.fate(self.now, &mut self.rng)
+        let delivery = if kind(frame) >= FrameKind::Messages as u8 {
+            self.net.delivery(self.now, &mut self.rng)
         } else {
-            Fate::Arrives
+            Delivery::Arrives
         };
-        match fate {
-            Fate::Arrives => self.send_frame(connection, side, frame),
-            Fate::Lost => self.hits.hit("frame lost"),
-            Fate::Doubled => {
-                self.hits.hit("frame doubled");
+        match delivery {
+            Delivery::Arrives => self.send_frame(connection, side, frame),
+            Delivery::Lost => self.coverage.record("frame lost"),
+            Delivery::Duplicated => {
+                self.coverage.record("frame doubled");
                 self.send_frame(connection, side, frame);
                 let latest = if self.rng.chance(30) { 1_500_000 } else { 200_000 };
                 let delay = self.rng.micros(0, latest);
                 self.after(delay, Event::LateFrame { connection, side, bytes: frame.to_vec() });
             }
-            Fate::Late => {
-                self.hits.hit("frame late");
+            Delivery::Late => {
+                self.coverage.record("frame late");
                 let latest = if self.rng.chance(20) { 2_000_000 } else { 60_000 };
                 let delay = self.rng.micros(100, latest);
                 self.after(delay, Event::LateFrame { connection, side, bytes: frame.to_vec() });
             }
-            Fate::Corrupted => {
-                self.hits.hit("bytes corrupted");
+            Delivery::Corrupted => {
+                self.coverage.record("bytes corrupted");
                 let mut bytes = frame.to_vec();
                 let bit = self.rng.below(bytes.len() as u64 * 8);
                 bytes[bit as usize / 8] ^= 1 << (bit % 8);
@@ -126,9 +129,9 @@ impl World {
         }
         let mut held = std::mem::take(&mut self.net.connections[connection].blocked[side]);
         held.extend(bytes);
-        self.hand_to_end(connection, side, |link| Input::Bytes { link, bytes: &held });
-        if self.stormy && self.rng.chance(5) {
-            self.hand_to_end(connection, side, |_| Input::Behind);
+        self.deliver_to_end(connection, side, |link| Input::Bytes { link, bytes: &held });
+        if self.in_storm && self.rng.chance(5) {
+            self.deliver_to_end(connection, side, |_| Input::Behind);
         }
     }
 
@@ -144,10 +147,15 @@ impl World {
         }
     }
 
-    pub(crate) fn hand_to_end<'a>(&mut self, connection: usize, side: usize, input: impl FnOnce(LinkId) -> Input<'a>) {
+    pub(crate) fn deliver_to_end<'a>(
+        &mut self,
+        connection: usize,
+        side: usize,
+        input: impl FnOnce(LinkId) -> Input<'a>,
+    ) {
         let Some(found) = self.net.connections.get(connection).filter(|c| c.open) else { return };
         let end = found.ends[side];
-        if self.lives(end.node, end.life) {
+        if self.is_running(end.node, end.incarnation) {
             self.input(end.node, end.core, input(end.link));
         }
     }

@@ -37,7 +37,7 @@ impl NodeCores {
     }
 
     /// Returns a group that two cores host, which is a bug.
-    pub(crate) fn twice(&self) -> Option<GroupId> {
+    pub(crate) fn duplicate_replica(&self) -> Option<GroupId> {
         (1..self.cores.len()).find_map(|split| {
             let hosted_later = |group: &GroupId| self.cores[split..].iter().any(|core| core.replica(*group).is_some());
             self.cores[split - 1].replicas().map(Raft::group).find(hosted_later)
@@ -72,7 +72,7 @@ impl NodeCores {
     }
 
     /// Queues one core's aggregate for all its groups at another core.
-    pub(crate) fn leave(&self, to: CoreId, aggregate: Aggregate) {
+    pub(crate) fn post_aggregate(&self, to: CoreId, aggregate: Aggregate) {
         self.mailboxes.mailbox(to).leave(aggregate);
     }
 
@@ -83,12 +83,12 @@ impl NodeCores {
 
     /// Delivers a message from one core to another.
     pub(crate) fn deliver(&mut self, now: Instant, from: usize, to: CoreId, mail: Mail) {
-        if let Err((mail, why)) = self.mailboxes.deliver(to, mail) {
-            self.cores[from].handle(now, Input::Undelivered { core: to, mail, why });
+        if let Err((mail, reason)) = self.mailboxes.deliver(to, mail) {
+            self.cores[from].handle(now, Input::Undelivered { core: to, mail, why: reason });
         }
     }
 
-    pub(crate) fn place(&self, group: GroupId, core: usize) {
+    pub(crate) fn set_host_core(&self, group: GroupId, core: usize) {
         self.mailboxes.place(group, id(core));
     }
 

@@ -16,7 +16,7 @@ pub(crate) struct Jobs {
 
 impl Jobs {
     /// Handles the exit of the process. A running job may still complete, but its result is dropped.
-    pub(crate) fn end(&mut self, rng: &mut Rng) {
+    pub(crate) fn abandon(&mut self, rng: &mut Rng) {
         for (_, mut lane) in std::mem::take(self).lanes {
             if rng.chance(50)
                 && let Some((_, job)) = lane.pop_front()
@@ -29,45 +29,45 @@ impl Jobs {
 
 impl World {
     /// Queues a job that a core has submitted.
-    pub(crate) fn take_job(&mut self, node: usize, core: usize, job: Job) {
+    pub(crate) fn queue_job(&mut self, node: usize, core: usize, job: Job) {
         let lane = job.lane();
         let waiting = self.nodes[node].jobs.lanes.entry(lane).or_default();
         waiting.push_back((core, job));
         if waiting.len() == 1 {
-            self.begin_job(node, lane);
+            self.start_job(node, lane);
         }
     }
 
     /// No engine of the node finishes a job until [`resume_engines`](World::resume_engines) or the node's next start.
     pub(crate) fn stall_engines(&mut self, node: usize) {
-        self.tell(|_| format!("the engines of node {} stall", node + 1));
+        self.log(|_| format!("the engines of node {} stall", node + 1));
         self.nodes[node].jobs.stalled.get_or_insert_default();
     }
 
     pub(crate) fn resume_engines(&mut self, node: usize) {
         for lane in self.nodes[node].jobs.stalled.take().unwrap_or_default() {
-            self.begin_job(node, lane);
+            self.start_job(node, lane);
         }
     }
 
-    fn begin_job(&mut self, node: usize, lane: Lane) {
-        let slow = self.stormy && self.rng.chance(3);
+    fn start_job(&mut self, node: usize, lane: Lane) {
+        let slow = self.in_storm && self.rng.chance(3);
         if slow {
-            self.hits.hit("engine took its time");
+            self.coverage.record("engine took its time");
         }
         let delay = if slow { self.rng.micros(10_000, 3_000_000) } else { self.rng.micros(1, 500) };
-        let life = self.nodes[node].life;
-        self.after(delay, Event::Job { node, life, lane });
+        let incarnation = self.nodes[node].incarnation;
+        self.after(delay, Event::Job { node, incarnation, lane });
     }
 
-    pub(crate) fn do_job(&mut self, node: usize, lane: Lane) {
+    pub(crate) fn run_job(&mut self, node: usize, lane: Lane) {
         if let Some(overdue) = &mut self.nodes[node].jobs.stalled {
-            self.hits.hit("engine stalled");
+            self.coverage.record("engine stalled");
             return overdue.push(lane);
         }
         let jobs = &mut self.nodes[node].jobs.lanes;
-        let waiting = jobs.get_mut(&lane).expect("a job is there until it is done");
-        let (core, job) = waiting.pop_front().expect("a job is there until it is done");
+        let waiting = jobs.get_mut(&lane).expect("a job stays queued until it has run");
+        let (core, job) = waiting.pop_front().expect("a job stays queued until it has run");
         let done = job.run();
         let more = !waiting.is_empty();
         if !more {
@@ -78,7 +78,7 @@ impl World {
         }
         self.turn_soon(node);
         if more {
-            self.begin_job(node, lane);
+            self.start_job(node, lane);
         }
     }
 }

@@ -1,11 +1,11 @@
-//! A simulated node: the production core, log, wire format and mailbox on a simulated disk. Each incarnation is called a "life".
+//! A simulated node: the production core, log, wire format and mailbox on a simulated disk.
 
 pub(crate) mod cores;
 mod jobs;
 pub(crate) mod startup;
 
-use crate::faults::core_pause::Standing;
-use crate::faults::disk_rollback::{Copy, MetBy};
+use crate::faults::core_pause::CorePause;
+use crate::faults::disk_rollback::{DiskCopy, SeenBy};
 use crate::machine::Machines;
 use crate::node::cores::NodeCores;
 use crate::node::jobs::Jobs;
@@ -51,24 +51,24 @@ pub(crate) struct SimNode {
     /// `None` while it is down.
     pub(crate) core: Option<NodeCores>,
     /// The incarnation number, which counts the starts. Events of an earlier incarnation are ignored.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     /// The options of the latest start.
     pub(crate) options: Options,
     /// How many cores it had when it last ran.
-    pub(crate) settled: Option<u16>,
+    pub(crate) running_cores: Option<u16>,
     /// Whether a start with a different number of cores has been interrupted since.
-    pub(crate) unfinished: bool,
+    pub(crate) core_change_interrupted: bool,
     /// The number of disk operations in the last successful start.
     pub(crate) operations: u64,
     /// The node crashes after this many more disk operations.
-    pub(crate) ends_after: Option<u64>,
+    pub(crate) crash_after: Option<u64>,
     pub(crate) machines: Machines,
     /// The unfinished jobs that its cores submitted to their engines.
     pub(crate) jobs: Jobs,
     /// The cores' counters at the last check.
     pub(crate) counted: Counters,
     /// The groups that have failed in this incarnation.
-    pub(crate) ailing: BTreeSet<GroupId>,
+    pub(crate) failed_groups: BTreeSet<GroupId>,
     /// Whether a turn is scheduled. All inputs until then share that turn.
     pub(crate) turn_due: bool,
     /// The disk completes no operation until this time.
@@ -76,27 +76,27 @@ pub(crate) struct SimNode {
     /// The process is paused until this time, while its clock keeps running.
     pub(crate) paused_until: Instant,
     /// The pause of a single core, if any.
-    pub(crate) standing: Standing,
+    pub(crate) core_pause: CorePause,
     /// The disk was lost or the node was retired, so it will never host a group again.
     pub(crate) lost: bool,
     /// Data on the disk was corrupted or rolled back.
-    pub(crate) rotten: bool,
+    pub(crate) corrupted: bool,
     /// Some state machine data was deleted.
     pub(crate) deleted: bool,
     /// One of its replicas is restricted after a bounded data loss.
-    pub(crate) limited: bool,
+    pub(crate) restricted: bool,
     /// One of its replicas has amnesia.
-    pub(crate) forgetful: bool,
+    pub(crate) has_amnesia: bool,
     /// The nodes that have durably recorded this node's store id (the old id, if its disk was lost).
     pub(crate) known_by: BTreeSet<usize>,
     /// The nodes that have seen this incarnation.
-    pub(crate) met_by: MetBy,
+    pub(crate) seen_by: SeenBy,
     /// An older copy of its disk.
-    pub(crate) copy: Option<Copy>,
+    pub(crate) copy: Option<DiskCopy>,
     /// The node was restored from that copy and has not run since.
-    pub(crate) put_back: bool,
+    pub(crate) rolled_back: bool,
     /// The disk may have been too full to record this incarnation, so the peers may not know its number.
-    pub(crate) uncounted: bool,
+    pub(crate) incarnation_unrecorded: bool,
     /// It runs the previous release.
     pub(crate) old: bool,
     /// Bytes of snapshot chunks that it has sent.
@@ -114,30 +114,30 @@ impl SimNode {
             full: false,
             store: StoreId(u128::from(id.0) + 100),
             core: None,
-            life: 0,
+            incarnation: 0,
             options: shape.options,
-            settled: None,
-            unfinished: false,
+            running_cores: None,
+            core_change_interrupted: false,
             operations: 0,
-            ends_after: None,
+            crash_after: None,
             machines: Machines::default(),
             jobs: Jobs::default(),
             counted: Counters::default(),
-            ailing: BTreeSet::new(),
+            failed_groups: BTreeSet::new(),
             turn_due: false,
             stalled_until: Instant(0),
             paused_until: Instant(0),
-            standing: Standing::default(),
+            core_pause: CorePause::default(),
             lost: false,
-            rotten: false,
+            corrupted: false,
             deleted: false,
-            limited: false,
-            forgetful: false,
+            restricted: false,
+            has_amnesia: false,
             known_by: BTreeSet::new(),
-            met_by: MetBy::new(),
+            seen_by: SeenBy::new(),
             copy: None,
-            put_back: false,
-            uncounted: false,
+            rolled_back: false,
+            incarnation_unrecorded: false,
             old: shape.old_nodes.contains(&(id.0 as usize - 1)),
             snapshot_bytes_sent: 0,
             clock: Clock {
@@ -150,7 +150,7 @@ impl SimNode {
     }
 
     /// Sets whether other nodes can look this node up.
-    pub(crate) fn can_be_found(&self, found: bool) {
+    pub(crate) fn set_discoverable(&self, found: bool) {
         if let Some(names) = &self.names {
             let bit = 1 << self.id.0;
             let _ =
@@ -175,10 +175,10 @@ impl SimNode {
         if let Some(cores) = self.core.take() {
             cores.close();
         }
-        self.can_be_found(false);
-        self.jobs.end(rng);
+        self.set_discoverable(false);
+        self.jobs.abandon(rng);
         self.paused_until = Instant(0);
-        self.standing = Standing::default();
+        self.core_pause = CorePause::default();
         if power {
             self.disk.crash(&mut || rng.next_u64());
             // The host reboots, which resets its monotonic clock.
@@ -191,7 +191,7 @@ impl SimNode {
     /// Replaces the disk with an empty one.
     pub(crate) fn lose_disk(&mut self, shape: &Shape, rng: &mut Rng) {
         (self.disk, self.full) = (shape.new_disk(), false);
-        (self.settled, self.unfinished) = (None, false);
+        (self.running_cores, self.core_change_interrupted) = (None, false);
         self.store = StoreId(u128::from(rng.next_u64()));
         (self.machines, self.copy) = (Machines::default(), None);
         self.lost = true;

@@ -60,15 +60,15 @@ pub(crate) enum StartError {
     Redistribute(#[from] RedistributeError),
     #[error("a state machine can't be opened: {0}")]
     Core(String),
-    #[error("it takes its disk for one that forgot replicas, and nothing of it went bad")]
-    Forgetful,
+    #[error("it reports lost replicas, although its disk is intact")]
+    UnexpectedLoss,
     #[error("two of its cores have a replica of group {0}")]
-    Twice(GroupId),
+    DuplicateReplica(GroupId),
 }
 
 impl StartError {
     /// Whether a disk operation failed, in which case the start may be retried.
-    pub(crate) fn is_of_disk(&self) -> bool {
+    pub(crate) fn is_disk_error(&self) -> bool {
         let wal = |error: &WalError| matches!(error, WalError::Io { .. } | WalError::Failed(_));
         match self {
             StartError::Wal(error) | StartError::Redistribute(RedistributeError::Wal(error)) => wal(error),
@@ -83,28 +83,28 @@ impl StartError {
 }
 
 /// The disk of a process that crashes at a chosen operation. That operation is left in flight, and all later operations fail.
-struct Mortal<'a> {
+struct CrashingDisk<'a> {
     disk: &'a mut SimDisk,
     /// The number of operations until the crash, including the interrupted one. Zero after the crash.
     left: u64,
 }
 
-impl Disk for Mortal<'_> {
+impl Disk for CrashingDisk<'_> {
     fn allocates_gaps(&self) -> bool {
         true
     }
 
     fn execute(&mut self, op: IoOp) -> IoResult {
-        let ended = Err(IoError { operation: "after the end", errno: EIO });
+        let failed = Err(IoError { operation: "after the end", errno: EIO });
         if self.left == 0 {
-            return ended;
+            return failed;
         }
         // Directory listings do not count, because a start lists the directory of every possible log.
         if !matches!(op, IoOp::List(_)) {
             self.left -= 1;
             if self.left == 0 {
                 self.disk.submit(IoId(u64::MAX), op);
-                return ended;
+                return failed;
             }
         }
         self.disk.execute(op)
@@ -118,41 +118,41 @@ impl Disk for Mortal<'_> {
 /// The outcome of a start.
 pub(crate) enum Started {
     /// The node runs.
-    Runs,
+    Running,
     /// The process crashed during startup.
-    Ended,
+    Crashed,
 }
 
 impl SimNode {
-    /// Starts the node from its disk. If `ends_at` is set, the process crashes at the disk operation with that number.
+    /// Starts the node from its disk. If `crash_at` is set, the process crashes at the disk operation with that number.
     pub(crate) fn start(
         &mut self,
         shape: &Shape,
         now: Instant,
-        ends_at: Option<u64>,
+        crash_at: Option<u64>,
         rng: &mut Rng,
     ) -> Result<Started, StartError> {
-        self.life += 1;
-        self.machines = self.machines.next_life(shape.machines, shape.ledger.clone());
+        self.incarnation += 1;
+        self.machines = self.machines.next_incarnation(shape.machines, shape.ledger.clone());
         self.counted = Default::default();
-        self.ailing.clear();
+        self.failed_groups.clear();
         self.turn_due = false;
-        self.ends_after = None;
-        self.met_by.clear();
-        self.uncounted = self.full && shape.copies_on_write;
+        self.crash_after = None;
+        self.seen_by.clear();
+        self.incarnation_unrecorded = self.full && shape.copies_on_write;
         let mut disk = std::mem::take(&mut self.disk);
-        let most = ends_at.unwrap_or(u64::MAX);
-        let mut mortal = Mortal { disk: &mut disk, left: most };
-        let opened = self.open(&mut mortal, shape, now, rng);
-        let left = mortal.left;
+        let operations_max = crash_at.unwrap_or(u64::MAX);
+        let mut crashing = CrashingDisk { disk: &mut disk, left: operations_max };
+        let opened = self.open(&mut crashing, shape, now, rng);
+        let left = crashing.left;
         self.disk = disk;
         if left == 0 {
-            return Ok(Started::Ended);
+            return Ok(Started::Crashed);
         }
         self.core = Some(opened?);
-        self.can_be_found(true);
-        self.operations = most - left;
-        Ok(Started::Runs)
+        self.set_discoverable(true);
+        self.operations = operations_max - left;
+        Ok(Started::Running)
     }
 
     fn open(&self, disk: &mut dyn Disk, shape: &Shape, now: Instant, rng: &mut Rng) -> Result<NodeCores, StartError> {
@@ -179,7 +179,7 @@ impl SimNode {
         let starts = starts.add_startup(disk, boot)?;
         // Real cores open their logs concurrently, so use a random order to vary their progress at a crash.
         let mut order: Vec<u16> = (0..cores).collect();
-        (1..order.len()).for_each(|place| order.swap(place, rng.below(place as u64 + 1) as usize));
+        (1..order.len()).for_each(|position| order.swap(position, rng.below(position as u64 + 1) as usize));
         let mut logs = Vec::new();
         for &core in &order {
             logs.push(Wal::open(disk, config(WalId(core), found.is_some()), rng.next_u64())?);
@@ -224,8 +224,8 @@ impl SimNode {
         opened.sort_unstable_by_key(|(core, _)| *core);
         let mut opened: Vec<Core> = opened.into_iter().map(|(_, core)| core).collect();
         lost |= opened.iter().any(Core::may_have_lost_replicas);
-        if lost && !self.rotten {
-            return Err(StartError::Forgetful);
+        if lost && !self.corrupted {
+            return Err(StartError::UnexpectedLoss);
         }
         // As in `Node::open`, this happens before any core serves.
         let forgetful = lost || found.as_ref().is_some_and(|manifest| manifest.forgetful);
@@ -243,7 +243,7 @@ impl SimNode {
         }
         opened.iter_mut().for_each(Core::note_damage);
         let cores = NodeCores::new(opened, shape.mailbox_max, shape.mailbox_bytes_max);
-        cores.twice().map_or(Ok(cores), |group| Err(StartError::Twice(group)))
+        cores.duplicate_replica().map_or(Ok(cores), |group| Err(StartError::DuplicateReplica(group)))
     }
 }
 
@@ -252,36 +252,40 @@ impl World {
     pub(crate) fn start(&mut self, node: usize) -> Result<(), String> {
         let before = self.nodes[node].options;
         self.choose_options(node);
-        if self.nodes[node].old && self.nodes[node].life > 0 && !self.shape.scripted && self.callers.rng.chance(30) {
+        if self.nodes[node].old
+            && self.nodes[node].incarnation > 0
+            && !self.shape.scripted
+            && self.callers.rng.chance(30)
+        {
             self.upgrade(node);
         }
-        let ends_at = self.end_of_start(node);
-        let started = self.nodes[node].start(&self.shape, self.now, ends_at, &mut self.rng);
+        let crash_at = self.choose_crash_point(node);
+        let started = self.nodes[node].start(&self.shape, self.now, crash_at, &mut self.rng);
         match started {
-            Ok(Started::Runs) => return self.started(node, &before),
-            Ok(Started::Ended) => self.start_ended(node),
+            Ok(Started::Running) => return self.started(node, &before),
+            Ok(Started::Crashed) => self.handle_startup_crash(node),
             Err(error) => {
-                self.tell(|_| format!("node {} does not start: {error}", node + 1));
+                self.log(|_| format!("node {} does not start: {error}", node + 1));
                 // Unreadable data cannot be redistributed to other cores. A later start returns to the previous number of cores.
-                let SimNode { rotten, settled, options, .. } = &self.nodes[node];
-                let rotten_copy = *rotten && *settled != Some(options.cores);
-                if !(rotten_copy || error.is_of_disk() && (self.stormy || *rotten)) {
-                    return Err(format!("node {} does not start on an honest disk: {error}", node + 1));
+                let SimNode { corrupted, running_cores, options, .. } = &self.nodes[node];
+                let is_corrupt_copy = *corrupted && *running_cores != Some(options.cores);
+                if !(is_corrupt_copy || error.is_disk_error() && (self.in_storm || *corrupted)) {
+                    return Err(format!("node {} does not start on an intact disk: {error}", node + 1));
                 }
-                self.hits.hit("start failed");
+                self.coverage.record("start failed");
                 self.nodes[node].disk.kill(&mut || 1);
             }
         }
-        let life = self.nodes[node].life;
+        let incarnation = self.nodes[node].incarnation;
         let pause = self.rng.micros(1_000, 400_000);
-        self.after(pause, Event::Restart { node, life });
+        self.after(pause, Event::Restart { node, incarnation });
         Ok(())
     }
 
     /// Installs the current release on a node. It takes effect with the next start.
     pub(crate) fn upgrade(&mut self, node: usize) {
-        self.hits.hit("node upgraded");
-        self.tell(|_| format!("node {} is upgraded", node + 1));
+        self.coverage.record("node upgraded");
+        self.log(|_| format!("node {} is upgraded", node + 1));
         self.nodes[node].old = false;
     }
 
@@ -290,74 +294,77 @@ impl World {
         if !self.shape.restless {
             return;
         }
-        let SimNode { options, settled, .. } = &mut self.nodes[node];
+        let SimNode { options, running_cores, .. } = &mut self.nodes[node];
         if self.rng.chance(25) {
             *options = options.limits_changed(&mut self.rng);
         }
-        if self.rng.chance(if settled.is_some_and(|cores| cores != options.cores) { 70 } else { 30 }) {
+        if self.rng.chance(if running_cores.is_some_and(|cores| cores != options.cores) { 70 } else { 30 }) {
             let any = 1 + self.rng.below(CORES_MAX) as u16;
             // An operator often reverts a change that has failed.
-            options.cores = if self.rng.chance(50) { settled.unwrap_or(any) } else { any };
+            options.cores = if self.rng.chance(50) { running_cores.unwrap_or(any) } else { any };
         }
     }
 
     /// Picks the disk operation at which a start crashes, if any.
-    fn end_of_start(&mut self, node: usize) -> Option<u64> {
-        let SimNode { operations, options, settled, rotten, .. } = &self.nodes[node];
+    fn choose_crash_point(&mut self, node: usize) -> Option<u64> {
+        let SimNode { operations, options, running_cores, corrupted, .. } = &self.nodes[node];
         // Crash corrupt nodes more often. If a start detects corruption but crashes before recording it, the next start must
         // detect it too.
-        let often = if *rotten { 50 } else { 30 };
-        if !(self.shape.restless || *rotten) || !self.stormy || !self.rng.chance(often) {
+        let percent = if *corrupted { 50 } else { 30 };
+        if !(self.shape.restless || *corrupted) || !self.in_storm || !self.rng.chance(percent) {
             return None;
         }
         // Changing the number of cores takes several times as many operations.
-        let most = if settled.is_none_or(|cores| cores == options.cores) { *operations } else { operations * 6 };
-        let most = most.max(20) >> self.rng.below(3);
-        Some(1 + self.rng.below(most))
+        let operations_max =
+            if running_cores.is_none_or(|cores| cores == options.cores) { *operations } else { operations * 6 };
+        let operations_max = operations_max.max(20) >> self.rng.below(3);
+        Some(1 + self.rng.below(operations_max))
     }
 
-    fn start_ended(&mut self, node: usize) {
-        let SimNode { options, settled, .. } = &self.nodes[node];
-        let changes = settled.is_some_and(|cores| cores != options.cores);
-        self.hits.hit(if changes { "change of cores cut short" } else { "start cut short" });
+    fn handle_startup_crash(&mut self, node: usize) {
+        let SimNode { options, running_cores, .. } = &self.nodes[node];
+        let changes = running_cores.is_some_and(|cores| cores != options.cores);
+        self.coverage.record(if changes { "change of cores cut short" } else { "start cut short" });
         let power = self.rng.chance(50);
         let cores = options.cores;
-        self.tell(|_| format!("node {} ends while it starts with {cores} cores; power lost: {power}", node + 1));
+        self.log(|_| format!("node {} ends while it starts with {cores} cores; power lost: {power}", node + 1));
         let now = self.now;
         self.nodes[node].crash(now, power, &mut self.rng);
         self.nodes[node].disk.clear_faults();
         self.expect_late_writes(node);
-        self.nodes[node].unfinished |= changes;
+        self.nodes[node].core_change_interrupted |= changes;
     }
 
     fn started(&mut self, node: usize, before: &Options) -> Result<(), String> {
-        let SimNode { options, settled, unfinished, life, lost, rotten, put_back, .. } = &mut self.nodes[node];
+        let SimNode {
+            options, running_cores, core_change_interrupted, incarnation, lost, corrupted, rolled_back, ..
+        } = &mut self.nodes[node];
         // A restored node may be given its earlier replicas again, until its peers report the rollback.
-        let put_back = std::mem::take(put_back);
-        let (options, life, lost, honest) = (*options, *life, *lost, !*rotten);
-        let unfinished = std::mem::take(unfinished);
-        match settled.replace(options.cores) {
-            Some(cores) if cores != options.cores => self.hits.hit("another number of cores"),
-            Some(_) if unfinished => self.hits.hit("change of cores taken back"),
+        let rolled_back = std::mem::take(rolled_back);
+        let (options, incarnation, lost, is_intact) = (*options, *incarnation, *lost, !*corrupted);
+        let core_change_interrupted = std::mem::take(core_change_interrupted);
+        match running_cores.replace(options.cores) {
+            Some(cores) if cores != options.cores => self.coverage.record("another number of cores"),
+            Some(_) if core_change_interrupted => self.coverage.record("change of cores taken back"),
             _ => {}
         }
         if (Options { cores: options.cores, ..*before }) != options {
-            self.hits.hit("limits changed");
+            self.coverage.record("limits changed");
         }
-        self.tell(|_| format!("node {} starts: {options:?}", node + 1));
+        self.log(|_| format!("node {} starts: {options:?}", node + 1));
         if lost {
-            self.hits.hit("node back with an empty disk");
+            self.coverage.record("node back with an empty disk");
         }
         if options.cores > 2 {
-            self.hits.hit("node of more than two cores");
+            self.coverage.record("node of more than two cores");
         }
-        let cores = self.nodes[node].core.as_ref().expect("it runs").replicas();
-        let found = (!lost && !put_back).then(|| cores.map(|raft| (raft.group(), raft)).collect());
-        self.checks.restarted(node, found, honest)?;
-        self.find_lone(node);
-        self.after(TICK, Event::Tick { node, life });
-        self.instruct(node);
-        self.furnish(node);
+        let cores = self.nodes[node].core.as_ref().expect("the node is running").replicas();
+        let found = (!lost && !rolled_back).then(|| cores.map(|raft| (raft.group(), raft)).collect());
+        self.checks.restarted(node, found, is_intact)?;
+        self.find_single_groups(node);
+        self.after(TICK, Event::Tick { node, incarnation });
+        self.repeat_instructions(node);
+        self.ensure_replicas(node);
         self.turn_soon(node);
         Ok(())
     }

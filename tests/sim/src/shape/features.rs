@@ -18,11 +18,11 @@ impl Shape {
         self.machines.syncs_late = self.machines.durable && rng.chance(30);
         // A leader with a priority does not hand over to the preferred leader, which the final check would report.
         if !self.hands_back && rng.chance(25) {
-            self.priorities = (0..self.all()).map(|_| rng.below(3) as u8).collect();
+            self.priorities = (0..self.node_count()).map(|_| rng.below(3) as u8).collect();
         }
         self.engine_stall_timeout = rng.chance(50).then(|| rng.micros(600_000, 1_500_000));
         if rng.chance(15) {
-            self.old_nodes = (0..self.all()).filter(|_| rng.chance(60)).collect();
+            self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
         }
         self.retention_budget = rng.chance(25).then(|| 1_000 << rng.below(6));
     }

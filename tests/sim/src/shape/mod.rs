@@ -81,7 +81,7 @@ pub(crate) const DRIFT_MAX_PPM: u32 = 50_000;
 
 impl Shape {
     /// Picks random parameters for a cluster.
-    pub(crate) fn of(rng: &mut Rng) -> Shape {
+    pub(crate) fn random(rng: &mut Rng) -> Shape {
         let restless = rng.chance(25);
         // In a single-node cluster, no peer can repair lost data and thereby hide a bug.
         let alone = restless && rng.chance(60);
@@ -130,11 +130,11 @@ impl Shape {
         };
         shape.machines.engines = rng.chance(40);
         shape.names = rng.chance(40).then(|| Arc::new(AtomicU64::new(u64::MAX)));
-        shape.witness = (!alone && rng.chance(25)).then(|| NodeId(1 + rng.below(shape.all() as u64)));
+        shape.witness = (!alone && rng.chance(25)).then(|| NodeId(1 + rng.below(shape.node_count() as u64)));
         shape
     }
 
-    pub(crate) fn all(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.nodes + self.spares
     }
 
@@ -164,7 +164,7 @@ impl Shape {
         (store, boot, starts): (StoreId, u64, &Incarnations),
     ) -> CoreConfig {
         let defaults = CoreConfig::default();
-        let others = (1..=self.all() as u64).map(NodeId).filter(|id| *id != node);
+        let others = (1..=self.node_count() as u64).map(NodeId).filter(|id| *id != node);
         let directory = Directory(
             self.names
                 .clone()

@@ -24,48 +24,48 @@ impl World {
     pub(crate) fn move_some_group(&mut self, node: usize) {
         let Some(group) = self.operator.any_group(&mut self.rng) else { return };
         if self.shape.restless && self.rng.chance(30) {
-            return self.travel(node, group);
+            return self.move_repeatedly(node, group);
         }
         if self.move_group(node, group) && self.rng.chance(35) {
             let wait = self.rng.micros(50, 6_000);
-            self.after(wait, Event::Blink { node });
+            self.after(wait, Event::QuickRestart { node });
         }
     }
 
     /// Moves a group between cores repeatedly. Many of these moves are interrupted by a crash.
-    pub(crate) fn travel(&mut self, node: usize, group: GroupId) {
-        let legs = 2 + self.rng.below(8) as u32;
-        self.after(Duration::ZERO, Event::Leg { node, group, legs });
+    pub(crate) fn move_repeatedly(&mut self, node: usize, group: GroupId) {
+        let moves_left = 2 + self.rng.below(8) as u32;
+        self.after(Duration::ZERO, Event::NextMove { node, group, moves_left });
     }
 
     /// Starts the next move of a group that is moved repeatedly.
-    pub(crate) fn set_out(&mut self, node: usize, group: GroupId, legs: u32) {
-        if !self.stormy || legs == 0 {
+    pub(crate) fn start_next_move(&mut self, node: usize, group: GroupId, moves_left: u32) {
+        if !self.in_storm || moves_left == 0 {
             return;
         }
         let here = self.nodes[node].core.as_ref().is_some_and(|cores| cores.replica(group).is_some());
         if here && self.move_group(node, group) {
-            self.hits.hit("group moved on and on");
+            self.coverage.record("group moved on and on");
             if self.rng.chance(50) {
-                self.nodes[node].ends_after = Some(1 + self.rng.below(12));
+                self.nodes[node].crash_after = Some(1 + self.rng.below(12));
             }
         }
         let pause = self.rng.micros(1_000, 20_000);
-        self.after(pause, Event::Leg { node, group, legs: legs - 1 });
+        self.after(pause, Event::NextMove { node, group, moves_left: moves_left - 1 });
     }
 
     /// If the frame offers a snapshot to a follower, sometimes moves that follower to another core during the transfer.
     pub(crate) fn move_with_snapshot(&mut self, node: usize, frame: &[u8]) {
-        let Some(begin) = snapshot_begin(frame).filter(|_| self.stormy) else { return };
+        let Some(begin) = snapshot_begin(frame).filter(|_| self.in_storm) else { return };
         if !self.rng.chance(50) {
             return;
         }
         if self.move_group(node, begin.group) {
-            self.hits.hit("group moved as its snapshot came");
+            self.coverage.record("group moved as its snapshot came");
             // A restart reveals whether the new log is complete.
             if self.rng.chance(40) {
                 let wait = self.rng.micros(5_000, 60_000);
-                self.after(wait, Event::Blink { node });
+                self.after(wait, Event::QuickRestart { node });
             }
         }
     }
@@ -78,7 +78,7 @@ impl World {
             return false;
         }
         let to = (u64::from(cores.core_of(group).0) + 1 + self.rng.below(count - 1)) % count;
-        self.tell(|_| format!("node {}: group {group} is to move to core {to}", node + 1));
+        self.log(|_| format!("node {}: group {group} is to move to core {to}", node + 1));
         let (reply, receiver) = oneshot::channel();
         self.mail(node, Mail::MoveGroup { group, to: CoreId(to as u16), reply });
         self.moves.0.push(Move { node, group, receiver });
@@ -95,8 +95,8 @@ impl World {
                 Ok(Ok(())) => "group moved to another core",
                 Ok(Err(_)) => "move given up",
             };
-            self.tell(|_| format!("node {}: group {group}: {class}", node + 1));
-            self.hits.hit(class);
+            self.log(|_| format!("node {}: group {group}: {class}", node + 1));
+            self.coverage.record(class);
             false
         });
         self.moves.0 = moves;

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long handing over, or an election among draining nodes, may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than leaders wait before they hand back, and than a refused node waits before it dials again.
-const WATCHED: Duration = Duration::from_secs(6);
+const OBSERVATION: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
 pub(crate) struct Turnover {
@@ -25,21 +25,21 @@ pub(crate) struct Turnover {
     /// Every node has recorded the retirement, so the operator no longer repeats it after a restart.
     settled: bool,
     /// A node that has sent a frame to the retired node since then.
-    talked: Option<usize>,
+    contacted_by: Option<usize>,
 }
 
 impl Turnover {
     pub(crate) fn note_frame(&mut self, from: usize, to: usize, frame: &[u8]) {
         if self.settled && self.retired == Some(to) && kind(frame) != FrameKind::Refusal as u8 {
-            self.talked = Some(from);
+            self.contacted_by = Some(from);
         }
     }
 }
 
 impl World {
     /// Adds, retires or drains a random node, and schedules the next such action.
-    pub(crate) fn turn_over(&mut self) -> Result<(), String> {
-        if !self.stormy {
+    pub(crate) fn change_nodes(&mut self) -> Result<(), String> {
+        if !self.in_storm {
             self.drain_all(false);
             return Ok(());
         }
@@ -57,15 +57,16 @@ impl World {
     /// Starts a node that no other node knows. The operator assigns replicas to it as usual.
     fn add_node(&mut self) -> Result<(), String> {
         // The new node has no record of its peers, so it would accept a peer with an emptied or rolled back disk.
-        let misleads =
-            |(place, node): (usize, &SimNode)| node.rotten || node.lost && self.turnover.retired != Some(place);
-        if self.turnover.added || self.shape.names.is_none() || self.nodes.iter().enumerate().any(misleads) {
+        let is_unsafe = |(position, node): (usize, &SimNode)| {
+            node.corrupted || node.lost && self.turnover.retired != Some(position)
+        };
+        if self.turnover.added || self.shape.names.is_none() || self.nodes.iter().enumerate().any(is_unsafe) {
             return Ok(());
         }
-        self.hits.hit("node added");
+        self.coverage.record("node added");
         self.turnover.added = true;
         self.shape.spares += 1;
-        self.nodes.push(SimNode::new(NodeId(self.shape.all() as u64), &self.shape, &mut self.rng));
+        self.nodes.push(SimNode::new(NodeId(self.shape.node_count() as u64), &self.shape, &mut self.rng));
         self.start(self.nodes.len() - 1)
     }
 
@@ -74,11 +75,11 @@ impl World {
         if self.turnover.retired.is_some() || !(self.nodes[node].lost || self.can_spare(node)) {
             return;
         }
-        self.hits.hit("node retired");
-        self.tell(|_| format!("node {} is retired", node + 1));
+        self.coverage.record("node retired");
+        self.log(|_| format!("node {} is retired", node + 1));
         self.turnover.retired = Some(node);
         self.nodes[node].lost = true;
-        (0..self.nodes.len()).for_each(|other| self.instruct(other));
+        (0..self.nodes.len()).for_each(|other| self.repeat_instructions(other));
         if self.rng.chance(30) {
             self.crash(node, true);
             self.nodes[node].lose_disk(&self.shape, &mut self.rng);
@@ -86,11 +87,11 @@ impl World {
     }
 
     fn can_spare(&self, node: usize) -> bool {
-        self.nodes.iter().all(|node| !node.lost && !node.rotten) && self.can_lose(node)
+        self.nodes.iter().all(|node| !node.lost && !node.corrupted) && self.can_lose(node)
     }
 
     fn drain(&mut self, node: usize, draining: bool) {
-        self.tell(|_| format!("node {} is draining: {draining}", node + 1));
+        self.log(|_| format!("node {} is draining: {draining}", node + 1));
         self.turnover.draining.remove(&node);
         self.turnover.draining.extend(draining.then_some(node));
         self.notify_cores(node, || Mail::Drain { draining });
@@ -101,7 +102,7 @@ impl World {
     }
 
     /// Repeats the retire and drain requests, as an application would after each start.
-    pub(crate) fn instruct(&mut self, node: usize) {
+    pub(crate) fn repeat_instructions(&mut self, node: usize) {
         if let Some(retired) = self.turnover.retired.filter(|_| !self.turnover.settled) {
             let retired = self.nodes[retired].id;
             self.notify_cores(node, || Mail::Retire { node: retired });
@@ -117,45 +118,45 @@ impl World {
         }
     }
 
-    pub(crate) fn judge_turnover(&mut self) -> Result<(), String> {
-        let group = self.operator.any_group(&mut self.rng).expect("there is one from the beginning");
-        let (node, _) = self.leader(group).expect("everything came right");
+    pub(crate) fn check_turnover(&mut self) -> Result<(), String> {
+        let group = self.operator.any_group(&mut self.rng).expect("a storm has at least one group");
+        let (node, _) = self.leader(group).expect("the cluster has recovered");
         // Peers cannot detect the copy of a node that had no space to number its start.
-        let copy_is_detectable = self.nodes[node].options.cores == 1 && !self.nodes[node].uncounted;
-        if self.nodes.iter().any(|node| node.rotten) {
+        let copy_is_detectable = self.nodes[node].options.cores == 1 && !self.nodes[node].incarnation_unrecorded;
+        if self.nodes.iter().any(|node| node.corrupted) {
             return Ok(());
         } else if self.turnover.retired.is_some() {
-            self.judge_retirement(node)?;
+            self.check_retirement(node)?;
         } else if self.rng.chance(30) && copy_is_detectable && self.can_spare(node) {
-            self.judge_live_copy(node)?;
+            self.check_live_copy(node)?;
         } else {
-            self.judge_drain(node, group)?;
+            self.check_drain(node, group)?;
         }
-        self.wait_until_right(self.now.after(CALM))
+        self.wait_for_recovery(self.now.after(CALM))
     }
 
     /// Checks that no node communicates with the retired node, even after a restart without a repeated request.
-    fn judge_retirement(&mut self, restarted: usize) -> Result<(), String> {
+    fn check_retirement(&mut self, restarted: usize) -> Result<(), String> {
         self.turnover.settled = true;
         self.crash(restarted, true);
-        self.run(self.now.after(WATCHED))?;
-        self.hits.hit("retired node kept out");
+        self.run(self.now.after(OBSERVATION))?;
+        self.coverage.record("retired node kept out");
         self.turnover
-            .talked
-            .map_or(Ok(()), |node| Err(format!("node {} talks to a node that it has retired", node + 1)))
+            .contacted_by
+            .map_or(Ok(()), |node| Err(format!("node {} communicates with a node that it has retired", node + 1)))
     }
 
     /// Checks that a draining node hands over the groups that it leads, gets none back, and passes on a leadership that is
     /// transferred to it. Also checks that leaders are still elected when all nodes are draining.
-    fn judge_drain(&mut self, node: usize, group: GroupId) -> Result<(), String> {
+    fn check_drain(&mut self, node: usize, group: GroupId) -> Result<(), String> {
         let is_drained = |world: &World| world.is_drained(node) && world.all_have_leaders();
         self.drain(node, true);
         self.wait_for("a draining node hands over", is_drained)?;
-        let end = self.now.after(WATCHED);
+        let end = self.now.after(OBSERVATION);
         while self.now < end {
             self.run(self.now.after(TICK))?;
             if !self.is_drained(node) {
-                return Err(format!("node {} is draining, and got a leadership back", node + 1));
+                return Err(format!("node {} is draining, but regained leadership", node + 1));
             }
         }
         if let Some((leader, _)) = self.leader(group) {
@@ -163,7 +164,7 @@ impl World {
         }
         self.run(self.now.after(Duration::from_millis(500)))?;
         self.wait_for("a draining node passes a leadership on", is_drained)?;
-        self.hits.hit("node drained");
+        self.coverage.record("node drained");
         self.drain_all(true);
         if let Some((leader, _)) = self.leader(group) {
             self.crash(leader, false);
@@ -186,11 +187,11 @@ impl World {
         self.operator.groups().into_iter().all(|group| self.leader(group).is_some())
     }
 
-    pub(crate) fn wait_for(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), String> {
-        let end = self.now.after(PATIENCE);
+    pub(crate) fn wait_for(&mut self, goal: &str, holds: impl Fn(&World) -> bool) -> Result<(), String> {
+        let end = self.now.after(TIMEOUT);
         while !holds(self) {
             if self.now >= end {
-                return Err(format!("not within {PATIENCE:?}: {what}"));
+                return Err(format!("not within {TIMEOUT:?}: {goal}"));
             }
             self.run(self.now.after(TICK))?;
         }

@@ -13,9 +13,9 @@ impl World {
         while let Some(next) = self.queue.peek()
             && next.at <= until
         {
-            let Scheduled { at, number, event } = self.queue.pop().expect("looked at above");
+            let Scheduled { at, number, event } = self.queue.pop().expect("checked above");
             self.now = self.now.max(at);
-            self.note(&[self.now.0, number, discriminant_of(&event)]);
+            self.hash_event(&[self.now.0, number, discriminant_of(&event)]);
             self.step(event)?;
         }
         self.now = self.now.max(until);
@@ -30,28 +30,30 @@ impl World {
             self.schedule(self.nodes[node].paused_until, event);
             return Ok(());
         }
-        if let Some(until) = self.waits_for_core(&event) {
+        if let Some(until) = self.paused_core_until(&event) {
             self.schedule(until, event);
             return Ok(());
         }
         match event {
-            Event::Turn { node, life } if self.lives(node, life) => self.turn(node)?,
-            Event::Tick { node, life } if self.lives(node, life) => {
-                self.after(TICK, Event::Tick { node, life });
+            Event::Turn { node, incarnation } if self.is_running(node, incarnation) => self.turn(node)?,
+            Event::Tick { node, incarnation } if self.is_running(node, incarnation) => {
+                self.after(TICK, Event::Tick { node, incarnation });
                 let due = self.nodes[node].core.as_ref().and_then(|core| core.next_deadline());
                 if due.is_some_and(|due| due <= self.nodes[node].local(self.now)) {
-                    let standing = self.nodes[node].standing;
+                    let core_pause = self.nodes[node].core_pause;
                     for core in 0..usize::from(self.nodes[node].options.cores) {
-                        if !standing.is(core, self.now) {
+                        if !core_pause.is_paused(core, self.now) {
                             self.input(node, core, Input::Deadline);
                         }
                     }
                 }
             }
-            Event::Io { node, life, id } if self.lives(node, life) => self.io_done(node, life, id),
-            Event::Job { node, life, lane } if self.lives(node, life) => self.do_job(node, lane),
-            Event::Up { connection, side } => self.hand_to_end(connection, side, Input::LinkUp),
-            Event::DialFailed { node, core, life, link } if self.lives(node, life) => {
+            Event::Io { node, incarnation, id } if self.is_running(node, incarnation) => {
+                self.io_done(node, incarnation, id)
+            }
+            Event::Job { node, incarnation, lane } if self.is_running(node, incarnation) => self.run_job(node, lane),
+            Event::Up { connection, side } => self.deliver_to_end(connection, side, Input::LinkUp),
+            Event::DialFailed { node, core, incarnation, link } if self.is_running(node, incarnation) => {
                 self.input(node, core, Input::LinkDown(link));
             }
             Event::Bytes { connection, side, bytes } => self.bytes(connection, side, bytes),
@@ -60,37 +62,43 @@ impl World {
                 self.schedule(at, Event::Bytes { connection, side, bytes });
             }
             Event::Sent { connection, side, buffer } => {
-                self.hand_to_end(connection, side, |link| Input::Sent { link, buffer });
+                self.deliver_to_end(connection, side, |link| Input::Sent { link, buffer });
             }
             Event::Down { connection, side } => {
                 let end = self.net.connections[connection].ends[side];
-                self.tell(|_| format!("node {}: connection {connection} ({}) is down", end.node + 1, end.link));
-                if self.lives(end.node, end.life) {
+                self.log(|_| format!("node {}: connection {connection} ({}) is down", end.node + 1, end.link));
+                if self.is_running(end.node, end.incarnation) {
                     self.input(end.node, end.core, Input::LinkDown(end.link));
                 }
             }
             Event::Client { client } => self.client(client)?,
             Event::Caller { caller } => self.run_caller(caller),
-            Event::Impatience { client, turn } => self.grow_impatient(client, turn),
+            Event::ClientTimeout { client, request } => self.abandon_request(client, request),
             Event::Ambush { ambush } => self.ambush(ambush),
             Event::CutOff { node } => self.cut_off(node),
-            Event::Wake { node, life, core } if self.lives(node, life) => self.wake(node, core),
-            Event::Blink { node } => self.restart_at_once(node),
-            Event::Leg { node, group, legs } => self.set_out(node, group, legs),
-            Event::Lone => self.tend_lone_group()?,
-            Event::Room { node } => self.free_disk(node),
+            Event::ResumeCore { node, incarnation, core } if self.is_running(node, incarnation) => {
+                self.resume_core(node, core)
+            }
+            Event::QuickRestart { node } => self.restart_at_once(node),
+            Event::NextMove { node, group, moves_left } => self.start_next_move(node, group, moves_left),
+            Event::SingleReplicaAction => self.act_on_single_group()?,
+            Event::FreeDisk { node } => self.free_disk(node),
             Event::LateWrite { node } => self.land_late_write(node),
-            Event::Mend => self.mend(),
+            Event::HealNetwork => self.heal_network(),
             Event::Campaign { node, group } => self.campaign(node, group),
             Event::HandOver { leader, group, not_to } => self.hand_over(leader, group, not_to),
             Event::Operator => self.operate(),
-            Event::Turnover => self.turn_over()?,
+            Event::Turnover => self.change_nodes()?,
             Event::Fault => self.fault(),
-            Event::Restart { node, life } if self.nodes[node].core.is_none() && self.nodes[node].life == life => {
+            Event::Restart { node, incarnation }
+                if self.nodes[node].core.is_none() && self.nodes[node].incarnation == incarnation =>
+            {
                 self.start(node)?;
             }
-            Event::Revival { node, life, group } if self.lives(node, life) => self.revive_failed(node, group),
-            Event::Service { node, life } if self.lives(node, life) => self.crash(node, false),
+            Event::RestartGroup { node, incarnation, group } if self.is_running(node, incarnation) => {
+                self.restart_failed_group(node, group)
+            }
+            Event::Kill { node, incarnation } if self.is_running(node, incarnation) => self.crash(node, false),
             // The event belongs to an earlier incarnation.
             _ => {}
         }
@@ -102,7 +110,7 @@ impl World {
         match event {
             Event::Turn { node, .. }
             | Event::Tick { node, .. }
-            | Event::Wake { node, .. }
+            | Event::ResumeCore { node, .. }
             | Event::Job { node, .. }
             | Event::DialFailed { node, .. } => Some(*node),
             Event::Up { connection, side }
@@ -114,43 +122,43 @@ impl World {
             Event::LateFrame { .. }
             | Event::Client { .. }
             | Event::Caller { .. }
-            | Event::Impatience { .. }
+            | Event::ClientTimeout { .. }
             | Event::Ambush { .. }
             | Event::CutOff { .. }
-            | Event::Blink { .. }
-            | Event::Leg { .. }
-            | Event::Lone
-            | Event::Room { .. }
+            | Event::QuickRestart { .. }
+            | Event::NextMove { .. }
+            | Event::SingleReplicaAction
+            | Event::FreeDisk { .. }
             | Event::LateWrite { .. }
-            | Event::Mend
+            | Event::HealNetwork
             | Event::Campaign { .. }
             | Event::HandOver { .. }
             | Event::Operator
             | Event::Turnover
             | Event::Fault
             | Event::Restart { .. }
-            | Event::Revival { .. }
-            | Event::Service { .. } => None,
+            | Event::RestartGroup { .. }
+            | Event::Kill { .. } => None,
         }
     }
 
-    fn io_done(&mut self, node: usize, life: u64, id: IoId) {
+    fn io_done(&mut self, node: usize, incarnation: u64, id: IoId) {
         let stalled_until = self.nodes[node].stalled_until;
         if stalled_until > self.now {
-            self.schedule(stalled_until, Event::Io { node, life, id });
+            self.schedule(stalled_until, Event::Io { node, incarnation, id });
             return;
         }
         let result = self.nodes[node].disk.complete(id);
         if let Err(error) = &result {
-            self.tell(|_| format!("node {}: {error}", node + 1));
+            self.log(|_| format!("node {}: {error}", node + 1));
         }
         let (core, id) = of_core(id);
         self.input(node, core, Input::IoDone { id, result });
-        if let Some(left) = self.nodes[node].ends_after.take() {
+        if let Some(left) = self.nodes[node].crash_after.take() {
             if left > 1 {
-                self.nodes[node].ends_after = Some(left - 1);
-            } else if self.stormy {
-                self.hits.hit("node ended at an operation");
+                self.nodes[node].crash_after = Some(left - 1);
+            } else if self.in_storm {
+                self.coverage.record("node ended at an operation");
                 self.restart_at_once(node);
             }
         }

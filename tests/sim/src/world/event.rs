@@ -12,21 +12,21 @@ use std::cmp::Ordering;
 pub(crate) enum Event {
     Turn {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     Tick {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     Io {
         node: usize,
-        life: u64,
+        incarnation: u64,
         id: IoId,
     },
     /// An engine runs its next job.
     Job {
         node: usize,
-        life: u64,
+        incarnation: u64,
         lane: Lane,
     },
     Up {
@@ -36,7 +36,7 @@ pub(crate) enum Event {
     DialFailed {
         node: usize,
         core: usize,
-        life: u64,
+        incarnation: u64,
         link: LinkId,
     },
     Bytes {
@@ -67,9 +67,9 @@ pub(crate) enum Event {
         caller: usize,
     },
     /// A client abandons its request.
-    Impatience {
+    ClientTimeout {
         client: usize,
-        turn: u64,
+        request: u64,
     },
     /// The next stage of an ambush of a leader.
     Ambush {
@@ -79,31 +79,31 @@ pub(crate) enum Event {
         node: usize,
     },
     /// A paused core resumes.
-    Wake {
+    ResumeCore {
         node: usize,
-        life: u64,
+        incarnation: u64,
         core: usize,
     },
-    Blink {
+    QuickRestart {
         node: usize,
     },
     /// The next move of a group that is moved repeatedly.
-    Leg {
+    NextMove {
         node: usize,
         group: GroupId,
-        legs: u32,
+        moves_left: u32,
     },
     /// The next action on a single-replica group.
-    Lone,
+    SingleReplicaAction,
     /// A full disk has free space again.
-    Room {
+    FreeDisk {
         node: usize,
     },
     /// A write of a killed process reaches the disk.
     LateWrite {
         node: usize,
     },
-    Mend,
+    HealNetwork,
     /// The operator lets a replica campaign.
     Campaign {
         node: usize,
@@ -121,18 +121,18 @@ pub(crate) enum Event {
     Fault,
     Restart {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
     /// The operator restarts a failed group on a node.
-    Revival {
+    RestartGroup {
         node: usize,
-        life: u64,
+        incarnation: u64,
         group: GroupId,
     },
     /// The operator kills a node, for example because its log or one of its groups has failed.
-    Service {
+    Kill {
         node: usize,
-        life: u64,
+        incarnation: u64,
     },
 }
 
@@ -157,24 +157,24 @@ pub(super) fn discriminant_of(event: &Event) -> u64 {
         Event::Down { connection, side } => 8 << 8 | (connection * 2 + side) as u64,
         Event::Client { client } => 9 << 8 | *client as u64,
         Event::Caller { caller } => 29 << 8 | *caller as u64,
-        Event::Impatience { client, .. } => 14 << 8 | *client as u64,
+        Event::ClientTimeout { client, .. } => 14 << 8 | *client as u64,
         Event::Ambush { ambush } => 15 << 8 | ambush.leader as u64,
         Event::CutOff { node } => 16 << 8 | *node as u64,
-        Event::Wake { node, core, .. } => 25 << 8 | *node as u64 | (*core as u64) << 16,
-        Event::Blink { node } => 18 << 8 | *node as u64,
-        Event::Leg { node, group, .. } => 21 << 8 | *node as u64 | group.0 << 16,
-        Event::Lone => 22 << 8,
-        Event::Room { node } => 23 << 8 | *node as u64,
+        Event::ResumeCore { node, core, .. } => 25 << 8 | *node as u64 | (*core as u64) << 16,
+        Event::QuickRestart { node } => 18 << 8 | *node as u64,
+        Event::NextMove { node, group, .. } => 21 << 8 | *node as u64 | group.0 << 16,
+        Event::SingleReplicaAction => 22 << 8,
+        Event::FreeDisk { node } => 23 << 8 | *node as u64,
         Event::LateWrite { node } => 24 << 8 | *node as u64,
-        Event::Mend => 19 << 8,
+        Event::HealNetwork => 19 << 8,
         Event::Campaign { node, .. } => 17 << 8 | *node as u64,
         Event::HandOver { leader, group, .. } => 26 << 8 | *leader as u64 | group.0 << 16,
         Event::Turnover => 28 << 8,
         Event::Fault => 10 << 8,
         Event::Restart { node, .. } => 11 << 8 | *node as u64,
         Event::Operator => 12 << 8,
-        Event::Revival { node, group, .. } => 20 << 8 | *node as u64 | group.0 << 16,
-        Event::Service { node, .. } => 13 << 8 | *node as u64,
+        Event::RestartGroup { node, group, .. } => 20 << 8 | *node as u64 | group.0 << 16,
+        Event::Kill { node, .. } => 13 << 8 | *node as u64,
     }
 }
 

@@ -9,16 +9,16 @@ pub(crate) use event::Event;
 
 use crate::callers::Callers;
 use crate::checks::Checks;
-use crate::coverage::Hits;
-use crate::faults::leader_return::Watched;
-use crate::faults::overwrite_during_move::Overtaking;
+use crate::coverage::Coverage;
+use crate::faults::leader_return::ReturningLeader;
+use crate::faults::overwrite_during_move::HeldAppend;
 use crate::network::Net;
 use crate::node::SimNode;
 use crate::shape::Shape;
 use crate::workload::clients::Clients;
 use crate::workload::moves::Moves;
 use crate::workload::operator::Operator;
-use crate::workload::single_replica::LoneGroups;
+use crate::workload::single_replica::SingleReplicaGroups;
 use crate::workload::turnover::Turnover;
 use crate::world::event::Scheduled;
 use raftyard_raft::{GroupId, Instant, NodeId, Raft, Role};
@@ -42,23 +42,23 @@ pub(crate) struct World {
     pub(crate) clients: Clients,
     pub(crate) callers: Callers,
     pub(crate) operator: Operator,
-    pub(crate) hits: Hits,
+    pub(crate) coverage: Coverage,
     pub(crate) moves: Moves,
     /// Whether this schedule adds, drains and retires nodes.
-    pub(crate) turns_over: bool,
+    pub(crate) has_turnover: bool,
     pub(crate) turnover: Turnover,
-    pub(crate) lone: LoneGroups,
+    pub(crate) single: SingleReplicaGroups,
     /// A hash of all events in order. Two runs of the same seed produce the same hash.
-    pub(crate) trace: u64,
+    pub(crate) trace_hash: u64,
     /// The latest lines of the readable trace, if tracing is enabled.
-    pub(crate) told: Option<VecDeque<String>>,
+    pub(crate) trace_lines: Option<VecDeque<String>>,
     /// Whether the storm of faults and load is still running.
-    pub(crate) stormy: bool,
+    pub(crate) in_storm: bool,
     /// Whether one more node may crash while it installs a snapshot, after the storm.
-    pub(crate) aftershock: bool,
+    pub(crate) may_lose_snapshot: bool,
     pub(crate) roles: Vec<(usize, GroupId, String)>,
-    pub(crate) watched: Watched,
-    pub(crate) overtaking: Option<Overtaking>,
+    pub(crate) returning_leader: ReturningLeader,
+    pub(crate) held_append: Option<HeldAppend>,
 }
 
 /// The random stream that selects the optional features of a seed.
@@ -67,27 +67,27 @@ pub(crate) const TICK: Duration = Duration::from_millis(10);
 
 impl World {
     /// The world of a seed's storm.
-    pub(crate) fn new(seed: u64, listen: bool) -> Result<World, String> {
+    pub(crate) fn new(seed: u64, tracing: bool) -> Result<World, String> {
         let (mut rng, mut features) = (Rng::new(seed), Rng::stream(seed, FEATURES_STREAM));
-        let mut shape = Shape::of(&mut rng);
+        let mut shape = Shape::random(&mut rng);
         shape.choose_features(&mut features);
         let callers = Callers::choose(&shape, features);
-        let mut world = World::with_shape(shape, rng, listen)?;
-        world.turns_over = seed % 3 == 2 && world.shape.nodes > 1;
+        let mut world = World::with_shape(shape, rng, tracing)?;
+        world.has_turnover = seed % 3 == 2 && world.shape.nodes > 1;
         world.callers = callers;
         Ok(world)
     }
 
     /// Starts the nodes and the groups of `shape`.
-    pub(crate) fn with_shape(shape: Shape, mut rng: Rng, listen: bool) -> Result<World, String> {
-        let nodes = (1..=shape.all() as u64).map(|id| SimNode::new(NodeId(id), &shape, &mut rng)).collect();
+    pub(crate) fn with_shape(shape: Shape, mut rng: Rng, tracing: bool) -> Result<World, String> {
+        let nodes = (1..=shape.node_count() as u64).map(|id| SimNode::new(NodeId(id), &shape, &mut rng)).collect();
         let mut world = World {
             clients: Clients::new(shape.clients, &mut rng),
             operator: Operator::default(),
             callers: Callers::none(),
-            turns_over: false,
-            stormy: !shape.scripted,
-            aftershock: !shape.scripted,
+            has_turnover: false,
+            in_storm: !shape.scripted,
+            may_lose_snapshot: !shape.scripted,
             turnover: Turnover::default(),
             shape,
             now: Instant(1),
@@ -97,19 +97,19 @@ impl World {
             nodes,
             net: Net::default(),
             checks: Checks::default(),
-            hits: Hits::default(),
+            coverage: Coverage::default(),
             moves: Moves::default(),
-            lone: LoneGroups::default(),
-            trace: 0xcbf2_9ce4_8422_2325,
-            told: listen.then(VecDeque::new),
-            watched: None,
-            overtaking: None,
+            single: SingleReplicaGroups::default(),
+            trace_hash: 0xcbf2_9ce4_8422_2325,
+            trace_lines: tracing.then(VecDeque::new),
+            returning_leader: None,
+            held_append: None,
             roles: Vec::new(),
         };
-        world.tell(|world| format!("{:?}", world.shape));
-        world.found_groups();
+        world.log(|world| format!("{:?}", world.shape));
+        world.define_groups();
         if world.shape.restless {
-            world.plan_lone_groups();
+            world.plan_single_groups();
         }
         for node in 0..world.nodes.len() {
             world.start(node)?;
@@ -126,8 +126,8 @@ impl World {
         self.schedule(self.now.after(delay), event);
     }
 
-    pub(crate) fn lives(&self, node: usize, life: u64) -> bool {
-        self.nodes[node].core.is_some() && self.nodes[node].life == life
+    pub(crate) fn is_running(&self, node: usize, incarnation: u64) -> bool {
+        self.nodes[node].core.is_some() && self.nodes[node].incarnation == incarnation
     }
 
     pub(crate) fn input(&mut self, node: usize, core: usize, input: Input<'_>) {
@@ -135,7 +135,7 @@ impl World {
         if let Some(cores) = &mut self.nodes[node].core {
             cores.cores[core].handle(local, input);
             self.turn_soon(node);
-            self.maybe_stand(node, core);
+            self.start_pending_pause(node, core);
         }
     }
 
@@ -148,23 +148,23 @@ impl World {
                 true
             }
             Err(SendError::Full(..)) => {
-                self.hits.hit("mailbox full");
+                self.coverage.record("mailbox full");
                 false
             }
             Err(SendError::Closed(_)) => false,
         }
     }
 
-    pub(crate) fn note(&mut self, words: &[u64]) {
+    pub(crate) fn hash_event(&mut self, words: &[u64]) {
         for word in words {
-            self.trace = (self.trace ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(5);
+            self.trace_hash = (self.trace_hash ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(5);
         }
     }
 
     /// The replicas of a group that are up, with their nodes.
     pub(crate) fn replicas(&self, group: GroupId) -> impl Iterator<Item = (usize, &Raft)> {
         let nodes = self.nodes.iter().enumerate();
-        nodes.filter_map(move |(place, node)| Some((place, node.core.as_ref()?.replica(group)?)))
+        nodes.filter_map(move |(position, node)| Some((position, node.core.as_ref()?.replica(group)?)))
     }
 
     /// The node that leads a group in its highest term.

@@ -8,24 +8,24 @@ use raftyard_runtime::wire::{
 };
 
 /// Maximum number of trace lines that are kept.
-const TOLD_MAX: usize = 200_000;
+const TRACE_LINES_MAX: usize = 200_000;
 
 impl World {
     /// Adds a line to the trace, if tracing is enabled.
-    pub(crate) fn tell(&mut self, line: impl FnOnce(&World) -> String) {
-        if self.told.is_none() {
+    pub(crate) fn log(&mut self, line: impl FnOnce(&World) -> String) {
+        if self.trace_lines.is_none() {
             return;
         }
         let line = format!("{:>10.6} s  {}", self.now.0 as f64 / 1e9, line(self));
-        let told = self.told.as_mut().expect("looked at above");
-        if told.len() >= TOLD_MAX {
-            told.pop_front();
+        let trace_lines = self.trace_lines.as_mut().expect("checked above");
+        if trace_lines.len() >= TRACE_LINES_MAX {
+            trace_lines.pop_front();
         }
-        told.push_back(line);
+        trace_lines.push_back(line);
     }
 
-    pub(crate) fn tell_roles(&mut self, node: usize) {
-        if self.told.is_none() {
+    pub(crate) fn log_roles(&mut self, node: usize) {
+        if self.trace_lines.is_none() {
             return;
         }
         let replicas = self.nodes[node].core.iter().flat_map(|core| core.replicas());
@@ -37,47 +37,47 @@ impl World {
                 Some((_, _, known)) => known.clone_from(&role),
                 None => self.roles.push((node, group, role.clone())),
             }
-            self.tell(|_| format!("node {} group {group} {role}", node + 1));
+            self.log(|_| format!("node {} group {group} {role}", node + 1));
         }
     }
 
-    pub(crate) fn tell_messages(&mut self, from: usize, to: usize, bytes: &[u8]) {
-        if self.told.is_none() || kind(bytes) < FrameKind::Messages as u8 {
+    pub(crate) fn log_messages(&mut self, from: usize, to: usize, bytes: &[u8]) {
+        if self.trace_lines.is_none() || kind(bytes) < FrameKind::Messages as u8 {
             return;
         }
         let Ok(Some((frame, _))) = Frame::parse(bytes, usize::MAX) else { return };
         if frame.kind != FrameKind::Messages {
             let (kind, len) = (frame.kind, frame.payload.len());
-            let said = match kind {
+            let summary = match kind {
                 FrameKind::SnapshotBegin => format!("{:?}", SnapshotBegin::read(frame.body)),
                 FrameKind::SnapshotAnswer => format!("{:?}", SnapshotAnswer::read(frame.body)),
                 FrameKind::Heartbeats => {
                     let parts = HeartbeatPart::read_all(NodeId(from as u64 + 1), frame.body).unwrap_or_default();
-                    parts.iter().map(|HeartbeatPart { beat, .. }| tell_beat("a beat", beat)).collect()
+                    parts.iter().map(|HeartbeatPart { beat, .. }| describe_heartbeat("a beat", beat)).collect()
                 }
                 FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => {
-                    tell_beat(&format!("{kind:?}"), &CoreHeartbeat::read(frame.body).unwrap_or_default())
+                    describe_heartbeat(&format!("{kind:?}"), &CoreHeartbeat::read(frame.body).unwrap_or_default())
                 }
                 _ => format!("{kind:?}, {len} B"),
             };
-            return self.tell(|_| format!("      {} -> {} {said}", from + 1, to + 1));
+            return self.log(|_| format!("      {} -> {} {summary}", from + 1, to + 1));
         }
         find_message(bytes, |message| {
             let body = format!("{:?}", message.body);
             let body: String = body.chars().take(120).collect();
             let (group, term) = (message.group, message.term);
-            self.tell(|_| format!("      {} -> {} group {group} term {term}: {body}", from + 1, to + 1));
+            self.log(|_| format!("      {} -> {} group {group} term {term}: {body}", from + 1, to + 1));
             None::<()>
         });
     }
 }
 
-fn tell_beat(what: &str, beat: &CoreHeartbeat) -> String {
+fn describe_heartbeat(label: &str, beat: &CoreHeartbeat) -> String {
     let CoreHeartbeat { own, heard, taken, same, groups, buckets, .. } = beat;
     let group = |it: &CoalescedGroup| format!(", {}. group {} replica {}", it.number, it.group, it.replica);
     let bucket = |bucket: &Bucket| format!(", {}. groups {} to {}", bucket.number, bucket.first, bucket.last);
     let named = groups.iter().map(group).chain(buckets.iter().map(bucket)).collect::<String>();
-    format!("{what} of {own} to {heard} that took {taken} and found {same} the same{named}; ")
+    format!("{label} of {own} to {heard} that took {taken} and found {same} the same{named}; ")
 }
 
 fn describe(raft: &Raft) -> String {

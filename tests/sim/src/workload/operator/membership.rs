@@ -1,7 +1,7 @@
 //! The operator changes the members of groups, but only if they survive the known disk losses.
 
 use crate::callers::conditional_changes::ChangeReceiver;
-use crate::workload::operator::requests::Waits;
+use crate::workload::operator::requests::Expected;
 use crate::world::World;
 use raftyard_raft::{Configuration, GroupId, Member, MemberChange, NodeId, Raft, ReplicaId};
 
@@ -17,14 +17,14 @@ impl World {
             if self.nodes[node].lost {
                 lost.push(MemberChange::Remove(member.replica));
             } else {
-                self.furnish_with(node, group);
+                self.ensure_replica(node, group);
             }
         }
         if lost.is_empty() || configuration.is_joint() {
             return false;
         }
         if self.rng.chance(50)
-            && let Some(member) = self.newcomer(group)
+            && let Some(member) = self.assign_new_replica(group)
         {
             lost.push(MemberChange::AddVoter(member));
         }
@@ -42,7 +42,7 @@ impl World {
             let Some(replica) = self.rng.pick(&members) else { return };
             let new = self.rng.chance(40);
             let change = match (new, configuration.is_learner(replica)) {
-                (true, _) => match self.newcomer(group) {
+                (true, _) => match self.assign_new_replica(group) {
                     Some(member) => match self.rng.below(4) {
                         0 => MemberChange::AddLearner(member),
                         1 => MemberChange::AddVoterWhenCaughtUp(member),
@@ -65,21 +65,21 @@ impl World {
 
     /// Assigns a new replica to a node that has no replica of this group. The replica is created either now or after it has
     /// become a member.
-    fn newcomer(&mut self, group: GroupId) -> Option<Member> {
+    fn assign_new_replica(&mut self, group: GroupId) -> Option<Member> {
         let free: Vec<usize> = (0..self.nodes.len())
             .filter(|&node| !self.nodes[node].lost && !self.operator.has_group(node, group))
             .collect();
         let node = self.rng.pick(&free)?;
         // The group may have replaced replicas automatically, which uses up ids.
         let highest = self.leader(group).map_or(0, |(_, raft)| raft.configuration().highest_replica().0);
-        let known = self.operator.groups.get_mut(&group)?;
-        known.next_replica = known.next_replica.max(highest + 1);
-        let replica = ReplicaId(known.next_replica);
-        known.next_replica += 1;
-        known.hosts.insert(node, replica);
-        self.hits.hit("replica joined");
+        let record = self.operator.groups.get_mut(&group)?;
+        record.next_replica = record.next_replica.max(highest + 1);
+        let replica = ReplicaId(record.next_replica);
+        record.next_replica += 1;
+        record.hosts.insert(node, replica);
+        self.coverage.record("replica joined");
         if self.rng.chance(60) {
-            self.furnish_with(node, group);
+            self.ensure_replica(node, group);
         }
         Some(Member { replica, node: NodeId(node as u64 + 1) })
     }
@@ -96,28 +96,28 @@ impl World {
             return;
         }
         let joint = after.as_ref().is_some_and(Configuration::is_joint);
-        let leaves = after.as_ref().is_some_and(|after| !after.keeps_vote(leader));
+        let removes_leader = after.as_ref().is_some_and(|after| !after.keeps_vote(leader));
         let expected = expected.filter(|_| self.callers.conditional_changes && self.callers.rng.chance(50));
-        self.tell(|_| format!("group {group}: node {} is asked for {changes:?}", node + 1));
+        self.log(|_| format!("group {group}: node {} is asked for {changes:?}", node + 1));
         let (mail, receiver) = ChangeReceiver::request(group, changes, expected);
-        self.ask(node, mail, Waits::Change { joint, leaves, receiver });
+        self.send_operator_request(node, mail, Expected::Change { joint, removes_leader, receiver });
     }
 
     /// Whether the nodes with intact disks, excluding `lost`, are a majority now and after each pending promotion. A witness
     /// counts as lost, because it cannot supply the entries that it has compacted.
     fn survives(&self, group: GroupId, configuration: &Configuration, lost: Option<usize>) -> bool {
-        let whole = |replica| {
+        let is_intact = |replica| {
             let node = configuration.node_of(replica).filter(|node| !self.shape.is_witness(*node, group));
             let node = node.map(|node| node.0 as usize - 1);
-            node.is_some_and(|node| Some(node) != lost && !self.nodes[node].lost && !self.nodes[node].rotten)
+            node.is_some_and(|node| Some(node) != lost && !self.nodes[node].lost && !self.nodes[node].corrupted)
         };
         let mut next = configuration.clone();
         loop {
-            let rising = next.promoting().next();
-            next = match rising {
-                _ if !next.has_quorum(whole) => return false,
+            let promoted = next.promoting().next();
+            next = match promoted {
+                _ if !next.has_quorum(is_intact) => return false,
                 _ if next.is_joint() => next.left(),
-                Some(rising) => next.changed(&[MemberChange::Promote(rising.replica)]).expect("a learner"),
+                Some(promoted) => next.changed(&[MemberChange::Promote(promoted.replica)]).expect("a learner"),
                 None => return true,
             };
         }
@@ -130,18 +130,18 @@ impl World {
             configuration.is_empty() || self.survives(raft.group(), configuration, Some(lost))
         };
         // The configurations on a node that is down are unknown.
-        let all_up = self.nodes.iter().all(|node| node.core.is_some() && node.ailing.is_empty());
+        let all_up = self.nodes.iter().all(|node| node.core.is_some() && node.failed_groups.is_empty());
         // A pending change could take effect after the loss.
-        let settled = !self.operator.asked.iter().any(|asked| matches!(asked.waits, Waits::Change { .. }));
+        let settled = !self.operator.pending.iter().any(|pending| matches!(pending.expected, Expected::Change { .. }));
         // A node whose log has failed also reports no replicas, so require at least one replica that knows the members.
-        let known =
+        let record =
             |group| self.replicas(group).next().is_some() && self.replicas(group).all(|(_, raft)| survives(raft));
         // An imported group must have its initial state on all its nodes first.
-        let begun = |group: &GroupId| {
+        let is_imported = |group: &GroupId| {
             !self.operator.groups[group].imported
                 || self.replicas(*group).all(|(_, raft)| !raft.configuration().is_empty())
         };
         let groups = self.operator.groups();
-        all_up && settled && groups.iter().all(begun) && groups.into_iter().all(known)
+        all_up && settled && groups.iter().all(is_imported) && groups.into_iter().all(record)
     }
 }

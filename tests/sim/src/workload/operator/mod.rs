@@ -7,7 +7,7 @@ mod membership;
 mod replicas;
 mod requests;
 
-use crate::workload::operator::requests::{Asked, Waits};
+use crate::workload::operator::requests::{Expected, PendingRequest};
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, LogIndex, ReplicaId};
 use raftyard_runtime::group::GroupConfig;
@@ -20,13 +20,13 @@ const GROUPS_MAX: usize = 6;
 
 /// The operator's record of a group.
 #[derive(Debug)]
-struct Known {
+struct GroupRecord {
     first: GroupConfig,
     next_replica: u64,
     /// The replica that each node was assigned, by node index.
     hosts: BTreeMap<usize, ReplicaId>,
     /// Replicas that were removed from their nodes.
-    gone: Vec<(usize, ReplicaId)>,
+    removed_replicas: Vec<(usize, ReplicaId)>,
     /// Whether the group starts from a state that is imported on all its nodes.
     imported: bool,
 }
@@ -34,10 +34,10 @@ struct Known {
 /// The operator's state.
 #[derive(Debug, Default)]
 pub(crate) struct Operator {
-    groups: BTreeMap<GroupId, Known>,
-    asked: Vec<Asked>,
+    groups: BTreeMap<GroupId, GroupRecord>,
+    pending: Vec<PendingRequest>,
     /// A violation that the operator has observed.
-    broken: Option<String>,
+    violation: Option<String>,
 }
 
 impl Operator {
@@ -49,12 +49,12 @@ impl Operator {
         rng.pick(&self.groups())
     }
 
-    pub(crate) fn waits(&self) -> bool {
-        self.asked.iter().any(|asked| !asked.is_patient())
+    pub(crate) fn has_pending_request(&self) -> bool {
+        self.pending.iter().any(|pending| !pending.may_wait_forever())
     }
 
     pub(crate) fn has_group(&self, node: usize, group: GroupId) -> bool {
-        self.groups.get(&group).is_some_and(|known| known.hosts.contains_key(&node))
+        self.groups.get(&group).is_some_and(|record| record.hosts.contains_key(&node))
     }
 }
 
@@ -68,19 +68,19 @@ impl World {
         let (bytes_max, wait) = (self.rng.below(5_000) as usize, self.rng.chance(50));
         let (reply, receiver) = oneshot::channel();
         let mail = Mail::Entries { group, first, last: LogIndex(u64::MAX), bytes_max, wait, reply };
-        self.ask(node, mail, Waits::Entries { group, first, wait, receiver });
+        self.send_operator_request(node, mail, Expected::Entries { group, first, wait, receiver });
     }
 
     /// Performs a random operator action and schedules the next one.
     pub(crate) fn operate(&mut self) {
         if let Some(group) = self.operator.any_group(&mut self.rng) {
             self.read_log(group);
-            if !self.stormy || self.rng.chance(20) {
+            if !self.in_storm || self.rng.chance(20) {
                 // Retry the creation of replicas that was rejected or lost.
-                (0..self.nodes.len()).for_each(|node| self.furnish_with(node, group));
+                (0..self.nodes.len()).for_each(|node| self.ensure_replica(node, group));
             }
             let repairs = self.repair(group);
-            if self.stormy && !repairs {
+            if self.in_storm && !repairs {
                 match self.rng.below(100) {
                     0..20 => self.transfer(group),
                     20..30 => {
@@ -89,13 +89,13 @@ impl World {
                     }
                     30..36
                         if self.operator.groups.len() < GROUPS_MAX
-                            && self.nodes.iter().all(|node| !node.lost && !node.rotten) =>
+                            && self.nodes.iter().all(|node| !node.lost && !node.corrupted) =>
                     {
-                        self.found_group();
-                        (0..self.nodes.len()).for_each(|node| self.furnish(node));
+                        self.define_group();
+                        (0..self.nodes.len()).for_each(|node| self.ensure_replicas(node));
                     }
                     36..52 => self.remove_leftover(group),
-                    52..62 => self.revive(group),
+                    52..62 => self.recreate_removed(group),
                     _ => self.change(group),
                 }
             }
@@ -113,12 +113,12 @@ impl World {
     pub(crate) fn transfer_to(&mut self, group: GroupId, node: usize, to: usize) {
         let to = self.nodes[to].id;
         let (reply, receiver) = oneshot::channel();
-        self.tell(|_| format!("group {group}: the leader at node {} is asked to hand over to node {to}", node + 1));
-        self.ask(node, Mail::TransferLeadership { group, to, reply }, Waits::Transfer(receiver));
+        self.log(|_| format!("group {group}: the leader at node {} is asked to hand over to node {to}", node + 1));
+        self.send_operator_request(node, Mail::TransferLeadership { group, to, reply }, Expected::Transfer(receiver));
     }
 
     pub(crate) fn campaign(&mut self, node: usize, group: GroupId) {
         let (reply, receiver) = oneshot::channel();
-        self.ask(node, Mail::Campaign { group, reply }, Waits::Campaign(receiver));
+        self.send_operator_request(node, Mail::Campaign { group, reply }, Expected::Campaign(receiver));
     }
 }

@@ -1,8 +1,8 @@
 //! The operator creates groups, and creates, imports, restarts and removes their replicas.
 
 use crate::node::SimNode;
-use crate::workload::operator::Known;
-use crate::workload::operator::requests::Waits;
+use crate::workload::operator::GroupRecord;
+use crate::workload::operator::requests::Expected;
 use crate::world::World;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term};
 use raftyard_runtime::group::{GroupConfig, Joining};
@@ -16,24 +16,24 @@ const IMPORTED_AT: LogPosition = LogPosition { index: LogIndex(5), term: Term(2)
 
 impl World {
     /// Defines the initial groups.
-    pub(crate) fn found_groups(&mut self) {
+    pub(crate) fn define_groups(&mut self) {
         for _ in 0..self.shape.groups {
-            self.found_group();
+            self.define_group();
         }
     }
 
-    pub(super) fn found_group(&mut self) {
+    pub(super) fn define_group(&mut self) {
         let group = GroupId(self.operator.groups.len() as u64 + 1);
         let nodes = self.shape.nodes;
         let members: Vec<Member> =
             (1..=nodes as u64).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
         let hosts = members.iter().map(|member| (member.node.0 as usize - 1, member.replica)).collect();
         let preferred_leader = Some(NodeId(group.0 % nodes as u64 + 1));
-        let configuration = Configuration::new(members).expect("one replica a node");
+        let configuration = Configuration::new(members).expect("one replica per node");
         let first = GroupConfig { group, configuration, preferred_leader };
-        let (next_replica, gone, imported) = (nodes as u64 + 1, Vec::new(), self.rng.chance(20));
-        self.operator.groups.insert(group, Known { first, next_replica, hosts, gone, imported });
-        self.tell(|_| format!("group {group} is founded"));
+        let (next_replica, removed_replicas, imported) = (nodes as u64 + 1, Vec::new(), self.rng.chance(20));
+        self.operator.groups.insert(group, GroupRecord { first, next_replica, hosts, removed_replicas, imported });
+        self.log(|_| format!("group {group} is founded"));
         // No replica has made a promise to a leader yet, so nothing prevents concurrent elections.
         if self.rng.chance(25) {
             self.race(group, Duration::from_millis(5));
@@ -41,43 +41,43 @@ impl World {
     }
 
     /// Restarts a failed group on a node.
-    pub(crate) fn revive_failed(&mut self, node: usize, group: GroupId) {
+    pub(crate) fn restart_failed_group(&mut self, node: usize, group: GroupId) {
         let (reply, receiver) = oneshot::channel();
-        self.ask(node, Mail::Restart { group, reply }, Waits::Restart { group, receiver });
+        self.send_operator_request(node, Mail::Restart { group, reply }, Expected::Restart { group, receiver });
     }
 
     /// Creates every replica that a node should have and lacks.
-    pub(crate) fn furnish(&mut self, node: usize) {
+    pub(crate) fn ensure_replicas(&mut self, node: usize) {
         for group in self.operator.groups() {
-            self.furnish_with(node, group);
+            self.ensure_replica(node, group);
         }
     }
 
-    pub(super) fn furnish_with(&mut self, node: usize, group: GroupId) {
-        let known = &self.operator.groups[&group];
-        let Some(&replica) = known.hosts.get(&node) else { return };
-        let first = known.first.configuration.member_index(replica).is_some();
-        if known.imported && first && self.nodes[node].lost {
+    pub(super) fn ensure_replica(&mut self, node: usize, group: GroupId) {
+        let record = &self.operator.groups[&group];
+        let Some(&replica) = record.hosts.get(&node) else { return };
+        let first = record.first.configuration.member_index(replica).is_some();
+        if record.imported && first && self.nodes[node].lost {
             // The state must not be imported twice. After a disk loss, the other members repair the replica.
             return;
         }
         let Some(core) = &self.nodes[node].core else { return };
         if let Some(raft) = core.replica(group) {
-            if known.imported && first && raft.replica() == replica && raft.configuration().is_empty() {
+            if record.imported && first && raft.replica() == replica && raft.configuration().is_empty() {
                 self.import(node, group);
             }
             return;
         }
         let (reply, receiver) = oneshot::channel();
-        let mail = if first && !known.imported {
-            Mail::CreateGroup { config: known.first.clone(), reply }
-        } else if first && !self.nodes[node].rotten {
-            let identity = GroupIdentity::imported(&known.first.configuration, IMPORTED_AT, 0);
+        let mail = if first && !record.imported {
+            Mail::CreateGroup { config: record.first.clone(), reply }
+        } else if first && !self.nodes[node].corrupted {
+            let identity = GroupIdentity::imported(&record.first.configuration, IMPORTED_AT, 0);
             Mail::JoinToImport { joining: Joining { group, replica }, identity, reply }
         } else {
             Mail::JoinGroup { joining: Joining { group, replica }, reply }
         };
-        self.ask(node, mail, Waits::Create(receiver));
+        self.send_operator_request(node, mail, Expected::Create(receiver));
     }
 
     /// Sends an import step to a replica that has no members yet. The imported state is empty but has a nonzero log position.
@@ -91,7 +91,11 @@ impl World {
 
     pub(super) fn import_on(&mut self, node: usize, group: GroupId, step: ImportStep) {
         let (reply, receiver) = oneshot::channel();
-        self.ask(node, Mail::Import { group, number: group.0, step, reply }, Waits::Import { group, receiver });
+        self.send_operator_request(
+            node,
+            Mail::Import { group, number: group.0, step, reply },
+            Expected::Import { group, receiver },
+        );
     }
 
     /// Removes a replica that is no longer a member from its node, which can then host a new replica.
@@ -108,35 +112,39 @@ impl World {
             .collect();
         if let Some(node) = self.rng.pick(&left) {
             let (reply, receiver) = oneshot::channel();
-            self.tell(|_| format!("node {} is told to remove its replica of group {group}", node + 1));
+            self.log(|_| format!("node {} is told to remove its replica of group {group}", node + 1));
             self.expect_removal(node, group);
-            self.ask(node, Mail::RemoveGroup { group, anyway: false, reply }, Waits::Remove { group, receiver });
+            self.send_operator_request(
+                node,
+                Mail::RemoveGroup { group, anyway: false, reply },
+                Expected::Remove { group, receiver },
+            );
         }
     }
 
     /// Notes that a node is about to be asked to remove its replica of a group.
     pub(crate) fn expect_removal(&mut self, node: usize, group: GroupId) {
-        self.checks.leaves(node, group);
-        self.nodes[node].machines.look().removing.insert(group);
+        self.checks.removal_requested(node, group);
+        self.nodes[node].machines.lock().removing.insert(group);
     }
 
     /// Checks that a node that has just confirmed the removal of a replica has destroyed its state machine.
     pub(crate) fn check_destroyed(&mut self, node: usize, group: GroupId) -> Result<(), String> {
-        let SimNode { id, machines, rotten, lost, .. } = &self.nodes[node];
+        let SimNode { id, machines, corrupted, lost, .. } = &self.nodes[node];
         // A witness has no state machine, and a replica that its disk lost may have none.
-        if machines.look().destroyed.remove(&group) || self.shape.is_witness(*id, group) || *rotten || *lost {
+        if machines.lock().destroyed.remove(&group) || self.shape.is_witness(*id, group) || *corrupted || *lost {
             return Ok(());
         }
         Err(format!("node {id} group {group}: the replica was removed, but its state machine was not destroyed"))
     }
 
-    pub(super) fn removed(&mut self, node: usize, group: GroupId) {
-        self.operator.broken = self.check_destroyed(node, group).err().or(self.operator.broken.take());
-        self.hits.hit("group removed");
-        if let Some(known) = self.operator.groups.get_mut(&group)
-            && let Some(replica) = known.hosts.remove(&node)
+    pub(super) fn handle_removal(&mut self, node: usize, group: GroupId) {
+        self.operator.violation = self.check_destroyed(node, group).err().or(self.operator.violation.take());
+        self.coverage.record("group removed");
+        if let Some(record) = self.operator.groups.get_mut(&group)
+            && let Some(replica) = record.hosts.remove(&node)
         {
-            known.gone.push((node, replica));
+            record.removed_replicas.push((node, replica));
             self.checks.removed(node, group, replica);
             self.nodes[node].machines.delete(group);
             self.nodes[node].deleted = true;
@@ -144,14 +152,15 @@ impl World {
     }
 
     /// Tries to create a removed replica again.
-    pub(super) fn revive(&mut self, group: GroupId) {
-        let gone = self.operator.groups.get(&group).map(|known| known.gone.clone()).unwrap_or_default();
-        let Some((node, replica)) = self.rng.pick(&gone) else { return };
+    pub(super) fn recreate_removed(&mut self, group: GroupId) {
+        let removed_replicas =
+            self.operator.groups.get(&group).map(|record| record.removed_replicas.clone()).unwrap_or_default();
+        let Some((node, replica)) = self.rng.pick(&removed_replicas) else { return };
         if self.nodes[node].lost || self.operator.has_group(node, group) {
             return;
         }
         let (reply, receiver) = oneshot::channel();
         let mail = Mail::JoinGroup { joining: Joining { group, replica }, reply };
-        self.ask(node, mail, Waits::Revive { group, replica, receiver });
+        self.send_operator_request(node, mail, Expected::Recreate { group, replica, receiver });
     }
 }

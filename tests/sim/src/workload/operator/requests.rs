@@ -12,7 +12,7 @@ use raftyard_runtime::mail::{
 use std::time::Duration;
 
 #[derive(Debug)]
-pub(super) enum Waits {
+pub(super) enum Expected {
     Create(oneshot::Receiver<Result<(), CreateGroupError>>),
     Import {
         group: GroupId,
@@ -20,7 +20,7 @@ pub(super) enum Waits {
     },
     Change {
         joint: bool,
-        leaves: bool,
+        removes_leader: bool,
         receiver: ChangeReceiver,
     },
     Transfer(oneshot::Receiver<Result<(), TransferError>>),
@@ -41,7 +41,7 @@ pub(super) enum Waits {
         receiver: oneshot::Receiver<Result<Vec<LogEntry>, EntriesError>>,
     },
     /// An attempt to create a removed replica again, which must be rejected.
-    Revive {
+    Recreate {
         group: GroupId,
         replica: ReplicaId,
         receiver: oneshot::Receiver<Result<(), CreateGroupError>>,
@@ -49,127 +49,128 @@ pub(super) enum Waits {
 }
 
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct PendingRequest {
     node: usize,
     at: Instant,
-    pub(super) waits: Waits,
+    pub(super) expected: Expected,
 }
 
-impl Asked {
-    pub(super) fn is_patient(&self) -> bool {
-        matches!(self.waits, Waits::Entries { wait: true, .. })
+impl PendingRequest {
+    pub(super) fn may_wait_forever(&self) -> bool {
+        matches!(self.expected, Expected::Entries { wait: true, .. })
     }
 }
 
 impl World {
-    pub(super) fn ask(&mut self, node: usize, mail: Mail, waits: Waits) {
+    pub(super) fn send_operator_request(&mut self, node: usize, mail: Mail, expected: Expected) {
         self.mail(node, mail);
-        self.operator.asked.push(Asked { node, at: self.now, waits });
+        self.operator.pending.push(PendingRequest { node, at: self.now, expected });
     }
 
     /// Collects the responses to the operator's requests.
     pub(crate) fn collect_operator(&mut self) -> Result<(), String> {
-        let mut asked = std::mem::take(&mut self.operator.asked);
-        let mut late = Ok(());
-        asked.retain(|asked| {
-            let waits = !self.operator_answered(asked);
-            if waits && !asked.is_patient() && self.is_overdue(asked.node, asked.at) {
-                late = Err(format!("the operator waits at node {} for {:?}", asked.node + 1, asked.waits));
+        let mut pending = std::mem::take(&mut self.operator.pending);
+        let mut overdue = Ok(());
+        pending.retain(|pending| {
+            let is_pending = !self.handle_operator_response(pending);
+            if is_pending && !pending.may_wait_forever() && self.is_overdue(pending.node, pending.at) {
+                overdue = Err(format!("the operator waits at node {} for {:?}", pending.node + 1, pending.expected));
             }
-            waits
+            is_pending
         });
-        self.operator.asked.extend(asked);
-        self.operator.broken.take().map_or(late, Err)
+        self.operator.pending.extend(pending);
+        self.operator.violation.take().map_or(overdue, Err)
     }
 
-    fn operator_answered(&mut self, asked: &Asked) -> bool {
-        let node = asked.node + 1;
-        match &asked.waits {
-            Waits::Create(receiver) => match receiver.try_recv() {
+    fn handle_operator_response(&mut self, pending: &PendingRequest) -> bool {
+        let node = pending.node + 1;
+        match &pending.expected {
+            Expected::Create(receiver) => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
-                Ok(Ok(())) => self.hits.hit("group created"),
-                Ok(Err(error)) => self.tell(|_| format!("node {node} creates no replica: {error}")),
+                Ok(Ok(())) => self.coverage.record("group created"),
+                Ok(Err(error)) => self.log(|_| format!("node {node} creates no replica: {error}")),
                 Err(_) => {}
             },
-            Waits::Import { group, receiver } => match receiver.try_recv() {
+            Expected::Import { group, receiver } => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
-                Ok(Ok(true)) => self.hits.hit("group imported"),
-                Ok(Err(error)) => self.tell(|_| format!("node {node} takes no state: {error}")),
+                Ok(Ok(true)) => self.coverage.record("group imported"),
+                Ok(Err(error)) => self.log(|_| format!("node {node} takes no state: {error}")),
                 // After the storm, complete a started import before it expires.
-                Ok(Ok(false)) if !self.stormy => self.import_on(asked.node, *group, ImportStep::End),
+                Ok(Ok(false)) if !self.in_storm => self.import_on(pending.node, *group, ImportStep::End),
                 Ok(Ok(false)) | Err(_) => {}
             },
-            Waits::Change { joint, leaves, receiver } => match receiver.try_recv() {
+            Expected::Change { joint, removes_leader, receiver } => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
                 Ok(Ok(changed)) => {
-                    self.tell(|_| format!("members changed at node {node}, index {}", changed.index));
-                    self.hits.hit("members changed");
-                    self.lose_change_soon(asked.node, changed.index);
+                    self.log(|_| format!("members changed at node {node}, index {}", changed.index));
+                    self.coverage.record("members changed");
+                    self.lose_change_soon(pending.node, changed.index);
                     if matches!(receiver, ChangeReceiver::Conditional(_)) {
-                        self.hits.hit("conditional change");
+                        self.coverage.record("conditional change");
                     }
                     if *joint {
-                        self.hits.hit("joint change");
+                        self.coverage.record("joint change");
                     }
-                    if *leaves {
-                        self.hits.hit("leader removed");
+                    if *removes_leader {
+                        self.coverage.record("leader removed");
                     }
                 }
-                Ok(Err(why)) => {
-                    self.tell(|_| format!("members did not change at node {node}: {why}"));
-                    self.hits.hit("change refused");
+                Ok(Err(reason)) => {
+                    self.log(|_| format!("members did not change at node {node}: {reason}"));
+                    self.coverage.record("change refused");
                 }
                 Err(oneshot::TryRecvError::Disconnected) => {}
             },
-            Waits::Transfer(receiver) => match receiver.try_recv() {
+            Expected::Transfer(receiver) => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
-                Ok(Ok(())) => self.hits.hit("leadership transferred"),
-                Ok(Err(_)) => self.hits.hit("transfer failed"),
+                Ok(Ok(())) => self.coverage.record("leadership transferred"),
+                Ok(Err(_)) => self.coverage.record("transfer failed"),
                 Err(oneshot::TryRecvError::Disconnected) => {}
             },
-            Waits::Campaign(receiver) => match receiver.try_recv() {
+            Expected::Campaign(receiver) => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
-                Ok(Ok(())) => self.hits.hit("campaign"),
+                Ok(Ok(())) => self.coverage.record("campaign"),
                 _ => {}
             },
-            Waits::Remove { group, receiver } => match receiver.try_recv() {
+            Expected::Remove { group, receiver } => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
-                Ok(Ok(())) => self.removed(asked.node, *group),
+                Ok(Ok(())) => self.handle_removal(pending.node, *group),
                 _ => {}
             },
-            Waits::Restart { group, receiver } => match receiver.try_recv() {
+            Expected::Restart { group, receiver } => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
                 Ok(Ok(())) => {
-                    self.tell(|_| format!("node {node}: group {group} is open again"));
-                    self.hits.hit("failed group restarted");
-                    self.nodes[asked.node].ailing.remove(group);
+                    self.log(|_| format!("node {node}: group {group} is open again"));
+                    self.coverage.record("failed group restarted");
+                    self.nodes[pending.node].failed_groups.remove(group);
                 }
                 // The restart failed or the request was dropped, so restart the whole node.
-                answer => {
-                    self.tell(|_| format!("node {node}: group {group} is not restarted: {answer:?}"));
-                    let SimNode { life, ailing, .. } = &self.nodes[asked.node];
-                    if ailing.contains(group) {
-                        let (node, life) = (asked.node, *life);
-                        self.after(Duration::from_millis(50), Event::Service { node, life });
+                response => {
+                    self.log(|_| format!("node {node}: group {group} is not restarted: {response:?}"));
+                    let SimNode { incarnation, failed_groups, .. } = &self.nodes[pending.node];
+                    if failed_groups.contains(group) {
+                        let (node, incarnation) = (pending.node, *incarnation);
+                        self.after(Duration::from_millis(50), Event::Kill { node, incarnation });
                     }
                 }
             },
-            Waits::Entries { group, first, receiver, .. } => match receiver.try_recv() {
+            Expected::Entries { group, first, receiver, .. } => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
                 Ok(Ok(entries)) => {
-                    self.hits.hit_often("entry read by a program", entries.len() as u64);
+                    self.coverage.record_many("entry read by a program", entries.len() as u64);
                     let read = self.checks.read(*group, *first, &entries);
-                    self.operator.broken = read.err().or(self.operator.broken.take());
+                    self.operator.violation = read.err().or(self.operator.violation.take());
                 }
                 _ => {}
             },
-            Waits::Revive { group, replica, receiver } => match receiver.try_recv() {
+            Expected::Recreate { group, replica, receiver } => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
                 Ok(Ok(())) => {
-                    let what = format!("node {node}: replica {replica} of group {group} was removed and came back");
-                    self.operator.broken = Some(what);
+                    let what =
+                        format!("node {node}: replica {replica} of group {group} was removed, but was created again");
+                    self.operator.violation = Some(what);
                 }
-                Ok(Err(CreateGroupError::Removed { .. })) => self.hits.hit("removed replica refused"),
+                Ok(Err(CreateGroupError::Removed { .. })) => self.coverage.record("removed replica refused"),
                 _ => {}
             },
         }
