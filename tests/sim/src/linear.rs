@@ -259,7 +259,7 @@ impl fmt::Display for Violation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard_testkit::Rng;
+    use crate::rng::Rng;
 
     /// Parses a history. `w1+` starts a write of 1, `w1.` acknowledges it, and `w1!` rejects it. `ra+` starts a read called a,
     /// and `ra=1` or `ra=-` completes it.
@@ -280,7 +280,7 @@ mod tests {
                     open.insert(name.to_owned(), history.begin(now, client, 1, Op::Read(None)));
                 }
                 (".", _) => history.written(now, open[name]),
-                ("!", _) => history.rejected(now, open[name]),
+                ("!", _) => history.refused(now, open[name]),
                 ("=-", _) => history.read(now, open[name], None),
                 (found, _) => history.read(now, open[name], Some(found[1..].parse().expect("a number"))),
             }
@@ -380,9 +380,9 @@ mod tests {
                     next_write += u64::from(write);
                     open.push(history.begin(0, 0, 1, op));
                 } else if !open.is_empty() {
-                    let id = open.remove(rng.index(open.len()));
+                    let id = open.remove(rng.below(open.len() as u64) as usize);
                     match history.recorded[id.0].op {
-                        Op::Write(_) if rng.chance(10) => history.rejected(0, id),
+                        Op::Write(_) if rng.chance(10) => history.refused(0, id),
                         Op::Write(_) => history.written(0, id),
                         Op::Read(_) => {
                             let found = rng.below(writes + 1);
