@@ -60,6 +60,13 @@ pub struct Exported {
     pub piece: Option<Bytes>,
 }
 
+impl Exported {
+    /// Pass this as the `number` of [`Mail::Export`] to start an export again after it was
+    /// [interrupted](SnapshotError::Interrupted). A move between cores interrupts an ordinary export, but waits for an
+    /// export that was started with this number.
+    pub const RESTART: u64 = u64::MAX;
+}
+
 /// A step in the import of a replica's initial state.
 #[derive(Clone, Debug)]
 pub enum ImportStep {

@@ -2,18 +2,22 @@
 
 use super::config::CoreConfig;
 use super::counters::Counters;
+use super::ids::MULTIPLEXER;
 use super::jobs::Jobs;
 use super::port::Output;
-use super::snapshot::exporting::Imports;
 use super::tracer::Tracer;
 use crate::event::Event;
 use crate::group::StateMachineFactory;
-use crate::mail::{Answer, Unavailable};
-use crate::pace::Smoothed;
+use crate::mail::{Answer, Limit, Overload, Unavailable};
+use crate::pace::{Smoothed, retry_after};
 use crate::repeats::Repeats;
 use raftyard_raft::{Instant, Settings};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
+
+/// The default stall timeout, unless the election timeout is longer.
+const STALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 
 /// The lifecycle phase of a core, which determines the work that it still accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +56,8 @@ pub(super) struct Context {
     pub(super) refusals: Repeats,
     pub(super) outputs: VecDeque<Output>,
     pub(super) jobs: Jobs,
-    pub(super) imports: Imports,
+    /// `None` selects the default.
+    pub(super) stall_timeout: Option<Duration>,
     pub(super) tracer: Option<Box<Tracer>>,
 }
 
@@ -73,7 +78,7 @@ impl Context {
             complaints: Repeats::default(),
             refusals: Repeats::default(),
             outputs: VecDeque::new(),
-            imports: Imports::default(),
+            stall_timeout: None,
             tracer: None,
         }
     }
@@ -81,6 +86,11 @@ impl Context {
     /// Whether groups use engines, which run outside the core.
     pub(super) fn has_engines(&self) -> bool {
         self.machines.apply_threads().is_some()
+    }
+
+    /// How long work may wait for a state machine before its replica counts as stalled.
+    pub(super) fn stall_timeout(&self) -> Duration {
+        self.stall_timeout.unwrap_or(STALL_TIMEOUT_DEFAULT.max(self.settings.election_timeout_max))
     }
 
     pub(super) fn answer(&mut self, answer: Answer) {
@@ -98,5 +108,38 @@ impl Context {
 
     pub(super) fn report(&mut self, event: Event) {
         self.outputs.push_back(Output::Event(event));
+    }
+
+    /// The error for a limit that was reached. It suggests retrying after the current proposal latency, because by then the core
+    /// will have processed about as much work as is queued now.
+    pub(super) fn overload(&self, limit: Limit) -> Overload {
+        Overload { limit, retry_after: retry_after(self.answer_time.0) }
+    }
+
+    /// Records the latency of completed proposals. `expires` is the deadline of the oldest of them.
+    pub(super) fn note_answered(&mut self, expires: Instant) {
+        let taken = Instant(expires.0.saturating_sub(self.config.proposal_timeout.as_nanos() as u64));
+        self.answer_time.add(self.now.since(taken));
+    }
+
+    pub(super) fn is_multiplexer(&self) -> bool {
+        self.config.core == MULTIPLEXER
+    }
+
+    /// Whether this core has stopped permanently. After its log fails, the first core still multiplexes for the other cores.
+    pub(super) fn is_over(&self) -> bool {
+        match self.phase {
+            Phase::Running | Phase::Stopping => false,
+            Phase::Failed => self.failed_closing || !(self.is_multiplexer() && self.config.cores > 1),
+            Phase::Closing => true,
+        }
+    }
+
+    /// When the next heartbeat is due: on all cores of a node at the same moment, and on the first core a little later,
+    /// when the others have submitted theirs.
+    pub(super) fn heartbeat_after(&self, now: Instant) -> Instant {
+        let interval = u64::try_from(self.config.heartbeat_interval.as_nanos()).unwrap_or(u64::MAX).max(1);
+        let late = if self.is_multiplexer() && self.config.cores > 1 { interval / 16 } else { 0 };
+        Instant((now.0.saturating_sub(late) / interval + 1).saturating_mul(interval).saturating_add(late))
     }
 }

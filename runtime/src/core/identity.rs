@@ -12,12 +12,17 @@
 //! A replica that was created for an import never adopts an identity. Otherwise the import could report success although
 //! the replica holds other data.
 
-use super::host::Host;
+use super::context::Context;
+use super::group::Groups;
 use super::ids::Slot;
+use super::liveness::replicas::Replicas;
 use super::machine::MachineFailed;
+use super::operations::failure::fail_replica;
+use super::operations::identity::set_identity;
+use super::transport::Links;
 use crate::identity::GroupIdentity;
 use raftyard_raft::{Body, GroupId, Instant, LogIndex, LogPosition, Message, NodeId, ReplicaId};
-use raftyard_storage::wal::StateChange;
+use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
 
 /// For how many election timeouts a leader of another history must claim a replica before the replica stops. A leader
@@ -41,18 +46,26 @@ struct Conflict {
     foreign: Vec<ReplicaId>,
 }
 
+/// The state that a conflict borrows. A replica either records another identity, or stops and resigns.
+pub(in crate::core) struct IdentityView<'a> {
+    pub(in crate::core) cx: &'a mut Context,
+    pub(in crate::core) replicas: &'a mut Replicas,
+    pub(in crate::core) wal: &'a mut Wal,
+    pub(in crate::core) links: &'a mut Links,
+}
+
 impl Conflicts {
     /// Decides whether a replica may act on a message whose sender has another identity. Stops the replica if it is the outlier
     /// in its group.
     #[cold]
     pub(super) fn admit(
         &mut self,
-        host: &mut Host,
+        view: &mut IdentityView<'_>,
         slot: Slot,
         (node, identity): (NodeId, GroupIdentity),
         message: &Message<'_>,
     ) -> bool {
-        let held = &host.groups[slot];
+        let held = &view.replicas[slot];
         let from_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. });
         let is_request =
             from_leader || matches!(message.body, Body::PreVote { .. } | Body::Vote { .. } | Body::TimeoutNow { .. });
@@ -65,25 +78,32 @@ impl Conflicts {
             let must_adopt = from_leader && message.term >= held.raft.term();
             // A replica from an earlier release already has entries, and can store the identity with a later message.
             let can_wait = held.raft.last() != LogPosition::default();
-            return !must_adopt || host.set_identity(slot, identity, false) || can_wait;
+            return !must_adopt || set_identity(view.replicas, view.wal, slot, identity, false) || can_wait;
         }
         if !held.identity.conflicts_with(identity) {
             return true;
         }
-        host.cx.counters.messages_refused += 1;
+        view.cx.counters.messages_refused += 1;
         // A message for an earlier replica on this node comes from the history that this replica has replaced.
         if held.runs()
             && message.to >= held.raft.replica()
-            && let Some(cause) = self.note(host, slot, node, message)
+            && let Some(cause) = self.note(view.cx, view.replicas, slot, node, message)
         {
-            host.stop_odd_replica(slot, identity, &cause);
+            stop_odd_replica(view.cx, view.replicas, view.links, slot, identity, &cause);
         }
         false
     }
 
     /// Records a conflicting message. Returns the evidence if this replica is the outlier.
-    fn note(&mut self, host: &Host, slot: Slot, node: NodeId, message: &Message<'_>) -> Option<String> {
-        let (raft, now) = (&host.groups[slot].raft, host.cx.now);
+    fn note(
+        &mut self,
+        cx: &Context,
+        replicas: &Groups,
+        slot: Slot,
+        node: NodeId,
+        message: &Message<'_>,
+    ) -> Option<String> {
+        let (raft, now) = (&replicas[slot].raft, cx.now);
         let conflict = self.by_replica.entry((raft.group(), raft.replica())).or_insert_with(|| {
             tracing::error!(
                 group = %raft.group(), %node,
@@ -101,7 +121,7 @@ impl Conflicts {
         match message.body {
             Body::Append { .. } | Body::Heartbeat { .. } => {
                 let claimed_for = now.since(*conflict.claimed_since.get_or_insert(now));
-                let is_clear = claimed_for >= host.cx.settings.election_timeout_max * CLAIM_TIMEOUTS;
+                let is_clear = claimed_for >= cx.settings.election_timeout_max * CLAIM_TIMEOUTS;
                 is_clear.then(|| format!("its leader on node {node}"))
             }
             // A candidate with an empty log may still adopt this replica's identity.
@@ -119,45 +139,28 @@ impl Conflicts {
     }
 
     /// Forgets the conflicts that have ended.
-    pub(super) fn expire(&mut self, host: &Host) {
-        let kept_for = host.cx.settings.election_timeout_max * FORGET_TIMEOUTS;
-        self.by_replica.retain(|_, conflict| host.cx.now.since(conflict.last_seen) < kept_for);
+    pub(super) fn expire(&mut self, cx: &Context) {
+        let kept_for = cx.settings.election_timeout_max * FORGET_TIMEOUTS;
+        self.by_replica.retain(|_, conflict| cx.now.since(conflict.last_seen) < kept_for);
     }
 }
 
-impl Host {
-    /// Records a new identity of a replica. The record precedes all entries and snapshots that the replica accepts under
-    /// that identity. Returns false, and changes nothing, if the record cannot be written now.
-    pub(super) fn set_identity(&mut self, slot: Slot, identity: GroupIdentity, imports: bool) -> bool {
-        let held = &mut self.groups[slot];
-        // The log of the destination core already has the old identity of a replica that is moving.
-        if held.departs || !self.log.wal.has_room_for(0) {
-            return false;
-        }
-        (held.identity, held.imports) = (identity, imports);
-        let change = StateChange { identity: Some(identity.stored(imports)), ..StateChange::default() };
-        let seq = self.log.wal.record_state(held.raft.group(), held.raft.replica(), change);
-        self.note_recorded(slot, seq, 0);
-        true
-    }
-
-    /// The payload that carries a group's identity in a frame other than a batch of messages. Older releases ignore it.
-    pub(super) fn identity_payload(&self, group: GroupId) -> Vec<u8> {
-        let identity = self.groups.index.get(&group).map(|&slot| self.groups[slot].identity);
-        let identity = identity.filter(|identity| identity.is_known() && self.links.uses(7));
-        identity.map_or_else(Vec::new, |identity| identity.to_bytes().into())
-    }
-
-    fn stop_odd_replica(&mut self, slot: Slot, other: GroupIdentity, cause: &str) {
-        let own = self.groups[slot].identity;
-        let reason = format!(
-            "this replica has stopped because it belongs to another history of the group: its group identity (a hash \
-             of the initial members and state) is {own}, but the identity of {cause} is {other}. Either this replica \
-             is left over from an earlier group with this id, or the replicas were created with different members or \
-             imported from different files. Remove this replica with remove_group_anyway, which deletes its data. Then \
-             add this node to the group again with join_group and a new replica id. If the other members have no \
-             majority, remove the group on all nodes and create or import it again with new replica ids"
-        );
-        self.fail_replica(slot, MachineFailed { reason, at: Some(LogIndex(0)) });
-    }
+fn stop_odd_replica(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    links: &mut Links,
+    slot: Slot,
+    other: GroupIdentity,
+    cause: &str,
+) {
+    let own = replicas[slot].identity;
+    let reason = format!(
+        "this replica has stopped because it belongs to another history of the group: its group identity (a hash \
+         of the initial members and state) is {own}, but the identity of {cause} is {other}. Either this replica \
+         is left over from an earlier group with this id, or the replicas were created with different members or \
+         imported from different files. Remove this replica with remove_group_anyway, which deletes its data. Then \
+         add this node to the group again with join_group and a new replica id. If the other members have no \
+         majority, remove the group on all nodes and create or import it again with new replica ids"
+    );
+    fail_replica(cx, replicas, links, slot, MachineFailed { reason, at: Some(LogIndex(0)) });
 }

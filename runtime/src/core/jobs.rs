@@ -150,6 +150,14 @@ impl Jobs {
         self.0.borrow().count == 0
     }
 
+    /// Closes an engine, after its earlier jobs.
+    pub(super) fn close_engine(&self, group: GroupId, cell: EngineCell) {
+        self.give(Lane::of(group), move || {
+            drop(cell.open().take());
+            Outcome::Stirred
+        });
+    }
+
     /// Drops a value that belongs to an engine. That may be slow, so it runs as a job.
     pub(super) fn discard(&self, group: GroupId, what: impl Send + 'static) {
         self.give(Lane::of(group), move || {

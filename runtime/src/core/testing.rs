@@ -4,18 +4,20 @@
 pub(super) mod machine;
 pub(super) mod network;
 
+use super::admission::proposals::{ProposeReply, take_proposal};
 use super::config::CoreConfig;
 use super::context::Context;
-use super::group::Groups;
+use super::group::life::{Life, MoveStep};
 use super::group::replica::Replica;
 use super::host::Host;
 use super::ids::Slot;
-use super::liveness::Heartbeats;
-use super::log::Log;
+use super::lifecycle::creation::restore_replica;
+use super::liveness::replicas::{Outcome, Synced};
 use super::machine::{Contained, Machine, OpenedMachine};
 use super::port::Output;
-use super::transport::Links;
 use crate::group::Responses;
+use crate::mail::Unknown;
+use bytes::Bytes;
 use machine::Memory;
 use raftyard_raft::{Body, Configuration, GroupId, Instant, Member, Message, NodeId, ReplicaId, Role, Sender, Term};
 use raftyard_storage::io::WalId;
@@ -33,7 +35,8 @@ pub(in crate::core) fn is_awaited<T>(answer: &oneshot::Receiver<T>) -> bool {
 
 /// The first core of node 1, with nodes 2 and 3 as its peers.
 pub(in crate::core) struct TestHost {
-    host: Host,
+    /// Named directly where a call borrows several parts.
+    pub(in crate::core) parts: Host,
     disk: SimDisk,
 }
 
@@ -41,13 +44,13 @@ impl Deref for TestHost {
     type Target = Host;
 
     fn deref(&self) -> &Host {
-        &self.host
+        &self.parts
     }
 }
 
 impl DerefMut for TestHost {
     fn deref_mut(&mut self) -> &mut Host {
-        &mut self.host
+        &mut self.parts
     }
 }
 
@@ -61,17 +64,10 @@ impl TestHost {
         adjust(&mut config);
         let (mut disk, now) = (SimDisk::new(), Instant(1_000_000_000));
         let wal = WalConfig { initialised: false, ..WalConfig::new(WalId(0)).with_segment_bytes(1 << 20) };
-        let (wal, _) = Wal::open(&mut disk, wal, 7).expect("the log opens on a healthy disk");
-        let mut host = Host {
-            groups: Groups::default(),
-            log: Log::new(wal, now),
-            links: Links::new(&config, &[], Default::default()),
-            heartbeats: Heartbeats::new(config.boot, now),
-            watch: Default::default(),
-            cx: Context::new(config, Arc::new(|_| Memory::default()), 11, now),
-        };
+        let (wal, recovered) = Wal::open(&mut disk, wal, 7).expect("the log opens on a healthy disk");
+        let mut host = Host::new(Context::new(config, Arc::new(|_| Memory::default()), 11, now), wal, &recovered);
         host.links.dial_all(now, &mut VecDeque::new());
-        TestHost { host, disk }
+        TestHost { parts: host, disk }
     }
 
     pub(in crate::core) fn pass(&mut self, duration: Duration) -> Instant {
@@ -92,9 +88,9 @@ impl TestHost {
         self.log.wal.record_creation(GroupId(group), replica, &members);
         self.write();
         let held = self.fresh_replica(GroupId(group), members);
-        let slot = self.groups.count();
-        self.groups.index.insert(GroupId(group), slot);
-        self.groups.push(held);
+        let slot = self.replicas.count();
+        self.replicas.index.insert(GroupId(group), slot);
+        self.replicas.push(held);
         slot
     }
 
@@ -107,7 +103,8 @@ impl TestHost {
         let machine = Machine::OnCore(Contained::new(self.cx.machines.open(group)));
         let opened = OpenedMachine { machine, holds: None, preloaded: false, members_lost: false };
         let created = RecoveredGroup::created(group, ReplicaId(self.cx.config.node.0), Arc::new(members));
-        self.restored(created, opened, Duration::ZERO, self.cx.now).expect("a fresh replica")
+        restore_replica(&self.parts.cx, &self.parts.log.wal, created, opened, Duration::ZERO, self.cx.now)
+            .expect("a fresh replica")
     }
 
     /// Like `add_group`, but also elects the replica.
@@ -120,21 +117,48 @@ impl TestHost {
     /// Elects a new replica with the votes of all other voters.
     pub(in crate::core) fn elect(&mut self, slot: Slot) {
         let now = self.cx.now;
-        self.groups[slot].raft.campaign(now).expect("it has a vote");
-        let members = Arc::clone(self.groups[slot].raft.configuration());
+        self.replicas[slot].raft.campaign(now).expect("it has a vote");
+        let members = Arc::clone(self.replicas[slot].raft.configuration());
         for answer in [Body::PreVoteAnswer { granted: true }, Body::VoteAnswer { granted: true }] {
             self.settle(slot);
-            for voter in members.voters().filter(|voter| voter.node != self.host.cx.config.node).collect::<Vec<_>>() {
+            for voter in members.voters().filter(|voter| voter.node != self.parts.cx.config.node).collect::<Vec<_>>() {
                 self.hear(slot, voter.node.0, 1, answer);
             }
         }
         self.settle(slot);
-        assert_eq!(self.groups[slot].raft.role(), Role::Leader);
+        assert_eq!(self.replicas[slot].raft.role(), Role::Leader);
+    }
+
+    pub(in crate::core) fn update<T: Outcome>(
+        &mut self,
+        slot: Slot,
+        change: impl FnOnce(&mut Synced<'_>, &mut Context) -> T,
+    ) -> T {
+        self.parts.replicas.update(&mut self.parts.cx, &self.parts.links, slot, change)
+    }
+
+    pub(in crate::core) fn take_proposal(&mut self, expires: Instant, slot: Slot, data: Bytes, reply: ProposeReply) {
+        take_proposal(&mut self.parts.cx, &mut self.parts.replicas, &self.parts.links, expires, slot, data, reply);
+    }
+
+    pub(in crate::core) fn stop(&mut self, slot: Slot, life: Life, why: Unknown) {
+        self.parts.replicas.stop(&mut self.parts.cx, &self.parts.links, slot, life, why);
+    }
+
+    pub(in crate::core) fn pause(&mut self, slot: Slot, step: MoveStep) {
+        self.parts.replicas.pause(&mut self.parts.cx, &self.parts.links, slot, step);
+    }
+
+    /// Handles a replica's expired deadline.
+    pub(in crate::core) fn handle_deadline(&mut self, now: Instant, slot: Slot) {
+        let update = self.parts.replicas.begin_update(&mut self.parts.cx, &self.parts.links, slot);
+        self.parts.replicas.raft_mut(&update).handle_deadline(now);
+        self.parts.replicas.finish_deadline(&mut self.parts.cx, &self.parts.links, update);
     }
 
     /// Delivers a message from the replica on `node` to the replica in `slot`.
     pub(in crate::core) fn hear(&mut self, slot: Slot, node: u64, term: u64, body: Body<'_>) {
-        let raft = &self.groups[slot].raft;
+        let raft = &self.replicas[slot].raft;
         let message =
             Message { group: raft.group(), from: ReplicaId(node), to: raft.replica(), term: Term(term), body };
         let sender = Sender { node: NodeId(node), keeps_promises: true };
@@ -144,18 +168,18 @@ impl TestHost {
 
     /// Ends the turn for one replica: makes its records durable, and applies its committed entries.
     pub(in crate::core) fn settle(&mut self, slot: Slot) {
-        let Host { groups, log, .. } = &mut self.host;
-        groups[slot].taken = 0;
-        let raft = &mut groups[slot].raft;
+        let Host { replicas, log, .. } = &mut self.parts;
+        replicas[slot].taken = 0;
+        let raft = &mut replicas[slot].raft;
         let (group, replica) = (raft.group(), raft.replica());
         if let Some(persist) = raft.poll_persist(usize::MAX) {
             log.wal.record_group(group, replica, persist.hard_state, persist.entries);
             let receipt = persist.receipt;
             self.write();
-            self.groups[slot].raft.handle_persisted(receipt);
+            self.replicas[slot].raft.handle_persisted(receipt);
         }
-        let Host { groups, cx, .. } = &mut self.host;
-        let applied = groups[slot].apply(
+        let Host { replicas, cx, .. } = &mut self.parts;
+        let applied = replicas[slot].apply(
             usize::MAX,
             &mut { std::time::Duration::MAX },
             &mut Responses::default(),
@@ -166,7 +190,7 @@ impl TestHost {
 
     /// Makes all records in the log durable.
     pub(in crate::core) fn write(&mut self) {
-        let (log, disk) = (&mut self.host.log, &mut self.disk);
+        let (log, disk) = (&mut self.parts.log, &mut self.disk);
         log.wal.submit();
         while let Some((id, operation)) = log.wal.poll_io() {
             disk.submit(id, operation);

@@ -6,42 +6,23 @@
 //! share it evenly. This is the dynamic threshold scheme for shared switch memory (Choudhury and Hahne, 1998).
 
 use super::Admission;
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
-use crate::mail::{Applied, Limit, Overload, ProposeError, Reply};
-use crate::pace::retry_after;
-use raftyard_raft::Instant;
-
-/// The reply channel of a proposal.
-pub(in crate::core) type ProposeReply = Reply<Result<Applied, ProposeError>>;
 
 /// A group may use this many times the remaining capacity. A larger factor leaves less capacity for other groups when one group
 /// is greedy. A smaller factor makes an overloaded core reject more proposals that it has already taken from its mailbox.
 const SHARE: usize = 8;
 
 impl Admission {
-    pub(in crate::core) fn free_places(&self, host: &Host) -> usize {
-        host.cx.config.proposals_max.saturating_sub(host.groups.proposals + self.backlog.len())
+    pub(in crate::core) fn free_places(&self, cx: &Context, replicas: &Groups) -> usize {
+        cx.config.proposals_max.saturating_sub(replicas.proposals + self.backlog.len())
     }
 
     /// Whether a group may have another proposal in flight.
-    pub(in crate::core) fn has_place_for(&self, host: &Host, slot: Slot) -> bool {
-        let held = &host.groups[slot];
-        held.proposals() + self.backlog.of(held.raft.group()) < self.free_places(host).saturating_mul(SHARE)
-    }
-}
-
-impl Host {
-    /// The error for a limit that was reached. It suggests retrying after the current proposal latency, because by then the core
-    /// will have processed about as much work as is queued now.
-    pub(in crate::core) fn overload(&self, limit: Limit) -> Overload {
-        Overload { limit, retry_after: retry_after(self.cx.answer_time.0) }
-    }
-
-    /// Records the latency of completed proposals. `expires` is the deadline of the oldest of them.
-    pub(in crate::core) fn note_answered(&mut self, expires: Instant) {
-        let taken = Instant(expires.0.saturating_sub(self.cx.config.proposal_timeout.as_nanos() as u64));
-        self.cx.answer_time.add(self.cx.now.since(taken));
+    pub(super) fn has_place_for(&self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
+        let held = &replicas[slot];
+        held.proposals() + self.backlog.of(held.raft.group()) < self.free_places(cx, replicas).saturating_mul(SHARE)
     }
 }
 
@@ -49,7 +30,9 @@ impl Host {
 mod tests {
     use super::*;
     use crate::core::testing::TestHost;
+    use crate::mail::Limit;
     use bytes::Bytes;
+    use raftyard_raft::Instant;
 
     #[test]
     fn greedy_group_leaves_capacity_for_other_groups() {
@@ -57,25 +40,25 @@ mod tests {
         let (admission, slots) = (Admission::default(), [1, 2].map(|group| host.lead_group(group, &[1, 2], &[])));
         let mut taken = [0; 2];
         for (slot, taken) in slots.into_iter().zip(&mut taken) {
-            while admission.has_place_for(&host, slot) {
+            while admission.has_place_for(&host.parts.cx, &host.parts.replicas, slot) {
                 host.take_proposal(Instant(u64::MAX), slot, Bytes::new(), oneshot::channel().0);
                 *taken += 1;
             }
         }
         assert_eq!(taken, [80, 9]);
-        assert_eq!(admission.free_places(&host), 1);
+        assert_eq!(admission.free_places(&host.parts.cx, &host.parts.replicas), 1);
     }
 
     #[test]
     fn retry_after_follows_the_current_proposal_latency() {
         let mut host = TestHost::new();
         let timeout = host.cx.config.proposal_timeout;
-        let brief = host.overload(Limit::Proposals).retry_after;
+        let brief = host.cx.overload(Limit::Proposals).retry_after;
         for _ in 0..100 {
             let taken = host.cx.now;
             host.pass(std::time::Duration::from_millis(300));
-            host.note_answered(taken.after(timeout));
+            host.cx.note_answered(taken.after(timeout));
         }
-        assert!(host.overload(Limit::Proposals).retry_after > brief.max(std::time::Duration::from_millis(100)));
+        assert!(host.cx.overload(Limit::Proposals).retry_after > brief.max(std::time::Duration::from_millis(100)));
     }
 }

@@ -11,15 +11,18 @@
 //! Waiting proposals count towards `proposals_max`, like proposals in flight. Their total size is limited by
 //! `uncommitted_bytes_max`.
 
-use super::Admission;
-use super::backpressure::ProposeReply;
-use crate::core::context::Phase;
-use crate::core::host::Host;
+use super::proposals::{ProposeReply, take_proposal};
+use super::{Admission, AdmissionView};
+use crate::core::context::{Context, Phase};
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::operations::limits::slot_for_proposal;
+use crate::core::transport::Links;
 use crate::mail::{Answer, Limit, Mail, NotProposed, ProposeError};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, Raft, Role};
-use raftyard_storage::wal::BatchSeq;
+use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
@@ -114,37 +117,47 @@ impl Backlog {
 impl Admission {
     pub(in crate::core) fn handle_propose(
         &mut self,
-        host: &mut Host,
+        view: &mut AdmissionView<'_>,
         now: Instant,
         group: GroupId,
         data: Bytes,
         reply: ProposeReply,
     ) {
-        let expires = now.after(host.cx.config.proposal_timeout);
-        let admitted = host.slot_for_proposal(group, data.len());
-        match admitted.and_then(|slot| Ok((slot, self.has_to_wait(host, slot, group, data.len())?))) {
+        let expires = now.after(view.cx.config.proposal_timeout);
+        let admitted = slot_for_proposal(view.cx, view.replicas, view.wal, group, data.len());
+        match admitted
+            .and_then(|slot| Ok((slot, self.has_to_wait(view.cx, view.replicas, view.wal, slot, group, data.len())?)))
+        {
             Ok((_, true)) => {
-                host.cx.counters.proposals_deferred += 1;
+                view.cx.counters.proposals_deferred += 1;
                 self.backlog.push(group, Deferred { data, expires, reply });
             }
-            Ok((slot, false)) => host.take_proposal(expires, slot, data, reply),
-            Err(why) => host.cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why)))),
+            Ok((slot, false)) => take_proposal(view.cx, view.replicas, view.links, expires, slot, data, reply),
+            Err(why) => view.cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why)))),
         }
     }
 
     /// Whether a proposal must wait for a later turn. Returns an error if the group cannot have more proposals in flight.
-    fn has_to_wait(&self, host: &Host, slot: Slot, group: GroupId, bytes: usize) -> Result<bool, NotProposed> {
+    fn has_to_wait(
+        &self,
+        cx: &Context,
+        replicas: &Groups,
+        wal: &Wal,
+        slot: Slot,
+        group: GroupId,
+        bytes: usize,
+    ) -> Result<bool, NotProposed> {
         let held = self.backlog.is_held(group);
-        if host.groups[slot].raft.role() != Role::Leader && !held {
+        if replicas[slot].raft.role() != Role::Leader && !held {
             // A follower immediately redirects to the leader, however busy this core is.
             return Ok(false);
         }
-        if !self.has_place_for(host, slot) {
-            return Err(NotProposed::Overloaded(host.overload(Limit::Proposals)));
+        if !self.has_place_for(cx, replicas, slot) {
+            return Err(NotProposed::Overloaded(cx.overload(Limit::Proposals)));
         }
-        let waits = held || host.has_had_its_share(slot) || self.backlog.of(group) > 0;
-        if waits && self.backlog.bytes + bytes > host.cx.settings.uncommitted_bytes_max {
-            return Err(NotProposed::Overloaded(host.overload(Limit::Uncommitted)));
+        let waits = held || has_had_its_share(cx, replicas, wal, slot) || self.backlog.of(group) > 0;
+        if waits && self.backlog.bytes + bytes > cx.settings.uncommitted_bytes_max {
+            return Err(NotProposed::Overloaded(cx.overload(Limit::Uncommitted)));
         }
         Ok(waits)
     }
@@ -157,24 +170,24 @@ impl Admission {
     }
 
     /// Called when the log has started a new batch. The groups that waited for it get a new share.
-    pub(in crate::core) fn go_on_recording(&mut self, host: &mut Host) {
+    pub(in crate::core) fn go_on_recording(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) {
         for slot in std::mem::take(&mut self.backlog.over_share) {
-            if host.groups[slot].runs() {
-                host.poll_again(slot);
+            if replicas[slot].runs() {
+                replicas.poll_again(cx, links, slot);
             }
         }
     }
 
     /// Serves the waiting proposals: each group in order gets its share of the turn.
-    pub(in crate::core) fn serve_backlog(&mut self, host: &mut Host) {
-        self.release_held(host);
+    pub(in crate::core) fn serve_backlog(&mut self, view: &mut AdmissionView<'_>) {
+        self.release_held(view.cx, view.replicas);
         let mut served = 0;
         for _ in 0..self.backlog.order.len() {
-            if served >= SERVED_MAX && host.cx.phase == Phase::Running {
+            if served >= SERVED_MAX && view.cx.phase == Phase::Running {
                 return;
             }
             let Some(group) = self.backlog.order.pop_front() else { return };
-            served += self.serve(host, group);
+            served += self.serve(view, group);
             if self.backlog.of(group) > 0 {
                 self.backlog.order.push_back(group);
             } else {
@@ -184,16 +197,16 @@ impl Admission {
     }
 
     /// Stops holding the groups that have a leader again, or that have been held for too long.
-    fn release_held(&mut self, host: &mut Host) {
+    fn release_held(&mut self, cx: &Context, replicas: &Groups) {
         for (group, until) in std::mem::take(&mut self.backlog.held) {
             // A leader that aborted a transfer may campaign in a new term. Hold the group until that election is decided.
             let renews = |slot: &Slot| {
-                let campaigns = host.groups[*slot].raft.role() == Role::Candidate;
-                campaigns && host.cx.now < until.after(host.cx.settings.election_timeout_min)
+                let campaigns = replicas[*slot].raft.role() == Role::Candidate;
+                campaigns && cx.now < until.after(cx.settings.election_timeout_min)
             };
-            let in_time = |slot: &&Slot| host.cx.phase == Phase::Running && (host.cx.now < until || renews(slot));
-            let slot = host.groups.index.get(&group).filter(in_time);
-            let held = slot.map(|slot| &host.groups[*slot]).filter(|held| held.runs());
+            let in_time = |slot: &&Slot| cx.phase == Phase::Running && (cx.now < until || renews(slot));
+            let slot = replicas.index.get(&group).filter(in_time);
+            let held = slot.map(|slot| &replicas[*slot]).filter(|held| held.runs());
             let waits = |raft: &Raft| raft.transferee().is_some() || raft.leader().is_none();
             if held.is_some_and(|held| waits(&held.raft)) {
                 self.backlog.held.push((group, until));
@@ -203,61 +216,56 @@ impl Admission {
         }
     }
 
-    fn serve(&mut self, host: &mut Host, group: GroupId) -> usize {
+    fn serve(&mut self, view: &mut AdmissionView<'_>, group: GroupId) -> usize {
         for served in 0.. {
-            let now = host.cx.now;
+            let now = view.cx.now;
             // If the group is gone or has failed, all of its proposals are taken and refused.
-            let serves = |slot: &Slot| host.cx.phase == Phase::Running && host.groups[*slot].runs();
-            let slot = host.groups.index.get(&group).copied().filter(serves);
-            let has_room = slot.is_none_or(|slot| !host.has_had_its_share(slot));
+            let serves = |slot: &Slot| view.cx.phase == Phase::Running && view.replicas[*slot].runs();
+            let slot = view.replicas.index.get(&group).copied().filter(serves);
+            let has_room = slot.is_none_or(|slot| !has_had_its_share(view.cx, view.replicas, view.wal, slot));
             let Some(next) = self.backlog.pop_if(group, |next| has_room || next.expires <= now) else {
                 return served;
             };
-            let late = || NotProposed::Overloaded(host.overload(Limit::Proposals));
-            let slot = if has_room { host.slot_for_proposal(group, next.data.len()) } else { Err(late()) };
+            let late = || NotProposed::Overloaded(view.cx.overload(Limit::Proposals));
+            let slot = if has_room {
+                slot_for_proposal(view.cx, view.replicas, view.wal, group, next.data.len())
+            } else {
+                Err(late())
+            };
             match slot {
-                Ok(slot) => host.take_proposal(next.expires, slot, next.data, next.reply),
-                Err(why) => host.cx.answer(Answer::Propose(next.reply, Err(ProposeError::NotProposed(why)))),
+                Ok(slot) => {
+                    take_proposal(view.cx, view.replicas, view.links, next.expires, slot, next.data, next.reply)
+                }
+                Err(why) => view.cx.answer(Answer::Propose(next.reply, Err(ProposeError::NotProposed(why)))),
             }
         }
         unreachable!("the queue ends")
     }
 }
 
-impl Host {
-    fn has_had_its_share(&self, slot: Slot) -> bool {
-        usize::from(self.groups[slot].taken) >= self.share_of(slot)
-    }
+fn has_had_its_share(cx: &Context, replicas: &Groups, wal: &Wal, slot: Slot) -> bool {
+    usize::from(replicas[slot].taken) >= share_of(cx, replicas, wal, slot)
+}
 
-    /// The units that a group may use of one turn, and of one batch.
-    fn share_of(&self, slot: Slot) -> usize {
-        let (last, since) = self.groups.recorded;
-        let alone = last == slot && self.log.wal.active_batch().0 > since.0 + ALONE_AFTER;
-        usize::from(self.cx.config.turn_share) * if alone { ALONE_TIMES } else { 1 }
-    }
+/// The units that a group may use of one turn, and of one batch.
+fn share_of(cx: &Context, replicas: &Groups, wal: &Wal, slot: Slot) -> usize {
+    let (last, since) = replicas.recorded;
+    let alone = last == slot && wal.active_batch().0 > since.0 + ALONE_AFTER;
+    usize::from(cx.config.turn_share) * if alone { ALONE_TIMES } else { 1 }
+}
 
-    /// Notes how many bytes were recorded for a group, and in which batch.
-    pub(in crate::core) fn note_recorded(&mut self, slot: Slot, seq: BatchSeq, bytes: usize) {
-        if self.groups.recorded.0 != slot {
-            self.groups.recorded = (slot, seq);
-        }
-        let group = &mut self.groups[slot];
-        (group.batch_bytes, group.last_batch) = (group.bytes_in(seq) + bytes, seq);
-    }
+/// How many more bytes of a group's entries the current batch may take. A single entry may exceed this, whatever
+/// its size.
+pub(in crate::core) fn room_in_batch(cx: &Context, replicas: &Groups, wal: &Wal, slot: Slot) -> usize {
+    let taken = replicas[slot].bytes_in(wal.active_batch());
+    (share_of(cx, replicas, wal, slot) * UNIT_BYTES).saturating_sub(taken)
+}
 
-    /// How many more bytes of a group's entries the current batch may take. A single entry may exceed this, whatever
-    /// its size.
-    pub(in crate::core) fn room_in_batch(&self, slot: Slot) -> usize {
-        let taken = self.groups[slot].bytes_in(self.log.wal.active_batch());
-        (self.share_of(slot) * UNIT_BYTES).saturating_sub(taken)
-    }
-
-    /// Charges a proposal to its group's share of the turn.
-    pub(in crate::core) fn take_share(&mut self, slot: Slot, bytes: usize) {
-        let units = u16::try_from(1 + bytes / UNIT_BYTES).unwrap_or(u16::MAX);
-        let taken = &mut self.groups[slot].taken;
-        *taken = taken.saturating_add(units);
-    }
+/// Charges a proposal to its group's share of the turn.
+pub(super) fn take_share(replicas: &mut Groups, slot: Slot, bytes: usize) {
+    let units = u16::try_from(1 + bytes / UNIT_BYTES).unwrap_or(u16::MAX);
+    let taken = &mut replicas[slot].taken;
+    *taken = taken.saturating_add(units);
 }
 
 #[cfg(test)]
@@ -273,7 +281,7 @@ mod tests {
     fn propose(admission: &mut Admission, host: &mut TestHost, group: u64, data: &[u8]) -> Waits {
         let (reply, answer) = oneshot::channel();
         let now = host.cx.now;
-        admission.handle_propose(host, now, GroupId(group), Bytes::copy_from_slice(data), reply);
+        admission.handle_propose(&mut host.admission_view(), now, GroupId(group), Bytes::copy_from_slice(data), reply);
         answer
     }
 
@@ -306,7 +314,7 @@ mod tests {
         host.settle(slot);
         // In the next turn the group has its full share again, but earlier proposals are still queued.
         answers.push(propose(&mut admission, &mut host, 1, b"g"));
-        admission.serve_backlog(&mut host);
+        admission.serve_backlog(&mut host.admission_view());
         host.settle(slot);
         host.deliver();
         let places = answers.iter().map(|answer| answer.try_recv().expect("answered").expect("applied").index);
@@ -322,7 +330,7 @@ mod tests {
             slots.iter().for_each(|slot| host.settle(*slot));
             let new = (applied(&mut host, &first), applied(&mut host, &second));
             assert_eq!(new, (4, 4), "turn {turn}");
-            admission.serve_backlog(&mut host);
+            admission.serve_backlog(&mut host.admission_view());
         }
     }
 
@@ -340,7 +348,7 @@ mod tests {
         let answers: Vec<_> = (0..5).map(|_| propose(&mut admission, &mut host, 1, b"x")).collect();
         let timeout = host.cx.config.proposal_timeout;
         host.pass(timeout);
-        admission.serve_backlog(&mut host);
+        admission.serve_backlog(&mut host.admission_view());
         host.deliver();
         let late = answers[4].try_recv().expect("it is answered");
         assert!(matches!(late, Err(ProposeError::NotProposed(NotProposed::Overloaded(_)))), "{late:?}");
@@ -358,7 +366,7 @@ mod tests {
         let ProposeError::NotProposed(NotProposed::Overloaded(overload)) = why else { panic!("{why:?}") };
         assert_eq!(overload.limit, Limit::Uncommitted);
         host.settle(slot);
-        admission.serve_backlog(&mut host);
+        admission.serve_backlog(&mut host.admission_view());
         host.settle(slot);
         assert_eq!((applied(&mut host, &taken), admission.backlog.bytes), (2, 0));
     }
@@ -368,14 +376,14 @@ mod tests {
         let (mut admission, mut host, _) = two_groups();
         let slot = host.lead_group(3, &[1, 2], &[]);
         let now = host.cx.now;
-        host.groups[slot].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
+        host.replicas[slot].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
         admission.backlog.hold(GroupId(3), now.after(Duration::from_secs(1)));
         let answer = propose(&mut admission, &mut host, 3, b"x");
-        admission.serve_backlog(&mut host);
+        admission.serve_backlog(&mut host.admission_view());
         host.deliver();
         assert!(is_awaited(&answer), "the new leader is not known yet");
         host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
-        admission.serve_backlog(&mut host);
+        admission.serve_backlog(&mut host.admission_view());
         host.deliver();
         let leader = Some(NodeId(2));
         let told = Err(ProposeError::NotProposed(NotProposed::NotLeader { leader }));

@@ -2,14 +2,19 @@
 //! most.
 
 mod accounts;
-pub(super) mod backpressure;
-mod fairness;
+mod backpressure;
+pub(super) mod fairness;
+pub(super) mod proposals;
 
+use crate::core::context::Context;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::transport::Links;
 use crate::group::GroupLoad;
 use crate::mail::Mail;
 use accounts::Accounts;
 use fairness::Backlog;
 use raftyard_raft::{GroupId, Instant};
+use raftyard_storage::wal::Wal;
 use std::time::Duration;
 
 /// The waiting proposals and the accounts of a core.
@@ -17,6 +22,14 @@ use std::time::Duration;
 pub(super) struct Admission {
     backlog: Backlog,
     accounts: Accounts,
+}
+
+/// The state that admission control borrows. It appends to replicas, but cannot write to the log or send.
+pub(super) struct AdmissionView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) wal: &'a Wal,
+    pub(super) links: &'a Links,
 }
 
 impl Admission {

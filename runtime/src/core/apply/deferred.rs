@@ -1,11 +1,14 @@
 //! Requests that wait a bounded time for information from a state machine: the apply status of a group, a leadership transfer to
 //! a lagging follower, and a compaction beyond the last durable position that the engine reported.
 
+use super::ApplyWatch;
 use super::backlog::Mark;
 use crate::apply::{ApplyStatus, PeerApplyStatus};
-use crate::core::context::Phase;
-use crate::core::host::Host;
+use crate::core::context::{Context, Phase};
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::transport::Links;
 use crate::mail::{Answer, Limit, Mail, Reply, TransferError, Unavailable};
 use crate::wire::ApplyReport;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Role};
@@ -40,26 +43,34 @@ impl StatusRequest {
     }
 }
 
-impl Host {
-    pub(in crate::core) fn handle_apply_status(&mut self, group: GroupId, reply: StatusReply) {
-        let slot = match self.available(group) {
-            Ok(slot) if self.watch.status_requests.len() < STATUS_REQUESTS_MAX => slot,
+impl ApplyWatch {
+    pub(in crate::core) fn handle_apply_status(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Groups,
+        links: &mut Links,
+        group: GroupId,
+        reply: StatusReply,
+    ) {
+        let slot = match replicas.available(cx, group) {
+            Ok(slot) if self.status_requests.len() < STATUS_REQUESTS_MAX => slot,
             Ok(_) => {
-                let overloaded = Unavailable::Overloaded(self.overload(Limit::Surveys));
-                return self.cx.answer(Answer::ApplyStatus(reply, Err(overloaded)));
+                let overloaded = Unavailable::Overloaded(cx.overload(Limit::Surveys));
+                return cx.answer(Answer::ApplyStatus(reply, Err(overloaded)));
             }
-            Err(error) => return self.cx.answer(Answer::ApplyStatus(reply, Err(error))),
+            Err(error) => return cx.answer(Answer::ApplyStatus(reply, Err(error))),
         };
-        let status = self.local_apply_status(slot);
-        let asked = status.peers.iter().filter(|peer| self.send_report(slot, status.state, peer.node, true));
+        let status = self.local_apply_status(replicas, slot);
+        let asked =
+            status.peers.iter().filter(|peer| self.send_report(replicas, links, slot, status.state, peer.node, true));
         let awaited = asked.map(|peer| peer.replica).collect();
-        self.flush_reports();
-        let expires = self.cx.now.after(self.cx.settings.election_timeout_min);
-        self.watch.status_requests.push(StatusRequest { status, awaited, expires, reply });
+        self.flush_reports(links);
+        let expires = cx.now.after(cx.settings.election_timeout_min);
+        self.status_requests.push(StatusRequest { status, awaited, expires, reply });
     }
 
-    fn local_apply_status(&self, slot: Slot) -> ApplyStatus {
-        let held = &self.groups[slot];
+    fn local_apply_status(&self, replicas: &Groups, slot: Slot) -> ApplyStatus {
+        let held = &replicas[slot];
         let peers = held.raft.peers().map(|peer| PeerApplyStatus {
             replica: peer.member.replica,
             node: peer.member.node,
@@ -72,48 +83,54 @@ impl Host {
             commit_index: held.raft.commit(),
             applied_index: held.applied_index(),
             lag_entries: held.apply_lag(),
-            state: self.watch.state(slot),
-            waiting_for: self.watch.waiting_for(slot),
+            state: self.state(slot),
+            waiting_for: self.waiting_for(slot),
             peers: peers.collect(),
         }
     }
 
     /// Responds to the status requests that are complete or have expired. Called in each turn.
     #[inline]
-    pub(in crate::core) fn answer_apply_statuses(&mut self) {
-        if self.watch.status_requests.is_empty() {
+    pub(in crate::core) fn answer_apply_statuses(&mut self, cx: &mut Context) {
+        if self.status_requests.is_empty() {
             return;
         }
-        let (now, stops) = (self.cx.now, self.cx.phase != Phase::Running);
+        let (now, stops) = (cx.now, cx.phase != Phase::Running);
         let is_due = |request: &mut StatusRequest| stops || request.awaited.is_empty() || now >= request.expires;
-        for StatusRequest { status, reply, .. } in self.watch.status_requests.extract_if(.., is_due) {
-            self.cx.answer(Answer::ApplyStatus(reply, Ok(Box::new(status))));
+        for StatusRequest { status, reply, .. } in self.status_requests.extract_if(.., is_due) {
+            cx.answer(Answer::ApplyStatus(reply, Ok(Box::new(status))));
         }
     }
 
     /// Whether this core leads `group` and knows that the voter on `node` is not ready to take over.
-    fn is_transfer_premature(&self, group: GroupId, node: NodeId) -> bool {
-        let Ok(slot) = self.available(group) else { return false };
-        let raft = &self.groups[slot].raft;
+    fn is_transfer_premature(&self, cx: &Context, replicas: &Groups, group: GroupId, node: NodeId) -> bool {
+        let Ok(slot) = replicas.available(cx, group) else { return false };
+        let raft = &replicas[slot].raft;
         let voter =
             raft.configuration().member_on(node).filter(|member| raft.configuration().keeps_vote(member.replica));
         raft.role() == Role::Leader
             && raft.transferee().is_none()
-            && voter.is_some_and(|voter| self.watch.is_unfit_to_lead(slot, voter.replica))
+            && voter.is_some_and(|voter| self.is_unfit_to_lead(&replicas.lagging, slot, voter.replica))
     }
+}
 
-    /// Asks an engine for its durable position if the last one is too low for a compaction up to `index`. Returns the work
-    /// after which the new position is known.
-    fn refresh_durable(&mut self, group: GroupId, index: LogIndex) -> Option<Mark> {
-        let slot = self.available(group).ok()?;
-        let held = &mut self.groups[slot];
-        let (applied, mark) = (held.raft.applied(), Mark::of(held).with_next_job());
-        let engine = held.engine.as_mut()?;
-        engine.durable.as_ref().filter(|durable| durable.position.index < index && index <= applied)?;
-        engine.ask();
-        self.poll_again(slot);
-        Some(mark)
-    }
+/// Asks an engine for its durable position if the last one is too low for a compaction up to `index`. Returns the work
+/// after which the new position is known.
+fn refresh_durable(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    links: &Links,
+    group: GroupId,
+    index: LogIndex,
+) -> Option<Mark> {
+    let slot = replicas.available(cx, group).ok()?;
+    let held = &mut replicas[slot];
+    let (applied, mark) = (held.raft.applied(), Mark::of(held).with_next_job());
+    let engine = held.engine.as_mut()?;
+    engine.durable.as_ref().filter(|durable| durable.position.index < index && index <= applied)?;
+    engine.ask();
+    replicas.poll_again(cx, links, slot);
+    Some(mark)
 }
 
 /// The transfers and compactions that wait for a state machine.
@@ -133,40 +150,51 @@ impl DeferredRequests {
     }
 
     /// Keeps a request that has to wait, and returns any other. The group accepts proposals while a transfer waits here.
-    pub(in crate::core) fn defer(&mut self, host: &mut Host, mail: Mail) -> Option<Mail> {
+    pub(in crate::core) fn defer(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        links: &Links,
+        watch: &ApplyWatch,
+        mail: Mail,
+    ) -> Option<Mail> {
         let has_room = self.0.len() < DEFERRED_MAX;
         let (mark, timeout) = match mail {
-            Mail::TransferLeadership { group, to, .. } if host.is_transfer_premature(group, to) => {
+            Mail::TransferLeadership { group, to, .. } if watch.is_transfer_premature(cx, replicas, group, to) => {
                 if !has_room {
-                    return give_up(host, mail);
+                    return give_up(cx, mail);
                 }
-                (None, host.cx.settings.election_timeout_max)
+                (None, cx.settings.election_timeout_max)
             }
-            Mail::Compact { group, index, .. } if has_room => match host.refresh_durable(group, index) {
-                Some(mark) => (Some(mark), host.cx.config.proposal_timeout),
-                None => return Some(mail),
-            },
+            Mail::Compact { group, index, .. } if has_room => {
+                match refresh_durable(cx, replicas, links, group, index) {
+                    Some(mark) => (Some(mark), cx.config.proposal_timeout),
+                    None => return Some(mail),
+                }
+            }
             _ => return Some(mail),
         };
-        self.0.push(Deferred { mail, mark, expires: host.cx.now.after(timeout) });
+        self.0.push(Deferred { mail, mark, expires: cx.now.after(timeout) });
         None
     }
 
     /// Returns the requests that the core should handle now, without deferring them again.
-    pub(in crate::core) fn take_ready(&mut self, host: &mut Host) -> Vec<Mail> {
+    pub(in crate::core) fn take_ready(&mut self, cx: &mut Context, replicas: &Groups, watch: &ApplyWatch) -> Vec<Mail> {
         let mut ready = Vec::new();
         for deferred in std::mem::take(&mut self.0) {
             let waits = match (&deferred.mail, deferred.mark) {
-                (Mail::TransferLeadership { group, to, .. }, _) => host.is_transfer_premature(*group, *to),
+                (Mail::TransferLeadership { group, to, .. }, _) => {
+                    watch.is_transfer_premature(cx, replicas, *group, *to)
+                }
                 (Mail::Compact { group, .. }, Some(mark)) => {
-                    host.available(*group).is_ok_and(|slot| !mark.is_reached(&host.groups[slot]))
+                    replicas.available(cx, *group).is_ok_and(|slot| !mark.is_reached(&replicas[slot]))
                 }
                 _ => false,
             };
             if !waits {
                 ready.push(deferred.mail);
-            } else if host.cx.now >= deferred.expires {
-                ready.extend(give_up(host, deferred.mail));
+            } else if cx.now >= deferred.expires {
+                ready.extend(give_up(cx, deferred.mail));
             } else {
                 self.0.push(deferred);
             }
@@ -176,8 +204,8 @@ impl DeferredRequests {
 }
 
 /// Fails a transfer that cannot wait any longer. A compaction is returned, and is decided by the last known position.
-fn give_up(host: &mut Host, mail: Mail) -> Option<Mail> {
+fn give_up(cx: &mut Context, mail: Mail) -> Option<Mail> {
     let Mail::TransferLeadership { reply, .. } = mail else { return Some(mail) };
-    host.cx.answer(Answer::Transfer(reply, Err(TransferError::TimedOut)));
+    cx.answer(Answer::Transfer(reply, Err(TransferError::TimedOut)));
     None
 }

@@ -4,9 +4,13 @@
 //! A state machine is asked only when the result could free space: its log is due for compaction, or the disk is full. Idle
 //! groups with short logs cost nothing.
 
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::transport::Links;
 use raftyard_raft::Instant;
+use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 
@@ -34,22 +38,28 @@ impl DurabilityChecks {
         }
     }
 
-    pub(in crate::core) fn handle_heartbeat(&mut self, host: &mut Host) {
-        let (now, interval) = (host.cx.now, host.cx.config.heartbeat_interval * RECHECK_AFTER);
+    pub(in crate::core) fn handle_heartbeat(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        wal: &Wal,
+        links: &Links,
+    ) {
+        let (now, interval) = (cx.now, cx.config.heartbeat_interval * RECHECK_AFTER);
         for _ in 0..RECHECKED_MAX {
             let Some((_, slot)) = self.due.pop_front_if(|(since, _)| now.since(*since) >= interval) else { break };
             self.listed.remove(&slot);
-            if host.groups[slot].runs() {
-                ask_engine(host, slot);
-                host.poll_again(slot);
+            if replicas[slot].runs() {
+                ask_engine(replicas, slot);
+                replicas.poll_again(cx, links, slot);
             }
         }
         // On a full disk, compaction visits every group anyway, but it sees only the position that an engine last reported.
-        if host.log.wal.is_full() && host.cx.has_engines() {
-            for _ in 0..host.groups.count().min(RECHECKED_MAX) {
-                self.hand = (self.hand + 1) % host.groups.count();
-                if host.groups[self.hand].runs() && ask_engine(host, self.hand) {
-                    host.poll_again(self.hand);
+        if wal.is_full() && cx.has_engines() {
+            for _ in 0..replicas.count().min(RECHECKED_MAX) {
+                self.hand = (self.hand + 1) % replicas.count();
+                if replicas[self.hand].runs() && ask_engine(replicas, self.hand) {
+                    replicas.poll_again(cx, links, self.hand);
                 }
             }
         }
@@ -57,8 +67,8 @@ impl DurabilityChecks {
 }
 
 /// Asks an idle engine that has applied more than it last reported as durable. Returns whether it was asked.
-fn ask_engine(host: &mut Host, slot: Slot) -> bool {
-    let Some(engine) = &mut host.groups[slot].engine else { return false };
+fn ask_engine(replicas: &mut Groups, slot: Slot) -> bool {
+    let Some(engine) = &mut replicas[slot].engine else { return false };
     let is_unsynced = engine.durable.as_ref().is_some_and(|durable| durable.position.index < engine.applied);
     let asks = is_unsynced && engine.is_idle();
     if asks {

@@ -1,14 +1,15 @@
 //! How a leader uses apply progress: it tracks its lagging followers, promotes learners only when they have applied the
 //! log, and hands over when its own state machine is stalled.
 
-use super::Watched;
 use super::backlog::Backlog;
+use super::{ApplyView, ApplyWatch, Watched};
 use crate::apply::ApplyState;
 use crate::core::context::Phase;
-use crate::core::host::Host;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::transport::Links;
 use crate::wire::{ApplyReport, Reluctance};
-use raftyard_raft::{GroupId, Instant, LogIndex, Member, ReplicaId};
+use raftyard_raft::{GroupId, Instant, LogIndex, Member};
 
 /// Maximum number of election timeouts between two attempts of a stalled leader to hand over.
 const RETRY_TIMEOUTS_MAX: u32 = 4;
@@ -20,8 +21,6 @@ const REPORTED_AFTER: u32 = 3;
 /// A leader's view of the state machines in its group.
 #[derive(Debug, Default)]
 pub(super) struct Leading {
-    /// The last report of each lagging follower, and when it arrived or the follower was last asked.
-    lagging: Vec<(ApplyReport, Instant)>,
     /// The index that a learner must have applied to be promoted, and when that index was chosen.
     promotion: Option<(LogIndex, Instant)>,
     /// The number of attempts to hand over during the current stall.
@@ -30,157 +29,174 @@ pub(super) struct Leading {
 }
 
 impl Leading {
-    pub(super) fn lagging_peer(&self, replica: ReplicaId) -> Option<ApplyReport> {
-        self.lagging.iter().map(|(report, _)| *report).find(|report| report.replica == replica)
-    }
-
-    /// Whether the leader waits for a follower to catch up.
+    /// Whether the leader waits for a learner to catch up.
     pub(super) const fn is_waiting(&self) -> bool {
-        !self.lagging.is_empty() || self.promotion.is_some()
+        self.promotion.is_some()
     }
 
-    /// Discards what is known about followers. The attempts are kept, because a leader with leases is briefly a candidate
+    /// Cancels the wait for a learner. The attempts are kept, because a leader with leases is briefly a candidate
     /// after each failed transfer.
     pub(super) fn step_down(&mut self) {
-        (self.lagging, self.promotion) = (Vec::new(), None);
+        self.promotion = None;
     }
 }
 
-impl Host {
+impl ApplyWatch {
     /// Holds back the automatic promotion of learners until they report that they have applied the log. Call this when a
     /// replica becomes the leader, and when a leader's configuration changes.
-    pub(in crate::core) fn hold_promotions(&mut self, slot: Slot) {
-        for learner in self.promoting(slot) {
-            if !self.runs_older_release(slot, learner) {
-                self.groups[slot].raft.hold_promotion(learner.replica);
-                self.watch_replica(slot);
+    pub(in crate::core) fn hold_promotions(&mut self, replicas: &mut Groups, links: &Links, slot: Slot) {
+        for learner in promoting_learners(replicas, slot) {
+            if !runs_older_release(replicas, links, slot, learner) {
+                replicas[slot].raft.hold_promotion(learner.replica);
+                self.watch_replica(replicas, slot);
             }
         }
     }
 
-    pub(super) fn handle_follower_report(&mut self, slot: Slot, report: ApplyReport) {
-        let now = self.cx.now;
-        self.watch.status_requests.iter_mut().for_each(|request| request.handle_report(report));
+    pub(super) fn handle_follower_report(&mut self, view: &mut ApplyView<'_>, slot: Slot, report: ApplyReport) {
+        let now = view.cx.now;
+        self.status_requests.iter_mut().for_each(|request| request.handle_report(report));
         if report.state != ApplyState::Current {
-            self.watched(slot);
+            self.watched(view.replicas, slot);
         }
-        let Some(Watched { leading, .. }) = self.watch.entries.get_mut(&slot) else { return };
-        leading.lagging.retain(|(known, _)| known.replica != report.replica);
+        let Some(Watched { leading, .. }) = self.entries.get_mut(&slot) else { return };
+        let mut lagging = view.replicas.lagging.take(slot);
+        lagging.retain(|(known, _)| known.replica != report.replica);
         if report.state != ApplyState::Current {
-            leading.lagging.push((report, now));
+            lagging.push((report, now));
         }
+        view.replicas.lagging.put(slot, lagging);
         let Some((target, _)) = leading.promotion else { return };
         if report.applied >= target && report.state != ApplyState::Stalled {
-            self.update(slot, |held, _| held.raft.release_promotion(report.replica));
+            view.replicas
+                .update(view.cx, view.links, slot, |held, _| held.raft_mut().release_promotion(report.replica));
         } else {
-            self.groups[slot].raft.hold_promotion(report.replica);
+            view.replicas[slot].raft.hold_promotion(report.replica);
         }
     }
 
     /// Asks for the reports that a leader is waiting for.
-    pub(super) fn poll_followers(&mut self, slot: Slot, watched: &mut Watched) {
-        let (now, timeout, state) = (self.cx.now, self.cx.settings.election_timeout_max, watched.backlog.state());
+    pub(super) fn poll_followers(&mut self, view: &mut ApplyView<'_>, slot: Slot, watched: &mut Watched) {
+        let (now, timeout, state) = (view.cx.now, view.cx.settings.election_timeout_max, watched.backlog.state());
         let leading = &mut watched.leading;
-        leading.lagging.retain_mut(|(report, heard)| {
-            let Some(node) = self.groups[slot].raft.configuration().node_of(report.replica) else { return false };
-            if now.since(*heard) >= timeout * ASK_AFTER && self.send_report(slot, state, node, true) {
+        let mut lagging = view.replicas.lagging.take(slot);
+        lagging.retain_mut(|(report, heard)| {
+            let Some(node) = view.replicas[slot].raft.configuration().node_of(report.replica) else { return false };
+            if now.since(*heard) >= timeout * ASK_AFTER
+                && self.send_report(view.replicas, view.links, slot, state, node, true)
+            {
                 *heard = now;
             }
-            self.links.supports(node, ApplyReport::WIRE_VERSION)
+            view.links.supports(node, ApplyReport::WIRE_VERSION)
         });
-        let learners = self.promoting(slot);
+        view.replicas.lagging.put(slot, lagging);
+        let learners = promoting_learners(view.replicas, slot);
         // Under load a learner never matches the leader at any one moment, so it gets the stall timeout for each target.
-        let current = leading.promotion.filter(|(_, chosen)| now.since(*chosen) < self.stall_timeout());
-        let applied = self.groups[slot].applied_index();
+        let current = leading.promotion.filter(|(_, chosen)| now.since(*chosen) < view.cx.stall_timeout());
+        let applied = view.replicas[slot].applied_index();
         leading.promotion = (!learners.is_empty()).then(|| current.unwrap_or((applied, now)));
         for learner in learners {
-            if !self.runs_older_release(slot, learner) {
-                self.send_report(slot, state, learner.node, true);
-            } else if self.peers_of(slot).iter().any(|peer| peer.replica == learner.replica && peer.is_healthy()) {
-                self.update(slot, |held, _| held.raft.release_promotion(learner.replica));
+            if !runs_older_release(view.replicas, view.links, slot, learner) {
+                self.send_report(view.replicas, view.links, slot, state, learner.node, true);
+            } else if view
+                .replicas
+                .peers_of(view.cx, view.links, slot)
+                .iter()
+                .any(|peer| peer.replica == learner.replica && peer.is_healthy())
+            {
+                view.replicas
+                    .update(view.cx, view.links, slot, |held, _| held.raft_mut().release_promotion(learner.replica));
             }
         }
     }
 
     /// Reports a busy leader's applied index to the target of a transfer, so that the target only has to catch up that far.
-    pub(super) fn report_to_transferee(&mut self, slot: Slot, backlog: &Backlog) {
-        let (raft, state) = (&self.groups[slot].raft, backlog.state());
+    pub(super) fn report_to_transferee(&mut self, replicas: &Groups, links: &Links, slot: Slot, backlog: &Backlog) {
+        let (raft, state) = (&replicas[slot].raft, backlog.state());
         let node = raft.transferee().and_then(|to| raft.configuration().node_of(to));
         if let Some(node) = node.filter(|_| state != ApplyState::Current || !backlog.waited().is_zero()) {
-            self.send_report(slot, state, node, false);
+            self.send_report(replicas, links, slot, state, node, false);
         }
     }
+}
 
-    /// The learners that are waiting for an automatic promotion.
-    fn promoting(&self, slot: Slot) -> Vec<Member> {
-        let configuration = self.groups[slot].raft.configuration();
-        let is_promoting = |member: &&Member| configuration.is_promoting(member.replica);
-        configuration.members().iter().filter(is_promoting).copied().collect()
-    }
+/// The learners that are waiting for an automatic promotion.
+fn promoting_learners(replicas: &Groups, slot: Slot) -> Vec<Member> {
+    let configuration = replicas[slot].raft.configuration();
+    let is_promoting = |member: &&Member| configuration.is_promoting(member.replica);
+    configuration.members().iter().filter(is_promoting).copied().collect()
+}
 
-    /// Whether a member is known to send no reports. The wire version of a node is unknown until it is connected.
-    fn runs_older_release(&self, slot: Slot, member: Member) -> bool {
-        self.links.reaches(member.node, self.groups[slot].raft.group())
-            && !self.links.supports(member.node, ApplyReport::WIRE_VERSION)
-    }
+/// Whether a member is known to send no reports. The wire version of a node is unknown until it is connected.
+fn runs_older_release(replicas: &Groups, links: &Links, slot: Slot, member: Member) -> bool {
+    links.reaches(member.node, replicas[slot].raft.group()) && !links.supports(member.node, ApplyReport::WIRE_VERSION)
+}
 
+impl ApplyWatch {
     /// Starts a leadership transfer if the leader's state machine is stalled and another voter can do better. Returns the group
     /// if a transfer was started.
-    pub(super) fn hand_over_if_stalled(&mut self, slot: Slot, watched: &mut Watched) -> Option<GroupId> {
-        let (now, Watched { backlog, leading, .. }) = (self.cx.now, watched);
-        if !backlog.is_overdue(self.stall_timeout()) {
+    pub(super) fn hand_over_if_stalled(
+        &mut self,
+        view: &mut ApplyView<'_>,
+        slot: Slot,
+        watched: &mut Watched,
+    ) -> Option<GroupId> {
+        let (now, Watched { backlog, leading, .. }) = (view.cx.now, watched);
+        if !backlog.is_overdue(view.cx.stall_timeout()) {
             leading.attempts = 0;
             return None;
         }
-        let raft = &self.groups[slot].raft;
-        if now < leading.next_attempt || raft.transferee().is_some() || self.cx.phase != Phase::Running {
+        let raft = &view.replicas[slot].raft;
+        if now < leading.next_attempt || raft.transferee().is_some() || view.cx.phase != Phase::Running {
             return None;
         }
         // Until their reports arrive, a new leader would mistake all its followers for current.
-        if now.since(self.groups[slot].led.since) < self.cx.config.heartbeat_interval * REPORTED_AFTER {
+        if now.since(view.replicas[slot].led.since) < view.cx.config.heartbeat_interval * REPORTED_AFTER {
             return None;
         }
-        let (group, timeout) = (raft.group(), self.cx.settings.election_timeout_max);
-        let successors = self.successors_of_stalled(slot, backlog, leading);
+        let (group, timeout) = (raft.group(), view.cx.settings.election_timeout_max);
+        let successors = successors_of_stalled(view, slot, backlog);
         let Some(&to) = successors.get(leading.attempts as usize % successors.len().max(1)) else {
-            leading.next_attempt = now.after(self.cx.settings.election_timeout_min);
+            leading.next_attempt = now.after(view.cx.settings.election_timeout_min);
             return None;
         };
         // The report signals to the successor that it should take over even if it is late.
-        self.send_report(slot, ApplyState::Stalled, to.node, false);
-        self.update(slot, |held, _| held.raft.transfer_leadership(now, to.replica)).ok()?;
+        self.send_report(view.replicas, view.links, slot, ApplyState::Stalled, to.node, false);
+        view.replicas
+            .update(view.cx, view.links, slot, |held, _| held.raft_mut().transfer_leadership(now, to.replica))
+            .ok()?;
         tracing::warn!(%group, to = %to.node, "the leader's state machine is stalled; transferring the leadership");
         leading.attempts = leading.attempts.saturating_add(1);
         leading.next_attempt = now.after(timeout * leading.attempts.min(RETRY_TIMEOUTS_MAX));
-        self.watch.handovers += 1;
+        self.handovers += 1;
         Some(group)
     }
+}
 
-    /// The voters that may take over from a stalled leader, best first. A voter that is not current qualifies only if it
-    /// has applied more than the leader and the leader is clearly worse off. The leadership therefore stays where it is
-    /// when all state machines hang at the same entry, or are about equally slow.
-    fn successors_of_stalled(&self, slot: Slot, backlog: &Backlog, leading: &Leading) -> Vec<Member> {
-        let (held, timeout, hung_for) = (&self.groups[slot], self.stall_timeout(), backlog.hung_for(self.cx.now));
-        let is_ahead = |report: ApplyReport| match report.state {
-            _ if report.applied <= held.applied_index() => false,
-            ApplyState::Stalled => hung_for >= timeout.saturating_mul(2) && backlog.is_overtaken_at(report.applied),
-            _ => hung_for >= timeout || backlog.is_overdue(timeout.saturating_mul(2)),
-        };
-        let mut successors = self.live_peers(slot);
-        successors.retain(|(peer, reluctance)| {
-            let does_better = leading.lagging_peer(peer.replica).is_none_or(is_ahead);
-            does_better && *reluctance < Reluctance::DiskFull && held.could_hand_over_to(peer)
-        });
-        // A stalled voter may be slow or may hang too, so it is the last resort.
-        let is_stalled = |replica| leading.lagging_peer(replica).is_some_and(|peer| peer.state == ApplyState::Stalled);
-        if !successors.iter().all(|(peer, _)| is_stalled(peer.replica)) {
-            successors.retain(|(peer, _)| !is_stalled(peer.replica));
-        }
-        successors.sort_by_key(|(peer, reluctance)| {
-            let is_unknown = !self.links.supports(peer.node, ApplyReport::WIRE_VERSION);
-            let lags = leading.lagging_peer(peer.replica).is_some();
-            (lags, is_unknown, *reluctance, peer.match_index < held.raft.commit())
-        });
-        successors.iter().map(|(peer, _)| Member { replica: peer.replica, node: peer.node }).collect()
+/// The voters that may take over from a stalled leader, best first. A voter that is not current qualifies only if it
+/// has applied more than the leader and the leader is clearly worse off. The leadership therefore stays where it is
+/// when all state machines hang at the same entry, or are about equally slow.
+fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &Backlog) -> Vec<Member> {
+    let (held, timeout, hung_for) = (&view.replicas[slot], view.cx.stall_timeout(), backlog.hung_for(view.cx.now));
+    let is_ahead = |report: ApplyReport| match report.state {
+        _ if report.applied <= held.applied_index() => false,
+        ApplyState::Stalled => hung_for >= timeout.saturating_mul(2) && backlog.is_overtaken_at(report.applied),
+        _ => hung_for >= timeout || backlog.is_overdue(timeout.saturating_mul(2)),
+    };
+    let (mut successors, lagging) = (view.replicas.live_peers(view.cx, view.links, slot), &view.replicas.lagging);
+    successors.retain(|(peer, reluctance)| {
+        let does_better = lagging.report(slot, peer.replica).is_none_or(is_ahead);
+        does_better && *reluctance < Reluctance::DiskFull && held.could_hand_over_to(peer)
+    });
+    // A stalled voter may be slow or may hang too, so it is the last resort.
+    let is_stalled = |replica| lagging.report(slot, replica).is_some_and(|peer| peer.state == ApplyState::Stalled);
+    if !successors.iter().all(|(peer, _)| is_stalled(peer.replica)) {
+        successors.retain(|(peer, _)| !is_stalled(peer.replica));
     }
+    successors.sort_by_key(|(peer, reluctance)| {
+        let is_unknown = !view.links.supports(peer.node, ApplyReport::WIRE_VERSION);
+        let lags = lagging.report(slot, peer.replica).is_some();
+        (lags, is_unknown, *reluctance, peer.match_index < held.raft.commit())
+    });
+    successors.iter().map(|(peer, _)| Member { replica: peer.replica, node: peer.node }).collect()
 }

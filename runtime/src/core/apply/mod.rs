@@ -12,9 +12,12 @@ mod reports;
 mod takeover;
 
 use crate::apply::ApplyState;
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::group::lagging::LaggingFollowers;
 use crate::core::ids::{CoreId, Slot};
-use crate::wire::ApplyReport;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::transport::Links;
 use backlog::Backlog;
 use deferred::StatusRequest;
 use leading::Leading;
@@ -24,16 +27,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use takeover::Takeover;
 
-/// The default stall timeout, unless the election timeout is longer.
-const STALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(3);
 /// Maximum number of replicas that are sampled with one heartbeat. The others follow with the next heartbeats.
 const SAMPLED_MAX: usize = 8192;
 
 /// The apply progress of a core's replicas.
 #[derive(Default)]
 pub(super) struct ApplyWatch {
-    /// `None` selects the default.
-    pub(super) stall_timeout: Option<Duration>,
     /// The number of leadership transfers that were started because the leader's state machine was stalled.
     pub(super) handovers: u64,
     /// The slots whose replicas have `watched` set, each once.
@@ -61,6 +60,13 @@ struct Watched {
     leading: Leading,
 }
 
+/// The state that the watch borrows to exchange reports and to start leadership transfers.
+pub(super) struct ApplyView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) links: &'a mut Links,
+}
+
 impl ApplyWatch {
     /// The state of the replica in `slot` when it was last sampled.
     pub(super) fn state(&self, slot: Slot) -> ApplyState {
@@ -72,20 +78,10 @@ impl ApplyWatch {
         self.entries.get(&slot).map_or(Duration::ZERO, |watched| watched.backlog.waited())
     }
 
-    /// The last report of a follower of the leader in `slot`, if that follower lags.
-    pub(super) fn lagging_peer(&self, slot: Slot, replica: ReplicaId) -> Option<ApplyReport> {
-        self.entries.get(&slot)?.leading.lagging_peer(replica)
-    }
-
-    /// The state of a follower of the leader in `slot`. A follower that sends no reports counts as current.
-    pub(super) fn peer_state(&self, slot: Slot, replica: ReplicaId) -> ApplyState {
-        self.lagging_peer(slot, replica).map_or(ApplyState::Current, |report| report.state)
-    }
-
     /// Whether a follower's state machine is a reason not to transfer the leadership to it. A lagging follower is
     /// acceptable if the leader lags too, or a cluster whose engines are all slow could never move a leader.
-    pub(super) fn is_unfit_to_lead(&self, slot: Slot, replica: ReplicaId) -> bool {
-        self.peer_state(slot, replica) > self.state(slot).min(ApplyState::Lagging)
+    pub(super) fn is_unfit_to_lead(&self, lagging: &LaggingFollowers, slot: Slot, replica: ReplicaId) -> bool {
+        lagging.state(slot, replica) > self.state(slot).min(ApplyState::Lagging)
     }
 
     /// Discards the state of a replica that leaves its slot.
@@ -93,68 +89,64 @@ impl ApplyWatch {
         self.entries.remove(&slot);
         self.takeovers.remove(&slot);
     }
-}
-
-impl Host {
-    /// How long work may wait for a state machine before its replica counts as stalled.
-    pub(super) fn stall_timeout(&self) -> Duration {
-        self.watch.stall_timeout.unwrap_or(STALL_TIMEOUT_DEFAULT.max(self.cx.settings.election_timeout_max))
-    }
 
     /// Samples a replica with each heartbeat from now on, until nothing about it needs attention.
     #[inline]
-    pub(super) fn watch_replica(&mut self, slot: Slot) {
-        if !std::mem::replace(&mut self.groups[slot].watched, true) {
-            self.watch.list.push_back(slot);
+    pub(super) fn watch_replica(&mut self, replicas: &mut Groups, slot: Slot) {
+        if !std::mem::replace(&mut replicas[slot].watched, true) {
+            self.list.push_back(slot);
         }
     }
 
     /// Samples the watched replicas. Returns the groups for which a leadership transfer was started.
-    pub(super) fn sample_replicas(&mut self) -> Vec<GroupId> {
-        let (now, mut handed_over) = (self.cx.now, Vec::new());
-        self.watch.takeovers.retain(|_, takeover| !takeover.has_expired(now));
-        for _ in 0..self.watch.list.len().min(SAMPLED_MAX) {
-            let Some(slot) = self.watch.list.pop_front() else { break };
+    pub(super) fn sample_replicas(&mut self, view: &mut ApplyView<'_>) -> Vec<GroupId> {
+        let (now, mut handed_over) = (view.cx.now, Vec::new());
+        self.takeovers.retain(|_, takeover| !takeover.has_expired(now));
+        for _ in 0..self.list.len().min(SAMPLED_MAX) {
+            let Some(slot) = self.list.pop_front() else { break };
             // A replica that is paused for a move may resume on this core.
-            if self.groups[slot].life.moves().is_some() || self.sample_replica(slot, &mut handed_over) {
-                self.watch.list.push_back(slot);
+            if view.replicas[slot].life.moves().is_some() || self.sample_replica(view, slot, &mut handed_over) {
+                self.list.push_back(slot);
             } else {
-                self.groups[slot].watched = false;
+                view.replicas[slot].watched = false;
             }
         }
-        self.flush_reports();
+        self.flush_reports(view.links);
         handed_over
     }
 
     /// Returns whether the replica must be sampled again.
-    fn sample_replica(&mut self, slot: Slot, handed_over: &mut Vec<GroupId>) -> bool {
-        let mut watched = self.watch.entries.remove(&slot).unwrap_or_default();
-        if !self.groups[slot].runs() {
+    fn sample_replica(&mut self, view: &mut ApplyView<'_>, slot: Slot, handed_over: &mut Vec<GroupId>) -> bool {
+        let mut watched = self.entries.remove(&slot).unwrap_or_default();
+        if !view.replicas[slot].runs() {
+            view.replicas.lagging.forget(slot);
             return false;
         }
-        watched.backlog.sample(&self.groups[slot], self.cx.now, self.stall_timeout());
-        if self.groups[slot].raft.role() == Role::Leader {
+        watched.backlog.sample(&view.replicas[slot], view.cx.now, view.cx.stall_timeout());
+        if view.replicas[slot].raft.role() == Role::Leader {
             watched.reported = None;
-            self.poll_followers(slot, &mut watched);
-            self.report_to_transferee(slot, &watched.backlog);
-            handed_over.extend(self.hand_over_if_stalled(slot, &mut watched));
+            self.poll_followers(view, slot, &mut watched);
+            self.report_to_transferee(view.replicas, view.links, slot, &watched.backlog);
+            handed_over.extend(self.hand_over_if_stalled(view, slot, &mut watched));
         } else {
             watched.leading.step_down();
-            self.report_to_leader(slot, &mut watched);
+            view.replicas.lagging.forget(slot);
+            self.report_to_leader(view, slot, &mut watched);
         }
         let needs_watching = watched.backlog.is_pending()
             || watched.reported.is_some()
             || watched.leading.is_waiting()
-            || self.cx.now < watched.leader_stalled_until;
+            || view.replicas.lagging.has_any(slot)
+            || view.cx.now < watched.leader_stalled_until;
         if needs_watching {
-            self.watch.entries.insert(slot, watched);
+            self.entries.insert(slot, watched);
         }
         needs_watching
     }
 
     /// The entry of a replica, which is watched from now on.
-    fn watched(&mut self, slot: Slot) -> &mut Watched {
-        self.watch_replica(slot);
-        self.watch.entries.entry(slot).or_default()
+    fn watched(&mut self, replicas: &mut Groups, slot: Slot) -> &mut Watched {
+        self.watch_replica(replicas, slot);
+        self.entries.entry(slot).or_default()
     }
 }

@@ -6,9 +6,14 @@
 //! must never stay without a leader because all its replicas lag.
 
 use super::backlog::{LAG_DIVISOR, Mark};
+use super::{ApplyView, ApplyWatch};
 use crate::apply::ApplyState;
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::log::Log;
+use crate::core::transport::Links;
 use crate::wire::ApplyReport;
 use raftyard_raft::{Body, Instant, LogPosition, Message, Role, Sender};
 
@@ -31,12 +36,18 @@ impl Takeover {
     }
 }
 
-impl Host {
+impl ApplyWatch {
     /// Keeps a `TimeoutNow` message until the state machine is ready. Returns false if the caller should deliver it now.
     #[cold]
-    pub(in crate::core) fn delay_takeover(&mut self, sender: Sender, slot: Slot, message: &Message<'_>) -> bool {
+    pub(in crate::core) fn delay_takeover(
+        &mut self,
+        view: &mut ApplyView<'_>,
+        sender: Sender,
+        slot: Slot,
+        message: &Message<'_>,
+    ) -> bool {
         let Message { group, from, to, term, body: Body::TimeoutNow { last } } = *message else { return false };
-        let (held, now) = (&self.groups[slot], self.cx.now);
+        let (held, now) = (&view.replicas[slot], view.cx.now);
         let from_leader = held.raft.leader().is_some_and(|leader| (leader.replica, leader.node) == (from, sender.node));
         let unapplied = held.raft.commit().0.saturating_sub(held.applied_index().0);
         let may_lag = held.engine.is_some() || unapplied > if held.watched { 0 } else { UNAPPLIED_MAX };
@@ -44,31 +55,31 @@ impl Host {
             return false;
         }
         let message = Message { group, from, to, term, body: Body::TimeoutNow { last } };
-        let earlier = self.watch.takeovers.get_mut(&slot);
+        let earlier = self.takeovers.get_mut(&slot);
         if let Some(earlier) = earlier.filter(|earlier| earlier.message.term == term && !earlier.has_expired(now)) {
             earlier.message = message;
             return true;
         }
         // A healthy leader resumes after an election timeout, and a much later campaign would only disturb it.
-        let leader_stalled = self.watch.entries.get(&slot).is_some_and(|watched| now < watched.leader_stalled_until);
-        let patience = self.stall_timeout() / if leader_stalled { 1 } else { LAG_DIVISOR };
-        let expires = now.after(patience.max(self.cx.settings.election_timeout_min));
+        let leader_stalled = self.entries.get(&slot).is_some_and(|watched| now < watched.leader_stalled_until);
+        let patience = view.cx.stall_timeout() / if leader_stalled { 1 } else { LAG_DIVISOR };
+        let expires = now.after(patience.max(view.cx.settings.election_timeout_min));
         let mut mark = Mark::of(held);
-        self.update(slot, |held, _| {
+        view.replicas.update(view.cx, view.links, slot, |held, _| {
             if let Some(engine) = held.engine.as_mut().filter(|engine| engine.is_idle()) {
                 engine.ask();
                 mark = mark.with_next_job();
             }
         });
-        self.watch.takeovers.insert(slot, Takeover { sender, message, mark, expires });
+        self.takeovers.insert(slot, Takeover { sender, message, mark, expires });
         true
     }
 
     /// Lets a replica take over as soon as it is no worse than its busy leader, which has sent `report`. Under load,
     /// a slow state machine would never complete its whole backlog before the request expires.
-    pub(super) fn relax_takeover(&mut self, slot: Slot, report: ApplyReport) {
-        let (held, now, state) = (&self.groups[slot], self.cx.now, self.watch.state(slot));
-        let Some(takeover) = self.watch.takeovers.get_mut(&slot) else { return };
+    pub(super) fn relax_takeover(&mut self, view: &mut ApplyView<'_>, slot: Slot, report: ApplyReport) {
+        let (held, now, state) = (&view.replicas[slot], view.cx.now, self.state(slot));
+        let Some(takeover) = self.takeovers.get_mut(&slot) else { return };
         takeover.mark = match (report.state, state) {
             (ApplyState::Stalled, ApplyState::Current) => return,
             // One more job shows that this state machine does not hang as well.
@@ -76,52 +87,67 @@ impl Host {
             (_, ApplyState::Stalled) => return,
             _ => takeover.mark.reduced(held, report.applied, 0),
         };
-        takeover.expires = takeover.expires.max(now.after(self.cx.settings.election_timeout_min));
-        self.poll_again(slot);
+        takeover.expires = takeover.expires.max(now.after(view.cx.settings.election_timeout_min));
+        view.replicas.poll_again(view.cx, view.links, slot);
     }
 
     /// Delivers a delayed `TimeoutNow` message if the state machine is ready. Called after each poll of a replica.
     #[inline]
-    pub(in crate::core) fn resume_takeover(&mut self, slot: Slot) {
-        if !self.watch.takeovers.is_empty() {
-            self.take_over_if_ready(slot);
+    pub(in crate::core) fn resume_takeover(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        log: &Log,
+        links: &Links,
+        slot: Slot,
+    ) {
+        if !self.takeovers.is_empty() {
+            self.take_over_if_ready(cx, replicas, log, links, slot);
         }
     }
 
     #[cold]
-    fn take_over_if_ready(&mut self, slot: Slot) {
-        let (held, now) = (&self.groups[slot], self.cx.now);
-        if !self.watch.takeovers.get(&slot).is_some_and(|takeover| takeover.mark.is_reached(held)) {
+    fn take_over_if_ready(&mut self, cx: &mut Context, replicas: &mut Replicas, log: &Log, links: &Links, slot: Slot) {
+        let (held, now) = (&replicas[slot], cx.now);
+        if !self.takeovers.get(&slot).is_some_and(|takeover| takeover.mark.is_reached(held)) {
             return;
         }
-        let Some(takeover) = self.watch.takeovers.remove(&slot) else { return };
+        let Some(takeover) = self.takeovers.remove(&slot) else { return };
         let is_current = held.runs() && held.raft.term() == takeover.message.term && !takeover.has_expired(now);
-        if is_current && !self.is_stalled(now) {
-            self.update(slot, |held, _| held.raft.handle_message(now, takeover.sender, takeover.message).is_ok());
+        if is_current && !log.is_stalled(cx) {
+            replicas.update(cx, links, slot, |held, _| {
+                held.raft_mut().handle_message(now, takeover.sender, takeover.message).is_ok()
+            });
         }
     }
 
     /// Whether a replica that would campaign now leaves the election to the others because its state machine lags.
-    pub(in crate::core) fn abstains_for_lag(&mut self, slot: Slot) -> bool {
-        let (raft, now) = (&self.groups[slot].raft, self.cx.now);
-        let Some(watched) = self.watch.entries.get_mut(&slot) else { return false };
+    pub(in crate::core) fn abstains_for_lag(&mut self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
+        let (raft, now) = (&replicas[slot].raft, cx.now);
+        let Some(watched) = self.entries.get_mut(&slot) else { return false };
         if watched.backlog.state() == ApplyState::Current || raft.role() != Role::Follower || raft.is_alone() {
             return false;
         }
         let since = watched.abstains.filter(|(term, _)| *term == raft.term()).map_or(now, |(_, since)| since);
         watched.abstains = Some((raft.term(), since));
-        since != Instant(0) && now.since(since) < self.cx.settings.election_timeout_max * ABSTAIN_FOR
+        since != Instant(0) && now.since(since) < cx.settings.election_timeout_max * ABSTAIN_FOR
     }
 
     /// Notes a pre-vote from a candidate whose log ends at `last`. Returns whether this replica lags, in which case it must
     /// not reject the candidate for a lower priority. If this replica has the longer log it stops abstaining, because it
     /// may be the only one that can win.
     #[cold]
-    pub(in crate::core) fn yields_to_candidate(&mut self, slot: Slot, last: LogPosition) -> bool {
-        let raft = &self.groups[slot].raft;
-        let Some(watched) = self.watch.entries.get_mut(&slot) else { return false };
+    pub(in crate::core) fn yields_to_candidate(
+        &mut self,
+        cx: &Context,
+        replicas: &Groups,
+        slot: Slot,
+        last: LogPosition,
+    ) -> bool {
+        let raft = &replicas[slot].raft;
+        let Some(watched) = self.entries.get_mut(&slot) else { return false };
         let lags = watched.backlog.state() != ApplyState::Current;
-        if lags && self.cx.now >= raft.promise() && (last.term, last.index) < (raft.last().term, raft.last().index) {
+        if lags && cx.now >= raft.promise() && (last.term, last.index) < (raft.last().term, raft.last().index) {
             watched.abstains = Some((raft.term(), Instant(0)));
         }
         lags

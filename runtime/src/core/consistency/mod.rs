@@ -7,9 +7,11 @@
 mod local;
 
 use crate::consistency::{ChecksumOutcome, ConsistencyReport, ReplicaChecksum, VerifyError};
-use crate::core::context::Phase;
-use crate::core::host::Host;
+use crate::core::context::{Context, Phase};
+use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::checksum::Progress;
+use crate::core::operations::identity::identity_payload;
+use crate::core::transport::Links;
 use crate::core::transport::accepted::Speaker;
 use crate::identity::GroupIdentity;
 use crate::mail::{Answer, Limit, Reply, Unavailable};
@@ -41,67 +43,85 @@ struct Check {
     reply: VerifyReply,
 }
 
+/// The state that consistency checks borrow. They never touch the log.
+pub(super) struct CheckView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) links: &'a mut Links,
+}
+
 impl Checks {
-    pub(super) fn handle_verify(&mut self, host: &mut Host, group: GroupId, timeout: Duration, reply: VerifyReply) {
-        match self.start(host, group, timeout.min(TIMEOUT_MAX)) {
+    pub(super) fn handle_verify(
+        &mut self,
+        view: &mut CheckView<'_>,
+        group: GroupId,
+        timeout: Duration,
+        reply: VerifyReply,
+    ) {
+        match self.start(view, group, timeout.min(TIMEOUT_MAX)) {
             Ok((token, report, expires)) => self.led.push(Check { token, report, expires, reply }),
-            Err(error) => host.cx.answer(Answer::Verify(reply, Err(error))),
+            Err(error) => view.cx.answer(Answer::Verify(reply, Err(error))),
         }
     }
 
     fn start(
         &mut self,
-        host: &mut Host,
+        view: &mut CheckView<'_>,
         group: GroupId,
         timeout: Duration,
     ) -> Result<(u64, ConsistencyReport, Instant), VerifyError> {
-        let raft = &host.groups[host.available(group)?].raft;
+        let raft = &view.replicas[view.replicas.available(view.cx, group)?].raft;
         let Some(leader) = raft.leader().filter(|_| raft.role() == Role::Leader) else {
             return Err(VerifyError::NotLeader { leader: raft.leader().map(|leader| leader.node) });
         };
         if self.led.len() >= CHECKS_MAX {
-            return Err(Unavailable::Overloaded(host.overload(Limit::Surveys)).into());
+            return Err(Unavailable::Overloaded(view.cx.overload(Limit::Surveys)).into());
         }
         self.started += 1;
         // A reply to a check of an earlier process must not be mistaken for a reply to this one.
-        let (token, index) = (host.cx.config.boot.rotate_left(32).wrapping_add(self.started), raft.last().index);
+        let (token, index) = (view.cx.config.boot.rotate_left(32).wrapping_add(self.started), raft.last().index);
         let members: Vec<Member> = std::iter::once(leader).chain(raft.peers().map(|peer| peer.member)).collect();
-        let identity = host.identity_payload(group);
+        let identity = identity_payload(view.replicas, view.links, group);
         let replicas = members.into_iter().map(|Member { replica, node }| {
             let request = ChecksumRequest { token, group, replica, index, timeout };
             let failure = if replica == leader.replica {
-                self.local.start(host, request, Requester::ThisCore).err()
+                self.local.start(view, request, Requester::ThisCore).err()
             } else {
-                send_request(host, node, &request, &identity).err()
+                send_request(view.links, node, &request, &identity).err()
             };
             ReplicaChecksum { replica, node, outcome: failure.unwrap_or(ChecksumOutcome::TimedOut) }
         });
         let report = ConsistencyReport { index, replicas: replicas.collect() };
-        Ok((token, report, host.cx.now.after(timeout)))
+        Ok((token, report, view.cx.now.after(timeout)))
     }
 
     /// Handles a checksum request or a checksum reply.
-    pub(super) fn handle_frame(&mut self, host: &mut Host, from: Speaker, frame: &Frame<'_>) -> Result<(), FrameError> {
+    pub(super) fn handle_frame(
+        &mut self,
+        view: &mut CheckView<'_>,
+        from: Speaker,
+        frame: &Frame<'_>,
+    ) -> Result<(), FrameError> {
         if frame.kind == FrameKind::ChecksumReply {
             self.take_reply(from.from.node, ChecksumReply::read(frame.body)?);
             return Ok(());
         }
         let (request, requester) = (ChecksumRequest::read(frame.body)?, Requester::Peer(from.from.node, from.core));
         let request = ChecksumRequest { timeout: request.timeout.min(TIMEOUT_MAX), ..request };
-        let own = host.groups.index.get(&request.group).map(|&slot| host.groups[slot].identity).unwrap_or_default();
+        let own = view.replicas.index.get(&request.group).map(|&slot| view.replicas[slot].identity).unwrap_or_default();
         let started = match own.conflicts_with(GroupIdentity::read(frame.payload)) {
             true => Err(ChecksumOutcome::Unavailable),
-            false => self.local.start(host, request, requester),
+            false => self.local.start(view, request, requester),
         };
         if let Err(outcome) = started {
-            self.reply(host, requester, &request, outcome);
+            self.reply(view.cx, view.links, requester, &request, outcome);
         }
         Ok(())
     }
 
     /// Takes the result of an engine's job.
-    pub(super) fn take_progress(&mut self, host: &mut Host, progress: Progress) {
-        self.local.take_progress(host, progress);
+    pub(super) fn take_progress(&mut self, view: &mut CheckView<'_>, progress: Progress) {
+        self.local.take_progress(view, progress);
     }
 
     /// Whether a checksum is being computed on this core, so that the next turn should follow at once.
@@ -109,33 +129,38 @@ impl Checks {
         self.local.has_work()
     }
 
-    /// Continues all checks, at the end of a turn.
     #[inline]
-    pub(super) fn advance(&mut self, host: &mut Host) {
-        if !self.led.is_empty() || !self.local.is_empty() {
-            self.advance_all(host);
-        }
+    pub(super) fn is_empty(&self) -> bool {
+        self.led.is_empty() && self.local.is_empty()
     }
 
+    /// Continues all checks, at the end of a turn.
     #[cold]
-    fn advance_all(&mut self, host: &mut Host) {
-        for (requester, request, outcome) in self.local.advance(host) {
-            self.reply(host, requester, &request, outcome);
+    pub(super) fn advance(&mut self, view: &mut CheckView<'_>) {
+        for (requester, request, outcome) in self.local.advance(view) {
+            self.reply(view.cx, view.links, requester, &request, outcome);
         }
-        let (now, is_over) = (host.cx.now, host.cx.phase != Phase::Running);
+        let (now, is_over) = (view.cx.now, view.cx.phase != Phase::Running);
         let waits = |check: &Check| check.report.replicas.iter().any(|of| of.outcome == ChecksumOutcome::TimedOut);
         for check in self.led.extract_if(.., |check| is_over || check.expires <= now || !waits(check)) {
-            let result = host.cx.check_running().map(|()| check.report).map_err(VerifyError::from);
-            host.cx.answer(Answer::Verify(check.reply, result));
+            let result = view.cx.check_running().map(|()| check.report).map_err(VerifyError::from);
+            view.cx.answer(Answer::Verify(check.reply, result));
         }
     }
 
-    fn reply(&mut self, host: &mut Host, to: Requester, request: &ChecksumRequest, outcome: ChecksumOutcome) {
+    fn reply(
+        &mut self,
+        cx: &Context,
+        links: &mut Links,
+        to: Requester,
+        request: &ChecksumRequest,
+        outcome: ChecksumOutcome,
+    ) {
         let reply = ChecksumReply { token: request.token, replica: request.replica, outcome };
         match to {
-            Requester::ThisCore => self.take_reply(host.cx.config.node, reply),
+            Requester::ThisCore => self.take_reply(cx.config.node, reply),
             Requester::Peer(node, core) => {
-                host.links.send_to_core(node, core, FrameKind::ChecksumReply, &[], &reply.encode());
+                links.send_to_core(node, core, FrameKind::ChecksumReply, &[], &reply.encode());
             }
         }
     }
@@ -151,17 +176,17 @@ impl Checks {
 }
 
 fn send_request(
-    host: &mut Host,
+    links: &mut Links,
     to: NodeId,
     request: &ChecksumRequest,
     identity: &[u8],
 ) -> Result<(), ChecksumOutcome> {
-    if !host.links.reaches(to, request.group) {
+    if !links.reaches(to, request.group) {
         return Err(ChecksumOutcome::Unavailable);
     }
-    if !host.links.supports(to, 7) {
+    if !links.supports(to, 7) {
         return Err(ChecksumOutcome::OlderRelease);
     }
-    let sent = host.links.send_with_payload(to, request.group, FrameKind::ChecksumRequest, identity, &request.encode());
+    let sent = links.send_with_payload(to, request.group, FrameKind::ChecksumRequest, identity, &request.encode());
     if sent { Ok(()) } else { Err(ChecksumOutcome::Unavailable) }
 }

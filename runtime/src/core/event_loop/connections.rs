@@ -6,6 +6,7 @@ use crate::core::ids::LinkId;
 use crate::core::port::{Notice, Output};
 use crate::core::transport::error::LinkError;
 use crate::core::transport::handshake::Identity;
+use crate::core::transport::peers::announce_peer;
 use crate::core::transport::{Accepted, Dialled};
 use crate::event::Event;
 use crate::wire::{FrameError, FrameKind, Hello, Introduction, Purpose, Refusal, Welcome};
@@ -25,7 +26,13 @@ impl Core {
         if welcome.node != node {
             return Err(LinkError::Refused { node, refusal: Refusal::Node(welcome.node) });
         }
-        let known = match self.host.check_peer(node, welcome.store, welcome.boot, introduction, link) {
+        let known = match self.host.links.check_peer(
+            &mut self.host.cx,
+            &mut self.host.log,
+            (node, welcome.store, welcome.boot),
+            introduction,
+            link,
+        ) {
             Identity::Known => true,
             Identity::Recording => false,
             Identity::Busy => return Err(LinkError::Busy { node }),
@@ -49,16 +56,16 @@ impl Core {
         }
         self.host.cx.report(Event::PeerConnected { node, core: self.host.cx.config.core });
         let core = self.host.links.dialled_peer(link).map(|(_, core, _)| core);
-        self.snapshots.answer_again(&mut self.host, now, node, core);
-        for slot in self.host.groups.slots() {
-            let group = self.host.groups[slot].raft.group();
+        self.snapshots.answer_again(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links, now, node, core);
+        for slot in self.host.replicas.slots() {
+            let group = self.host.replicas[slot].raft.group();
             let hosting = self.host.links.core_hosting(node, group);
             if hosting != core && hosting.is_some_and(|hosting| self.host.links.knows(node, hosting)) {
                 // The group is on another core of that node, which has a separate connection. Groups on a core without a
                 // connection are not skipped, because that core is dialled only when their leaders first send something.
                 continue;
             }
-            self.host.update_reachable(slot, node);
+            self.host.replicas.update_reachable(&mut self.host.cx, &self.host.links, slot, node);
         }
     }
 
@@ -88,12 +95,12 @@ impl Core {
         hello: &Hello,
         introduction: Introduction,
     ) -> Result<(), LinkError> {
-        if let Err(refusal) = self.host.check_hello(hello) {
-            self.host.reply(link, FrameKind::Refusal, |body| refusal.write(body));
+        if let Err(refusal) = self.host.links.check_hello(&self.host.cx, hello) {
+            self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| refusal.write(body));
             return Err(LinkError::Refused { node: hello.node, refusal });
         }
-        if self.host.meet(hello.node) {
-            self.host.introduce(hello.node);
+        if self.host.links.meet(&mut self.host.cx, hello.node) {
+            announce_peer(&mut self.host.cx, hello.node);
         }
         if self.host.cx.phase == Phase::Failed && hello.purpose != Purpose::Heartbeats {
             return Err(LinkError::LogFailed { node: hello.node });
@@ -106,7 +113,13 @@ impl Core {
         let keeps_promises = promise >= self.host.cx.settings.election_timeout_min;
         let from = Sender { node: hello.node, keeps_promises };
         self.host.links.introduce(link, hello.core, hello.purpose);
-        let identity = self.host.check_peer(hello.node, hello.store, hello.boot, introduction, link);
+        let identity = self.host.links.check_peer(
+            &mut self.host.cx,
+            &mut self.host.log,
+            (hello.node, hello.store, hello.boot),
+            introduction,
+            link,
+        );
         if matches!(identity, Identity::Known | Identity::Recording)
             && let Some(peer) = self.host.links.peers.get_mut(&hello.node)
         {
@@ -123,11 +136,13 @@ impl Core {
             }
             Identity::Busy => Err(LinkError::Busy { node: hello.node }),
             Identity::Foreign => {
-                self.host.reply(link, FrameKind::Refusal, |body| Refusal::Store.write(body));
+                self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Store.write(body));
                 Err(LinkError::Refused { node: hello.node, refusal: Refusal::Store })
             }
             Identity::Outdated(met) => {
-                self.host.reply(link, FrameKind::Refusal, |body| Refusal::Outdated(met).write(body));
+                self.host
+                    .links
+                    .reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Outdated(met).write(body));
                 Err(LinkError::Outdated { node: hello.node })
             }
         }
@@ -143,7 +158,7 @@ impl Core {
             store: config.store,
             boot: config.boot,
         };
-        self.host.reply(link, FrameKind::Welcome, |body| welcome.write(body));
+        self.host.links.reply(&mut self.host.cx, link, FrameKind::Welcome, |body| welcome.write(body));
         self.host.links.set_accepted_state(link, Accepted::Up { from });
         self.host.links.connect_back(link);
         self.leadership.retry_campaigns();
@@ -154,7 +169,7 @@ impl Core {
         let is_stranger = matches!(self.host.links.accepted_state(link), Some(Accepted::Silent { .. }));
         if is_stranger && matches!(error, LinkError::Frame(FrameError::Version { .. } | FrameError::Tls)) {
             // The peer may not understand the reason, but the frame's first bytes show which protocol this node uses.
-            self.host.reply(link, FrameKind::Refusal, |body| Refusal::Format.write(body));
+            self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Format.write(body));
         }
         let complaint = match self.host.links.dialled_peer(link) {
             _ if refused => error.to_string(),
@@ -183,13 +198,13 @@ impl Core {
             self.disconnect(now, link, false);
         }
         // The sessions end while it is still known which groups each core of the node has.
-        self.host.end_sessions_with(node);
+        self.host.liveness().end_sessions_with(node);
         self.host.links.forget(node, &mut self.host.cx.outputs);
     }
 
     fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {
         self.snapshots.handle_transfers_down(link);
-        self.host.end_session_over(link);
+        self.host.liveness().end_session_over(link);
         if let Some(node) = self.host.links.close(now, link, refused, &mut self.host.cx.outputs) {
             self.handle_unreachable(node);
         }
@@ -199,7 +214,7 @@ impl Core {
     pub(in crate::core) fn handle_unreachable(&mut self, node: NodeId) {
         self.host.cx.report(Event::PeerUnreachable { node, core: self.host.cx.config.core });
         self.snapshots.retry_soon(self.host.cx.now, node);
-        self.host.end_sessions_with(node);
-        self.host.update_unreachable(node);
+        self.host.liveness().end_sessions_with(node);
+        self.host.replicas.update_unreachable(node);
     }
 }

@@ -2,6 +2,8 @@
 
 use super::Core;
 use crate::core::context::Phase;
+use crate::core::log::disk::RETRY_INTERVAL;
+use crate::core::snapshot::taking::drop_forgotten_snapshots;
 use raftyard_raft::{GroupId, Instant};
 
 /// Maximum number of deadlines handled per turn. The rest are handled in the next turn.
@@ -9,12 +11,12 @@ const DUE_MAX: usize = 4096;
 
 impl Core {
     pub(in crate::core) fn handle_deadline(&mut self, now: Instant) {
-        if self.host.is_over() {
+        if self.host.cx.is_over() {
             return;
         }
-        let heartbeat = self.host.heartbeats.next <= now;
+        let heartbeat = self.next_heartbeat <= now;
         if heartbeat {
-            self.host.heartbeats.next = self.host.heartbeat_after(now);
+            self.next_heartbeat = self.host.cx.heartbeat_after(now);
         }
         if self.host.cx.phase == Phase::Failed {
             // A core whose log failed still sends the heartbeats of the node's other cores. Its connections are checked
@@ -28,48 +30,54 @@ impl Core {
         if self.host.log.seal_at.take_if(|at| *at <= now).is_some() {
             self.host.log.wal.seal();
         }
-        self.snapshots.retry_disk(&mut self.host, now);
-        self.snapshots.handle_transfer_deadline(&mut self.host, now);
+        self.retry_disk(now);
+        self.snapshots.handle_transfer_deadline(&mut self.host.snapshot_view(), now);
         self.host.links.handle_deadline(now, &mut self.host.cx.outputs);
         if heartbeat {
-            let handed_over = self.host.sample_replicas();
+            let (watch, mut view) = self.host.watch_and_view();
+            let handed_over = watch.sample_replicas(&mut view);
             self.hold_proposals(now, handed_over);
-            self.durability.handle_heartbeat(&mut self.host);
+            self.durability.handle_heartbeat(
+                &mut self.host.cx,
+                &mut self.host.replicas,
+                &self.host.log.wal,
+                &self.host.links,
+            );
             if self.host.send_heartbeats(now) {
                 self.hand_over_leaderships(now);
             }
             self.host.flush_heartbeats();
-            self.lifecycle.request_replacements(&mut self.host, now);
-            self.lifecycle.ask_for_failed(&mut self.host, now);
-            self.lifecycle.expire_refills(&mut self.host, now);
-            self.lifecycle.expire_moves(&mut self.host, now);
-            self.conflicts.expire(&self.host);
-            self.lifecycle.expire_engine_waits(&mut self.host);
+            self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links, now);
+            self.lifecycle.ask_for_failed(&self.host.cx, &self.host.replicas, &mut self.host.links, now);
+            self.lifecycle.expire_refills(&mut self.host.cx, &mut self.host.replicas, now);
+            self.lifecycle.expire_moves(&mut self.host.cx, &mut self.host.replicas, now);
+            self.conflicts.expire(&self.host.cx);
+            self.lifecycle.expire_engine_waits(&mut self.host.cx, &self.host.replicas);
             self.admission.handle_heartbeat(now);
-            self.host.drop_forgotten_snapshots(now);
-            self.host.meet_wanted();
-            self.host.forget_unnamed();
+            drop_forgotten_snapshots(&self.host.cx, &mut self.host.replicas, now);
+            self.host.links.meet_wanted(&mut self.host.cx);
+            self.host.links.forget_unnamed(&mut self.host.cx, &self.host.replicas);
         }
         // Unread input may contain messages or heartbeats from a leader. While there is unread input, deadlines are delayed by
         // one election timeout, so that elections do not depose live leaders.
         let grace = if self.host.cx.behind { self.host.cx.settings.election_timeout_min.as_nanos() } else { 0 };
         let due = Instant(now.0.saturating_sub(u64::try_from(grace).unwrap_or(u64::MAX)));
         for _ in 0..DUE_MAX {
-            let Some(slot) = self.host.groups.deadlines.pop_due(due) else { break };
-            if self.host.is_at_rest(slot) {
+            let Some(slot) = self.host.replicas.deadlines.pop_due(due) else { break };
+            if self.host.replicas.is_idle(slot) {
                 continue;
             }
-            self.host.update_due(slot, |host| {
-                self.leadership.handle_replica_deadline(host, now, slot);
-                host.groups[slot].expire(now, &mut host.cx.outputs);
-            });
+            let update = self.host.replicas.begin_update(&mut self.host.cx, &self.host.links, slot);
+            self.leadership.handle_replica_deadline(&mut self.host.campaign_view(), now, &update);
+            self.host.replicas[slot].expire(now, &mut self.host.cx.outputs);
+            self.host.replicas.finish_deadline(&mut self.host.cx, &self.host.links, update);
         }
     }
 
     /// Transfers leadership to the groups' preferred leaders.
     fn hand_over_leaderships(&mut self, now: Instant) {
-        self.leadership.update_draining(&mut self.host);
-        let begun = self.leadership.balance(&mut self.host, now);
+        self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links);
+        let begun = self.leadership.balance(&mut self.host.cx, &mut self.host.replicas, &self.host.links, now);
         self.hold_proposals(now, begun);
     }
 
@@ -77,5 +85,30 @@ impl Core {
     pub(super) fn hold_proposals(&mut self, now: Instant, groups: Vec<GroupId>) {
         let until = now.after(self.host.cx.settings.election_timeout_max);
         groups.into_iter().for_each(|group| self.admission.hold(group, until));
+    }
+
+    /// Asks a full disk for space again, and retries the reads that have failed.
+    fn retry_disk(&mut self, now: Instant) {
+        let full = self.host.log.wal.is_full();
+        if self.host.log.retry_at > now || (!full && !self.has_failed_reads()) {
+            return;
+        }
+        self.host.log.retry_at = now.after(RETRY_INTERVAL);
+        if full {
+            self.host.log.wal.retry();
+        }
+        self.host.fetch_again();
+        self.snapshot_loader.retry(&mut self.host.log.wal);
+    }
+
+    /// When to retry after a full disk or a failed read.
+    pub(super) fn next_disk_retry(&self) -> Option<Instant> {
+        let full = self.host.cx.phase == Phase::Running && self.host.log.wal.is_full();
+        let failed = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) && self.has_failed_reads();
+        (full || failed).then_some(self.host.log.retry_at)
+    }
+
+    fn has_failed_reads(&self) -> bool {
+        self.host.log.has_failed_fetches() || self.snapshot_loader.has_failed_reads()
     }
 }

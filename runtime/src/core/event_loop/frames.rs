@@ -1,8 +1,9 @@
 //! Dispatches the frames from other nodes, and passes protocol messages to their replicas.
 
 use super::Core;
-use crate::core::host::Host;
 use crate::core::ids::{LinkId, Slot};
+use crate::core::operations::reads::{reject_hopeless_read, reject_reads_before_snapshot};
+use crate::core::operations::removal::{is_from_former_member, note_removal};
 use crate::core::transport::accepted::Speaker;
 use crate::core::transport::error::LinkError;
 use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX};
@@ -13,7 +14,7 @@ use crate::wire::{
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use bytes::Bytes;
-use raftyard_raft::{Body, Entry, GroupId, Instant, Member, Message, MessageError, NodeId, Sender};
+use raftyard_raft::{Body, Entry, Instant, Member, Message, NodeId, Sender};
 
 impl Core {
     pub(super) fn handle_bytes(&mut self, now: Instant, link: LinkId, bytes: &[u8]) {
@@ -52,7 +53,7 @@ impl Core {
                         self.handle_messages(now, self.host.links.speaker(link, from), frame, buffer, reader)
                     }
                     Some(Purpose::Snapshots) => self.handle_snapshot(now, link, from, frame),
-                    Some(Purpose::Heartbeats) => self.host.dispatch_heartbeats(now, link, from, frame),
+                    Some(Purpose::Heartbeats) => self.host.liveness().dispatch_heartbeats(now, link, from, frame),
                     None => Err(LinkError::OutOfPlace(kind)),
                 },
                 (_, kind) => Err(LinkError::OutOfPlace(kind)),
@@ -94,7 +95,7 @@ impl Core {
                 let mut batch = reader.open(frame)?.sharing(buffer);
                 for received in 0.. {
                     if received % Self::PREFETCH_MAX == 0 {
-                        self.host.prefetch_groups(batch.groups());
+                        self.host.replicas.prefetch_groups(batch.groups());
                     }
                     let identity = batch.identity();
                     let Some(message) = batch.read_apart()? else { break };
@@ -104,7 +105,7 @@ impl Core {
             }
             FrameKind::SnapshotAnswer => {
                 self.snapshots.handle_snapshot_answer(
-                    &mut self.host,
+                    &mut self.host.snapshot_view(),
                     now,
                     from.node,
                     &SnapshotAnswer::read(frame.body)?,
@@ -114,17 +115,27 @@ impl Core {
             FrameKind::ReplacementRequest => {
                 let request = ReplacementRequest::read(frame.body)?;
                 // Learn which core of the sender the group is on, because the reply is routed there.
-                match self.host.groups.index.contains_key(&request.group) {
+                match self.host.replicas.index.contains_key(&request.group) {
                     true => self.host.learn_from(speaker, request.group),
-                    false => self.host.redirect(speaker, request.group),
+                    false => self.host.links.redirect(&self.host.cx, &self.host.log.wal, speaker, request.group),
                 }
-                let own = self.host.groups.index.get(&request.group).map(|&slot| self.host.groups[slot].identity);
+                let own = self.host.replicas.index.get(&request.group).map(|&slot| self.host.replicas[slot].identity);
                 if !own.is_some_and(|own| own.conflicts_with(GroupIdentity::read(frame.payload))) {
-                    self.lifecycle.handle_replacement_request(&mut self.host, now, from.node, &request);
+                    self.lifecycle.handle_replacement_request(
+                        &mut self.host.cx,
+                        &mut self.host.replicas,
+                        &self.host.log.wal,
+                        &mut self.host.links,
+                        from.node,
+                        &request,
+                    );
                 }
                 Ok(())
             }
-            FrameKind::ApplyReports => self.host.handle_apply_reports(speaker, frame.body),
+            FrameKind::ApplyReports => {
+                let (watch, mut view) = self.host.watch_and_view();
+                watch.handle_apply_reports(&mut view, speaker, frame.body)
+            }
             FrameKind::Redirect => {
                 let redirect = Redirect::read(frame.body)?;
                 let asks = self.lifecycle.has_request_for(redirect.group);
@@ -136,9 +147,11 @@ impl Core {
                 Ok(())
             }
             FrameKind::ChecksumRequest | FrameKind::ChecksumReply => {
-                Ok(self.checks.handle_frame(&mut self.host, speaker, frame)?)
+                Ok(self.checks.handle_frame(&mut self.host.check_view(), speaker, frame)?)
             }
-            FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => self.host.handle_coalescing(now, speaker, frame),
+            FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => {
+                self.host.liveness().handle_coalescing(now, speaker, frame)
+            }
             kind => Err(LinkError::OutOfPlace(kind)),
         }
     }
@@ -153,32 +166,45 @@ impl Core {
         match frame.kind {
             FrameKind::SnapshotBegin => {
                 let begin = SnapshotBegin::read(frame.body)?;
-                if let Some(&slot) = self.host.groups.index.get(&begin.group) {
+                if let Some(&slot) = self.host.replicas.index.get(&begin.group) {
                     if !self.admits(slot, from.node, GroupIdentity::read(frame.payload), &begin.message())
-                        || self.host.is_from_former_member(slot, from.node, &begin.message())
+                        || is_from_former_member(
+                            &self.host.replicas,
+                            &mut self.host.links,
+                            slot,
+                            from.node,
+                            &begin.message(),
+                        )
                     {
                         return Ok(());
                     }
                     self.host.learn_from(self.host.links.speaker(link, from), begin.group);
-                    self.host.reject_reads_before_snapshot(slot, &begin.message());
+                    reject_reads_before_snapshot(&mut self.host.cx, &mut self.host.replicas, slot, &begin.message());
                 }
-                self.snapshots.handle_snapshot_begin(&mut self.host, now, link, from, begin);
+                self.snapshots.handle_snapshot_begin(&mut self.host.snapshot_view(), now, link, from, begin);
             }
             FrameKind::SnapshotChunk => {
                 self.snapshots.handle_snapshot_chunk(
-                    &mut self.host,
+                    &mut self.host.snapshot_view(),
                     now,
                     link,
                     SnapshotChunk::read(frame.body)?,
                     frame.payload,
                 );
             }
-            FrameKind::SnapshotEnd => {
-                self.snapshots.handle_snapshot_end(&mut self.host, now, link, &SnapshotEnd::read(frame.body)?)
-            }
-            FrameKind::SnapshotAbort => {
-                self.snapshots.handle_snapshot_abort(&mut self.host, link, TransferId::read(frame.body)?)
-            }
+            FrameKind::SnapshotEnd => self.snapshots.handle_snapshot_end(
+                &mut self.host.snapshot_view(),
+                now,
+                link,
+                &SnapshotEnd::read(frame.body)?,
+            ),
+            FrameKind::SnapshotAbort => self.snapshots.handle_snapshot_abort(
+                &self.host.cx,
+                &self.host.replicas,
+                &mut self.host.log.wal,
+                link,
+                TransferId::read(frame.body)?,
+            ),
             kind => return Err(LinkError::OutOfPlace(kind)),
         }
         Ok(())
@@ -187,14 +213,14 @@ impl Core {
     /// Whether a replica may act on a message from a replica with this identity.
     #[inline]
     fn admits(&mut self, slot: Slot, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        let own = self.host.groups[slot].identity;
+        let own = self.host.replicas[slot].identity;
         if identity == own {
             return true;
         }
-        let admitted = self.conflicts.admit(&mut self.host, slot, (node, identity), message);
-        if own.is_known() && own != self.host.groups[slot].identity {
+        let admitted = self.conflicts.admit(&mut self.host.identity_view(), slot, (node, identity), message);
+        if own.is_known() && own != self.host.replicas[slot].identity {
             // A snapshot that is being received belongs to the previous identity.
-            self.snapshots.drop_snapshots(&mut self.host, slot);
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
         }
         admitted
     }
@@ -209,102 +235,65 @@ impl Core {
         message: &Message<'_>,
         entries: &mut [Entry],
     ) {
-        let Some(&slot) = self.host.groups.index.get(&message.group) else {
+        let Some(&slot) = self.host.replicas.index.get(&message.group) else {
             // The group may not be created here yet. No message creates a replica: only a creation record does.
             self.host.cx.counters.messages_without_group += 1;
-            self.lifecycle.handle_missing_replica(&mut self.host, message.group, message.to);
-            self.host.redirect(speaker, message.group);
+            self.lifecycle.handle_missing_replica(
+                &mut self.host.cx,
+                &self.host.replicas,
+                &self.host.log.wal,
+                message.group,
+                message.to,
+            );
+            self.host.links.redirect(&self.host.cx, &self.host.log.wal, speaker, message.group);
             return;
         };
         if !self.admits(slot, speaker.from.node, identity, message) {
             return;
         }
-        if !self.host.groups[slot].runs() {
-            return self.lifecycle.take_message_for_stopped(&mut self.host, slot, message);
+        if !self.host.replicas[slot].runs() {
+            return self.lifecycle.take_message_for_stopped(
+                &mut self.host.cx,
+                &mut self.host.replicas,
+                &mut self.host.log,
+                slot,
+                message,
+            );
         }
-        if self.host.is_from_former_member(slot, speaker.from.node, message) {
+        if is_from_former_member(&self.host.replicas, &mut self.host.links, slot, speaker.from.node, message) {
             return;
         }
         if let Body::NotMember { index } = message.body {
-            self.host.note_removal(slot, message, index);
+            note_removal(&mut self.host.cx, &mut self.host.replicas, slot, message, index);
         }
         if let Body::ReadRequest { id } = message.body
-            && self.host.reject_hopeless_read(slot, Member { replica: message.from, node: speaker.from.node }, id)
+            && reject_hopeless_read(
+                &self.host.replicas,
+                &mut self.host.links,
+                slot,
+                Member { replica: message.from, node: speaker.from.node },
+                id,
+            )
         {
             return;
         }
-        if matches!(message.body, Body::TimeoutNow { .. })
+        if let Body::TimeoutNow { .. } = message.body {
             // A candidate can't win while its disk is stalled, and would only depose the leader.
-            && (self.host.is_stalled(now) || self.host.delay_takeover(speaker.from, slot, message))
-        {
-            return;
+            let is_stalled = self.host.log.is_stalled(&self.host.cx);
+            let (watch, mut view) = self.host.watch_and_view();
+            if is_stalled || watch.delay_takeover(&mut view, speaker.from, slot, message) {
+                return;
+            }
         }
-        self.leadership.draining.note_candidate(&self.host, slot, message);
-        let favoured = self.leadership.draining.favour_candidate(&mut self.host, slot, message);
+        self.leadership.draining.note_candidate(&self.host.replicas, slot, message);
+        let favoured = self.leadership.draining.favour_candidate(
+            &self.host.cx,
+            &self.host.replicas,
+            &mut self.host.watch,
+            slot,
+            message,
+        );
         let message = favoured.as_ref().unwrap_or(message);
-        self.host.update_with(slot, |host| host.take_message(now, speaker, slot, message, entries));
-    }
-}
-
-impl Host {
-    /// Passes a message to its replica. Returns whether the replica has work to do now. Most acknowledgements change nothing,
-    /// because they either follow the quorum or do not complete one yet.
-    fn take_message(
-        &mut self,
-        now: Instant,
-        speaker: Speaker,
-        slot: Slot,
-        message: &Message<'_>,
-        entries: &mut [Entry],
-    ) -> bool {
-        if !entries.is_empty() && !self.takes_entries() {
-            return false;
-        }
-        let group = &mut self.groups[slot];
-        if let Some(tracer) = &self.cx.tracer {
-            tracer.note_message(&group.raft, speaker.from.node, &message.with_entries(entries));
-        }
-        if let Err(error) = group.raft.handle_message_taking(now, speaker.from, message, entries) {
-            self.cx.counters.messages_refused += 1;
-            self.log_rejected(now, speaker.from.node, message.group, error);
-            return false;
-        }
-        let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
-        if group.is_witness {
-            self.answer_as_witness(speaker, &message.with_entries(entries));
-        }
-        self.learn_from(speaker, message.group);
-        if quiet {
-            self.evict_applied(slot);
-            self.groups.count_log_bytes(slot);
-        }
-        !quiet
-    }
-
-    /// Some errors cannot occur within one history of a group, and an operator has to see them.
-    #[cold]
-    fn log_rejected(&mut self, now: Instant, node: NodeId, group: GroupId, error: MessageError) {
-        let is_fork = matches!(error, MessageError::ContradictsCommitted { .. } | MessageError::SecondLeader { .. });
-        if is_fork && self.cx.complaints.is_new(now, &format!("group {group} has forked on node {node}")) {
-            tracing::error!(
-                %node, %group, %error,
-                "another replica's log contradicts this replica's log. This can happen if the membership was forced on \
-                 more than one node. In that case, the logs cannot be merged, so keep one of the replicas and remove \
-                 the others"
-            );
-        } else {
-            tracing::debug!(%node, %group, %error, "message rejected");
-        }
-    }
-
-    /// Whether this core has capacity for the entries of an append. A rejected append gets no response, so the
-    /// leader's window stays full and its own limit then rejects proposals. An entry is never rejected for its size, because the
-    /// log creates a longer segment if necessary.
-    fn takes_entries(&mut self) -> bool {
-        if self.log.wal.is_full() || self.groups.log_bytes > self.cx.config.follower_log_bytes_max() {
-            self.cx.counters.appends_refused += 1;
-            return false;
-        }
-        true
+        self.host.deliver_message(now, speaker, slot, message, entries);
     }
 }

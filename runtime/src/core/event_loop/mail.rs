@@ -6,7 +6,9 @@ use crate::core::group::control::ChangeReply;
 use crate::core::jobs::{Done, Outcome};
 use crate::core::log::durable::Requester;
 use crate::core::machine::MachineFailed;
+use crate::core::operations::engines::close_engines;
 use crate::core::readers::Query;
+use crate::core::status::{handle_status_query_of, locate, status_of};
 use crate::group::CoreStatus;
 use crate::identity::GroupIdentity;
 use crate::mail::{Answer, Mail, Unavailable};
@@ -14,87 +16,140 @@ use raftyard_raft::{Instant, LogIndex};
 
 impl Core {
     pub(super) fn handle_mail(&mut self, now: Instant, mail: Mail) {
-        let Some(mail) = self.lifecycle.route_mail(&mut self.host, mail) else { return };
+        let Some(mail) = self.lifecycle.route_mail(&mut self.host.cx, &self.host.replicas, &self.host.log.wal, mail)
+        else {
+            return;
+        };
         match mail {
             mail @ (Mail::TransferLeadership { .. } | Mail::Compact { .. }) => {
-                if let Some(mail) = self.deferred.defer(&mut self.host, mail) {
+                if let Some(mail) = self.deferred.defer(
+                    &mut self.host.cx,
+                    &mut self.host.replicas,
+                    &self.host.links,
+                    &self.host.watch,
+                    mail,
+                ) {
                     self.handle_deferrable(now, mail);
                 }
             }
             Mail::Propose { group, data, reply } => {
-                self.admission.handle_propose(&mut self.host, now, group, data, reply)
+                self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, reply)
             }
             Mail::CreateGroup { config, reply } => {
-                self.lifecycle.handle_create_group(&mut self.host, &config, Requester::Alone(reply))
+                self.lifecycle.handle_create_group(&mut self.host.lifecycle_view(), &config, Requester::Alone(reply))
             }
             Mail::CheckMembers { config, reply } => {
-                let checked = self.lifecycle.check_members(&self.host, &config);
+                let checked = self.lifecycle.check_members(&self.host.cx, &self.host.links, &config);
                 self.host.cx.answer(Answer::CreateGroup(reply, checked));
             }
             Mail::CreateGroups { configs, reply } => {
-                self.lifecycle.handle_create_groups(&mut self.host, configs, reply)
+                self.lifecycle.handle_create_groups(&mut self.host.cx, configs, reply)
             }
             Mail::JoinGroup { joining, reply } => {
-                self.lifecycle.handle_join(&mut self.host, joining, GroupIdentity::UNKNOWN, reply);
+                self.lifecycle.handle_join(&mut self.host.lifecycle_view(), joining, GroupIdentity::UNKNOWN, reply);
             }
             Mail::JoinToImport { joining, identity, reply } => self.handle_join_to_import(joining, identity, reply),
             Mail::RemoveGroup { group, anyway, reply } => self.handle_remove(group, anyway, reply),
-            Mail::Read { group, mode, query, reply } => self.host.handle_read(now, group, mode, query, reply),
+            Mail::Read { group, mode, query, reply } => {
+                self.host.requests().handle_read(now, group, mode, query, reply)
+            }
             Mail::ReadStale { group, staleness_max, query, reply } => {
-                self.host.handle_stale_read(now, group, staleness_max, query, reply);
+                self.host.requests().handle_stale_read(now, group, staleness_max, query, reply);
             }
             Mail::Entries { group, first, last, bytes_max, wait, reply } => {
-                self.host.handle_entries(Query { group, first, last, bytes_max, wait, reply });
+                self.host.readers.handle_entries(
+                    &mut self.host.cx,
+                    &self.host.replicas,
+                    &mut self.host.log.wal,
+                    Query { group, first, last, bytes_max, wait, reply },
+                );
             }
             Mail::Follow { group, first, bytes_max, pin, reply } => {
                 let query = Query { group, first, last: LogIndex(u64::MAX), bytes_max, wait: true, reply };
-                self.following.handle_follow(&mut self.host, query, pin);
+                self.following.handle_follow(
+                    &mut self.host.cx,
+                    &self.host.replicas,
+                    &mut self.host.log.wal,
+                    &mut self.host.readers,
+                    query,
+                    pin,
+                );
             }
-            Mail::FirstIndex { group, reply } => self.host.handle_first_index(group, reply),
-            Mail::LastPosition { group, reply } => self.host.handle_last_position(group, reply),
+            Mail::FirstIndex { group, reply } => self.host.requests().handle_first_index(group, reply),
+            Mail::LastPosition { group, reply } => self.host.requests().handle_last_position(group, reply),
             Mail::ChangeMembership { group, changes, context, reply } => {
-                self.host.handle_change(now, group, &changes, context, ChangeReply::Changed(reply));
+                self.host.requests().handle_change(now, group, &changes, context, ChangeReply::Changed(reply));
             }
             Mail::ChangeMembershipIf { group, expected, changes, context, reply } => {
-                self.host.handle_change_if(now, group, expected, &changes, context, reply);
+                self.host.requests().handle_change_if(now, group, expected, &changes, context, reply);
             }
-            Mail::Verify { group, timeout, reply } => self.checks.handle_verify(&mut self.host, group, timeout, reply),
-            Mail::Campaign { group, reply } => self.host.handle_campaign(now, group, reply),
-            Mail::Export { group, number, reply } => self.snapshots.handle_export(&mut self.host, group, number, reply),
+            Mail::Verify { group, timeout, reply } => {
+                self.checks.handle_verify(&mut self.host.check_view(), group, timeout, reply)
+            }
+            Mail::Campaign { group, reply } => self.host.requests().handle_campaign(now, group, reply),
+            Mail::Export { group, number, reply } => {
+                self.snapshots.handle_export(&mut self.host.cx, &self.host.replicas, group, number, reply)
+            }
             Mail::Import { group, number, step, reply } => {
-                self.snapshots.handle_import(&mut self.host, group, number, step, reply);
+                self.snapshots.handle_import(&mut self.host.snapshot_view(), group, number, step, reply);
             }
-            Mail::ForceMembership { group, learners, reply } => self.host.handle_force(now, group, learners, reply),
-            Mail::Restart { group, reply } => self.lifecycle.handle_restart(&mut self.host, group, reply),
-            Mail::MoveGroup { group, to, reply } => self.lifecycle.handle_move(&mut self.host, group, to, reply),
+            Mail::ForceMembership { group, learners, reply } => {
+                self.host.requests().handle_force(now, group, learners, reply)
+            }
+            Mail::Restart { group, reply } => {
+                self.lifecycle.handle_restart(&mut self.host.cx, &self.host.replicas, group, reply)
+            }
+            Mail::MoveGroup { group, to, reply } => {
+                self.lifecycle.handle_move(&mut self.host.cx, &mut self.host.replicas, group, to, reply)
+            }
             Mail::Core(message) => {
-                self.lifecycle.handle_core_message(&mut self.host, message);
+                self.lifecycle.handle_core_message(
+                    &mut self.host.cx,
+                    &mut self.host.replicas,
+                    &self.host.links,
+                    message,
+                );
                 self.go_on_moving();
             }
             // A driver that has an executor intercepts this request.
             Mail::Spawn(task) => drop(task),
             Mail::Done(done) => self.handle_done(done),
-            Mail::Missed { group, replica } => self.lifecycle.seek_missing_replica(&mut self.host, group, replica),
-            Mail::Met { node, lineage } => self.host.learn_start(node, *lineage),
+            Mail::Missed { group, replica } => self.lifecycle.seek_missing_replica(
+                &self.host.cx,
+                &self.host.replicas,
+                &self.host.log.wal,
+                group,
+                replica,
+            ),
+            Mail::Met { node, lineage } => {
+                self.host.links.learn_start(&mut self.host.cx, &mut self.host.log.wal, node, *lineage)
+            }
             Mail::Named { node } => {
-                self.host.meet(node);
+                self.host.links.meet(&mut self.host.cx, node);
             }
             Mail::Retire { node } => self.retire(now, node),
             Mail::Drain { draining } => {
                 self.leadership.draining.requested = draining;
-                self.leadership.update_draining(&mut self.host);
+                self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links);
             }
             Mail::LimitSnapshots { bytes_per_second } => {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;
             }
             Mail::Status { group, reply } => {
-                let slot = self.host.groups.index.get(&group).ok_or(Unavailable::NoSuchGroup);
-                let status = slot.map(|&slot| Box::new(self.host.status_of(slot)));
+                let slot = self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup);
+                let status =
+                    slot.map(|&slot| Box::new(status_of(&self.host.cx, &self.host.replicas, &self.host.links, slot)));
                 self.host.cx.answer(Answer::Status(reply, status));
             }
-            Mail::ApplyStatus { group, reply } => self.host.handle_apply_status(group, reply),
+            Mail::ApplyStatus { group, reply } => self.host.watch.handle_apply_status(
+                &mut self.host.cx,
+                &self.host.replicas,
+                &mut self.host.links,
+                group,
+                reply,
+            ),
             Mail::Locate { group, reply } => {
-                let location = self.host.locate(group);
+                let location = locate(&self.host.cx, &self.host.replicas, &self.host.log.wal, group);
                 self.host.cx.answer(Answer::Locate(reply, Ok(location)));
             }
             Mail::Load { reply } => {
@@ -103,15 +158,20 @@ impl Core {
             }
             Mail::Health { reply } => {
                 let load = self.core_status();
-                self.queries.handle_health(&mut self.host, load, reply);
+                let disk = self.host.log.meter.health(&self.host.log.wal, now);
+                self.queries.handle_health(&mut self.host.status_view(), load, disk, reply);
             }
-            Mail::StatusQuery { only, reply } => self.queries.handle(&mut self.host, only, reply),
-            Mail::StatusQueryOf { group, only, reply } => self.host.handle_status_query_of(group, only, reply),
+            Mail::StatusQuery { only, reply } => {
+                self.queries.handle(&mut self.host.cx, &self.host.replicas, only, reply)
+            }
+            Mail::StatusQueryOf { group, only, reply } => {
+                handle_status_query_of(&mut self.host.status_view(), group, only, reply)
+            }
             Mail::Shutdown { reply } => {
                 if self.host.cx.phase == Phase::Running {
                     self.host.cx.phase = Phase::Stopping;
                 } else if self.host.cx.phase == Phase::Failed {
-                    self.host.close_engines();
+                    close_engines(&self.host.cx, &self.host.replicas);
                 }
                 self.shutdowns.push(reply);
             }
@@ -120,8 +180,10 @@ impl Core {
 
     /// Handles the requests that have waited long enough for a state machine.
     pub(super) fn resume_deferred(&mut self) {
-        for mail in self.deferred.take_ready(&mut self.host) {
-            if let Some(mail) = self.lifecycle.route_mail(&mut self.host, mail) {
+        for mail in self.deferred.take_ready(&mut self.host.cx, &self.host.replicas, &self.host.watch) {
+            if let Some(mail) =
+                self.lifecycle.route_mail(&mut self.host.cx, &self.host.replicas, &self.host.log.wal, mail)
+            {
                 self.handle_deferrable(self.host.cx.now, mail);
             }
         }
@@ -130,11 +192,13 @@ impl Core {
     fn handle_deferrable(&mut self, now: Instant, mail: Mail) {
         match mail {
             Mail::TransferLeadership { group, to, reply } => {
-                if self.host.handle_transfer(now, group, to, reply) {
+                if self.host.requests().handle_transfer(now, group, to, reply) {
                     self.admission.hold(group, now.after(self.host.cx.settings.election_timeout_max));
                 }
             }
-            Mail::Compact { group, index, reply } => self.snapshots.handle_compact(&mut self.host, group, index, reply),
+            Mail::Compact { group, index, reply } => {
+                self.snapshots.handle_compact(&mut self.host.snapshot_view(), group, index, reply)
+            }
             _ => unreachable!("only transfers and compactions are deferred"),
         }
     }
@@ -144,7 +208,7 @@ impl Core {
         self.host.cx.jobs.note_done();
         match *outcome {
             Outcome::Fed { slot, engine, result } => {
-                if self.host.takes_from(slot, &engine) {
+                if self.host.replicas.expects_result_from(slot, &engine) {
                     match result {
                         Ok(fed) => self.host.take_fed(slot, fed),
                         Err(failed) => self.fail_engine(slot, failed),
@@ -152,19 +216,21 @@ impl Core {
                 }
             }
             Outcome::Installed { slot, engine, result } => {
-                if self.host.takes_from(slot, &engine) {
-                    self.snapshots.engine_installed(&mut self.host, slot, result);
+                if self.host.replicas.expects_result_from(slot, &engine)
+                    && self.snapshots.engine_installed(&mut self.host.snapshot_view(), slot, result)
+                {
+                    self.host.readers.note_applied(&self.host.replicas, slot);
                 }
             }
             Outcome::Opened { id, group, result } => self.take_opened(id, *group, result),
             Outcome::Destroyed { id, slot, result } => {
                 if let Err(MachineFailed { reason, .. }) = result {
-                    let group = self.host.groups[slot].raft.group();
+                    let group = self.host.replicas[slot].raft.group();
                     tracing::warn!(%group, %reason, "the removed group's engine may not have deleted all of its data");
                 }
                 self.lifecycle.engine_destroyed(id, slot);
             }
-            Outcome::Checksum(progress) => self.checks.take_progress(&mut self.host, progress),
+            Outcome::Checksum(progress) => self.checks.take_progress(&mut self.host.check_view(), progress),
             Outcome::Stirred => {}
         }
     }
@@ -173,12 +239,12 @@ impl Core {
         let (leads, leads_for_others) = self.leadership.counts();
         CoreStatus {
             core: self.host.cx.config.core.0,
-            groups: self.host.groups.index.len(),
+            groups: self.host.replicas.index.len(),
             leads,
             leads_for_others,
-            proposals: self.host.groups.proposals + self.admission.deferred(),
-            reads: self.host.groups.reads,
-            log_bytes: self.host.groups.log_bytes,
+            proposals: self.host.replicas.proposals + self.admission.deferred(),
+            reads: self.host.replicas.reads,
+            log_bytes: self.host.replicas.log_bytes,
             busiest: self.admission.busiest(),
         }
     }

@@ -14,28 +14,26 @@ mod shutdown;
 mod turn;
 
 use crate::core::admission::Admission;
-use crate::core::apply::ApplyWatch;
 use crate::core::apply::deferred::DeferredRequests;
 use crate::core::apply::durability::DurabilityChecks;
 use crate::core::config::CoreConfig;
 use crate::core::consistency::Checks;
 use crate::core::context::{Context, Phase};
 use crate::core::counters::Counters;
-use crate::core::group::Groups;
 use crate::core::group::life::Life;
+use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::host::Host;
 use crate::core::identity::Conflicts;
 use crate::core::leadership::Leadership;
 use crate::core::lifecycle::Lifecycle;
-use crate::core::liveness::Heartbeats;
-use crate::core::log::Log;
+use crate::core::lifecycle::departure::announce_moved_groups;
+use crate::core::lifecycle::restoring::SnapshotLoader;
 use crate::core::machine::opening::MachineError;
 use crate::core::port::{Input, Output};
 use crate::core::readers::following::Following;
 use crate::core::snapshot::Snapshots;
 use crate::core::status::StatusQueries;
 use crate::core::tracer::Tracer;
-use crate::core::transport::Links;
 use crate::group::{Responses, StateMachineFactory};
 use crate::mail::{Mail, Reply};
 use crate::trace::Trace;
@@ -83,6 +81,7 @@ pub struct Core {
     pub(super) leadership: Leadership,
     pub(super) snapshots: Snapshots,
     pub(super) lifecycle: Lifecycle,
+    snapshot_loader: SnapshotLoader,
     conflicts: Conflicts,
     pub(super) checks: Checks,
     pub(super) queries: StatusQueries,
@@ -91,6 +90,8 @@ pub struct Core {
     following: Following,
     shutdowns: Vec<Reply<()>>,
     pub(super) responses: Responses,
+    /// When the next heartbeats are due.
+    next_heartbeat: Instant,
 }
 
 impl Core {
@@ -140,14 +141,9 @@ impl Core {
             following: Following::default(),
             shutdowns: Vec::new(),
             responses: Responses::default(),
-            host: Host {
-                groups: Groups::with_capacity(recovered.groups.len()),
-                log: Log::new(wal, now),
-                links: Links::new(&config, &recovered.peers, recovered.first_log_end),
-                heartbeats: Heartbeats::new(config.boot, now),
-                watch: ApplyWatch::default(),
-                cx: Context::new(config, machines, seed, now),
-            },
+            snapshot_loader: SnapshotLoader::default(),
+            next_heartbeat: now,
+            host: Host::new(Context::new(config, machines, seed, now), wal, &recovered),
         };
         if recovered.damage.iter().any(|damage| !damage.explained) {
             core.lifecycle.note_lost_replicas();
@@ -156,7 +152,7 @@ impl Core {
             observe(group.group);
             core.open_group(group, &mut *load, recovered.promise, now)?;
         }
-        core.host.announce_moved_groups();
+        announce_moved_groups(&mut core.host.cx, &core.host.replicas, &core.host.log.wal);
         core.host.links.dial_all(now, &mut core.host.cx.outputs);
         Ok(core)
     }
@@ -171,7 +167,7 @@ impl Core {
     /// Sets how long work may wait for a state machine before its replica counts as
     /// [stalled](crate::apply::ApplyState::Stalled). Default: 3 seconds, or `election_timeout_max` if that is longer.
     pub fn set_engine_stall_timeout(&mut self, timeout: Duration) {
-        self.host.watch.stall_timeout = Some(timeout);
+        self.host.cx.stall_timeout = Some(timeout);
     }
 
     /// Sets the approximate total size of the applied entries that all groups of this core retain for lagging followers.
@@ -193,7 +189,7 @@ impl Core {
         self.host.cx.now = now;
         match input {
             // A core that is closing, or whose log failed, accepts no connections. It still responds to requests, with an error.
-            Input::LinkUp(link) if self.host.is_over() => {
+            Input::LinkUp(link) if self.host.cx.is_over() => {
                 self.host.cx.outputs.push_back(Output::Close(link));
             }
             Input::Mail(mail) => self.handle_mail(now, mail),
@@ -204,7 +200,7 @@ impl Core {
             Input::Sent { link, buffer } => self.host.links.handle_sent(link, buffer),
             Input::LinkDown(link) => {
                 self.snapshots.handle_transfers_down(link);
-                self.host.end_session_over(link);
+                self.host.liveness().end_session_over(link);
                 if let Some(node) = self.host.links.handle_down(now, link) {
                     self.handle_unreachable(node);
                 }
@@ -215,7 +211,14 @@ impl Core {
                 self.take_fetched();
             }
             Input::Undelivered { core, mail, why } => {
-                self.lifecycle.handle_undelivered(&mut self.host, core, mail, why);
+                self.lifecycle.handle_undelivered(
+                    &mut self.host.cx,
+                    &mut self.host.replicas,
+                    &self.host.links,
+                    core,
+                    mail,
+                    why,
+                );
                 self.go_on_moving();
             }
             Input::Deadline => self.handle_deadline(now),
@@ -232,12 +235,15 @@ impl Core {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.host.cx.phase {
-            _ if self.host.is_over() => return None,
-            Phase::Failed | Phase::Closing => return Some(self.host.heartbeats.next),
+            _ if self.host.cx.is_over() => return None,
+            Phase::Failed | Phase::Closing => return Some(self.next_heartbeat),
             Phase::Running | Phase::Stopping => {}
         }
-        let next = Some(self.host.heartbeats.next).into_iter().chain(self.host.log.seal_at);
-        let next = next.chain(self.snapshots.next_deadline(&self.host)).chain(self.host.groups.deadlines.next());
+        let next = Some(self.next_heartbeat).into_iter().chain(self.host.log.seal_at);
+        let next = next
+            .chain(self.snapshots.next_deadline(&self.host.cx))
+            .chain(self.next_disk_retry())
+            .chain(self.host.replicas.deadlines.next());
         next.chain(self.host.links.next_deadline()).min()
     }
 
@@ -245,13 +251,13 @@ impl Core {
     /// start another turn soon.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        let wait = !self.host.groups.dirty.is_empty()
+        let wait = !self.host.replicas.dirty.is_empty()
             || self.admission.has_work()
-            || self.lifecycle.has_work(&self.host.groups)
+            || self.lifecycle.has_work(&self.host.replicas)
             || self.snapshots.has_work();
         let runs = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping);
         let may_go_on = wait && self.host.log.wal.has_room() || self.can_poll_postponed();
-        runs && may_go_on || !self.queries.is_empty() || self.checks.has_work() || self.host.has_readers()
+        runs && may_go_on || !self.queries.is_empty() || self.checks.has_work() || self.host.readers.has_work()
     }
 
     /// Returns the core's counters.
@@ -262,25 +268,25 @@ impl Core {
 
     /// Returns the replicas of this core, for tests that check their invariants.
     pub fn replicas(&self) -> impl Iterator<Item = &Raft> {
-        let all = self.host.groups.index.between(GroupId(0), GroupId(u64::MAX));
-        let held = all.map(|(_, slot)| &self.host.groups[slot]);
+        let all = self.host.replicas.index.between(GroupId(0), GroupId(u64::MAX));
+        let held = all.map(|(_, slot)| &self.host.replicas[slot]);
         // The replica of a group that is being moved is paused, and its invariants hold too.
         let whole = held.filter(|held| matches!(held.life, Life::Running | Life::Moving(_) | Life::Stranded(_)));
-        whole.map(|held| &held.raft)
+        whole.map(|held| &*held.raft)
     }
 
     /// Returns the replica of a group. Returns `None` if this core doesn't host the group or its replica has failed.
     #[must_use]
     pub fn replica(&self, group: GroupId) -> Option<&Raft> {
-        let slot = *self.host.groups.index.get(&group)?;
-        let group = &self.host.groups[slot];
-        group.runs().then_some(&group.raft)
+        let slot = *self.host.replicas.index.get(&group)?;
+        let group = &self.host.replicas[slot];
+        group.runs().then_some(&*group.raft)
     }
 
     /// Returns the groups that have failed on this core, with the cause of each failure.
     pub fn failures(&self) -> impl Iterator<Item = (GroupId, String)> {
-        let all = self.host.groups.index.between(GroupId(0), GroupId(u64::MAX));
-        all.filter_map(|(group, slot)| Some((group, self.host.groups[slot].life.failure()?.into_owned())))
+        let all = self.host.replicas.index.between(GroupId(0), GroupId(u64::MAX));
+        all.filter_map(|(group, slot)| Some((group, self.host.replicas[slot].life.failure()?.into_owned())))
     }
 
     /// Lets the core measure how long state machines take to apply entries. The figures appear in
@@ -298,16 +304,16 @@ impl Core {
     /// Returns how many more proposals the core can accept now.
     #[must_use]
     pub fn free_proposals(&self) -> usize {
-        self.admission.free_places(&self.host)
+        self.admission.free_places(&self.host.cx, &self.host.replicas)
     }
 
     /// Maximum number of groups that one prefetch loads.
-    pub const PREFETCH_MAX: usize = Host::PREFETCH_MAX;
+    pub const PREFETCH_MAX: usize = PREFETCH_MAX;
 
     /// Loads the groups of the next commands into the CPU cache. Pass the commands in the order in which the core will
     /// handle them.
     pub fn prefetch_mails<'a>(&self, mails: impl Iterator<Item = &'a Mail>) {
-        self.host.prefetch_groups(mails.take(Self::PREFETCH_MAX).filter_map(|mail| match mail {
+        self.host.replicas.prefetch_groups(mails.take(Self::PREFETCH_MAX).filter_map(|mail| match mail {
             Mail::Propose { group, .. } | Mail::Read { group, .. } => Some(*group),
             _ => None,
         }));

@@ -6,10 +6,12 @@ use crate::core::group::life::Life;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::jobs::Lane;
-use crate::core::lifecycle::departure::{Departure, Next};
+use crate::core::lifecycle::creation::restore_replica;
+use crate::core::lifecycle::departure::{Departure, Next, send_to_core_of_node};
 use crate::core::machine::{Contained, Gone, Machine, OpenedMachine};
+use crate::core::operations::engines::resume_engine;
 use crate::core::port::Output;
-use crate::mail::Answer;
+use crate::mail::{Answer, Unknown};
 use crate::outcome::MoveError;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, GroupId, ReplicaId};
@@ -21,11 +23,13 @@ impl Core {
     /// Advances all groups that are moving between cores.
     pub(super) fn advance_moves(&mut self) {
         for group in self.lifecycle.departures() {
-            self.lifecycle.advance_departure(&mut self.host, group);
+            self.lifecycle.advance_departure(&mut self.host.lifecycle_view(), group);
             self.go_on_moving();
         }
         for group in self.lifecycle.arrivals() {
-            while self.host.log.wal.has_room() && self.lifecycle.record_arriving(&mut self.host, group) {
+            while self.host.log.wal.has_room()
+                && self.lifecycle.record_arriving(&mut self.host.cx, &mut self.host.log, group)
+            {
                 self.go_on_moving();
             }
         }
@@ -39,9 +43,9 @@ impl Core {
                 Next::Leave(Departure { id, slot, to, reply, mails, .. }) => {
                     let (held, reply) = (self.leave(slot), reply.expect("the destination core sends the reply"));
                     let mails = mails.into_iter().map(|(_, mail)| mail);
-                    let mails = mails.chain(self.host.take_readers(held.raft.group())).collect();
+                    let mails = mails.chain(self.host.readers.take_requests(held.raft.group())).collect();
                     let live = MoveMessage::Live(Box::new(Live { held, mails, reply }));
-                    self.host.send_to_core_of_node(to, id, live);
+                    send_to_core_of_node(&mut self.host.cx, to, id, live);
                 }
                 Next::Enter(live, waited_here) => {
                     let Live { held, mails, reply } = *live;
@@ -50,6 +54,7 @@ impl Core {
                     let now = self.host.cx.now;
                     mails.into_iter().chain(waited_here).for_each(|mail| self.handle_mail(now, mail));
                 }
+                Next::Stranded(group) => self.host.readers.fail_group(&mut self.host.cx, group, Unknown::GroupFailed),
                 Next::Lost(slot, loss) => self.handle_loss(slot, loss),
                 Next::Mail(mail) => self.handle_mail(self.host.cx.now, mail),
             }
@@ -61,35 +66,47 @@ impl Core {
     /// results.
     fn stop_to_move(&mut self, group: GroupId) {
         let slot = self.lifecycle.departing(group);
-        let installed = self.host.groups[slot].kept.reset_due && !planted(Bug::InstalledOvertaken);
-        let (now, stall_timeout) = (self.host.cx.now, self.host.stall_timeout());
+        let installed = self.host.replicas[slot].kept.reset_due && !planted(Bug::InstalledOvertaken);
+        let (now, stall_timeout) = (self.host.cx.now, self.host.cx.stall_timeout());
         if installed || self.snapshots.is_busy_with(slot) {
-            self.host.resume_engine(slot);
+            resume_engine(&mut self.host.cx, &mut self.host.replicas, &self.host.links, slot);
             if self.host.watch.waiting_for(slot) >= stall_timeout {
-                self.lifecycle.give_up_move(&mut self.host, group, MoveError::Restless);
+                self.lifecycle.give_up_move(
+                    &mut self.host.cx,
+                    &mut self.host.replicas,
+                    &self.host.links,
+                    group,
+                    MoveError::Restless,
+                );
             }
             return;
         }
         // The replica keeps running while its engine finishes, because the group may need it for a majority.
-        if let Some(engine) = self.host.groups[slot].engine.as_mut().filter(|engine| !engine.is_idle()) {
+        if let Some(engine) = self.host.replicas[slot].engine.as_mut().filter(|engine| !engine.is_idle()) {
             if engine.quiesce(now) >= stall_timeout {
-                self.lifecycle.give_up_move(&mut self.host, group, MoveError::Restless);
+                self.lifecycle.give_up_move(
+                    &mut self.host.cx,
+                    &mut self.host.replicas,
+                    &self.host.links,
+                    group,
+                    MoveError::Restless,
+                );
             }
             return;
         }
         let requests = self.snapshots.take_requests(slot).into_iter();
         let waiting = requests.chain(self.admission.take(group)).collect();
-        self.lifecycle.pause_to_move(&mut self.host, group, waiting);
+        self.lifecycle.pause_to_move(&mut self.host.lifecycle_view(), group, waiting);
     }
 
     /// **The only way for a group to move away from this core.** Everything else that the core keeps for the group must
     /// end here.
     fn leave(&mut self, slot: Slot) -> Replica {
-        let raft = &self.host.groups[slot].raft;
+        let raft = &self.host.replicas[slot].raft;
         let (group, replica): (GroupId, ReplicaId) = (raft.group(), raft.replica());
-        self.host.groups.index.remove(&group);
-        self.snapshots.forget(&mut self.host, slot);
-        self.lifecycle.forget_failure(&mut self.host, slot);
+        self.host.replicas.index.remove(&group);
+        self.snapshots.forget(&mut self.host.snapshot_view(), slot);
+        self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
         self.lifecycle.forget_request(group);
         self.host.log.losses.retain(|(lost, ..)| *lost != slot);
         let vacant = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
@@ -99,14 +116,13 @@ impl Core {
             preloaded: false,
             members_lost: false,
         };
-        let mut vacant = self
-            .host
-            .restored(vacant, no_machine, Duration::ZERO, self.host.cx.now)
-            .expect("a fresh replica can be made");
+        let mut vacant =
+            restore_replica(&self.host.cx, &self.host.log.wal, vacant, no_machine, Duration::ZERO, self.host.cx.now)
+                .expect("a fresh replica can be made");
         vacant.life = Life::Vacant;
         let held = self.exchange(slot, vacant);
         self.host.cx.jobs.leave(Lane::of(group));
-        self.host.groups.free.push(slot);
+        self.host.replicas.free.push(slot);
         held
     }
 
@@ -117,16 +133,16 @@ impl Core {
         if let Some(engine) = &held.engine {
             self.host.cx.jobs.enter(Lane::of(group), engine.core);
         }
-        let slot = self.host.groups.take_free_slot();
-        self.host.groups.index.insert(group, slot);
+        let slot = self.host.replicas.take_free_slot();
+        self.host.replicas.index.insert(group, slot);
         self.put(slot, held);
-        self.host.update(slot, |replica, _| {
+        self.host.replicas.update(&mut self.host.cx, &self.host.links, slot, |replica, _| {
             let members = Arc::clone(replica.raft.configuration());
             for peer in members.members().iter().map(|member| member.replica) {
                 // Messages between the old core and this peer may be lost.
-                replica.raft.handle_snapshot_failed(peer);
+                replica.raft_mut().handle_snapshot_failed(peer);
                 replica.raft.handle_unreachable(peer);
-                replica.raft.handle_reachable(peer);
+                replica.raft_mut().handle_reachable(peer);
             }
         });
         self.host.cx.outputs.push_back(Output::Placed(group));

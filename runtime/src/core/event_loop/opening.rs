@@ -5,12 +5,14 @@ use crate::core::group::life::Life;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::jobs::OpeningId;
+use crate::core::lifecycle::creation::{check_removable, restore_replica};
 use crate::core::lifecycle::opening::Purpose;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::{Creation, Requester};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineError, check_fit, open_machine_with};
 use crate::core::machine::{Contained, Gone, Machine, MachineFailed, OpenedMachine};
+use crate::core::operations::identity::set_identity;
 use crate::event::Event;
 use crate::group::Joining;
 use crate::identity::GroupIdentity;
@@ -59,15 +61,15 @@ impl Core {
             return self.open_stopped(group, misfit.to_string(), promise, now);
         }
         if opened.members_lost {
-            lost = self.host.record_unknown_members(&mut group);
+            lost = self.host.log.record_unknown_members(&mut group);
         }
         let slot = self.restore(group, opened, promise, now);
         let slot = slot.map_err(|error| OpenError::Restore { group: id, error })?;
         // The loss must be durable before the replica responds to any peer.
-        self.host.groups[slot].last_batch = lost;
-        let raft = &self.host.groups[slot].raft;
+        self.host.replicas[slot].last_batch = lost;
+        let raft = &self.host.replicas[slot].raft;
         if raft.vote() == Some(raft.replica()) {
-            self.leadership.campaign_first(&mut self.host, slot);
+            self.leadership.campaign_first(&self.host.replicas, slot);
         }
         Ok(())
     }
@@ -104,9 +106,9 @@ impl Core {
         promised_for: Duration,
         now: Instant,
     ) -> Result<Slot, RestoreError> {
-        let held = self.host.restored(group, opened, promised_for, now)?;
-        let slot = self.host.groups.take_free_slot();
-        self.host.groups.index.insert(held.raft.group(), slot);
+        let held = restore_replica(&self.host.cx, &self.host.log.wal, group, opened, promised_for, now)?;
+        let slot = self.host.replicas.take_free_slot();
+        self.host.replicas.index.insert(held.raft.group(), slot);
         self.put(slot, held);
         Ok(slot)
     }
@@ -116,10 +118,10 @@ impl Core {
         let Creation { group, replica, configuration, identity, preferred, machine, replaces, requester } = creation;
         self.lifecycle.end_creation(group);
         if let Some(slot) = replaces {
-            let lost = self.host.groups[slot].raft.limit() == raftyard_raft::DiskLoss::Amnesia;
+            let lost = self.host.replicas[slot].raft.limit() == raftyard_raft::DiskLoss::Amnesia;
             self.host.cx.counters.replicas_renewed += u64::from(lost);
             // The removal of the old replica was recorded before the creation, so it is durable too.
-            self.host.groups.free.push(slot);
+            self.host.replicas.free.push(slot);
             // The old replica was stopped in the meantime, so subscribers see this as a restart.
             self.host.cx.report(Event::GroupRestarted { group });
         } else if matches!(requester, Requester::Core) {
@@ -131,11 +133,11 @@ impl Core {
         let slot = self.restore(created, machine, Duration::ZERO, now);
         let slot = slot.expect("a fresh replica with a fresh machine fits");
         if preferred {
-            let held = &mut self.host.groups[slot];
+            let held = &mut self.host.replicas[slot];
             held.raft.set_priority(held.election_priority().max(u8::from(!held.is_witness)));
-            self.leadership.campaign_first(&mut self.host, slot);
+            self.leadership.campaign_first(&self.host.replicas, slot);
         }
-        let alone = self.host.groups[slot].raft.is_alone();
+        let alone = self.host.replicas[slot].raft.is_alone();
         if self.lifecycle.may_have_lost_replicas()
             && !alone
             && matches!(requester, Requester::Alone(_) | Requester::Call(_))
@@ -144,7 +146,7 @@ impl Core {
             // may have voted, so this one counts as lost and is re-created under another id.
             self.stop_to_reopen(slot, Loss::Everything);
         }
-        self.lifecycle.answer_creation(&mut self.host, requester, group, Ok(()));
+        self.lifecycle.answer_creation(&mut self.host.cx, requester, group, Ok(()));
     }
 
     /// Creates the replica for an import. If the group exists, the reply indicates whether the import may continue with that
@@ -156,18 +158,18 @@ impl Core {
         reply: Reply<Result<(), CreateGroupError>>,
     ) {
         let group = joining.group;
-        let Ok(slot) = self.host.available(group) else {
-            return self.lifecycle.handle_join(&mut self.host, joining, identity, reply);
+        let Ok(slot) = self.host.replicas.available(&self.host.cx, group) else {
+            return self.lifecycle.handle_join(&mut self.host.lifecycle_view(), joining, identity, reply);
         };
-        let held = &self.host.groups[slot];
+        let held = &self.host.replicas[slot];
         let has_state = !held.raft.configuration().is_empty() || held.raft.last().index > LogIndex(0);
         let error = if held.identity == identity || has_state && !held.identity.is_known() {
             CreateGroupError::Exists(group)
         } else if has_state || held.raft.leader().is_some() {
             CreateGroupError::Machine { group, error: RestoreError::OtherHistory }
-        } else if self.host.set_identity(slot, identity, true) {
+        } else if set_identity(&mut self.host.replicas, &mut self.host.log.wal, slot, identity, true) {
             // A snapshot that is being received belongs to the previous identity.
-            self.snapshots.drop_snapshots(&mut self.host, slot);
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
             CreateGroupError::Exists(group)
         } else {
             CreateGroupError::Overloaded
@@ -177,35 +179,35 @@ impl Core {
 
     /// Puts a replica into a slot, replacing the one that is there.
     pub(super) fn put(&mut self, slot: Slot, held: Replica) {
-        if slot == self.host.groups.count() {
-            self.host.groups.push(held);
+        if slot == self.host.replicas.count() {
+            self.host.replicas.push(held);
         } else {
             self.exchange(slot, held);
         }
-        self.host.update(slot, |_, _| ());
-        self.lifecycle.check_membership(&mut self.host, slot);
+        self.host.replicas.update(&mut self.host.cx, &self.host.links, slot, |_, _| ());
+        self.lifecycle.check_membership(&self.host.cx, &self.host.replicas, slot);
     }
 
     /// Removes a group. Requests for it fail from now on. The removal is recorded when the batch has space, and the reply is sent
     /// when the record is durable.
     pub(super) fn handle_remove(&mut self, group: GroupId, anyway: bool, reply: Reply<Result<(), RemoveError>>) {
-        match self.host.removable(group, anyway) {
+        match check_removable(&self.host.cx, &self.host.replicas, group, anyway) {
             Ok(slot) => {
-                self.host.groups.index.remove(&group);
-                let failed = !self.host.groups[slot].runs();
-                let has_engine = self.host.groups[slot].engine.is_some();
-                self.host.stop(slot, Life::Vacant, Unknown::GroupRemoved);
-                self.leadership.note_leader(&mut self.host, slot);
-                self.lifecycle.forget_failure(&mut self.host, slot);
-                self.snapshots.drop_snapshots(&mut self.host, slot);
+                self.host.replicas.index.remove(&group);
+                let failed = !self.host.replicas[slot].runs();
+                let has_engine = self.host.replicas[slot].engine.is_some();
+                self.stop_replica(slot, Life::Vacant, Unknown::GroupRemoved);
+                self.note_leader(slot);
+                self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
+                self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
                 // The group may be created again before another group takes this slot, and its new state machine may
                 // need the same files.
                 if has_engine {
-                    return self.lifecycle.destroy_engine(&mut self.host, slot, reply);
+                    return self.lifecycle.destroy_engine(&self.host.cx, &self.host.replicas, slot, reply);
                 }
                 let machines = Arc::clone(&self.host.cx.machines);
-                let fresh = (failed && !self.host.groups[slot].is_witness).then_some(|| machines.open(group));
-                if let Err(MachineFailed { reason, .. }) = self.host.groups[slot].destroy_machine(fresh) {
+                let fresh = (failed && !self.host.replicas[slot].is_witness).then_some(|| machines.open(group));
+                if let Err(MachineFailed { reason, .. }) = self.host.replicas[slot].destroy_machine(fresh) {
                     tracing::warn!(%group, %reason, "the removed group's state machine may not have deleted all of its data");
                 }
                 self.lifecycle.enqueue_removal(slot, reply);
@@ -228,12 +230,21 @@ impl Core {
         };
         match self.lifecycle.end_opening(id) {
             Some(Purpose::Create(wanted, requester)) => {
-                self.lifecycle.take_new_machine(&mut self.host, wanted, requester, result);
+                self.lifecycle.take_new_machine(&mut self.host.cx, wanted, requester, result);
             }
             Some(Purpose::Reopen(slot)) if self.is_reopening(slot, &recovered) => {
                 self.opened_again(slot, self.host.cx.now, recovered, result);
             }
-            Some(Purpose::Replace(slot, replica)) if self.lifecycle.takes_place(&self.host, group, slot, replica) => {
+            Some(Purpose::Replace(slot, replica))
+                if self.lifecycle.takes_place(
+                    &self.host.cx,
+                    &self.host.replicas,
+                    &self.host.log.wal,
+                    group,
+                    slot,
+                    replica,
+                ) =>
+            {
                 self.take_replacement(group, slot, replica, result);
             }
             // The group was removed or replaced meanwhile.
@@ -241,15 +252,15 @@ impl Core {
         }
         if let Some(cell) = cell.filter(EngineCell::is_alone) {
             // No operation took the engine. Close it in a job, because closing can be as slow as any other engine call.
-            self.host.close(group, cell);
+            self.host.cx.jobs.close_engine(group, cell);
         }
     }
 
     /// Puts a replica into an occupied slot and returns the previous replica, which is subtracted from the core's totals.
     pub(super) fn exchange(&mut self, slot: Slot, held: Replica) -> Replica {
-        let mut before = self.host.groups.exchange(slot, held);
+        let mut before = self.host.replicas.exchange(slot, held);
         self.host.watch.forget(slot);
-        self.leadership.exchange(&mut before.led, &mut self.host.groups[slot].led);
+        self.leadership.exchange(&mut before.led, &mut self.host.replicas[slot].led);
         before
     }
 }

@@ -2,9 +2,14 @@
 //! committed entries.
 
 use super::Core;
+use crate::core::admission::fairness::room_in_batch;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
+use crate::core::leadership::witness::hand_over_as_witness;
+use crate::core::log::disk::evict_applied;
 use crate::core::log::durable::{HeldMessage, Waiting};
+use crate::core::operations::events::report_news;
+use crate::core::operations::removal::report_former_member;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, Durability, Entry, Message, NodeId, Outgoing, Persist, ReplicaId, Term};
 use raftyard_storage::wal::StateChange;
@@ -28,8 +33,8 @@ impl Core {
             if budget.is_zero() || !self.can_poll_postponed() {
                 break;
             }
-            let slot = self.host.groups.postponed.pop_front().expect("a postponed group exists");
-            self.host.groups[slot].postponed = false;
+            let slot = self.host.replicas.postponed.pop_front().expect("a postponed group exists");
+            self.host.replicas[slot].postponed = false;
             self.poll_group(slot, &mut budget);
         }
         budget
@@ -37,35 +42,35 @@ impl Core {
 
     pub(super) fn can_poll_postponed(&self) -> bool {
         let wal = &self.host.log.wal;
-        !self.host.groups.postponed.is_empty() && (wal.is_confined() || wal.has_room())
+        !self.host.replicas.postponed.is_empty() && (wal.is_confined() || wal.has_room())
     }
 
     pub(super) fn poll_groups(&mut self) {
         let (mut polled, mut budget) = (0, self.poll_postponed());
-        let mut dirty = std::mem::take(&mut self.host.groups.dirty);
+        let mut dirty = std::mem::take(&mut self.host.replicas.dirty);
         // On a full disk, the batch may have no space for a long time. Groups that have nothing to record must not wait for it.
         let cramped = self.host.log.wal.is_confined();
         for (place, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
             if !cramped && !self.host.log.wal.has_room() {
                 break;
             }
-            if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.prefetches() {
+            if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.replicas.prefetches() {
                 let next = dirty[place..].iter().take(Self::PREFETCH_MAX);
-                self.host.log.wal.prefetch(next.map(|&slot| self.host.groups[slot].raft.group()));
+                self.host.log.wal.prefetch(next.map(|&slot| self.host.replicas[slot].raft.group()));
             }
-            self.host.groups[slot].dirty = false;
+            self.host.replicas[slot].dirty = false;
             self.poll_group(slot, &mut budget);
             polled += 1;
         }
         dirty.drain(..polled);
         // Groups that were not polled go first in the next turn, before the groups that `poll_group` marked again.
-        dirty.append(&mut self.host.groups.dirty);
-        self.host.groups.dirty = dirty;
+        dirty.append(&mut self.host.replicas.dirty);
+        self.host.replicas.dirty = dirty;
     }
 
     /// Runs the steps that have work. Most polls need only two or three steps, so each step has a cheap guard.
     fn poll_group(&mut self, slot: Slot, budget: &mut Duration) {
-        let group = &mut self.host.groups[slot];
+        let group = &mut self.host.replicas[slot];
         if !group.runs() {
             return;
         }
@@ -73,37 +78,49 @@ impl Core {
         if group.raft.may_persist() {
             self.poll_persist(slot);
         }
-        if self.host.groups[slot].raft.may_send() {
+        if self.host.replicas[slot].raft.may_send() {
             self.poll_messages(slot);
         }
-        let group = &self.host.groups[slot];
+        let group = &self.host.replicas[slot];
         if group.engine.is_some() {
             self.host.feed_engine(slot);
         } else if group.may_apply() {
             self.apply(slot, budget);
         }
-        if self.host.groups[slot].runs() {
-            self.host.evict_applied(slot);
-            if self.host.groups[slot].raft.may_fetch() {
+        if self.host.replicas[slot].runs() {
+            evict_applied(&mut self.host.replicas, slot);
+            if self.host.replicas[slot].raft.may_fetch() {
                 self.host.poll_fetches(slot);
             }
-            self.snapshots.check_log_length(&mut self.host, slot);
-            if self.host.groups[slot].kept.queued {
+            self.snapshots.check_log_length(
+                &self.host.cx,
+                &mut self.host.replicas,
+                &self.host.log.wal,
+                &mut self.host.links,
+                slot,
+            );
+            if self.host.replicas[slot].kept.queued {
                 self.durability.note_long_log(self.host.cx.now, slot);
             }
         }
-        self.host.groups[slot].check_leadership(&mut self.host.cx.outputs);
-        self.host.end_poll(slot);
-        self.leadership.note_leader(&mut self.host, slot);
-        if self.host.groups[slot].is_witness {
-            self.host.hand_over_as_witness(slot);
+        self.host.replicas[slot].check_leadership(&mut self.host.cx.outputs);
+        self.host.replicas.end_poll(&self.host.cx, slot);
+        self.note_leader(slot);
+        if self.host.replicas[slot].is_witness {
+            hand_over_as_witness(&mut self.host.cx, &mut self.host.replicas, &self.host.links, slot);
         }
-        self.host.resume_takeover(slot);
-        self.host.report_former_member(slot);
+        self.host.watch.resume_takeover(
+            &mut self.host.cx,
+            &mut self.host.replicas,
+            &self.host.log,
+            &self.host.links,
+            slot,
+        );
+        report_former_member(&mut self.host.cx, &mut self.host.replicas, slot);
     }
 
     fn apply(&mut self, slot: Slot, budget: &mut Duration) {
-        let group = &mut self.host.groups[slot];
+        let group = &mut self.host.replicas[slot];
         let applies = group.raft.commit().min(group.raft.durable()) > group.raft.applied();
         let (before, told) = (group.raft.applied(), group.told());
         let (id, responses, outputs) = (group.raft.group(), &mut self.responses, &mut self.host.cx.outputs);
@@ -119,41 +136,41 @@ impl Core {
                 let has_entries = raft.commit().min(raft.durable()) > raft.applied();
                 if budget.is_zero() && !group.postponed && (has_entries || group.reads.len() > 0) {
                     group.postponed = true;
-                    self.host.groups.postponed.push_back(slot);
+                    self.host.replicas.postponed.push_back(slot);
                 }
                 // If nothing could be applied, the next entries are being read from disk, and their arrival marks the
                 // group again.
                 if advanced && has_entries {
-                    self.host.poll_again(slot);
+                    self.host.replicas.poll_again(&mut self.host.cx, &self.host.links, slot);
                 }
                 if has_entries {
-                    self.host.watch_replica(slot);
+                    self.host.watch.watch_replica(&mut self.host.replicas, slot);
                 }
                 if let Some(expires) = answered {
-                    self.host.note_answered(expires);
+                    self.host.cx.note_answered(expires);
                 }
                 if advanced {
-                    self.host.note_applied(slot);
+                    self.host.readers.note_applied(&self.host.replicas, slot);
                     if let Some(tracer) = &self.host.cx.tracer {
-                        tracer.note_applied(&self.host.groups[slot].raft, before);
+                        tracer.note_applied(&self.host.replicas[slot].raft, before);
                     }
                 }
-                self.host.report_news(slot, told);
+                report_news(&mut self.host.cx, &self.host.replicas, &mut self.host.links, slot, told);
             }
             Err(failed) => self.fail_group(slot, failed),
         }
     }
 
     fn poll_persist(&mut self, slot: Slot) {
-        if self.host.groups[slot].engine.as_ref().is_some_and(|engine| engine.installing) {
+        if self.host.replicas[slot].engine.as_ref().is_some_and(|engine| engine.installing) {
             // The log must not be reset to a snapshot that the engine does not hold durably yet.
             return;
         }
         while self.host.log.wal.has_room()
-            || self.host.log.wal.has_room_for(self.host.groups[slot].raft.next_to_persist())
+            || self.host.log.wal.has_room_for(self.host.replicas[slot].raft.next_to_persist())
         {
-            let room = self.host.room_in_batch(slot);
-            let group = &mut self.host.groups[slot];
+            let room = room_in_batch(&self.host.cx, &self.host.replicas, &self.host.log.wal, slot);
+            let group = &mut self.host.replicas[slot];
             let (id, replica) = (group.raft.group(), group.raft.replica());
             if room == 0 && group.raft.has_to_persist() {
                 return self.admission.wait_for_next_batch(slot);
@@ -179,19 +196,19 @@ impl Core {
                 tracer.note_recorded(seq, id, entries);
             }
             self.host.log.durable.push(seq, Waiting::Receipt(slot, receipt));
-            self.host.note_recorded(slot, seq, bytes as usize);
-            if !self.host.groups[slot].raft.may_persist() {
+            self.host.replicas.note_recorded(slot, seq, bytes as usize);
+            if !self.host.replicas[slot].raft.may_persist() {
                 return;
             }
         }
         // The batch is full. The rest goes into the next one.
-        self.host.poll_again(slot);
+        self.host.replicas.poll_again(&mut self.host.cx, &self.host.links, slot);
     }
 
     fn poll_messages(&mut self, slot: Slot) {
         let released = self.host.log.wal.released();
         let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
-        let Replica { raft, identity, last_batch, .. } = &mut self.host.groups[slot];
+        let Replica { raft, identity, last_batch, .. } = &mut self.host.replicas[slot];
         let held_until = (*last_batch > released && !planted(Bug::AnswerBeforeDurable)).then_some(*last_batch);
         while let Some(outgoing) = raft.poll_message() {
             let Outgoing { message, node, durability } = outgoing;
@@ -216,7 +233,15 @@ impl Core {
             }
         }
         for (node, to, term) in need_snapshot {
-            self.snapshots.want_snapshot(&mut self.host, slot, node, to, term);
+            self.snapshots.want_snapshot(&mut self.host.snapshot_view(), slot, node, to, term);
+        }
+    }
+
+    /// Called after every event that may have made a replica the leader, or ended its leadership.
+    #[inline]
+    pub(super) fn note_leader(&mut self, slot: Slot) {
+        if self.leadership.note_leader(&self.host.cx, &mut self.host.replicas, slot) {
+            self.host.watch.hold_promotions(&mut self.host.replicas, &self.host.links, slot);
         }
     }
 }

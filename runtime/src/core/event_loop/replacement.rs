@@ -3,6 +3,7 @@
 use super::Core;
 use crate::core::group::life::Life;
 use crate::core::ids::Slot;
+use crate::core::lifecycle::creation::may_be_elsewhere;
 use crate::core::lifecycle::opening::Purpose;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::{Creation, Requester};
@@ -24,13 +25,15 @@ impl Core {
     pub(super) fn handle_other_directory(&mut self, peer: NodeId) {
         self.lifecycle.note_lost_replicas();
         let suspects: Vec<Slot> =
-            self.host.groups.slots().filter(|slot| self.host.may_be_elsewhere(*slot, peer)).collect();
+            self.host.replicas.slots().filter(|slot| may_be_elsewhere(&self.host.replicas, *slot, peer)).collect();
         suspects.into_iter().for_each(|slot| self.handle_loss(slot, Loss::Everything));
     }
 
     /// Handles a leader's report of the highest replica id in use.
     pub(super) fn handle_replacement_answer(&mut self, answer: &ReplacementAnswer) {
-        if let Some((slot, replica)) = self.lifecycle.next_replica(&self.host, answer) {
+        if let Some((slot, replica)) =
+            self.lifecycle.next_replica(&self.host.cx, &self.host.replicas, &self.host.log.wal, answer)
+        {
             self.replace(answer.group, slot, replica);
         }
     }
@@ -39,21 +42,21 @@ impl Core {
     fn replace(&mut self, group: GroupId, slot: Option<Slot>, replica: ReplicaId) {
         let created = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
         if let Some(slot) = slot.filter(|_| !planted(Bug::OpenedTwice)) {
-            self.snapshots.drop_snapshots(&mut self.host, slot);
-            self.host.groups[slot].discard_machine();
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
+            self.host.replicas[slot].discard_machine();
         }
         if self.host.cx.has_engines() {
             if self.lifecycle.is_opening(group) {
                 return;
             }
-            let engine = slot.and_then(|slot| self.host.groups[slot].engine.as_ref());
+            let engine = slot.and_then(|slot| self.host.replicas[slot].engine.as_ref());
             let cell = engine.map(|engine| engine.cell.clone()).unwrap_or_default();
             if let Some(slot) = slot {
                 // The next engine opens in the same cell, so the current engine must receive no further work.
-                self.host.stop(slot, Life::Reopening, Unknown::GroupFailed);
+                self.stop_replica(slot, Life::Reopening, Unknown::GroupFailed);
                 self.lifecycle.expect_restart(slot);
             }
-            return self.lifecycle.open_engine(&self.host, Purpose::Replace(slot, replica), cell, created, None);
+            return self.lifecycle.open_engine(&self.host.cx, Purpose::Replace(slot, replica), cell, created, None);
         }
         let machine = Machine::open(&*self.host.cx.machines, group, EngineCell::default());
         let opened = machine
@@ -81,12 +84,17 @@ impl Core {
                 tracing::error!(%group, %reason, "cannot replace the replica that the disk lost");
                 // The old state machine is gone already. Restarting the group tries again.
                 match slot {
-                    Some(slot) if self.host.groups[slot].runs() => {
+                    Some(slot) if self.host.replicas[slot].runs() => {
                         self.fail_group(slot, MachineFailed { reason, at: None });
                     }
                     Some(slot) => {
-                        self.host.groups[slot].life = Life::Failed(reason);
-                        self.lifecycle.finish_restart(&mut self.host, slot, Err(RestartError::NotOpened));
+                        self.host.replicas[slot].life = Life::Failed(reason);
+                        self.lifecycle.finish_restart(
+                            &mut self.host.cx,
+                            &self.host.replicas,
+                            slot,
+                            Err(RestartError::NotOpened),
+                        );
                     }
                     None => {}
                 }
@@ -104,14 +112,14 @@ impl Core {
         }
         self.lifecycle.forget_request(group);
         if let Some(slot) = slot {
-            self.host.groups.index.remove(&group);
-            self.host.stop(slot, Life::Vacant, Unknown::GroupRemoved);
-            self.lifecycle.forget_failure(&mut self.host, slot);
-            self.snapshots.drop_snapshots(&mut self.host, slot);
+            self.host.replicas.index.remove(&group);
+            self.stop_replica(slot, Life::Vacant, Unknown::GroupRemoved);
+            self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
         }
         let (preferred, requester) = (false, Requester::Core);
         // The new replica may continue with the state machine of the old one, so it belongs to the same history.
-        let identity = slot.map_or(0, |slot| self.host.groups[slot].identity.stored(false));
+        let identity = slot.map_or(0, |slot| self.host.replicas[slot].identity.stored(false));
         let creation =
             Creation { group, replica, configuration, identity, preferred, machine, replaces: slot, requester };
         self.lifecycle.enqueue_creation(creation);

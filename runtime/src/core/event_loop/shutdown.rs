@@ -4,6 +4,7 @@ use super::Core;
 use crate::core::context::Phase;
 use crate::core::log::durable::Waiting;
 use crate::core::machine::Machine;
+use crate::core::operations::engines::{close_engines, close_remaining_engines};
 use crate::core::port::{Notice, Output};
 use crate::event::Event;
 use crate::mail::{Answer, CreateGroupError, RemoveError, Unavailable, Unknown};
@@ -17,28 +18,28 @@ impl Core {
         self.host.cx.phase = Phase::Failed;
         self.host.cx.outputs.push_back(Output::Notice(notice));
         self.host.cx.report(Event::CoreFailed { core: self.host.cx.config.core });
-        if self.host.is_over() {
+        if self.host.cx.is_over() {
             self.host.links.close_all(&mut self.host.cx.outputs);
         } else {
             self.host.links.close_all_but_heartbeats(&mut self.host.cx.outputs);
         }
-        for group in self.host.groups.iter_mut() {
+        for group in self.host.replicas.iter_mut() {
             group.raft.step_down(now);
             group.give_up(Unknown::WalFailed, &mut self.host.cx.outputs);
         }
-        for slot in self.host.groups.slots() {
-            self.host.groups.count_waiting(slot);
-            self.leadership.note_leader(&mut self.host, slot);
+        for slot in self.host.replicas.slots() {
+            self.host.replicas.count_waiting(slot);
+            self.note_leader(slot);
         }
-        self.host.fail_readers();
-        self.snapshots.drop_all_snapshots(&mut self.host, Unavailable::WalFailed);
-        self.lifecycle.give_up_restarts(&mut self.host, Unavailable::WalFailed);
+        self.host.readers.fail_all(&mut self.host.cx);
+        self.snapshots.drop_all_snapshots(&mut self.host.cx, &mut self.host.log.wal, Unavailable::WalFailed);
+        self.lifecycle.give_up_restarts(&mut self.host.cx, Unavailable::WalFailed);
         self.give_up_records(Unavailable::WalFailed, CreateGroupError::WalFailed);
-        self.lifecycle.fail_openings(&mut self.host);
-        self.lifecycle.fail_bulk_creation(&mut self.host);
-        self.lifecycle.fail_moves(&mut self.host);
+        self.lifecycle.fail_openings(&mut self.host.cx);
+        self.lifecycle.fail_bulk_creation(&mut self.host.cx);
+        self.lifecycle.fail_moves(&mut self.host.cx, &mut self.host.replicas);
         if !self.shutdowns.is_empty() {
-            self.host.close_engines();
+            close_engines(&self.host.cx, &self.host.replicas);
         }
     }
 
@@ -49,10 +50,10 @@ impl Core {
             match waiting {
                 Waiting::Creation(creation) => {
                     if let Machine::Engine(cell, _) = &creation.machine.machine {
-                        self.host.close(creation.group, cell.clone());
+                        self.host.cx.jobs.close_engine(creation.group, cell.clone());
                     }
                     let (requester, group) = (creation.requester, creation.group);
-                    self.lifecycle.answer_creation(&mut self.host, requester, group, Err(not_created));
+                    self.lifecycle.answer_creation(&mut self.host.cx, requester, group, Err(not_created));
                 }
                 Waiting::Removal(_, reply) => {
                     let error = RemoveError::Unavailable(reason);
@@ -74,28 +75,28 @@ impl Core {
     pub(super) fn end_shutdown(&mut self) {
         let cramped = self.host.log.wal.is_confined();
         if cramped && self.host.cx.phase == Phase::Stopping {
-            for group in self.host.groups.iter_mut().filter(|group| group.raft.has_to_persist()) {
+            for group in self.host.replicas.iter_mut().filter(|group| group.raft.has_to_persist()) {
                 group.give_up(Unknown::Stopped, &mut self.host.cx.outputs);
             }
         }
-        let created = self.lifecycle.is_idle(&self.host.groups) || cramped;
-        let finished = || created && self.host.groups.iter().all(|group| group.next_expiry().is_none());
+        let created = self.lifecycle.is_idle(&self.host.replicas) || cramped;
+        let finished = || created && self.host.replicas.iter().all(|group| group.next_expiry().is_none());
         if self.host.cx.phase == Phase::Stopping
             && finished()
             && (self.host.log.wal.is_idle() || self.host.log.wal.awaits_room())
         {
             self.host.cx.phase = Phase::Closing;
-            self.snapshots.drop_all_snapshots(&mut self.host, Unavailable::Stopped);
-            self.lifecycle.give_up_restarts(&mut self.host, Unavailable::Stopped);
+            self.snapshots.drop_all_snapshots(&mut self.host.cx, &mut self.host.log.wal, Unavailable::Stopped);
+            self.lifecycle.give_up_restarts(&mut self.host.cx, Unavailable::Stopped);
             self.host.links.close_all(&mut self.host.cx.outputs);
-            self.host.close_engines();
+            close_engines(&self.host.cx, &self.host.replicas);
             self.host.log.wal.close();
             self.host.log.wal.submit();
-            self.host.poll_disk();
+            self.host.log.poll_io(&mut self.host.cx);
         }
         if self.host.log.wal.is_closed() && self.host.cx.jobs.is_idle() && !self.shutdowns.is_empty() {
             // On a full disk the shutdown has not waited for creations and restarts, so their engines may be open.
-            self.host.close_remaining_engines();
+            close_remaining_engines(&self.host.cx, &self.host.replicas);
             self.give_up_records(Unavailable::Stopped, CreateGroupError::Stopped);
             if self.host.cx.jobs.is_idle() {
                 self.host.cx.outputs.extend(self.shutdowns.drain(..).map(Answer::Shutdown));

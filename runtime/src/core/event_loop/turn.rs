@@ -2,10 +2,8 @@
 
 use super::Core;
 use crate::core::context::Phase;
-use crate::core::host::Host;
-use crate::core::ids::Slot;
-use crate::core::log::durable::{HeldMessage, Waiting};
-use crate::core::port::{Notice, Output};
+use crate::core::log::durable::Waiting;
+use crate::core::port::Notice;
 use crate::event::Event;
 use crate::mail::Answer;
 use raftyard_raft::Instant;
@@ -21,46 +19,59 @@ impl Core {
             self.resume_deferred();
         }
         if !self.following.is_empty() {
-            for mail in self.following.advance(&mut self.host) {
+            for mail in self.following.advance(
+                &mut self.host.cx,
+                &mut self.host.replicas,
+                &mut self.host.log.wal,
+                &self.host.links,
+                &mut self.host.readers,
+            ) {
                 self.handle_mail(self.host.cx.now, mail);
             }
         }
-        self.host.answer_apply_statuses();
-        self.admission.serve_backlog(&mut self.host);
-        self.host.note_progress();
+        self.host.watch.answer_apply_statuses(&mut self.host.cx);
+        self.admission.serve_backlog(&mut self.host.admission_view());
+        self.host.log.note_progress(&self.host.cx);
         if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) {
-            self.host.record_losses();
+            self.host.log.record_losses();
             self.host.links.retired.record(&mut self.host.log.wal);
-            self.lifecycle.record_restarts(&mut self.host);
-            self.lifecycle.record_removals(&mut self.host);
-            self.lifecycle.create_in_bulk(&mut self.host);
-            self.lifecycle.record_creations(&mut self.host);
-            self.leadership.begin_campaigns(&mut self.host);
+            self.lifecycle.record_restarts(&self.host.replicas, &mut self.host.log);
+            self.lifecycle.record_removals(&self.host.replicas, &mut self.host.log);
+            self.lifecycle.create_in_bulk(&mut self.host.lifecycle_view());
+            self.lifecycle.record_creations(&self.host.replicas, &mut self.host.log);
+            self.leadership.begin_campaigns(&mut self.host.campaign_view());
             if self.leadership.draining.has_work() {
-                let begun = self.leadership.draining.hand_over(&mut self.host);
+                let begun = self.leadership.draining.hand_over(&mut self.host.handover_view());
                 self.hold_proposals(self.host.cx.now, begun);
             }
-            self.host.idle_groups();
-            self.snapshots.receive_snapshots(&mut self.host);
+            self.host.liveness().idle_groups();
+            for slot in self.snapshots.receive_snapshots(&mut self.host.snapshot_view()) {
+                self.host.readers.note_applied(&self.host.replicas, slot);
+            }
             self.poll_groups();
             self.advance_moves();
-            self.lifecycle.answer_replacements(&mut self.host);
-            self.snapshots.compact_logs(&mut self.host);
-            self.snapshots.send_snapshots(&mut self.host);
-            self.host.evict();
-            self.host.answer_requests();
+            self.lifecycle.answer_replacements(&self.host.replicas, &mut self.host.links);
+            let mut view = self.host.snapshot_view();
+            self.snapshots.compact_logs(&mut view);
+            self.snapshots.send_snapshots(&mut view);
+            self.host.log.evict(&self.host.cx, &mut self.host.replicas);
+            self.host.liveness().answer_requests();
         }
         if self.host.links.wanted.has_new() {
-            self.host.meet_wanted();
+            self.host.links.meet_wanted(&mut self.host.cx);
         }
-        self.checks.advance(&mut self.host);
+        if !self.checks.is_empty() {
+            self.checks.advance(&mut self.host.check_view());
+        }
         self.clean_up_failed();
         self.serve_readers();
-        self.queries.collect(&mut self.host);
+        if !self.queries.is_empty() {
+            self.queries.collect(&mut self.host.status_view());
+        }
         let filling = self.host.log.wal.active_batch();
         self.host.log.wal.submit();
         if self.host.log.wal.active_batch() != filling {
-            self.admission.go_on_recording(&mut self.host);
+            self.admission.go_on_recording(&mut self.host.cx, &mut self.host.replicas, &self.host.links);
         }
         self.host.log.meter.note_turn(&self.host.log.wal, self.host.cx.now);
         self.host.log.seal_at = if self.host.log.wal.wants_seal() {
@@ -68,7 +79,7 @@ impl Core {
         } else {
             None
         };
-        self.host.poll_disk();
+        self.host.log.poll_io(&mut self.host.cx);
         self.host.links.flush(&mut self.host.cx.outputs);
         self.end_shutdown();
         self.host.cx.behind = false;
@@ -92,25 +103,27 @@ impl Core {
         }
         for handled in 0.. {
             if handled % Self::PREFETCH_MAX == 0 {
-                self.host.prefetch_released();
+                self.host.log.prefetch_released(&self.host.replicas);
             }
             let Some(waiting) = self.host.log.durable.pop_released(released) else { return };
             match waiting {
-                Waiting::Receipt(slot, receipt) => self.host.update_durable(slot, receipt),
+                Waiting::Receipt(slot, receipt) => {
+                    self.host.replicas.update_durable(&mut self.host.cx, &self.host.links, slot, receipt)
+                }
                 Waiting::Message(slot, held) => self.host.send_held(slot, held),
                 Waiting::Creation(creation) => self.create(now, *creation),
                 Waiting::Reopening(slot, recovered) => self.reopen(slot, now, *recovered),
                 Waiting::Removal(slot, reply) => {
-                    self.host.groups.free.push(slot);
-                    self.host.cx.report(Event::GroupRemoved { group: self.host.groups[slot].raft.group() });
+                    self.host.replicas.free.push(slot);
+                    self.host.cx.report(Event::GroupRemoved { group: self.host.replicas[slot].raft.group() });
                     self.host.cx.answer(Answer::RemoveGroup(reply, Ok(())));
                 }
                 Waiting::Peer(link) => self.peer_recorded(now, link),
                 Waiting::Compacted(reply) => self.host.cx.answer(Answer::Compact(reply, Ok(()))),
-                Waiting::Arrival(id) => self.lifecycle.arrival_recorded(&mut self.host, id),
-                Waiting::MovedIn(id) => self.lifecycle.moved_in(&mut self.host, id),
+                Waiting::Arrival(id) => self.lifecycle.arrival_recorded(&mut self.host.cx, id),
+                Waiting::MovedIn(id) => self.lifecycle.moved_in(&mut self.host.cx, &self.host.log.wal, id),
                 Waiting::MovedOut(group) => {
-                    self.lifecycle.moved_out(&mut self.host, group);
+                    self.lifecycle.moved_out(&self.host.replicas, group);
                     self.go_on_moving();
                 }
             }
@@ -119,27 +132,13 @@ impl Core {
 
     /// Serves log readers, up to the limit for one turn.
     fn serve_readers(&mut self) {
-        if self.host.is_without_readers() {
+        if self.host.readers.is_idle() {
             return;
         }
-        self.host.renew_readers();
-        while let Some(mail) = self.host.next_reader() {
+        self.host.readers.reset_budget();
+        while let Some(mail) = self.host.readers.next_ready() {
             self.handle_mail(self.host.cx.now, mail);
         }
-        self.host.renew_readers();
-    }
-}
-
-impl Host {
-    pub(super) fn poll_disk(&mut self) {
-        while let Some((id, op)) = self.log.wal.poll_io() {
-            self.cx.outputs.push_back(Output::Io { id, op });
-        }
-    }
-
-    fn send_held(&mut self, slot: Slot, held: HeldMessage) {
-        if !self.links.send(held.node, self.groups[slot].identity, &held.message()) {
-            self.groups[slot].raft.handle_unreachable(held.to);
-        }
+        self.host.readers.reset_budget();
     }
 }

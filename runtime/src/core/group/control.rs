@@ -327,7 +327,7 @@ mod tests {
         control.expire(Instant(10), &mut answers);
         assert!(answers.is_empty(), "the later one still has time, and both get the same answer");
         host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
-        control.check_transfer(&host.groups[slot].raft, &mut answers);
+        control.check_transfer(&host.replicas[slot].raft, &mut answers);
         deliver(&mut answers);
         assert_eq!(waiting.map(|answer| answer.try_recv()), [Ok(Ok(())), Ok(Ok(()))]);
     }
@@ -347,13 +347,13 @@ mod tests {
             let mut host = TestHost::new();
             let slot = host.lead_group(1, &[1, 2, 3], &[]);
             let now = host.cx.now;
-            host.groups[slot].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
+            host.replicas[slot].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
             let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
             control.await_transfer(ReplicaId(2), now.after(Duration::from_secs(9)), reply, &mut answers);
-            control.check_transfer(&host.groups[slot].raft, &mut answers);
+            control.check_transfer(&host.replicas[slot].raft, &mut answers);
             assert!(answers.is_empty(), "the transfer is in progress");
             host.hear(slot, leader, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
-            control.check_transfer(&host.groups[slot].raft, &mut answers);
+            control.check_transfer(&host.replicas[slot].raft, &mut answers);
             deliver(&mut answers);
             assert_eq!(answer.try_recv(), Ok(expected));
         }

@@ -5,15 +5,26 @@ mod deadlines;
 mod freshness;
 pub(super) mod handoff;
 mod index;
+pub(super) mod lagging;
 pub(super) mod life;
 pub(super) mod prefetch;
+pub(super) mod protocol;
 pub(super) mod reads;
 mod removed;
 pub(super) mod replica;
+mod scheduling;
 
+use crate::core::context::Context;
 use crate::core::ids::Slot;
+use crate::core::machine::engine::EngineCell;
+use crate::event::Event;
+use crate::group::Failure;
+use crate::mail::Unavailable;
 use deadlines::Deadlines;
 use index::GroupIndex;
+use lagging::LaggingFollowers;
+use life::Life;
+use protocol::ProtocolKey;
 use raftyard_raft::{GroupId, LogIndex};
 use raftyard_storage::wal::BatchSeq;
 use removed::Removed;
@@ -51,6 +62,7 @@ pub(super) struct Groups {
     pub(super) failing: FxHashMap<GroupId, FailingEntry>,
     /// Groups that were removed from this core, kept for location queries.
     pub(super) removed: Removed,
+    pub(super) lagging: LaggingFollowers,
     /// The last group that recorded anything, and the batch since which no other group has.
     pub(super) recorded: (Slot, BatchSeq),
     /// Total bytes of all groups' entries in memory.
@@ -62,8 +74,9 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn with_capacity(groups: usize) -> Groups {
-        Groups { table: Vec::with_capacity(groups), ..Groups::default() }
+    /// Returns an empty table, and the key to the Raft state of its replicas.
+    pub(super) fn with_capacity(groups: usize) -> (Groups, ProtocolKey) {
+        (Groups { table: Vec::with_capacity(groups), ..Groups::default() }, ProtocolKey(()))
     }
 
     /// All slots, including free ones.
@@ -115,6 +128,7 @@ impl Groups {
     /// Puts a replica into an occupied slot, and returns the previous replica, which is subtracted from the totals. The core's
     /// lists hold slots, so the new replica inherits the flags that record which lists the slot is on.
     pub(super) fn exchange(&mut self, slot: Slot, replica: Replica) -> Replica {
+        self.lagging.forget(slot);
         let after = &mut self.table[slot as usize];
         let mut before = std::mem::replace(after, replica);
         self.log_bytes -= std::mem::take(&mut before.log_bytes_counted);
@@ -131,6 +145,46 @@ impl Groups {
     /// Adds a replica in a new slot at the end of the table.
     pub(super) fn push(&mut self, replica: Replica) {
         self.table.push(replica);
+    }
+
+    /// The replica of a group, if it runs and this core accepts new requests.
+    pub(super) fn available(&self, cx: &Context, group: GroupId) -> Result<Slot, Unavailable> {
+        cx.check_running()?;
+        let slot = *self.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+        if self[slot].runs() { Ok(slot) } else { Err(Unavailable::GroupFailed) }
+    }
+
+    /// Notes how many bytes were recorded for a group, and in which batch.
+    pub(super) fn note_recorded(&mut self, slot: Slot, seq: BatchSeq, bytes: usize) {
+        if self.recorded.0 != slot {
+            self.recorded = (slot, seq);
+        }
+        let group = &mut self[slot];
+        (group.batch_bytes, group.last_batch) = (group.bytes_in(seq) + bytes, seq);
+    }
+
+    /// Why a replica has stopped, if the reason is a failure.
+    pub(super) fn failure_of(&self, slot: Slot) -> Option<Box<Failure>> {
+        let held = &self[slot];
+        held.life.failure().map(|reason| {
+            let entry = self.failing.get(&held.raft.group()).copied().unwrap_or_default();
+            Box::new(Failure { reason: reason.into_owned(), index: entry.index, times: entry.times })
+        })
+    }
+
+    /// Whether the replica in `slot` still expects results from this engine. It does not if it has stopped or has another engine.
+    pub(super) fn expects_result_from(&self, slot: Slot, engine: &EngineCell) -> bool {
+        let held = &self[slot];
+        matches!(held.life, Life::Running | Life::Moving(_))
+            && held.engine.as_ref().is_some_and(|known| known.cell.is(engine))
+    }
+
+    /// Reports that a replica has stopped, if the reason is a failure.
+    pub(super) fn report_failure(&self, cx: &mut Context, slot: Slot) {
+        if let Some(failure) = self.failure_of(slot) {
+            let group = self[slot].raft.group();
+            cx.report(Event::GroupFailed { group, failure });
+        }
     }
 }
 
@@ -158,7 +212,7 @@ mod tests {
     use raftyard_raft::{Instant, LogIndex};
 
     fn sums(host: &Host) -> (bool, usize, usize) {
-        (host.groups.log_bytes > 0, host.groups.reads, host.groups.proposals)
+        (host.replicas.log_bytes > 0, host.replicas.reads, host.replicas.proposals)
     }
 
     /// A leader with one uncommitted proposal and one pending read.
@@ -177,10 +231,10 @@ mod tests {
         let slot = busy_group(&mut host);
         assert_eq!(sums(&host), (true, 1, 1));
         let fresh = host.nobody();
-        let left = host.groups.exchange(slot, fresh);
+        let left = host.replicas.exchange(slot, fresh);
         assert_eq!(sums(&host), (false, 0, 0));
         // The replica returns to this core, or enters another core, with its pending requests.
-        host.groups.exchange(slot, left);
+        host.replicas.exchange(slot, left);
         host.update(slot, |_, _| ());
         assert_eq!(sums(&host), (true, 1, 1));
     }
@@ -190,17 +244,17 @@ mod tests {
         let mut host = TestHost::new();
         let slot = busy_group(&mut host);
         let fresh = host.nobody();
-        host.groups.exchange(slot, fresh);
+        host.replicas.exchange(slot, fresh);
         host.update(slot, |_, _| ());
-        assert_eq!(host.groups.dirty.iter().filter(|dirty| **dirty == slot).count(), 1);
+        assert_eq!(host.replicas.dirty.iter().filter(|dirty| **dirty == slot).count(), 1);
     }
 
     #[test]
     fn the_slot_of_a_removed_group_is_used_again() {
         let mut host = TestHost::new();
         let slot = host.add_group(1, &[1], &[]);
-        assert_eq!(host.groups.take_free_slot(), slot + 1);
-        host.groups.free.push(slot);
-        assert_eq!(host.groups.take_free_slot(), slot);
+        assert_eq!(host.replicas.take_free_slot(), slot + 1);
+        host.replicas.free.push(slot);
+        assert_eq!(host.replicas.take_free_slot(), slot);
     }
 }

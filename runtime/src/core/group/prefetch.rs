@@ -1,7 +1,16 @@
-//! Prefetches the parts of a replica into the processor's caches.
+//! Prefetches groups into the CPU caches shortly before they are processed. This affects only performance. With many thousands of
+//! groups, most are not cached, and prefetching overlaps their cache misses instead of stalling on each in turn.
 
-use raftyard_raft::Viewer;
+use super::Groups;
+use super::replica::Replica;
+use crate::core::ids::Slot;
+use raftyard_raft::{GroupId, Viewer};
 use raftyard_storage::prefetch::prefetch;
+
+/// Maximum number of groups per prefetch. More groups would evict each other from the cache.
+pub(in crate::core) const PREFETCH_MAX: usize = 32;
+/// A core with at most this many groups keeps them all in its cache, and does not prefetch.
+const CACHED_GROUPS: Slot = 128;
 
 /// A visitor that prefetches each part that it visits.
 pub(in crate::core) struct Prefetcher;
@@ -10,5 +19,32 @@ impl Viewer for Prefetcher {
     #[inline]
     fn view<T: ?Sized>(&self, part: &T) {
         prefetch(part);
+    }
+}
+
+impl Groups {
+    pub(in crate::core) fn prefetches(&self) -> bool {
+        self.count() > CACHED_GROUPS
+    }
+
+    pub(in crate::core) fn prefetch_groups(&self, groups: impl Iterator<Item = GroupId>) {
+        self.prefetch(groups.take(PREFETCH_MAX).filter_map(|group| self.index.get(&group).copied()));
+    }
+
+    /// Prefetches in three rounds. Each round follows pointers that the previous one has brought into the cache.
+    pub(in crate::core) fn prefetch(&self, slots: impl Iterator<Item = Slot>) {
+        if !self.prefetches() {
+            return;
+        }
+        let mut seen = [&self[0]; PREFETCH_MAX];
+        let mut count = 0;
+        for (place, slot) in seen.iter_mut().zip(slots) {
+            *place = &self[slot];
+            count += 1;
+            prefetch(*place);
+        }
+        let groups = || seen[..count].iter().copied();
+        groups().for_each(Replica::prefetch_parts);
+        groups().for_each(|group| group.raft.visit_peers(&Prefetcher));
     }
 }

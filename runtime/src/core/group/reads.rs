@@ -189,13 +189,13 @@ mod tests {
         let (mut host, mut reads, mut answers) = (TestHost::new(), Reads::default(), Vec::new());
         let slot = host.lead_group(1, &[1], &[]);
         let read = wait(&mut reads, Wait::Applied(LogIndex(2)), 100);
-        let raft = &mut host.groups[slot].raft;
+        let raft = &mut host.replicas[slot].raft;
         reads.serve(raft, &mut Memory(b"old".to_vec()), &mut { Duration::MAX }, &mut answers).expect("no panic");
         assert!(answers.is_empty());
         raft.propose(Bytes::from_static(b"new")).expect("it leads");
         host.settle(slot);
         reads
-            .serve(&host.groups[slot].raft, &mut Memory(b"new".to_vec()), &mut { Duration::MAX }, &mut answers)
+            .serve(&host.replicas[slot].raft, &mut Memory(b"new".to_vec()), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");
         answers.drain(..).for_each(Answer::deliver);
         let expected = ReadAnswer { index: LogIndex(2), response: Bytes::from_static(b"new") };
@@ -208,15 +208,15 @@ mod tests {
         let slot = host.lead_group(1, &[1, 2], &[]);
         host.hear(slot, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
         let now = host.cx.now;
-        let ticket = host.groups[slot].raft.read_index(now).expect("it has committed");
+        let ticket = host.replicas[slot].raft.read_index(now).expect("it has committed");
         let read = wait(&mut reads, Wait::Ticket(ticket), 100);
         reads
-            .serve(&host.groups[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
+            .serve(&host.replicas[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");
         assert!(answers.is_empty(), "the read is not confirmed yet");
         host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
         reads
-            .serve(&host.groups[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
+            .serve(&host.replicas[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");
         answers.drain(..).for_each(Answer::deliver);
         assert_eq!(read.try_recv(), Ok(Err(ReadError::LeaderChanged)));
@@ -236,7 +236,7 @@ mod tests {
         let slot = host.lead_group(1, &[1], &[]);
         let waiting = [(); 3].map(|()| wait(&mut reads, Wait::Applied(LogIndex(0)), 100));
         let mut machine = Once(0);
-        assert!(reads.serve(&host.groups[slot].raft, &mut machine, &mut { Duration::MAX }, &mut answers).is_err());
+        assert!(reads.serve(&host.replicas[slot].raft, &mut machine, &mut { Duration::MAX }, &mut answers).is_err());
         answers.drain(..).for_each(Answer::deliver);
         let failed = Err(ReadError::Unavailable(Unavailable::GroupFailed));
         assert!(waiting.iter().all(|read| read.try_recv().as_ref() == Ok(&failed)));
@@ -274,7 +274,7 @@ mod tests {
     fn assert_spread_over_turns(machine: Box<dyn StateMachine>) {
         let (mut host, mut answers) = (TestHost::new(), Vec::new());
         let slot = host.lead_group(1, &[1], &[]);
-        let group = &mut host.groups[slot];
+        let group = &mut host.replicas[slot];
         group.machine = Contained::new(machine);
         for _ in 0..5 {
             group.raft.propose(Bytes::from_static(b"slow")).expect("it leads");

@@ -1,7 +1,5 @@
 //! Remembers the members of groups that were removed from this core, so that callers can be redirected.
 
-use crate::core::host::Host;
-use crate::mail::GroupLocation;
 use raftyard_raft::{Configuration, GroupId, ReplicaId};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
@@ -19,6 +17,11 @@ pub(in crate::core) struct Removed {
 }
 
 impl Removed {
+    /// The removed replica of a group, and the members that it knew.
+    pub(in crate::core) fn get(&self, group: GroupId) -> Option<&(ReplicaId, Arc<Configuration>)> {
+        self.known.get(&group)
+    }
+
     /// Remembers the members of a group whose replica is being removed.
     pub(in crate::core) fn remember(&mut self, group: GroupId, replica: ReplicaId, members: Arc<Configuration>) {
         if self.known.insert(group, (replica, members)).is_some() {
@@ -29,24 +32,6 @@ impl Removed {
             && let Some(oldest) = self.order.pop_front()
         {
             self.known.remove(&oldest);
-        }
-    }
-}
-
-impl Host {
-    /// The location of a group, as far as this core knows it.
-    pub(in crate::core) fn locate(&self, group: GroupId) -> GroupLocation {
-        let here = self.cx.config.node;
-        if self.groups.index.contains_key(&group) {
-            return GroupLocation::Here { core: self.cx.config.core };
-        }
-        if let Some((replica, members)) = self.groups.removed.known.get(&group) {
-            let nodes = members.members().iter().map(|member| member.node).filter(|node| *node != here);
-            return GroupLocation::Removed { replica: *replica, nodes: nodes.collect() };
-        }
-        match self.log.wal.removed_replica(group) {
-            Some(replica) => GroupLocation::Removed { replica, nodes: Vec::new() },
-            None => GroupLocation::Unknown,
         }
     }
 }

@@ -8,6 +8,7 @@ pub(in crate::core) mod retention;
 use super::control::Control;
 use super::life::Life;
 use super::prefetch::Prefetcher;
+use super::protocol::Protocol;
 use super::reads::Reads;
 use crate::consistency::Checksum;
 use crate::core::machine::feed::{configuration_of, feed};
@@ -42,7 +43,7 @@ pub(super) struct Pending {
 
 /// One group on its core.
 pub(in crate::core) struct Replica {
-    pub(in crate::core) raft: Raft,
+    pub(in crate::core) raft: Protocol,
     /// The history that the replica belongs to.
     pub(in crate::core) identity: GroupIdentity,
     /// Whether the replica was created for an import.
@@ -107,7 +108,7 @@ impl Replica {
             }
         };
         Replica {
-            raft,
+            raft: Protocol::new(raft),
             identity: GroupIdentity::UNKNOWN,
             imports: false,
             removal_reported: false,
@@ -661,10 +662,10 @@ mod tests {
     fn leader_that_steps_down_fails_its_pending_proposals() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1, 2], &[]);
-        host.groups[0].led.since = Instant(1);
+        host.replicas[0].led.since = Instant(1);
         let answer = propose(&mut host, b"x");
         let now = host.cx.now;
-        host.groups[0].raft.step_down(now);
+        host.replicas[0].raft.step_down(now);
         host.update(0, |held, cx| held.check_leadership(&mut cx.outputs));
         host.deliver();
         assert_eq!(answer.try_recv(), Ok(Err(ProposeError::Unknown(Unknown::LeaderChanged))));
@@ -675,7 +676,7 @@ mod tests {
         let mut host = TestHost::new();
         host.lead_group(1, &[1, 2], &[]);
         let [covered, later] = [b"1", b"2"].map(|data| propose(&mut host, data));
-        let configuration = Arc::clone(host.groups[0].raft.configuration());
+        let configuration = Arc::clone(host.replicas[0].raft.configuration());
         let position = LogPosition { index: LogIndex(2), term: Term(1) };
         let base = Base { position, configuration, configuration_index: LogIndex(0) };
         host.update(0, |held, cx| {

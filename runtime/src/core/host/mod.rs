@@ -1,19 +1,41 @@
-//! The host of a core's replicas: the table of replicas, their log, the connections to their peers, and the heartbeats between
-//! cores. Any change to a replica may affect all of these, so the other components borrow the host to change a replica.
+//! Owns the state that several components use, and lends parts of it to them (`views`). The few methods of [`Host`] are the
+//! operations that involve the replicas, the log, the connections and the heartbeats together. Only the event loop may name
+//! `Host`.
+
+mod engines;
+pub(super) mod fetches;
+mod heartbeats;
+mod messages;
+mod routing;
+mod views;
 
 use crate::core::apply::ApplyWatch;
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::liveness::Heartbeats;
+use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
+use crate::core::readers::Readers;
 use crate::core::transport::Links;
+use raftyard_storage::wal::{Recovered, Wal};
 
-/// The replicas of a core and what they depend on.
+/// The state that several components use.
 pub(super) struct Host {
     pub(super) cx: Context,
-    pub(super) groups: Groups,
+    pub(super) replicas: Replicas,
     pub(super) log: Log,
     pub(super) links: Links,
-    pub(super) heartbeats: Heartbeats,
     pub(super) watch: ApplyWatch,
+    pub(super) readers: Readers,
+}
+
+impl Host {
+    pub(super) fn new(cx: Context, wal: Wal, recovered: &Recovered) -> Host {
+        Host {
+            replicas: Replicas::new(recovered.groups.len(), cx.config.boot),
+            log: Log::new(wal, cx.now),
+            links: Links::new(&cx.config, &recovered.peers, recovered.first_log_end),
+            watch: ApplyWatch::default(),
+            readers: Readers::default(),
+            cx,
+        }
+    }
 }

@@ -8,12 +8,14 @@
 //! of them are checked with each heartbeat. The checks stop once no listed group has a target.
 
 use super::Leadership;
-use crate::core::context::Phase;
+use crate::core::context::{Context, Phase};
+use crate::core::group::Groups;
 use crate::core::group::replica::members::Led;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::core::liveness::heartbeats::Session;
+use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
+use crate::core::transport::Links;
 use crate::group::PeerStatus;
 use crate::wire::Reluctance;
 use raftyard_raft::planted::{Bug, planted};
@@ -113,52 +115,53 @@ impl Balancing {
     }
 }
 
-impl Host {
-    /// Whether a group can change its leader now. An idle group can do so after `HEALTHY_AFTER`, and a busy group after
-    /// `BUSY_AFTER`.
-    fn can_hand_over(&self, slot: Slot, to: Member, waited: Duration) -> bool {
-        let held = &self.groups[slot];
-        let raft = &held.raft;
-        let timeout = self.cx.settings.election_timeout_max;
-        if waited < timeout * HEALTHY_AFTER || held.departs || has_change_under_way(raft) {
-            return false;
-        }
-        if self.watch.lagging_peer(slot, to.replica).is_some() {
-            return false;
-        }
-        // The node may be healthy while its replica of this group is stopped.
-        let answers = |peer: &PeerStatus| peer.replica == to.replica && peer.down_for.is_none();
-        if !self.peers_of(slot).iter().any(answers) && !planted(Bug::HandedToFailed) {
-            return false;
-        }
-        let seat = raft.configuration().member_index(to.replica).map_or(0, |seat| 1 << seat);
-        let idle = held.next_expiry().is_none() && held.apply_lag() == 0;
-        if idle && raft.caught_up() & held.commit_known() & seat != 0 {
-            return true;
-        }
-        let keeps_up = raft.peers().any(|peer| peer.member == to && peer.matched >= raft.commit());
-        let little = raft.uncommitted_bytes() <= UNCOMMITTED_BYTES_MAX && held.apply_lag() <= UNAPPLIED_MAX;
-        waited >= timeout * BUSY_AFTER && keeps_up && little && !held.is_controlled()
+/// Whether a group can change its leader now. An idle group can do so after `HEALTHY_AFTER`, and a busy group after
+/// `BUSY_AFTER`.
+fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot, to: Member, waited: Duration) -> bool {
+    let held = &replicas[slot];
+    let raft = &held.raft;
+    let timeout = cx.settings.election_timeout_max;
+    if waited < timeout * HEALTHY_AFTER || held.departs || has_change_under_way(raft) {
+        return false;
     }
+    if replicas.lagging.report(slot, to.replica).is_some() {
+        return false;
+    }
+    // The node may be healthy while its replica of this group is stopped.
+    let answers = |peer: &PeerStatus| peer.replica == to.replica && peer.down_for.is_none();
+    if !replicas.peers_of(cx, links, slot).iter().any(answers) && !planted(Bug::HandedToFailed) {
+        return false;
+    }
+    let seat = raft.configuration().member_index(to.replica).map_or(0, |seat| 1 << seat);
+    let idle = held.next_expiry().is_none() && held.apply_lag() == 0;
+    if idle && raft.caught_up() & held.commit_known() & seat != 0 {
+        return true;
+    }
+    let keeps_up = raft.peers().any(|peer| peer.member == to && peer.matched >= raft.commit());
+    let little = raft.uncommitted_bytes() <= UNCOMMITTED_BYTES_MAX && held.apply_lag() <= UNAPPLIED_MAX;
+    waited >= timeout * BUSY_AFTER && keeps_up && little && !held.is_controlled()
 }
 
 impl Leadership {
     /// Updates whether a group is led here, and whether it should be. Called after every event that may change either.
+    /// Returns true if the replica has become the leader, or leads a new configuration.
     #[inline]
-    pub(in crate::core) fn note_leader(&mut self, host: &mut Host, slot: Slot) {
-        let held = &host.groups[slot];
+    pub(in crate::core) fn note_leader(&mut self, cx: &Context, replicas: &mut Groups, slot: Slot) -> bool {
+        let held = &replicas[slot];
         let leads = held.runs() && held.raft.role() == Role::Leader;
         let is_current = || held.raft.configuration_index() == held.led.members && !held.led.stale;
         if leads != (held.led.since != Instant(0)) || (leads && !is_current()) {
-            self.note_change(host, slot, leads);
+            self.note_change(cx, replicas, slot, leads);
+            return leads;
         }
+        false
     }
 
     #[cold]
-    fn note_change(&mut self, host: &mut Host, slot: Slot, leads: bool) {
-        let held = &mut host.groups[slot];
+    fn note_change(&mut self, cx: &Context, replicas: &mut Groups, slot: Slot, leads: bool) {
+        let held = &mut replicas[slot];
         let members = held.raft.configuration_index();
-        let since = if held.led.since == Instant(0) { host.cx.now.max(Instant(1)) } else { held.led.since };
+        let since = if held.led.since == Instant(0) { cx.now.max(Instant(1)) } else { held.led.since };
         let witnesses = if members == held.led.members { held.led.witnesses } else { held.witnesses_after_change() };
         self.balancing.forget(&mut held.led);
         if !leads {
@@ -166,7 +169,7 @@ impl Leadership {
         }
         let first = preferred_leaders(held.raft.group(), held.raft.configuration()).next();
         // A witness transfers its leadership separately, in `hand_over_as_witness`.
-        let misplaced = first.is_some_and(|node| node != host.cx.config.node) && !held.is_witness;
+        let misplaced = first.is_some_and(|node| node != cx.config.node) && !held.is_witness;
         self.balancing.led += 1;
         self.balancing.misplaced += usize::from(misplaced);
         let listed = held.led.listed;
@@ -178,20 +181,25 @@ impl Leadership {
             // The group is still on the list from an earlier period of leadership, at an unknown position.
             self.balancing.unchecked = self.balancing.list.len();
         }
-        host.hold_promotions(slot);
     }
 
     /// Starts the leadership transfers that are due, and returns their groups. Called with every heartbeat.
-    pub(in crate::core) fn balance(&mut self, host: &mut Host, now: Instant) -> Vec<GroupId> {
+    pub(in crate::core) fn balance(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        links: &Links,
+        now: Instant,
+    ) -> Vec<GroupId> {
         let mut handed_over = Vec::new();
-        let a_second = host.cx.config.leader_handovers_per_second;
-        if a_second == 0 || host.cx.phase != Phase::Running || host.cx.behind {
+        let a_second = cx.config.leader_handovers_per_second;
+        if a_second == 0 || cx.phase != Phase::Running || cx.behind {
             return handed_over;
         }
-        self.end_handovers(host, now);
-        self.update_health(host, now);
+        self.end_handovers(cx, replicas, now);
+        self.update_health(cx, replicas, now);
         // Unused transfer budget from before the last heartbeat does not accumulate.
-        let earliest = Instant(now.0.saturating_sub(host.cx.config.heartbeat_interval.as_nanos() as u64));
+        let earliest = Instant(now.0.saturating_sub(cx.config.heartbeat_interval.as_nanos() as u64));
         self.balancing.next = self.balancing.next.max(earliest);
         for _ in 0..self.balancing.unchecked.min(CHECKED_MAX) {
             if self.balancing.next > now || self.balancing.handovers.len() >= HANDOVERS_MAX {
@@ -199,9 +207,9 @@ impl Leadership {
             }
             let Some(slot) = self.balancing.list.pop_front() else { return handed_over };
             self.balancing.unchecked -= 1;
-            let verdict = self.evaluate_handover(host, now, slot);
+            let verdict = self.evaluate_handover(cx, replicas, links, now, slot);
             if matches!(verdict, Verdict::Done) {
-                let led = &mut host.groups[slot].led;
+                let led = &mut replicas[slot].led;
                 self.balancing.misplaced -= usize::from(std::mem::take(&mut led.misplaced));
                 led.listed = false;
                 continue;
@@ -212,16 +220,25 @@ impl Leadership {
             }
             if let Verdict::To(member) = verdict {
                 self.balancing.next = self.balancing.next.after(Duration::from_secs(1) / a_second);
-                handed_over.extend(self.begin_handover(host, now, slot, member));
+                handed_over.extend(self.begin_handover(cx, replicas, links, now, slot, member));
             }
         }
         handed_over
     }
 
-    fn begin_handover(&mut self, host: &mut Host, now: Instant, slot: Slot, to: Member) -> Option<GroupId> {
-        let group = host.groups[slot].raft.group();
+    fn begin_handover(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        links: &Links,
+        now: Instant,
+        slot: Slot,
+        to: Member,
+    ) -> Option<GroupId> {
+        let group = replicas[slot].raft.group();
         // Applying the latest heartbeats may make the replica step down, in which case the transfer fails.
-        let begins = host.update(slot, |held, _| held.raft.transfer_leadership(now, to.replica).is_ok());
+        let begins =
+            replicas.update(cx, links, slot, |held, _| held.raft_mut().transfer_leadership(now, to.replica).is_ok());
         if begins {
             self.balancing.handovers.push(Handover { slot, group, to: to.node });
         }
@@ -229,35 +246,35 @@ impl Leadership {
     }
 
     /// Checks the outcome of the transfers in progress.
-    fn end_handovers(&mut self, host: &mut Host, now: Instant) {
+    fn end_handovers(&mut self, cx: &mut Context, replicas: &Groups, now: Instant) {
         for handover in std::mem::take(&mut self.balancing.handovers) {
             let Handover { slot, group, to } = handover;
-            let raft = &host.groups[slot].raft;
+            let raft = &replicas[slot].raft;
             if raft.group() != group {
                 continue;
             }
             match (raft.role(), raft.transferee()) {
                 (Role::Leader, Some(_)) => self.balancing.handovers.push(handover),
                 (Role::Leader, None) => {
-                    host.cx.counters.handovers_failed += 1;
+                    cx.counters.handovers_failed += 1;
                     // The group took no proposals meanwhile, so this failure counts twice.
-                    self.back_off(host, now, to, 2);
+                    self.back_off(cx, now, to, 2);
                 }
                 // The replica campaigns for a new term, because the target did not take over in time.
                 (Role::Candidate, _) => self.balancing.handovers.push(handover),
-                _ if raft.leader().is_none_or(|leader| leader.node == to) => host.cx.counters.leaders_handed_over += 1,
+                _ if raft.leader().is_none_or(|leader| leader.node == to) => cx.counters.leaders_handed_over += 1,
                 _ => {}
             }
         }
     }
 
     /// Updates the health of all peers. When any changes, the whole list is checked again.
-    fn update_health(&mut self, host: &mut Host, now: Instant) {
-        for place in 0..=host.heartbeats.sessions.len() {
+    fn update_health(&mut self, cx: &Context, replicas: &Replicas, now: Instant) {
+        for place in 0..=replicas.sessions().len() {
             // Index 0 stands for all cores with which this core has never had a session.
-            let session = place.checked_sub(1).map(|place| &host.heartbeats.sessions[place]);
+            let session = place.checked_sub(1).map(|place| &replicas.sessions()[place]);
             let node = session.map_or(NodeId(0), |session| session.node);
-            let health = self.health(host, now, session, node);
+            let health = self.health(cx, now, session, node);
             if place == self.balancing.health.len() {
                 self.balancing.health.push(Health::Unhealthy);
             }
@@ -266,15 +283,15 @@ impl Leadership {
                 self.balancing.unchecked = self.balancing.list.len();
             }
             if before == Health::Healthy && health != before {
-                self.back_off(host, now, node, 1);
+                self.back_off(cx, now, node, 1);
             }
         }
     }
 
     /// Backs off from a node that became unhealthy or did not take over. The backoff grows with each failure, because each
     /// failure makes the writers of that node's groups wait for new leaders.
-    fn back_off(&mut self, host: &mut Host, now: Instant, node: NodeId, failures: u32) {
-        let (pause, least) = (host.cx.config.handover_pause, host.cx.settings.election_timeout_max * HEALTHY_AFTER);
+    fn back_off(&mut self, cx: &Context, now: Instant, node: NodeId, failures: u32) {
+        let (pause, least) = (cx.config.handover_pause, cx.settings.election_timeout_max * HEALTHY_AFTER);
         let backoffs = &mut self.balancing.backoffs;
         backoffs.retain(|known| now < known.until.after(pause * FAILURES_MAX));
         let known = backoffs.iter().position(|known| known.node == node);
@@ -286,38 +303,38 @@ impl Leadership {
         backoffs.push(Backoff { node, failures, until: now.after(least.max(pause * (failures - 1))) });
     }
 
-    fn health(&self, host: &Host, now: Instant, session: Option<&Session>, node: NodeId) -> Health {
-        let timeout = host.cx.settings.election_timeout_max;
+    fn health(&self, cx: &Context, now: Instant, session: Option<&Session>, node: NodeId) -> Health {
+        let timeout = cx.settings.election_timeout_max;
         let heard = session.map_or(Instant(0), |session| session.heard);
         let declines = session.is_some_and(|session| session.reluctance(now) != Reluctance::Willing);
         if declines || now.since(heard.max(self.balancing.began)) >= timeout * GONE_AFTER {
             return Health::Gone;
         }
         let backs_off = self.balancing.backoffs.iter().any(|backoff| backoff.node == node && now < backoff.until);
-        let lasts = session.is_some_and(|session| session.lasts_for(now, &host.cx.settings) >= timeout * HEALTHY_AFTER);
+        let lasts = session.is_some_and(|session| session.lasts_for(now, &cx.settings) >= timeout * HEALTHY_AFTER);
         if lasts && !backs_off { Health::Healthy } else { Health::Unhealthy }
     }
 
-    fn evaluate_handover(&self, host: &Host, now: Instant, slot: Slot) -> Verdict {
-        let held = &host.groups[slot];
+    fn evaluate_handover(&self, cx: &Context, replicas: &Replicas, links: &Links, now: Instant, slot: Slot) -> Verdict {
+        let held = &replicas[slot];
         if !held.led.misplaced {
             return Verdict::Done;
         }
         let (group, configuration) = (held.raft.group(), held.raft.configuration());
         let is_witness =
             |node| configuration.member_on(node).is_some_and(|member| held.knows_as_witness(member.replica));
-        let rather = preferred_leaders(group, configuration).take_while(|node| *node != host.cx.config.node);
+        let rather = preferred_leaders(group, configuration).take_while(|node| *node != cx.config.node);
         let yields_to = |node| held.election_priority() == 0 || configuration.preferred_leader() == Some(node);
         let mut rather = rather.filter(|node| !is_witness(*node) && yields_to(*node)).peekable();
         if rather.peek().is_none() {
             return Verdict::Done;
         }
         for node in rather {
-            let session = host.session_with(node, slot).map(|place| &host.heartbeats.sessions[place]);
-            match (self.health(host, now, session, node), configuration.member_on(node), session) {
+            let session = replicas.session_for(links, node, slot);
+            match (self.health(cx, now, session, node), configuration.member_on(node), session) {
                 (Health::Healthy, Some(member), Some(session)) => {
-                    let waited = now.since(held.led.since).min(session.lasts_for(now, &host.cx.settings));
-                    let can = host.can_hand_over(slot, member, waited);
+                    let waited = now.since(held.led.since).min(session.lasts_for(now, &cx.settings));
+                    let can = can_hand_over(cx, replicas, links, slot, member, waited);
                     return if can { Verdict::To(member) } else { Verdict::Later };
                 }
                 (Health::Gone, ..) => {}
@@ -357,7 +374,7 @@ mod tests {
         for group in 1..=groups {
             let slot = leader.add_replica(group, members.clone());
             leader.elect(slot);
-            leadership.note_leader(&mut leader, slot);
+            leadership.note_leader(&leader.parts.cx, &mut leader.parts.replicas, slot);
             other.add_replica(group, members.clone());
         }
         (leadership, leader, other)
@@ -368,7 +385,7 @@ mod tests {
         let mut beat = || {
             leader.beat_with(other);
             let now = leader.cx.now;
-            leadership.balance(leader, now).len()
+            leadership.balance(&mut leader.parts.cx, &mut leader.parts.replicas, &leader.parts.links, now).len()
         };
         let beats = (1..=2000).find(|_| beat() > 0).unwrap_or(2000);
         (beats / 10, (0..10).map(|_| beat()).sum())
@@ -392,12 +409,12 @@ mod tests {
             for _ in 0..1500 {
                 leader.beat_with(&mut other);
                 let now = leader.cx.now;
-                leadership.balance(&mut leader, now);
+                leadership.balance(&mut leader.parts.cx, &mut leader.parts.replicas, &leader.parts.links, now);
             }
             let silence = leader.cx.settings.election_timeout_max;
             let now = leader.pass(silence);
             other.pass(silence);
-            leadership.balance(&mut leader, now);
+            leadership.balance(&mut leader.parts.cx, &mut leader.parts.replicas, &leader.parts.links, now);
             let trouble = leadership.balancing.backoffs.iter().find(|trouble| trouble.node == NodeId(2));
             trouble.expect("it was lost").until.since(now).as_secs()
         });

@@ -5,8 +5,12 @@
 //! go first, because callers may be waiting for them. A queued replica also tries again at its next election timeout.
 
 use super::Leadership;
-use crate::core::host::Host;
+use crate::core::apply::ApplyWatch;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::{Replicas, Update};
+use crate::core::transport::Links;
 use raftyard_raft::{GroupId, Instant, Role};
 use raftyard_storage::wal::BatchSeq;
 use std::cmp::Reverse;
@@ -32,11 +36,21 @@ pub(super) struct Campaigns {
     running: VecDeque<(Slot, Instant)>,
 }
 
+/// The state that campaigns borrow. A campaign dials the voters of its group, and a lagging replica records that it abstains.
+pub(in crate::core) struct CampaignView<'a> {
+    pub(in crate::core) cx: &'a mut Context,
+    pub(in crate::core) replicas: &'a mut Replicas,
+    pub(in crate::core) links: &'a mut Links,
+    pub(in crate::core) watch: &'a mut ApplyWatch,
+    /// Whether the log has failed or makes no progress.
+    pub(in crate::core) is_stalled: bool,
+}
+
 impl Leadership {
     /// Queues a replica to campaign with priority. It is either new and the preferred leader, or it voted for itself before its
     /// node stopped. After a restart of all nodes, one replica per group therefore campaigns immediately.
-    pub(in crate::core) fn campaign_first(&mut self, host: &mut Host, slot: Slot) {
-        let group = host.groups[slot].raft.group();
+    pub(in crate::core) fn campaign_first(&mut self, replicas: &Groups, slot: Slot) {
+        let group = replicas[slot].raft.group();
         self.campaigns.first.push_back((slot, group));
     }
 
@@ -46,57 +60,66 @@ impl Leadership {
     }
 
     /// Starts queued campaigns, up to the limit.
-    pub(in crate::core) fn begin_campaigns(&mut self, host: &mut Host) {
-        while !self.campaigns.first.is_empty() && self.has_room_to_campaign(host, host.cx.now) {
+    pub(in crate::core) fn begin_campaigns(&mut self, view: &mut CampaignView<'_>) {
+        while !self.campaigns.first.is_empty() && self.has_room_to_campaign(view, view.cx.now) {
             let Some((slot, group)) = self.campaigns.first.pop_front() else { return };
-            if host.groups[slot].raft.group() != group {
+            if view.replicas[slot].raft.group() != group {
                 // Removed meanwhile.
-            } else if host.could_win(slot) {
-                self.begin_campaign(host, slot);
+            } else if could_win(view.replicas, view.links, slot) {
+                self.begin_campaign(view, slot);
             } else {
                 self.campaigns.unreachable.push((slot, group));
             }
         }
-        while !self.campaigns.waiting.is_empty() && self.has_room_to_campaign(host, host.cx.now) {
+        while !self.campaigns.waiting.is_empty() && self.has_room_to_campaign(view, view.cx.now) {
             let Some((.., slot)) = self.campaigns.waiting.pop() else { return };
-            host.groups[slot].waits_to_campaign = false;
-            self.begin_campaign(host, slot);
+            view.replicas[slot].waits_to_campaign = false;
+            self.begin_campaign(view, slot);
         }
     }
 
-    fn begin_campaign(&mut self, host: &mut Host, slot: Slot) {
-        if self.abstains(host, slot) {
+    fn begin_campaign(&mut self, view: &mut CampaignView<'_>, slot: Slot) {
+        if self.abstains(view.cx, view.replicas, view.watch, slot) {
             return;
         }
         // A learner cannot campaign, and the replica may have found a leader by now.
-        if host.update(slot, |held, cx| held.runs() && held.raft.campaign(cx.now).is_ok()) {
-            self.campaigns.running.push_back((slot, host.cx.now));
+        if view
+            .replicas
+            .update(view.cx, view.links, slot, |held, cx| held.runs() && held.raft_mut().campaign(cx.now).is_ok())
+        {
+            self.campaigns.running.push_back((slot, view.cx.now));
         }
     }
 
     /// Handles a replica's expired deadline. After an election timeout, the replica campaigns as soon as the limit allows.
-    pub(in crate::core) fn handle_replica_deadline(&mut self, host: &mut Host, now: Instant, slot: Slot) {
-        if !host.groups[slot].runs() {
+    pub(in crate::core) fn handle_replica_deadline(
+        &mut self,
+        view: &mut CampaignView<'_>,
+        now: Instant,
+        update: &Update,
+    ) {
+        let slot = update.slot();
+        if !view.replicas[slot].runs() {
             return;
         }
-        let raft = &host.groups[slot].raft;
+        let raft = &view.replicas[slot].raft;
         let campaigns = raft.role() != Role::Leader && raft.deadline().is_some_and(|deadline| deadline <= now);
-        if campaigns && self.abstains(host, slot) {
-            return host.groups[slot].raft.postpone_election(now);
+        if campaigns && self.abstains(view.cx, view.replicas, view.watch, slot) {
+            return view.replicas.raft_mut(update).postpone_election(now);
         }
         // Replicas in `first` have priority, and this replica may be among them.
-        let room = self.campaigns.first.is_empty() && self.has_room_to_campaign(host, now);
+        let room = self.campaigns.first.is_empty() && self.has_room_to_campaign(view, now);
         if campaigns && !room {
-            let held = &mut host.groups[slot];
-            held.raft.postpone_election(now);
+            view.replicas.raft_mut(update).postpone_election(now);
+            let held = &mut view.replicas[slot];
             if !std::mem::replace(&mut held.waits_to_campaign, true) {
                 let timeouts =
-                    now.0 / u64::try_from(host.cx.settings.election_timeout_min.as_nanos()).unwrap_or(u64::MAX).max(1);
+                    now.0 / u64::try_from(view.cx.settings.election_timeout_min.as_nanos()).unwrap_or(u64::MAX).max(1);
                 self.campaigns.waiting.push((Reverse(timeouts), held.last_batch, slot));
             }
             return;
         }
-        let raft = &mut host.groups[slot].raft;
+        let raft = view.replicas.raft_mut(update);
         raft.handle_deadline(now);
         if campaigns && matches!(raft.role(), Role::PreCandidate | Role::Candidate) {
             self.campaigns.running.push_back((slot, now));
@@ -105,19 +128,19 @@ impl Leadership {
 
     /// Whether a replica leaves the election to the others for now. Both reasons are evaluated, so that their time limits
     /// run concurrently.
-    fn abstains(&mut self, host: &mut Host, slot: Slot) -> bool {
-        self.draining.abstains(host, slot) | host.abstains_for_lag(slot)
+    fn abstains(&mut self, cx: &Context, replicas: &Groups, watch: &mut ApplyWatch, slot: Slot) -> bool {
+        self.draining.abstains(cx, replicas, slot) | watch.abstains_for_lag(cx, replicas, slot)
     }
 
-    fn has_room_to_campaign(&mut self, host: &mut Host, now: Instant) -> bool {
-        if host.is_stalled(now) {
+    fn has_room_to_campaign(&mut self, view: &CampaignView<'_>, now: Instant) -> bool {
+        if view.is_stalled {
             // The replica's own vote would wait for the disk, and its new term would later depose another leader.
             return false;
         }
-        let timeout = if host.cx.behind { host.cx.settings.election_timeout_min } else { OUTCOME_TIMEOUT };
+        let timeout = if view.cx.behind { view.cx.settings.election_timeout_min } else { OUTCOME_TIMEOUT };
         let running = &mut self.campaigns.running;
         while let Some(&(slot, since)) = running.front() {
-            let role = host.groups[slot].raft.role();
+            let role = view.replicas[slot].raft.role();
             if matches!(role, Role::PreCandidate | Role::Candidate) && now < since.after(timeout) {
                 break;
             }
@@ -127,18 +150,16 @@ impl Leadership {
     }
 }
 
-impl Host {
-    /// Whether this core is connected to a quorum in both directions.
-    fn could_win(&mut self, slot: Slot) -> bool {
-        let raft = &self.groups[slot].raft;
-        raft.configuration().members().iter().for_each(|member| self.links.connect(member.node, raft.group()));
-        let reachable = raft.configuration().members().iter().enumerate().filter(|(_, member)| {
-            let core = self.links.core_hosting(member.node, raft.group());
-            let hears = core.is_some_and(|core| self.links.receives_from(member.node, core));
-            member.replica == raft.replica() || (hears && self.links.reaches(member.node, raft.group()))
-        });
-        raft.configuration().is_quorum(reachable.map(|(seat, _)| 1 << seat).sum())
-    }
+/// Whether this core is connected to a quorum in both directions.
+fn could_win(replicas: &Groups, links: &mut Links, slot: Slot) -> bool {
+    let raft = &replicas[slot].raft;
+    raft.configuration().members().iter().for_each(|member| links.connect(member.node, raft.group()));
+    let reachable = raft.configuration().members().iter().enumerate().filter(|(_, member)| {
+        let core = links.core_hosting(member.node, raft.group());
+        let hears = core.is_some_and(|core| links.receives_from(member.node, core));
+        member.replica == raft.replica() || (hears && links.reaches(member.node, raft.group()))
+    });
+    raft.configuration().is_quorum(reachable.map(|(seat, _)| 1 << seat).sum())
 }
 
 #[cfg(test)]
@@ -147,19 +168,19 @@ mod tests {
     use crate::core::testing::TestHost;
 
     fn campaigning(host: &TestHost) -> usize {
-        host.groups.iter().filter(|held| held.raft.role() == Role::PreCandidate).count()
+        host.replicas.iter().filter(|held| held.raft.role() == Role::PreCandidate).count()
     }
 
     #[test]
     fn preferred_leader_campaigns_only_once_it_reaches_a_quorum() {
         let (mut leadership, mut host) = (Leadership::new(Instant(0)), TestHost::new());
         let slot = host.add_group(1, &[1, 2, 3], &[]);
-        leadership.campaign_first(&mut host, slot);
-        leadership.begin_campaigns(&mut host);
+        leadership.campaign_first(&host.parts.replicas, slot);
+        leadership.begin_campaigns(&mut host.campaign_view());
         assert_eq!(campaigning(&host), 0);
         host.connect(2);
         leadership.retry_campaigns();
-        leadership.begin_campaigns(&mut host);
+        leadership.begin_campaigns(&mut host.campaign_view());
         assert_eq!(campaigning(&host), 1);
     }
 
@@ -169,11 +190,15 @@ mod tests {
         let slots: Vec<_> = (1..=CAMPAIGNS_MAX as u64 + 3).map(|group| host.add_group(group, &[1, 2], &[])).collect();
         let timeout = host.cx.settings.election_timeout_max;
         let now = host.pass(timeout);
-        slots.iter().for_each(|slot| leadership.handle_replica_deadline(&mut host, now, *slot));
-        leadership.begin_campaigns(&mut host);
+        for &slot in &slots {
+            let update = host.parts.replicas.begin_update(&mut host.parts.cx, &host.parts.links, slot);
+            leadership.handle_replica_deadline(&mut host.campaign_view(), now, &update);
+            host.parts.replicas.finish_deadline(&mut host.parts.cx, &host.parts.links, update);
+        }
+        leadership.begin_campaigns(&mut host.campaign_view());
         assert_eq!(campaigning(&host), CAMPAIGNS_MAX);
         host.pass(OUTCOME_TIMEOUT);
-        leadership.begin_campaigns(&mut host);
+        leadership.begin_campaigns(&mut host.campaign_view());
         assert_eq!(campaigning(&host), slots.len());
     }
 
@@ -182,8 +207,8 @@ mod tests {
         let (mut leadership, mut host) = (Leadership::new(Instant(0)), TestHost::new());
         let slot = host.add_group(1, &[1], &[]);
         host.cx.phase = crate::core::context::Phase::Failed;
-        leadership.campaign_first(&mut host, slot);
-        leadership.begin_campaigns(&mut host);
-        assert_eq!(host.groups[slot].raft.role(), Role::Follower);
+        leadership.campaign_first(&host.parts.replicas, slot);
+        leadership.begin_campaigns(&mut host.campaign_view());
+        assert_eq!(host.replicas[slot].raft.role(), Role::Follower);
     }
 }

@@ -5,14 +5,18 @@
 //! wins. It also accepts leadership that a peer transfers to it, and then passes it on. Rejecting the transfer would block that
 //! group's proposals for an election timeout.
 
-use crate::core::context::Phase;
-use crate::core::host::Host;
+use super::HandoverView;
+use crate::core::apply::ApplyWatch;
+use crate::core::context::{Context, Phase};
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
 use crate::core::placement::preferred_leaders;
+use crate::core::transport::Links;
 use crate::group::PeerStatus;
 use crate::wire::{CoreHeartbeat, FrameKind, Reluctance};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, GroupId, Instant, Member, Message, NodeId, Role, Term};
+use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
 
 /// Maximum number of concurrent transfers.
@@ -42,18 +46,18 @@ pub(in crate::core) struct Draining {
 impl Draining {
     /// Decides whether this core wants to lead. If not, notifies its peers and starts a pass over its groups. Called with every
     /// heartbeat.
-    pub(super) fn update(&mut self, host: &mut Host, leads: bool) {
+    pub(super) fn update(&mut self, cx: &Context, wal: &Wal, links: &mut Links, leads: bool) {
         let before = self.reluctance;
-        self.reluctance = match (host.log.wal.is_full(), self.requested) {
+        self.reluctance = match (wal.is_full(), self.requested) {
             (true, _) => Reluctance::DiskFull,
             (false, true) => Reluctance::Draining,
             (false, false) => return *self = Draining::default(),
         };
         let body = CoreHeartbeat::default().encode();
-        for (node, core) in host.links.up() {
-            host.links.send_to_core(node, core, FrameKind::CoalesceRequest, &[self.reluctance as u8], &body);
+        for (node, core) in links.up() {
+            links.send_to_core(node, core, FrameKind::CoalesceRequest, &[self.reluctance as u8], &body);
         }
-        self.failed.retain(|_, until| host.cx.now < *until);
+        self.failed.retain(|_, until| cx.now < *until);
         if leads && (before != self.reluctance || !planted(Bug::DrainedOnce)) {
             self.next.get_or_insert(0);
         }
@@ -64,18 +68,20 @@ impl Draining {
     }
 
     /// Continues the pass. Returns the groups for which a transfer was started.
-    pub(in crate::core) fn hand_over(&mut self, host: &mut Host) -> Vec<GroupId> {
-        self.end_transfers(host);
+    pub(in crate::core) fn hand_over(&mut self, view: &mut HandoverView<'_>) -> Vec<GroupId> {
+        self.end_transfers(view.cx, view.replicas);
         let mut begun = Vec::new();
-        let Some(first) = self.next.take().filter(|_| host.cx.phase == Phase::Running) else { return begun };
-        for slot in first..host.groups.count() {
+        let Some(first) = self.next.take().filter(|_| view.cx.phase == Phase::Running) else { return begun };
+        for slot in first..view.replicas.count() {
             if slot - first == VISITED_MAX || self.transfers.len() == TRANSFERS_MAX {
                 self.next = Some(slot);
                 break;
             }
-            let Some(to) = self.successor(host, slot) else { continue };
-            if host.update(slot, |held, cx| held.raft.transfer_leadership(cx.now, to.replica).is_ok()) {
-                let group = host.groups[slot].raft.group();
+            let Some(to) = self.successor(view, slot) else { continue };
+            if view.replicas.update(view.cx, view.links, slot, |held, cx| {
+                held.raft_mut().transfer_leadership(cx.now, to.replica).is_ok()
+            }) {
+                let group = view.replicas[slot].raft.group();
                 self.transfers.push((slot, group, to.node));
                 begun.push(group);
             }
@@ -83,10 +89,10 @@ impl Draining {
         begun
     }
 
-    fn end_transfers(&mut self, host: &mut Host) {
-        let retry_at = host.cx.now.after(host.cx.settings.election_timeout_max * RETRY_AFTER);
+    fn end_transfers(&mut self, cx: &mut Context, replicas: &Groups) {
+        let retry_at = cx.now.after(cx.settings.election_timeout_max * RETRY_AFTER);
         self.transfers.retain(|&(slot, group, to)| {
-            let held = &host.groups[slot];
+            let held = &replicas[slot];
             if held.raft.group() != group || !held.runs() {
                 return false;
             }
@@ -94,10 +100,10 @@ impl Draining {
                 (Role::Leader, Some(_)) => return true,
                 // With leases, a leader whose transfer has failed campaigns for another term.
                 (Role::Leader | Role::Candidate, _) => {
-                    host.cx.counters.handovers_failed += 1;
+                    cx.counters.handovers_failed += 1;
                     self.failed.insert((group, to), retry_at);
                 }
-                _ => host.cx.counters.leaders_handed_over += 1,
+                _ => cx.counters.leaders_handed_over += 1,
             }
             false
         });
@@ -105,14 +111,14 @@ impl Draining {
 
     /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of
     /// their state machine, then by whether they have all committed entries, and then by preference.
-    fn successor(&self, host: &Host, slot: Slot) -> Option<Member> {
-        let held = &host.groups[slot];
+    fn successor(&self, view: &HandoverView<'_>, slot: Slot) -> Option<Member> {
+        let held = &view.replicas[slot];
         let (raft, group) = (&held.raft, held.raft.group());
         if !held.runs() || raft.role() != Role::Leader || raft.transferee().is_some() || held.departs {
             return None;
         }
         let configuration = raft.configuration();
-        let live = host.live_peers(slot);
+        let live = view.replicas.live_peers(view.cx, view.links, slot);
         // A new leader serves no reads until it has committed an entry. If no quorum has disk space for that entry, the current
         // leader is more useful.
         let members = live.iter().map(|(peer, reluctance)| (peer.replica, *reluctance));
@@ -122,14 +128,15 @@ impl Draining {
             return None;
         }
         let can_lead = |peer: &PeerStatus| {
-            let is_ready = held.could_hand_over_to(peer) && !host.watch.is_unfit_to_lead(slot, peer.replica);
+            let is_ready = held.could_hand_over_to(peer)
+                && !view.watch.is_unfit_to_lead(&view.replicas.lagging, slot, peer.replica);
             is_ready && !self.failed.contains_key(&(group, peer.node))
         };
         preferred_leaders(group, configuration)
             .filter_map(|node| live.iter().find(|(peer, _)| peer.node == node))
             .filter(|(peer, reluctance)| *reluctance < self.reluctance && can_lead(peer))
             .min_by_key(|(peer, reluctance)| {
-                (*reluctance, host.watch.peer_state(slot, peer.replica), peer.match_index < raft.commit())
+                (*reluctance, view.replicas.lagging.state(slot, peer.replica), peer.match_index < raft.commit())
             })
             .map(|(peer, _)| Member { replica: peer.replica, node: peer.node })
     }
@@ -140,22 +147,24 @@ impl Draining {
     #[inline]
     pub(in crate::core) fn favour_candidate<'a>(
         &self,
-        host: &mut Host,
+        cx: &Context,
+        replicas: &Groups,
+        watch: &mut ApplyWatch,
         slot: Slot,
         message: &Message<'a>,
     ) -> Option<Message<'a>> {
         let Body::PreVote { last, .. } = message.body else { return None };
         let body = Body::PreVote { last, priority: u8::MAX };
-        (host.yields_to_candidate(slot, last) || self.reluctance != Reluctance::Willing)
+        (watch.yields_to_candidate(cx, replicas, slot, last) || self.reluctance != Reluctance::Willing)
             .then_some(Message { body, ..*message })
     }
 
     /// Ends the abstention of a draining replica that rejects a pre-vote because its own log is longer. It may be the only
     /// replica that can win.
     #[inline]
-    pub(in crate::core) fn note_candidate(&mut self, host: &Host, slot: Slot, message: &Message<'_>) {
+    pub(in crate::core) fn note_candidate(&mut self, replicas: &Groups, slot: Slot, message: &Message<'_>) {
         let (Body::PreVote { last, .. }, Reluctance::Draining) = (&message.body, self.reluctance) else { return };
-        let raft = &host.groups[slot].raft;
+        let raft = &replicas[slot].raft;
         if (last.term, last.index) < (raft.last().term, raft.last().index) {
             self.leaderless.insert(slot, (raft.term(), Instant(0)));
         }
@@ -163,8 +172,8 @@ impl Draining {
 
     /// Whether a replica that would campaign now leaves the election to the others. It abstains for at most `ABSTAIN_FOR`
     /// timeouts.
-    pub(super) fn abstains(&mut self, host: &Host, slot: Slot) -> bool {
-        let (raft, now) = (&host.groups[slot].raft, host.cx.now);
+    pub(super) fn abstains(&mut self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
+        let (raft, now) = (&replicas[slot].raft, cx.now);
         if self.reluctance == Reluctance::Willing || raft.role() != Role::Follower || raft.is_alone() {
             return false;
         }
@@ -172,19 +181,6 @@ impl Draining {
         if *term != raft.term() {
             (*term, *since) = (raft.term(), now);
         }
-        now.since(*since) < host.cx.settings.election_timeout_max * ABSTAIN_FOR || planted(Bug::DrainingNeverLeads)
-    }
-}
-
-impl Host {
-    /// The other members of a group that respond to its leader and need no snapshot, each with its core's reluctance to lead.
-    pub(in crate::core) fn live_peers(&self, slot: Slot) -> Vec<(PeerStatus, Reluctance)> {
-        let live = self.peers_of(slot).into_iter().filter_map(|peer| {
-            let session = &self.heartbeats.sessions[self.session_with(peer.node, slot)?];
-            let is_heard = !session.lasts_for(self.cx.now, &self.cx.settings).is_zero();
-            let answers = is_heard && peer.is_healthy();
-            answers.then(|| (peer, session.reluctance(self.cx.now)))
-        });
-        live.collect()
+        now.since(*since) < cx.settings.election_timeout_max * ABSTAIN_FOR || planted(Bug::DrainingNeverLeads)
     }
 }

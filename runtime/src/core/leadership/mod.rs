@@ -1,21 +1,33 @@
 //! Decides which replicas of a core campaign, and which leaders it transfers to other nodes.
 
 mod balancing;
-mod campaigns;
+pub(super) mod campaigns;
 mod draining;
-mod witness;
+pub(super) mod witness;
 
+use crate::core::apply::ApplyWatch;
+use crate::core::context::Context;
 use crate::core::group::replica::members::Led;
-use crate::core::host::Host;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::transport::Links;
 use balancing::Balancing;
 use campaigns::Campaigns;
 use draining::Draining;
 use raftyard_raft::Instant;
+use raftyard_storage::wal::Wal;
 
 pub(super) struct Leadership {
     campaigns: Campaigns,
     balancing: Balancing,
     pub(super) draining: Draining,
+}
+
+/// The state that leadership transfers borrow.
+pub(super) struct HandoverView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) links: &'a Links,
+    pub(super) watch: &'a ApplyWatch,
 }
 
 impl Leadership {
@@ -24,8 +36,8 @@ impl Leadership {
     }
 
     /// Re-evaluates whether this core should transfer its leaders away.
-    pub(super) fn update_draining(&mut self, host: &mut Host) {
-        self.draining.update(host, self.balancing.led > 0);
+    pub(super) fn update_draining(&mut self, cx: &Context, wal: &Wal, links: &mut Links) {
+        self.draining.update(cx, wal, links, self.balancing.led > 0);
     }
 
     /// How many groups this core leads, and how many of these are not on their preferred leader.

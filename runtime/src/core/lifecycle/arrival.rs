@@ -4,17 +4,19 @@
 //! A replica must never respond to a peer or a caller here before the source core has durably recorded that it moved out.
 
 use super::Lifecycle;
-use super::departure::{MOVES_MAX, Next, WaitingMail};
-use crate::core::context::Phase;
+use super::departure::{MOVES_MAX, Next, WaitingMail, end_live, refuse_mail, send_to_core_of_node};
+use crate::core::context::{Context, Phase};
 use crate::core::group::handoff::{CoreMessage, End, Live, MoveMessage};
 use crate::core::group::life::MoveId;
-use crate::core::host::Host;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
+use crate::core::transport::Links;
 use crate::mail::{Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, GroupId};
 use raftyard_storage::io::WalId;
-use raftyard_storage::wal::{RecoveredGroup, StateChange};
+use raftyard_storage::wal::{RecoveredGroup, StateChange, Wal};
 
 /// A group that moves to this core.
 pub(in crate::core) struct Arrival {
@@ -48,18 +50,18 @@ impl Arrival {
 }
 
 impl Lifecycle {
-    fn begin_arrival(&mut self, host: &mut Host, id: MoveId, known: Box<RecoveredGroup>, epoch: u32) {
+    fn begin_arrival(&mut self, cx: &mut Context, id: MoveId, known: Box<RecoveredGroup>, epoch: u32) {
         let group = id.group;
         let begun = self.moves.arrivals.get(&group);
-        let refusal = match host.cx.check_running() {
+        let refusal = match cx.check_running() {
             Err(why) => Some(why),
             Ok(()) if begun.is_none() && self.moves.arrivals.len() >= MOVES_MAX => {
-                Some(Unavailable::Overloaded(host.overload(Limit::Moves)))
+                Some(Unavailable::Overloaded(cx.overload(Limit::Moves)))
             }
             Ok(()) => None,
         };
         if let Some(why) = refusal {
-            return host.send_to_core_of_node(id.from, id, MoveMessage::Refused(why));
+            return send_to_core_of_node(cx, id.from, id, MoveMessage::Refused(why));
         }
         let mails = self.moves.arrivals.remove(&group).map(|begun| begun.mails).unwrap_or_default();
         let arrival = Arrival { id, known, epoch, state_recorded: false, todo: Todo::Begin, lost: false, mails };
@@ -78,67 +80,73 @@ impl Lifecycle {
     }
 
     /// Called when the arrival record is durable. The rest of the copy will therefore be in a later batch.
-    pub(in crate::core) fn arrival_recorded(&mut self, host: &mut Host, id: MoveId) {
+    pub(in crate::core) fn arrival_recorded(&mut self, cx: &mut Context, id: MoveId) {
         if self.arriving(id).is_some() {
-            host.send_to_core_of_node(id.from, id, MoveMessage::Ack);
+            send_to_core_of_node(cx, id.from, id, MoveMessage::Ack);
         }
     }
 
     /// Called when the complete replica is durable in this core's log.
-    pub(in crate::core) fn moved_in(&mut self, host: &mut Host, id: MoveId) {
+    pub(in crate::core) fn moved_in(&mut self, cx: &mut Context, wal: &Wal, id: MoveId) {
         if self.arriving(id).is_some() {
-            let epoch = host.log.wal.epoch(id.group);
-            host.send_to_core_of_node(id.from, id, MoveMessage::MovedIn(epoch));
+            let epoch = wal.epoch(id.group);
+            send_to_core_of_node(cx, id.from, id, MoveMessage::MovedIn(epoch));
         }
     }
 
     /// Handles the loss of the source core. Its log may still contain the group, so the group must not run here.
-    pub(super) fn lose_source(&mut self, host: &mut Host, id: MoveId) {
+    pub(super) fn lose_source(&mut self, cx: &mut Context, id: MoveId) {
         if let Some(arrival) = self.arriving(id) {
             arrival.lost = true;
             let mails = std::mem::take(&mut arrival.mails);
-            mails.into_iter().for_each(|(_, mail)| host.refuse_mail(mail, Unavailable::WalFailed));
+            mails.into_iter().for_each(|(_, mail)| refuse_mail(cx, mail, Unavailable::WalFailed));
         }
     }
 
     /// Fails all arrivals after this core's log has failed.
-    pub(super) fn fail_arrivals(&mut self, host: &mut Host) {
+    pub(super) fn fail_arrivals(&mut self, cx: &mut Context) {
         for id in self.moves.arrivals.values().map(|arrival| arrival.id).collect::<Vec<_>>() {
             // If the copy was complete, the moved-in record may be durable. The source core knows whether it had sent everything.
-            host.send_to_core_of_node(id.from, id, MoveMessage::Lost);
-            self.lose_source(host, id);
+            send_to_core_of_node(cx, id.from, id, MoveMessage::Lost);
+            self.lose_source(cx, id);
         }
     }
 
     /// Handles a message of another core of this node about a group that moves.
-    pub(in crate::core) fn handle_core_message(&mut self, host: &mut Host, message: CoreMessage) {
+    pub(in crate::core) fn handle_core_message(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        links: &Links,
+        message: CoreMessage,
+    ) {
         let CoreMessage { id, body } = message;
         match body {
-            MoveMessage::Begin(known, epoch) => self.begin_arrival(host, id, known, epoch),
-            MoveMessage::Live(live) => self.take_over(host, id.group, *live),
+            MoveMessage::Begin(known, epoch) => self.begin_arrival(cx, id, known, epoch),
+            MoveMessage::Live(live) => self.take_over(cx, id.group, *live),
             MoveMessage::Chunk(at, bytes) => self.set_todo(id, Todo::Chunk(at, bytes)),
             MoveMessage::Entries(entries, end) => self.set_todo(id, Todo::Entries(entries, end)),
             MoveMessage::Abandoned => self.set_todo(id, Todo::Abandon),
             // `Lost` comes from the source core if the group is arriving here. Otherwise it comes from the destination core.
-            MoveMessage::Lost if self.arriving(id).is_some() => self.lose_source(host, id),
-            answer => self.handle_answer_to_move(host, id, &answer),
+            MoveMessage::Lost if self.arriving(id).is_some() => self.lose_source(cx, id),
+            answer => self.handle_answer_to_move(cx, replicas, links, id, &answer),
         }
     }
 
     /// Records the next part of an arriving group. Returns false if there is nothing to record.
-    pub(in crate::core) fn record_arriving(&mut self, host: &mut Host, group: GroupId) -> bool {
+    pub(in crate::core) fn record_arriving(&mut self, cx: &mut Context, log: &mut Log, group: GroupId) -> bool {
         let Some(arrival) = self.moves.arrivals.get_mut(&group) else { return false };
         let (id, replica) = (arrival.id, arrival.known.replica);
         match std::mem::replace(&mut arrival.todo, Todo::Nothing) {
             Todo::Nothing => return false,
             Todo::Begin => {
-                let seq = host.log.wal.record_arrival(group, replica, arrival.epoch, WalId(id.from.0));
-                host.log.durable.push(seq, Waiting::Arrival(id));
+                let seq = log.wal.record_arrival(group, replica, arrival.epoch, WalId(id.from.0));
+                log.durable.push(seq, Waiting::Arrival(id));
             }
             Todo::Chunk(at, bytes) => {
                 let (position, _) = arrival.known.snapshot.expect("only of a snapshot that there is");
-                host.log.wal.record_chunk(group, replica, position, at, &bytes);
-                host.send_to_core_of_node(id.from, id, MoveMessage::Ack);
+                log.wal.record_chunk(group, replica, position, at, &bytes);
+                send_to_core_of_node(cx, id.from, id, MoveMessage::Ack);
             }
             Todo::Entries(entries, end) if !arrival.state_recorded => {
                 arrival.state_recorded = true;
@@ -146,46 +154,46 @@ impl Lifecycle {
                 let hard_state = whole.hard_state.filter(|_| !planted(Bug::VoteLeftBehind));
                 let change = StateChange { hard_state, ..whole };
                 arrival.todo = Todo::Entries(entries, end);
-                host.log.wal.record_state(group, replica, change);
+                log.wal.record_state(group, replica, change);
             }
             Todo::Entries(mut entries, end) if !entries.is_empty() => {
-                let rest = entries.split_off(host.log.wal.entries_that_fit(&entries));
+                let rest = entries.split_off(log.wal.entries_that_fit(&entries));
                 arrival.todo = Todo::Entries(rest, end);
-                host.log.wal.record_group(group, replica, None, (&entries, &[]));
+                log.wal.record_group(group, replica, None, (&entries, &[]));
             }
-            Todo::Entries(_, None) => host.send_to_core_of_node(id.from, id, MoveMessage::Ack),
+            Todo::Entries(_, None) => send_to_core_of_node(cx, id.from, id, MoveMessage::Ack),
             Todo::Entries(_, Some(End { hard_state, limit })) => {
                 arrival.todo = Todo::MoveIn;
                 let (hard_state, limit) = (Some(hard_state).filter(|_| !planted(Bug::VoteLeftBehind)), Some(limit));
-                host.log.wal.record_state(group, replica, StateChange { hard_state, limit, ..StateChange::default() });
+                log.wal.record_state(group, replica, StateChange { hard_state, limit, ..StateChange::default() });
             }
             Todo::MoveIn => {
-                let seq = host.log.wal.record_moved_in(group, replica);
+                let seq = log.wal.record_moved_in(group, replica);
                 if planted(Bug::MovedOutEarly) {
-                    self.moved_in(host, id);
+                    self.moved_in(cx, &log.wal, id);
                 } else {
-                    host.log.durable.push(seq, Waiting::MovedIn(id));
+                    log.durable.push(seq, Waiting::MovedIn(id));
                 }
             }
-            Todo::Abandon => self.abandon_arrival(host, group),
+            Todo::Abandon => self.abandon_arrival(&mut log.wal, group),
         }
         true
     }
 
     /// Drops an aborted arrival. The group stays on the source core, and requests that were queued here are forwarded to it.
-    fn abandon_arrival(&mut self, host: &mut Host, group: GroupId) {
+    fn abandon_arrival(&mut self, wal: &mut Wal, group: GroupId) {
         let Some(arrival) = self.moves.arrivals.remove(&group) else { return };
-        if host.log.wal.describe(group).is_some() {
+        if wal.describe(group).is_some() {
             let stayed = arrival.epoch.max(1);
-            host.log.wal.record_moved_out(group, arrival.known.replica, stayed, WalId(arrival.id.from.0));
+            wal.record_moved_out(group, arrival.known.replica, stayed, WalId(arrival.id.from.0));
         }
         self.moves.next.extend(arrival.mails.into_iter().map(|(_, mail)| Next::Mail(mail)));
     }
 
     /// Takes over the live replica. The source core has durably recorded that the replica moved out.
-    fn take_over(&mut self, host: &mut Host, group: GroupId, live: Live) {
-        let Some(arrival) = self.moves.arrivals.remove(&group).filter(|_| host.cx.phase != Phase::Failed) else {
-            return host.end_live(live, Unavailable::WalFailed);
+    fn take_over(&mut self, cx: &mut Context, group: GroupId, live: Live) {
+        let Some(arrival) = self.moves.arrivals.remove(&group).filter(|_| cx.phase != Phase::Failed) else {
+            return end_live(cx, live, Unavailable::WalFailed);
         };
         let came_here = arrival.mails.into_iter().map(|(_, mail)| mail);
         self.moves.next.push_back(Next::Enter(Box::new(live), came_here.collect()));
@@ -204,11 +212,17 @@ mod tests {
     fn begin(lifecycle: &mut Lifecycle, host: &mut TestHost, group: u64) -> MoveId {
         let (mut leaves, mut first) = (Lifecycle::default(), TestHost::with(|config| config.cores = 2));
         first.add_group(group, &[1], &[]);
-        leaves.handle_move(&mut first, GroupId(group), CoreId(1), oneshot::channel().0);
-        leaves.pause_to_move(&mut first, GroupId(group), Vec::new());
+        leaves.handle_move(
+            &mut first.parts.cx,
+            &mut first.parts.replicas,
+            GroupId(group),
+            CoreId(1),
+            oneshot::channel().0,
+        );
+        leaves.pause_to_move(&mut first.lifecycle_view(), GroupId(group), Vec::new());
         let Some(Output::ToCore { mail: Mail::Core(message), .. }) = first.deliver().pop() else { panic!("it begins") };
         let id = message.id;
-        lifecycle.handle_core_message(host, message);
+        lifecycle.handle_core_message(&mut host.parts.cx, &mut host.parts.replicas, &host.parts.links, message);
         id
     }
 
@@ -230,12 +244,15 @@ mod tests {
     fn copy_starts_after_the_arrival_record_is_durable() {
         let (mut lifecycle, mut host) = second_core();
         begin(&mut lifecycle, &mut host, 1);
-        assert!(lifecycle.record_arriving(&mut host, GroupId(1)));
-        assert!(!lifecycle.record_arriving(&mut host, GroupId(1)) && told(&mut host).is_empty());
+        assert!(lifecycle.record_arriving(&mut host.parts.cx, &mut host.parts.log, GroupId(1)));
+        assert!(
+            !lifecycle.record_arriving(&mut host.parts.cx, &mut host.parts.log, GroupId(1))
+                && told(&mut host).is_empty()
+        );
         host.write();
         let released = host.log.wal.released();
         let Some(Waiting::Arrival(group)) = host.log.durable.pop_released(released) else { panic!("it is durable") };
-        lifecycle.arrival_recorded(&mut host, group);
+        lifecycle.arrival_recorded(&mut host.parts.cx, group);
         assert!(matches!(told(&mut host)[..], [MoveMessage::Ack]));
     }
 
@@ -258,9 +275,14 @@ mod tests {
         let (mut lifecycle, mut host) = second_core();
         let id = begin(&mut lifecycle, &mut host, 1);
         let mail = Mail::Campaign { group: GroupId(1), reply: oneshot::channel().0 };
-        assert!(lifecycle.route_mail(&mut host, mail).is_none());
-        lifecycle.handle_core_message(&mut host, CoreMessage { id, body: MoveMessage::Abandoned });
-        lifecycle.record_arriving(&mut host, GroupId(1));
+        assert!(lifecycle.route_mail(&mut host.parts.cx, &host.parts.replicas, &host.parts.log.wal, mail).is_none());
+        lifecycle.handle_core_message(
+            &mut host.parts.cx,
+            &mut host.parts.replicas,
+            &host.parts.links,
+            CoreMessage { id, body: MoveMessage::Abandoned },
+        );
+        lifecycle.record_arriving(&mut host.parts.cx, &mut host.parts.log, GroupId(1));
         assert!(matches!(lifecycle.moves.next.pop_front(), Some(Next::Mail(Mail::Campaign { .. }))));
     }
 }

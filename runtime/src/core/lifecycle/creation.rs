@@ -3,19 +3,22 @@
 //! A bulk creation call gets a single response. Its groups are queued here and written to the log as batches have capacity. A
 //! call is therefore never rejected for its size, and it takes only a bounded share of each turn from existing groups.
 
-use super::Lifecycle;
 use super::opening::Purpose;
-use crate::core::context::Phase;
+use super::recreation::unplaced_replica;
+use super::{Lifecycle, LifecycleView};
+use crate::core::context::{Context, Phase};
+use crate::core::group::Groups;
 use crate::core::group::life::Life;
 use crate::core::group::replica::Replica;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::core::jobs::Lane;
+use crate::core::log::Log;
 use crate::core::log::durable::{Creation, Requester, Waiting};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::open_machine_with;
 use crate::core::machine::{Machine, OpenedMachine, options_of};
 use crate::core::placement::preferred_leaders;
+use crate::core::transport::Links;
 use crate::event::Event;
 use crate::group::{GroupConfig, Joining};
 use crate::identity::GroupIdentity;
@@ -26,7 +29,7 @@ use raftyard_raft::{
     Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, Instant, LogIndex, Member, NodeId, Paged,
     Raft, ReplicaId, RestoreError, Restored,
 };
-use raftyard_storage::wal::{BatchSeq, RecoveredGroup, StateChange};
+use raftyard_storage::wal::{BatchSeq, RecoveredGroup, StateChange, Wal};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,8 +99,8 @@ fn check_empty(opened: OpenedMachine, group: GroupId) -> Result<OpenedMachine, C
 }
 
 /// [`Context::check_running`](crate::core::context::Context::check_running), with the errors of a creation.
-fn check_running(host: &Host) -> Result<(), CreateGroupError> {
-    host.cx.check_running().map_err(|why| match why {
+fn check_running(cx: &Context) -> Result<(), CreateGroupError> {
+    cx.check_running().map_err(|why| match why {
         Unavailable::WalFailed => CreateGroupError::WalFailed,
         _ => CreateGroupError::Stopped,
     })
@@ -106,27 +109,27 @@ fn check_running(host: &Host) -> Result<(), CreateGroupError> {
 impl Lifecycle {
     pub(in crate::core) fn handle_create_groups(
         &mut self,
-        host: &mut Host,
+        cx: &mut Context,
         configs: Vec<GroupConfig>,
         reply: BulkCreationReply,
     ) {
         let crowded = self.bulk.calls.len() >= CALLS_MAX;
         let room = if crowded { Err(CreateGroupError::Overloaded) } else { Ok(()) };
-        if let Err(error) = check_running(host).and(room) {
-            return host.cx.answer(Answer::CreateGroups(reply, Err(error)));
+        if let Err(error) = check_running(cx).and(room) {
+            return cx.answer(Answer::CreateGroups(reply, Err(error)));
         }
         self.bulk.numbers += 1;
         let number = self.bulk.numbers;
         let configs = configs.into_iter();
         self.bulk.calls.push_back(Call { number, configs, under_way: 0, refused: Vec::new(), reply });
-        self.finish_bulk(host, number);
+        self.finish_bulk(cx, number);
     }
 
     /// Starts a bounded number of queued creations per turn.
-    pub(in crate::core) fn create_in_bulk(&mut self, host: &mut Host) {
-        let waiting_max = host.cx.config.creations_max.min(CREATED_MAX);
+    pub(in crate::core) fn create_in_bulk(&mut self, view: &mut LifecycleView<'_>) {
+        let waiting_max = view.cx.config.creations_max.min(CREATED_MAX);
         // A stopping core rejects every creation, which is cheap, so it needs no bound.
-        let share = if host.cx.phase == Phase::Running { CREATED_MAX } else { usize::MAX };
+        let share = if view.cx.phase == Phase::Running { CREATED_MAX } else { usize::MAX };
         for _ in 0..share {
             if self.creations.len() + self.openings.len() >= waiting_max {
                 return;
@@ -135,68 +138,73 @@ impl Lifecycle {
             let Some((config, call)) = next else { return };
             call.under_way += 1;
             let requester = Requester::Call(call.number);
-            self.handle_create_group(host, &config, requester);
+            self.handle_create_group(view, &config, requester);
         }
     }
 
     /// Reports the outcome of one creation to its caller.
     pub(in crate::core) fn answer_creation(
         &mut self,
-        host: &mut Host,
+        cx: &mut Context,
         requester: Requester,
         group: GroupId,
         result: Result<(), CreateGroupError>,
     ) {
         match requester {
             Requester::Core => {}
-            Requester::Alone(reply) => host.cx.answer(Answer::CreateGroup(reply, result)),
+            Requester::Alone(reply) => cx.answer(Answer::CreateGroup(reply, result)),
             Requester::Call(number) => {
                 let place = self.bulk.place_of(number).expect("a call ends after its last group");
                 let call = &mut self.bulk.calls[place];
                 call.under_way -= 1;
                 call.refused.extend(result.err().map(|error| NotCreated { group, error }));
-                self.finish_bulk(host, number);
+                self.finish_bulk(cx, number);
             }
         }
     }
 
     /// Responds to a call once all of its groups have an outcome.
-    fn finish_bulk(&mut self, host: &mut Host, number: u64) {
+    fn finish_bulk(&mut self, cx: &mut Context, number: u64) {
         let done = |call: &Call| call.under_way == 0 && call.configs.len() == 0;
         if let Some(place) = self.bulk.place_of(number).filter(|&place| done(&self.bulk.calls[place])) {
             let call = self.bulk.calls.remove(place).expect("found above");
-            host.cx.answer(Answer::CreateGroups(call.reply, Ok(call.refused)));
+            cx.answer(Answer::CreateGroups(call.reply, Ok(call.refused)));
         }
     }
 
     /// Rejects the creations that had not started when the log failed. Creations in progress have already been failed.
-    pub(in crate::core) fn fail_bulk_creation(&mut self, host: &mut Host) {
+    pub(in crate::core) fn fail_bulk_creation(&mut self, cx: &mut Context) {
         for call in std::mem::take(&mut self.bulk.calls) {
             let error = CreateGroupError::WalFailed;
             let rest = call.configs.map(|config| NotCreated { group: config.group, error });
             let refused = call.refused.into_iter().chain(rest).collect();
-            host.cx.answer(Answer::CreateGroups(call.reply, Ok(refused)));
+            cx.answer(Answer::CreateGroups(call.reply, Ok(refused)));
         }
     }
 
-    pub(in crate::core) fn record_creations(&mut self, host: &mut Host) {
-        while host.log.wal.has_room() {
+    pub(in crate::core) fn record_creations(&mut self, replicas: &Groups, log: &mut Log) {
+        while log.wal.has_room() {
             let Some(creation) = self.creations.pop_front() else { return };
             if let Some(slot) = creation.replaces {
                 // In the same batch, so that after a crash the node has a record of one of the two replicas.
-                host.record_removal_of(slot);
+                record_removal_of(replicas, log, slot);
             }
-            let seq = host.log.wal.record_creation(creation.group, creation.replica, &creation.configuration);
+            let seq = log.wal.record_creation(creation.group, creation.replica, &creation.configuration);
             if creation.identity != 0 {
                 let change = StateChange { identity: Some(creation.identity), ..StateChange::default() };
-                host.log.wal.record_state(creation.group, creation.replica, change);
+                log.wal.record_state(creation.group, creation.replica, change);
             }
-            host.log.durable.push(seq, Waiting::Creation(creation));
+            log.durable.push(seq, Waiting::Creation(creation));
         }
     }
 
-    pub(in crate::core) fn handle_create_group(&mut self, host: &mut Host, config: &GroupConfig, requester: Requester) {
-        let (group, node) = (config.group, host.cx.config.node);
+    pub(in crate::core) fn handle_create_group(
+        &mut self,
+        view: &mut LifecycleView<'_>,
+        config: &GroupConfig,
+        requester: Requester,
+    ) {
+        let (group, node) = (config.group, view.cx.config.node);
         let configuration = config.configuration.clone();
         let configuration = match config.preferred_leader {
             Some(named) => configuration.preferring(named),
@@ -204,15 +212,22 @@ impl Lifecycle {
         };
         let preferred = preferred_leaders(group, &configuration).next() == Some(node);
         let replica = configuration.member_on(node).map(|member| member.replica).unwrap_or_default();
-        let checked = self.check_members(host, config);
+        let checked = self.check_members(view.cx, view.links, config);
         let identity = GroupIdentity::created(&configuration).stored(false);
-        self.handle_creation(host, checked, Wanted { group, replica, configuration, identity, preferred }, requester);
+        self.handle_creation(
+            view.cx,
+            view.replicas,
+            &view.log.wal,
+            checked,
+            Wanted { group, replica, configuration, identity, preferred },
+            requester,
+        );
     }
 
     /// Creates a replica with no known members. If `identity` is known, the replica is the target of an import.
     pub(in crate::core) fn handle_join(
         &mut self,
-        host: &mut Host,
+        view: &mut LifecycleView<'_>,
         Joining { group, replica }: Joining,
         identity: GroupIdentity,
         reply: Reply<Result<(), CreateGroupError>>,
@@ -220,17 +235,22 @@ impl Lifecycle {
         let checked = self.check_joining(group, replica);
         let (configuration, identity) = (Configuration::joining(), identity.stored(identity.is_known()));
         let wanted = Wanted { group, replica, configuration, identity, preferred: false };
-        self.handle_creation(host, checked, wanted, Requester::Alone(reply));
+        self.handle_creation(view.cx, view.replicas, &view.log.wal, checked, wanted, Requester::Alone(reply));
     }
 
     /// Checks that a group may be created on this node with these members.
-    pub(in crate::core) fn check_members(&self, host: &Host, config: &GroupConfig) -> Result<(), CreateGroupError> {
-        let (group, configuration, node) = (config.group, &config.configuration, host.cx.config.node);
+    pub(in crate::core) fn check_members(
+        &self,
+        cx: &Context,
+        links: &Links,
+        config: &GroupConfig,
+    ) -> Result<(), CreateGroupError> {
+        let (group, configuration, node) = (config.group, &config.configuration, cx.config.node);
         configuration.member_on(node).ok_or(CreateGroupError::NotMember { group, node })?;
         // No replica of this group could ever connect to an unknown node. A retired node is allowed, because the other members
         // may have created the group before the retirement and need this replica for their quorum.
         let known = |member: &&Member| {
-            member.node == node || host.links.retired.contains(member.node) || host.can_reach(member.node)
+            member.node == node || links.retired.contains(member.node) || links.can_reach(cx, member.node)
         };
         let unknown = configuration.members().iter().find(|member| !known(member));
         let unknown = unknown.map(|member| CreateGroupError::UnknownNode { group, node: member.node });
@@ -245,31 +265,33 @@ impl Lifecycle {
 
     fn handle_creation(
         &mut self,
-        host: &mut Host,
+        cx: &mut Context,
+        replicas: &Groups,
+        wal: &Wal,
         checked: Result<(), CreateGroupError>,
         wanted: Wanted,
         requester: Requester,
     ) {
         let (group, replica) = (wanted.group, wanted.replica);
         let created = RecoveredGroup::created(group, replica, Arc::new(wanted.configuration.clone()));
-        if let Err(error) = self.check_creation(host, group, replica).and(checked) {
-            return self.answer_creation(host, requester, group, Err(error));
+        if let Err(error) = self.check_creation(cx, replicas, wal, group, replica).and(checked) {
+            return self.answer_creation(cx, requester, group, Err(error));
         }
-        if host.cx.has_engines() {
+        if cx.has_engines() {
             let purpose = Purpose::Create(wanted, requester);
-            return self.open_engine(host, purpose, EngineCell::default(), created, None);
+            return self.open_engine(cx, purpose, EngineCell::default(), created, None);
         }
-        let machine = Machine::open(&*host.cx.machines, group, EngineCell::default());
+        let machine = Machine::open(&*cx.machines, group, EngineCell::default());
         let opened = machine.map_err(|failed| failed.reason);
         let opened =
             opened.and_then(|machine| open_machine_with(machine, &created, None).map_err(|error| error.to_string()));
-        self.take_new_machine(host, wanted, requester, opened);
+        self.take_new_machine(cx, wanted, requester, opened);
     }
 
     /// Continues a creation with the result of opening its state machine. Nothing is written to the log before this point.
     pub(in crate::core) fn take_new_machine(
         &mut self,
-        host: &mut Host,
+        cx: &mut Context,
         wanted: Wanted,
         requester: Requester,
         opened: Result<OpenedMachine, String>,
@@ -277,7 +299,7 @@ impl Lifecycle {
         let Wanted { group, replica, configuration, identity, preferred } = wanted;
         let opened = opened.map_err(|reason| {
             tracing::error!(%group, %reason, "the state machine of a new group cannot be opened");
-            host.cx.report(Event::GroupNotCreated { group, reason });
+            cx.report(Event::GroupNotCreated { group, reason });
             CreateGroupError::MachinePanicked { group }
         });
         match opened.and_then(|opened| check_empty(opened, group)) {
@@ -287,7 +309,7 @@ impl Lifecycle {
                     Creation { group, replica, configuration, identity, preferred, machine, replaces, requester };
                 self.enqueue_creation(creation);
             }
-            Err(error) => self.answer_creation(host, requester, group, Err(error)),
+            Err(error) => self.answer_creation(cx, requester, group, Err(error)),
         }
     }
 
@@ -303,133 +325,144 @@ impl Lifecycle {
         }
     }
 
-    fn check_creation(&self, host: &Host, group: GroupId, replica: ReplicaId) -> Result<(), CreateGroupError> {
-        check_running(host)?;
+    fn check_creation(
+        &self,
+        cx: &Context,
+        replicas: &Groups,
+        wal: &Wal,
+        group: GroupId,
+        replica: ReplicaId,
+    ) -> Result<(), CreateGroupError> {
+        check_running(cx)?;
         if group.0 == 0 {
             return Err(CreateGroupError::ZeroId);
         }
-        let moved = host.log.wal.moved_to(group).is_some();
-        if host.groups.index.contains_key(&group) || self.creating.contains(&group) || moved {
+        let moved = wal.moved_to(group).is_some();
+        if replicas.index.contains_key(&group) || self.creating.contains(&group) || moved {
             return Err(CreateGroupError::Exists(group));
         }
-        if !host.log.wal.may_create(group, replica) {
+        if !wal.may_create(group, replica) {
             // The log holds a replica of the group until its removal is recorded.
-            let held = host.log.wal.configuration(group).is_some();
+            let held = wal.configuration(group).is_some();
             return Err(if held {
                 CreateGroupError::Exists(group)
             } else {
                 CreateGroupError::Removed { group, replica }
             });
         }
-        if host.log.wal.is_full() {
+        if wal.is_full() {
             return Err(CreateGroupError::DiskFull);
         }
-        if self.creations.len() + self.openings.len() >= host.cx.config.creations_max {
+        if self.creations.len() + self.openings.len() >= cx.config.creations_max {
             return Err(CreateGroupError::Overloaded);
         }
         Ok(())
     }
 
     /// Records pending removals until the batch is full.
-    pub(in crate::core) fn record_removals(&mut self, host: &mut Host) {
-        while host.log.wal.has_room_for(0)
+    pub(in crate::core) fn record_removals(&mut self, replicas: &Groups, log: &mut Log) {
+        while log.wal.has_room_for(0)
             && let Some((slot, reply)) = self.removals.pop_front()
         {
-            let seq = host.record_removal_of(slot);
-            host.log.durable.push(seq, Waiting::Removal(slot, reply));
+            let seq = record_removal_of(replicas, log, slot);
+            log.durable.push(seq, Waiting::Removal(slot, reply));
         }
     }
 }
 
-impl Host {
-    /// Whether this node may have had another replica of a group that it shares with `peer`. A replica that contains commands is
-    /// never discarded on a peer's claim.
-    pub(in crate::core) fn may_be_elsewhere(&self, slot: Slot, peer: NodeId) -> bool {
-        let held = &self.groups[slot];
-        let raft = &held.raft;
-        let all_in_memory = raft.base().position.index == LogIndex(0) && raft.first_in_memory() <= LogIndex(1);
-        let (left, right) = raft.entries(LogIndex(1), raft.last().index);
-        matches!(held.life, Life::Running | Life::Failed(_))
-            && raft.limit() == DiskLoss::None
-            && raft.configuration().member_on(peer).is_some()
-            && all_in_memory
-            && left.iter().chain(right).all(|entry| entry.kind != EntryKind::Command)
-    }
+/// Whether this node may have had another replica of a group that it shares with `peer`. A replica that contains commands is
+/// never discarded on a peer's claim.
+pub(in crate::core) fn may_be_elsewhere(replicas: &Groups, slot: Slot, peer: NodeId) -> bool {
+    let held = &replicas[slot];
+    let raft = &held.raft;
+    let all_in_memory = raft.base().position.index == LogIndex(0) && raft.first_in_memory() <= LogIndex(1);
+    let (left, right) = raft.entries(LogIndex(1), raft.last().index);
+    matches!(held.life, Life::Running | Life::Failed(_))
+        && raft.limit() == DiskLoss::None
+        && raft.configuration().member_on(peer).is_some()
+        && all_in_memory
+        && left.iter().chain(right).all(|entry| entry.kind != EntryKind::Command)
+}
 
-    pub(in crate::core) fn removable(&self, group: GroupId, anyway: bool) -> Result<Slot, RemoveError> {
-        self.cx.check_running()?;
-        let slot = *self.groups.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
-        let raft = &self.groups[slot].raft;
-        let replica = raft.replica();
-        // Until its removal is committed, the replica may still be needed.
-        let member = raft.configuration().member_index(replica).is_some() || raft.configuration_index() > raft.commit();
-        // The replica was created to replace a lost member, and no other replica would fill that position.
-        let member =
-            member || self.unplaced_replica(slot) == Some(replica) && !raft.committed_configuration().0.is_empty();
-        // A replica that missed its removal learns of it when it campaigns.
-        let member = member && (!raft.is_removed() || planted(Bug::RemovedStays));
-        if member && !anyway { Err(RemoveError::Member { group, replica }) } else { Ok(slot) }
-    }
+pub(in crate::core) fn check_removable(
+    cx: &Context,
+    replicas: &Groups,
+    group: GroupId,
+    anyway: bool,
+) -> Result<Slot, RemoveError> {
+    cx.check_running()?;
+    let slot = *replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+    let raft = &replicas[slot].raft;
+    let replica = raft.replica();
+    // Until its removal is committed, the replica may still be needed.
+    let member = raft.configuration().member_index(replica).is_some() || raft.configuration_index() > raft.commit();
+    // The replica was created to replace a lost member, and no other replica would fill that position.
+    let member =
+        member || unplaced_replica(cx, replicas, slot) == Some(replica) && !raft.committed_configuration().0.is_empty();
+    // A replica that missed its removal learns of it when it campaigns.
+    let member = member && (!raft.is_removed() || planted(Bug::RemovedStays));
+    if member && !anyway { Err(RemoveError::Member { group, replica }) } else { Ok(slot) }
+}
 
-    fn record_removal_of(&mut self, slot: Slot) -> BatchSeq {
-        self.log.losses.retain(|(lost, ..)| *lost != slot);
-        let raft = &self.groups[slot].raft;
-        self.log.wal.record_removal(raft.group(), raft.replica())
-    }
+fn record_removal_of(replicas: &Groups, log: &mut Log, slot: Slot) -> BatchSeq {
+    log.losses.retain(|(lost, ..)| *lost != slot);
+    let raft = &replicas[slot].raft;
+    log.wal.record_removal(raft.group(), raft.replica())
+}
 
-    /// Builds a replica from its recovered log and its opened state machine. Entries are read from disk on demand.
-    pub(in crate::core) fn restored(
-        &self,
-        group: RecoveredGroup,
-        opened: OpenedMachine,
-        promised_for: Duration,
-        now: Instant,
-    ) -> Result<Replica, RestoreError> {
-        let OpenedMachine { machine, holds, .. } = opened;
-        let configurations = group.configurations.into_iter().map(|(index, data)| {
-            let held = ConfigurationEntry::decode(&data).map_err(|_| RestoreError::NoConfiguration(index))?;
-            Ok((index, held.configuration))
-        });
-        let restored = Restored {
-            hard_state: group.hard_state,
-            base: Base {
-                position: group.base,
-                configuration: group.configuration,
-                configuration_index: group.configuration_index,
-            },
-            paged: Paged {
-                last: group.last.index,
-                terms: group.terms,
-                configurations: configurations.collect::<Result<_, RestoreError>>()?,
-            },
-            entries: Vec::new(),
-            applied: LogIndex(0),
-            machine: holds,
-            limit: match group.limit {
-                DiskLoss::Amnesia if planted(Bug::ReplicaIdAgain) => DiskLoss::None,
-                limit => limit,
-            },
-            promised_for,
-        };
-        // Each replica has a separate seed for its election timeouts.
-        let seed = self.cx.seed ^ group.group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ group.replica.0.rotate_left(32);
-        let settings = Arc::clone(&self.cx.settings);
-        let raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
-        let mut held = Replica::new(raft, machine);
-        held.identity = GroupIdentity::from_bits(group.identity);
-        held.imports = GroupIdentity::marks_import(group.identity);
-        held.options = options_of(&*self.cx.machines, group.group);
-        held.raft.set_priority(held.election_priority());
-        if let Some(engine) = &mut held.engine {
-            engine.core = self.cx.jobs.core_of(Lane::of(group.group));
-        }
-        held.kept.base = held.raft.base().position.index;
-        held.kept.entry_bytes = self.log.wal.entry_bytes(group.group);
-        held.kept.snapshot = group.snapshot;
-        // If the state machine is ahead of the log, the log is reset to continue from the state machine's position.
-        held.kept.reset_due = held.raft.base().position != group.base;
-        Ok(held)
+/// Builds a replica from its recovered log and its opened state machine. Entries are read from disk on demand.
+pub(in crate::core) fn restore_replica(
+    cx: &Context,
+    wal: &Wal,
+    group: RecoveredGroup,
+    opened: OpenedMachine,
+    promised_for: Duration,
+    now: Instant,
+) -> Result<Replica, RestoreError> {
+    let OpenedMachine { machine, holds, .. } = opened;
+    let configurations = group.configurations.into_iter().map(|(index, data)| {
+        let held = ConfigurationEntry::decode(&data).map_err(|_| RestoreError::NoConfiguration(index))?;
+        Ok((index, held.configuration))
+    });
+    let restored = Restored {
+        hard_state: group.hard_state,
+        base: Base {
+            position: group.base,
+            configuration: group.configuration,
+            configuration_index: group.configuration_index,
+        },
+        paged: Paged {
+            last: group.last.index,
+            terms: group.terms,
+            configurations: configurations.collect::<Result<_, RestoreError>>()?,
+        },
+        entries: Vec::new(),
+        applied: LogIndex(0),
+        machine: holds,
+        limit: match group.limit {
+            DiskLoss::Amnesia if planted(Bug::ReplicaIdAgain) => DiskLoss::None,
+            limit => limit,
+        },
+        promised_for,
+    };
+    // Each replica has a separate seed for its election timeouts.
+    let seed = cx.seed ^ group.group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ group.replica.0.rotate_left(32);
+    let settings = Arc::clone(&cx.settings);
+    let raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
+    let mut held = Replica::new(raft, machine);
+    held.identity = GroupIdentity::from_bits(group.identity);
+    held.imports = GroupIdentity::marks_import(group.identity);
+    held.options = options_of(&*cx.machines, group.group);
+    held.raft.set_priority(held.election_priority());
+    if let Some(engine) = &mut held.engine {
+        engine.core = cx.jobs.core_of(Lane::of(group.group));
     }
+    held.kept.base = held.raft.base().position.index;
+    held.kept.entry_bytes = wal.entry_bytes(group.group);
+    held.kept.snapshot = group.snapshot;
+    // If the state machine is ahead of the log, the log is reset to continue from the state machine's position.
+    held.kept.reset_due = held.raft.base().position != group.base;
+    Ok(held)
 }
 
 #[cfg(test)]
@@ -445,19 +478,19 @@ mod tests {
         let config =
             |group| GroupConfig { group: GroupId(group), configuration: configuration.clone(), preferred_leader: None };
         let (reply, answer) = oneshot::channel();
-        lifecycle.handle_create_groups(host, groups.into_iter().map(config).collect(), reply);
+        lifecycle.handle_create_groups(&mut host.parts.cx, groups.into_iter().map(config).collect(), reply);
         answer
     }
 
     /// Runs one turn and makes its batch durable.
     fn turn(lifecycle: &mut Lifecycle, host: &mut TestHost) {
-        lifecycle.create_in_bulk(host);
-        lifecycle.record_creations(host);
+        lifecycle.create_in_bulk(&mut host.lifecycle_view());
+        lifecycle.record_creations(&host.parts.replicas, &mut host.parts.log);
         host.write();
         let released = host.log.wal.released();
         while let Some(waiting) = host.log.durable.pop_released(released) {
             let Waiting::Creation(creation) = waiting else { panic!("{waiting:?}") };
-            lifecycle.answer_creation(host, creation.requester, creation.group, Ok(()));
+            lifecycle.answer_creation(&mut host.parts.cx, creation.requester, creation.group, Ok(()));
         }
         host.deliver();
     }
@@ -507,7 +540,7 @@ mod tests {
     fn log_failure_rejects_creations_that_have_not_started() {
         let (mut lifecycle, mut host) = (Lifecycle::default(), TestHost::new());
         let answer = create(&mut lifecycle, &mut host, [5, 6]);
-        lifecycle.fail_bulk_creation(&mut host);
+        lifecycle.fail_bulk_creation(&mut host.parts.cx);
         host.deliver();
         let refused = answer.try_recv().expect("answered").expect("errors are reported per group");
         assert!(refused.len() == 2 && refused.iter().all(|not| not.error == CreateGroupError::WalFailed));

@@ -15,23 +15,26 @@
 #[cfg(test)]
 mod tests;
 
-use super::Lifecycle;
 use super::arrival::Arrival;
-use crate::core::context::Phase;
+use super::{Lifecycle, LifecycleView};
+use crate::core::context::{Context, Phase};
 use crate::core::group::Groups;
 use crate::core::group::handoff::{CoreMessage, End, Live, MoveMessage, MoveReply};
 use crate::core::group::life::{Life, MoveId, MoveStep};
-use crate::core::host::Host;
 use crate::core::ids::{CoreId, Slot};
+use crate::core::liveness::replicas::Replicas;
+use crate::core::log::Log;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::Waiting;
+use crate::core::operations::engines::resume_engine;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
+use crate::core::transport::Links;
 use crate::mail::{Answer, Limit, Mail, MoveError, Unavailable, Unknown};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, GroupId, Instant, LogIndex, LogPosition};
 use raftyard_storage::io::WalId;
-use raftyard_storage::wal::{FetchError, FetchId, FetchedData};
+use raftyard_storage::wal::{FetchError, FetchId, FetchedData, Wal};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -80,6 +83,8 @@ pub(in crate::core) enum Next {
     Enter(Box<Live>, Vec<Mail>),
     /// The disk lost entries of a group that stays on this core.
     Lost(Slot, Loss),
+    /// The group is stopped until the node restarts: fail the callers that wait for its entries.
+    Stranded(GroupId),
     /// A request that was queued during a move that has been aborted.
     Mail(Mail),
 }
@@ -139,14 +144,21 @@ impl Lifecycle {
         self.moves.departures.get_mut(&id.group).filter(|departure| departure.id == id)
     }
 
-    pub(in crate::core) fn handle_move(&mut self, host: &mut Host, group: GroupId, to: CoreId, reply: MoveReply) {
-        match self.movable(host, group, to) {
-            Ok(_) if to == host.cx.config.core => host.cx.answer(Answer::MoveGroup(reply, Ok(()))),
-            Err(error) => host.cx.answer(Answer::MoveGroup(reply, Err(error))),
+    pub(in crate::core) fn handle_move(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Groups,
+        group: GroupId,
+        to: CoreId,
+        reply: MoveReply,
+    ) {
+        match self.movable(cx, replicas, group, to) {
+            Ok(_) if to == cx.config.core => cx.answer(Answer::MoveGroup(reply, Ok(()))),
+            Err(error) => cx.answer(Answer::MoveGroup(reply, Err(error))),
             Ok(slot) => {
                 self.moves.number = self.moves.number.wrapping_add(1);
                 let departure = Departure {
-                    id: MoveId { group, from: host.cx.config.core, number: self.moves.number },
+                    id: MoveId { group, from: cx.config.core, number: self.moves.number },
                     slot,
                     to,
                     reply: Some(reply),
@@ -161,14 +173,14 @@ impl Lifecycle {
                     mails: Vec::new(),
                 };
                 self.moves.departures.insert(group, departure);
-                host.groups[slot].departs = true;
+                replicas[slot].departs = true;
             }
         }
     }
 
-    fn movable(&mut self, host: &mut Host, group: GroupId, to: CoreId) -> Result<Slot, MoveError> {
-        let slot = host.available(group)?;
-        let cores = host.cx.config.cores;
+    fn movable(&mut self, cx: &Context, replicas: &Groups, group: GroupId, to: CoreId) -> Result<Slot, MoveError> {
+        let slot = replicas.available(cx, group)?;
+        let cores = cx.config.cores;
         if to.0 >= cores {
             return Err(MoveError::NoSuchCore { core: to, cores });
         }
@@ -176,33 +188,39 @@ impl Lifecycle {
             return Err(MoveError::InProgress);
         }
         if self.moves.departures.len() >= MOVES_MAX {
-            return Err(Unavailable::Overloaded(host.overload(Limit::Moves)).into());
+            return Err(Unavailable::Overloaded(cx.overload(Limit::Moves)).into());
         }
         Ok(slot)
     }
 
     /// Routes a request. A request for a paused group is queued, and a request for a group that moved away is forwarded. Returns
     /// the request if this core should handle it.
-    pub(in crate::core) fn route_mail(&mut self, host: &mut Host, mail: Mail) -> Option<Mail> {
+    pub(in crate::core) fn route_mail(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Groups,
+        wal: &Wal,
+        mail: Mail,
+    ) -> Option<Mail> {
         let moves = &mut self.moves;
-        if moves.departures.is_empty() && moves.arrivals.is_empty() && host.log.wal.has_all_groups() {
+        if moves.departures.is_empty() && moves.arrivals.is_empty() && wal.has_all_groups() {
             return Some(mail);
         }
         let Some(group) = mail.group() else { return Some(mail) };
         let departing = moves.departures.get_mut(&group);
-        let departing = departing.filter(|departure| host.groups[departure.slot].life.moves().is_some());
+        let departing = departing.filter(|departure| replicas[departure.slot].life.moves().is_some());
         let arriving = moves.arrivals.get_mut(&group);
         let lost = arriving.as_ref().is_some_and(|arrival| arrival.lost);
         let mails = departing.map(|departure| &mut departure.mails).or(arriving.map(|arrival| &mut arrival.mails));
         match mails {
-            Some(_) if lost => host.refuse_mail(mail, Unavailable::WalFailed),
+            Some(_) if lost => refuse_mail(cx, mail, Unavailable::WalFailed),
             Some(mails) if mails.len() >= MAILS_MAX => {
-                let full = host.overload(Limit::Mailbox);
-                host.refuse_mail(mail, Unavailable::Overloaded(full));
+                let full = cx.overload(Limit::Mailbox);
+                refuse_mail(cx, mail, Unavailable::Overloaded(full));
             }
-            Some(mails) => mails.push((host.cx.now.after(host.cx.config.proposal_timeout), mail)),
-            None => match host.log.wal.moved_to(group) {
-                Some(wal) => host.cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail }),
+            Some(mails) => mails.push((cx.now.after(cx.config.proposal_timeout), mail)),
+            None => match wal.moved_to(group) {
+                Some(wal) => cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail }),
                 None => return Some(mail),
             },
         }
@@ -210,7 +228,7 @@ impl Lifecycle {
     }
 
     /// Times out requests that have waited too long for a paused group. A stalled disk can delay a move indefinitely.
-    pub(in crate::core) fn expire_moves(&mut self, host: &mut Host, now: Instant) {
+    pub(in crate::core) fn expire_moves(&mut self, cx: &mut Context, replicas: &mut Groups, now: Instant) {
         let Moves { departures, arrivals, .. } = &mut self.moves;
         if departures.is_empty() && arrivals.is_empty() || planted(Bug::MoveAwaited) {
             return;
@@ -219,31 +237,38 @@ impl Lifecycle {
         let waits = waits.chain(arrivals.values_mut().map(|arrival| &mut arrival.mails));
         let late: Vec<_> = waits.flat_map(|mails| mails.extract_if(.., |(until, _)| *until <= now)).collect();
         let slots = departures.values().map(|departure| departure.slot);
-        for slot in slots.filter(|slot| host.groups[*slot].life.moves().is_some()).collect::<Vec<_>>() {
-            host.groups[slot].expire(now, &mut host.cx.outputs);
-            host.groups.count_waiting(slot);
+        for slot in slots.filter(|slot| replicas[*slot].life.moves().is_some()).collect::<Vec<_>>() {
+            replicas[slot].expire(now, &mut cx.outputs);
+            replicas.count_waiting(slot);
         }
-        let why = Unavailable::Overloaded(host.overload(Limit::Moves));
-        late.into_iter().for_each(|(_, mail)| host.refuse_mail(mail, why));
+        let why = Unavailable::Overloaded(cx.overload(Limit::Moves));
+        late.into_iter().for_each(|(_, mail)| refuse_mail(cx, mail, why));
     }
 
     /// Pauses the group, and takes over the requests that were queued for it elsewhere on this core.
-    pub(in crate::core) fn pause_to_move(&mut self, host: &mut Host, group: GroupId, waiting: Vec<Mail>) {
+    pub(in crate::core) fn pause_to_move(&mut self, view: &mut LifecycleView<'_>, group: GroupId, waiting: Vec<Mail>) {
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
-        let (slot, until) = (departure.slot, host.cx.now.after(host.cx.config.proposal_timeout));
+        let (slot, until) = (departure.slot, view.cx.now.after(view.cx.config.proposal_timeout));
         departure.mails.extend(waiting.into_iter().map(|mail| (until, mail)));
-        host.pause(slot, MoveStep::Copying);
-        host.forget_fetches(slot);
-        self.copy(host, group);
+        view.replicas.pause(view.cx, view.links, slot, MoveStep::Copying);
+        view.log.forget_fetches(view.replicas, slot);
+        self.copy(view, group);
     }
 
     /// Sends entries to the destination. The last entries of a paused group are sent with its `End`.
-    fn send_entries(&mut self, host: &mut Host, group: GroupId, entries: Vec<Entry>) {
-        let known = host.log.wal.describe(group);
+    fn send_entries(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Groups,
+        wal: &Wal,
+        group: GroupId,
+        entries: Vec<Entry>,
+    ) {
+        let known = wal.describe(group);
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
         departure.busy = true;
         departure.copied = entries.last().map_or(departure.copied, Entry::position);
-        let life = &mut host.groups[departure.slot].life;
+        let life = &mut replicas[departure.slot].life;
         let paused = life.moves().is_some();
         let all = known.as_ref().filter(|known| paused && departure.copied == known.last);
         let end = all.map(|known| End { hard_state: known.hard_state, limit: known.limit });
@@ -251,14 +276,14 @@ impl Lifecycle {
             *life = Life::Moving(MoveStep::Copied);
         }
         let (to, id) = (departure.to, departure.id);
-        host.send_to_core_of_node(to, id, MoveMessage::Entries(entries, end));
+        send_to_core_of_node(cx, to, id, MoveMessage::Entries(entries, end));
     }
 
     /// Fails all departures and arrivals after this core's log has failed.
-    pub(in crate::core) fn fail_moves(&mut self, host: &mut Host) {
+    pub(in crate::core) fn fail_moves(&mut self, cx: &mut Context, replicas: &mut Groups) {
         for departure in std::mem::take(&mut self.moves.departures).into_values() {
             let begun = departure.attempts > 0;
-            let life = &mut host.groups[departure.slot].life;
+            let life = &mut replicas[departure.slot].life;
             let body = match life {
                 Life::Moving(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving) | Life::Stranded(_) => {
                     MoveMessage::Lost
@@ -269,90 +294,94 @@ impl Lifecycle {
                 *life = Life::Failed("this core's log failed while the group was moving; restart the node".into());
             }
             if begun {
-                host.send_to_core_of_node(departure.to, departure.id, body);
+                send_to_core_of_node(cx, departure.to, departure.id, body);
             }
             if let Some(reply) = departure.reply {
-                host.cx.answer(Answer::MoveGroup(reply, Err(Unavailable::WalFailed.into())));
+                cx.answer(Answer::MoveGroup(reply, Err(Unavailable::WalFailed.into())));
             }
-            departure.mails.into_iter().for_each(|(_, mail)| host.refuse_mail(mail, Unavailable::WalFailed));
+            departure.mails.into_iter().for_each(|(_, mail)| refuse_mail(cx, mail, Unavailable::WalFailed));
         }
-        self.fail_arrivals(host);
+        self.fail_arrivals(cx);
     }
 
-    pub(in crate::core) fn advance_departure(&mut self, host: &mut Host, group: GroupId) {
-        let stops = host.cx.phase != Phase::Running;
+    pub(in crate::core) fn advance_departure(&mut self, view: &mut LifecycleView<'_>, group: GroupId) {
+        let stops = view.cx.phase != Phase::Running;
         let Some(&Departure { slot, to, busy, epoch, .. }) = self.moves.departures.get(&group) else {
             return;
         };
-        let here = host.groups.index.get(&group) == Some(&slot);
-        let held = &mut host.groups[slot];
+        let here = view.replicas.index.get(&group) == Some(&slot);
+        let held = &mut view.replicas[slot];
         match held.life.moves() {
             None if matches!(held.life, Life::Stranded(_)) => {}
-            None if stops => self.give_up_move(host, group, Unavailable::Stopped.into()),
-            None if !here => self.give_up_move(host, group, Unavailable::NoSuchGroup.into()),
-            None if !held.runs() => self.give_up_move(host, group, Unavailable::GroupFailed.into()),
-            None | Some(MoveStep::Copying) if !busy => self.copy(host, group),
-            Some(MoveStep::Arrived) if host.log.wal.has_room_for(0) => {
+            None if stops => self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::Stopped.into()),
+            None if !here => {
+                self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::NoSuchGroup.into())
+            }
+            None if !held.runs() => {
+                self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into())
+            }
+            None | Some(MoveStep::Copying) if !busy => self.copy(view, group),
+            Some(MoveStep::Arrived) if view.log.wal.has_room_for(0) => {
                 held.life = Life::Moving(MoveStep::Leaving);
                 let replica = held.raft.replica();
-                let seq = host.log.wal.record_moved_out(group, replica, epoch, WalId(to.0));
+                let seq = view.log.wal.record_moved_out(group, replica, epoch, WalId(to.0));
                 if planted(Bug::AnsweredBeforeOut) {
-                    return self.moved_out(host, group);
+                    return self.moved_out(view.replicas, group);
                 }
-                host.log.durable.push(seq, Waiting::MovedOut(group));
+                view.log.durable.push(seq, Waiting::MovedOut(group));
             }
             _ => {}
         }
     }
 
     /// Copies the next part that is missing from the destination's log.
-    fn copy(&mut self, host: &mut Host, group: GroupId) {
-        let Some(known) = host.log.wal.describe(group) else { return };
-        let epoch = host.log.wal.epoch(group);
+    fn copy(&mut self, view: &mut LifecycleView<'_>, group: GroupId) {
+        let Some(known) = view.log.wal.describe(group) else { return };
+        let epoch = view.log.wal.epoch(group);
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
         let (id, slot, to) = (departure.id, departure.slot, departure.to);
         let same = (departure.base, departure.snapshot) == (known.base, known.snapshot);
         if departure.attempts == 0 || !(same || planted(Bug::CopyNotRenewed)) {
             departure.attempts += 1;
             if departure.attempts > ATTEMPTS_MAX {
-                return self.give_up_move(host, group, MoveError::Restless);
+                return self.give_up_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
             }
             (departure.base, departure.snapshot) = (known.base, known.snapshot);
             (departure.copied, departure.snapshot_copied, departure.busy) = (known.base, 0, true);
-            return host.send_to_core_of_node(to, id, MoveMessage::Begin(Box::new(known), epoch));
+            return send_to_core_of_node(view.cx, to, id, MoveMessage::Begin(Box::new(known), epoch));
         }
         if known.snapshot.is_some_and(|(_, bytes)| departure.snapshot_copied < bytes) {
             departure.busy = true;
-            let read = host.log.wal.fetch_chunk(group, departure.snapshot_copied);
+            let read = view.log.wal.fetch_chunk(group, departure.snapshot_copied);
             self.moves.reading.insert(read, id);
             return;
         }
-        if !host.log.wal.holds(group, departure.copied) && !planted(Bug::ReplacedCopied) {
+        if !view.log.wal.holds(group, departure.copied) && !planted(Bug::ReplacedCopied) {
             // A new leader overwrote entries that were already copied. Copying again overwrites them at the destination too.
             departure.copied = known.base;
         }
         let (copied, last) = (departure.copied.index, known.last.index);
-        let paused = host.groups[slot].life.moves().is_some();
+        let paused = view.replicas[slot].life.moves().is_some();
         if !paused && (copied == last || (copied > known.base.index && copied >= departure.ended)) {
             return self.moves.next.push_back(Next::Stop(group));
         }
-        if paused && !host.is_drained(slot) {
+        if paused && !is_drained(view.replicas, view.log, slot) {
             return;
         }
         if copied < last {
-            let read = host.log.wal.fetch(group, copied.next(), last, COPY_BYTES_MAX);
+            let read = view.log.wal.fetch(group, copied.next(), last, COPY_BYTES_MAX);
             self.moves.reading.insert(read, id);
             let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
             (departure.ended, departure.busy) = (last, true);
             return;
         }
-        self.send_entries(host, group, Vec::new());
+        self.send_entries(view.cx, view.replicas, &view.log.wal, group, Vec::new());
     }
 
     /// Consumes the result of a log read that belongs to a move. Returns any other result to the caller.
     pub(in crate::core) fn take_to_move(
         &mut self,
-        host: &mut Host,
+        view: &mut LifecycleView<'_>,
         read: FetchId,
         result: Result<FetchedData, FetchError>,
     ) -> Option<Result<FetchedData, FetchError>> {
@@ -360,23 +389,27 @@ impl Lifecycle {
         let (group, departure) = (id.group, self.departure(id)?);
         let (slot, to) = (departure.slot, departure.to);
         match result {
-            Ok(FetchedData::Entries(entries)) => self.send_entries(host, group, entries),
+            Ok(FetchedData::Entries(entries)) => {
+                self.send_entries(view.cx, view.replicas, &view.log.wal, group, entries)
+            }
             Ok(FetchedData::Chunk(bytes)) if !bytes.is_empty() => {
                 let at = departure.snapshot_copied;
                 departure.snapshot_copied += bytes.len() as u64;
-                host.send_to_core_of_node(to, id, MoveMessage::Chunk(at, bytes));
+                send_to_core_of_node(view.cx, to, id, MoveMessage::Chunk(at, bytes));
             }
             // The log was compacted or truncated meanwhile. The next step determines where to resume.
             Ok(FetchedData::Chunk(_)) | Err(FetchError::Gone) => {
                 departure.attempts += 1;
                 departure.busy = false;
                 if departure.attempts > ATTEMPTS_MAX {
-                    self.give_up_move(host, group, MoveError::Restless);
+                    self.give_up_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
                 }
             }
-            Err(FetchError::Io(_)) => self.give_up_move(host, group, Unavailable::GroupFailed.into()),
+            Err(FetchError::Io(_)) => {
+                self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into())
+            }
             Err(FetchError::Lost { first }) => {
-                self.give_up_move(host, group, Unavailable::GroupFailed.into());
+                self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into());
                 self.moves.next.push_back(Next::Lost(slot, Loss::From(first)));
             }
         }
@@ -384,17 +417,24 @@ impl Lifecycle {
     }
 
     /// Handles the destination core's response.
-    pub(super) fn handle_answer_to_move(&mut self, host: &mut Host, id: MoveId, body: &MoveMessage) {
+    pub(super) fn handle_answer_to_move(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        links: &Links,
+        id: MoveId,
+        body: &MoveMessage,
+    ) {
         let group = id.group;
         let Some(departure) = self.departure(id) else { return };
         match body {
             MoveMessage::Ack => departure.busy = false,
             MoveMessage::MovedIn(epoch) => {
                 departure.epoch = *epoch;
-                host.groups[departure.slot].life = Life::Moving(MoveStep::Arrived);
+                replicas[departure.slot].life = Life::Moving(MoveStep::Arrived);
             }
-            MoveMessage::Refused(why) => self.give_up_move(host, group, (*why).into()),
-            MoveMessage::Lost => self.strand(host, group),
+            MoveMessage::Refused(why) => self.give_up_move(cx, replicas, links, group, (*why).into()),
+            MoveMessage::Lost => self.strand(cx, replicas, links, group),
             MoveMessage::Begin(..)
             | MoveMessage::Chunk(..)
             | MoveMessage::Entries(..)
@@ -404,23 +444,30 @@ impl Lifecycle {
     }
 
     /// Aborts a move. The group resumes on this core.
-    pub(in crate::core) fn give_up_move(&mut self, host: &mut Host, group: GroupId, why: MoveError) {
+    pub(in crate::core) fn give_up_move(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        links: &Links,
+        group: GroupId,
+        why: MoveError,
+    ) {
         let Some(mut departure) = self.moves.departures.remove(&group) else { return };
         let slot = departure.slot;
         if departure.attempts > 0 {
-            host.send_to_core_of_node(departure.to, departure.id, MoveMessage::Abandoned);
+            send_to_core_of_node(cx, departure.to, departure.id, MoveMessage::Abandoned);
         }
         if let Some(reply) = departure.reply.take() {
-            host.cx.answer(Answer::MoveGroup(reply, Err(why)));
+            cx.answer(Answer::MoveGroup(reply, Err(why)));
         }
-        if host.groups.index.get(&group) == Some(&slot) {
-            host.groups[slot].departs = false;
-            host.resume_engine(slot);
+        if replicas.index.get(&group) == Some(&slot) {
+            replicas[slot].departs = false;
+            resume_engine(cx, replicas, links, slot);
         }
-        if host.groups[slot].life.moves().is_some() {
-            host.update(slot, |replica, _| replica.life = Life::Running);
+        if replicas[slot].life.moves().is_some() {
+            replicas.update(cx, links, slot, |replica, _| replica.life = Life::Running);
             // If the replica had a pending replacement request, that request was dropped during the pause.
-            self.check_membership(host, slot);
+            self.check_membership(cx, replicas, slot);
             if let Some(loss) = self.take_loss(slot) {
                 self.moves.next.push_back(Next::Lost(slot, loss));
             }
@@ -430,29 +477,32 @@ impl Lifecycle {
 
     /// Handles the loss of the destination core. If the copy was complete, the destination's log may contain the group, so the
     /// group must not resume here.
-    fn strand(&mut self, host: &mut Host, group: GroupId) {
+    fn strand(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links, group: GroupId) {
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
-        let held = &mut host.groups[departure.slot];
+        let held = &mut replicas[departure.slot];
         match held.life.moves() {
             None if matches!(held.life, Life::Stranded(_)) => return,
-            None | Some(MoveStep::Copying) => return self.give_up_move(host, group, Unavailable::WalFailed.into()),
+            None | Some(MoveStep::Copying) => {
+                return self.give_up_move(cx, replicas, links, group, Unavailable::WalFailed.into());
+            }
             Some(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving) => {}
         }
         let (reply, mails) = (departure.reply.take(), std::mem::take(&mut departure.mails));
         let (slot, life) = (departure.slot, Life::Stranded(departure.to));
         tracing::error!(%group, why = life.failure().as_deref(), "the group is stopped until the node restarts");
-        host.stop(slot, life, Unknown::GroupFailed);
+        replicas.stop(cx, links, slot, life, Unknown::GroupFailed);
+        self.moves.next.push_back(Next::Stranded(group));
         if let Some(reply) = reply {
-            host.cx.answer(Answer::MoveGroup(reply, Err(Unavailable::WalFailed.into())));
+            cx.answer(Answer::MoveGroup(reply, Err(Unavailable::WalFailed.into())));
         }
-        mails.into_iter().for_each(|(_, mail)| host.refuse_mail(mail, Unavailable::GroupFailed));
+        mails.into_iter().for_each(|(_, mail)| refuse_mail(cx, mail, Unavailable::GroupFailed));
     }
 
     /// Called when the moved-out record is durable, which allows the replica to be handed over.
-    pub(in crate::core) fn moved_out(&mut self, host: &mut Host, group: GroupId) {
+    pub(in crate::core) fn moved_out(&mut self, replicas: &Groups, group: GroupId) {
         // If the destination core was lost meanwhile, the group stays stopped.
-        let (moves, groups) = (&mut self.moves, &host.groups);
-        let leaves = |departure: &Departure| groups[departure.slot].life.moves() == Some(MoveStep::Leaving);
+        let moves = &mut self.moves;
+        let leaves = |departure: &Departure| replicas[departure.slot].life.moves() == Some(MoveStep::Leaving);
         if !moves.departures.get(&group).is_some_and(leaves) {
             return;
         }
@@ -461,52 +511,58 @@ impl Lifecycle {
     }
 
     /// A message or request for another core was not delivered.
-    pub(in crate::core) fn handle_undelivered(&mut self, host: &mut Host, _core: CoreId, mail: Mail, why: Unavailable) {
-        let Mail::Core(CoreMessage { id, body, .. }) = mail else { return host.refuse_mail(mail, why) };
+    pub(in crate::core) fn handle_undelivered(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        links: &Links,
+        _core: CoreId,
+        mail: Mail,
+        why: Unavailable,
+    ) {
+        let Mail::Core(CoreMessage { id, body, .. }) = mail else { return refuse_mail(cx, mail, why) };
         let leaves = self.departure(id).is_some();
         match body {
-            MoveMessage::Live(live) => host.end_live(*live, why),
+            MoveMessage::Live(live) => end_live(cx, *live, why),
             MoveMessage::Begin(..) | MoveMessage::Chunk(..) | MoveMessage::Entries(_, None) if leaves => {
-                self.give_up_move(host, id.group, why.into())
+                self.give_up_move(cx, replicas, links, id.group, why.into())
             }
-            MoveMessage::Entries(_, Some(_)) if leaves => self.strand(host, id.group),
+            MoveMessage::Entries(_, Some(_)) if leaves => self.strand(cx, replicas, links, id.group),
             MoveMessage::Ack | MoveMessage::Refused(_) | MoveMessage::MovedIn(_) | MoveMessage::Lost => {
-                self.lose_source(host, id)
+                self.lose_source(cx, id)
             }
             _ => {}
         }
     }
 }
 
-impl Host {
-    pub(super) fn refuse_mail(&mut self, mail: Mail, why: Unavailable) {
-        self.cx.outputs.extend(mail.refuse(why));
-    }
+pub(super) fn refuse_mail(cx: &mut Context, mail: Mail, why: Unavailable) {
+    cx.outputs.extend(mail.refuse(why));
+}
 
-    pub(in crate::core) fn send_to_core_of_node(&mut self, core: CoreId, id: MoveId, body: MoveMessage) {
-        self.cx.outputs.push_back(Output::ToCore { core, mail: Mail::Core(CoreMessage { id, body }) });
-    }
+pub(in crate::core) fn send_to_core_of_node(cx: &mut Context, core: CoreId, id: MoveId, body: MoveMessage) {
+    cx.outputs.push_back(Output::ToCore { core, mail: Mail::Core(CoreMessage { id, body }) });
+}
 
-    /// Whether all records of a paused group are durable, its engine is idle, and no action still waits for those records.
-    fn is_drained(&self, slot: Slot) -> bool {
-        let held = &self.groups[slot];
-        held.last_batch <= self.log.wal.released()
-            && held.engine.as_ref().is_none_or(|engine| engine.is_idle())
-            && !self.log.durable.holds(slot)
-    }
+/// Whether all records of a paused group are durable, its engine is idle, and no action still waits for those records.
+fn is_drained(replicas: &Groups, log: &Log, slot: Slot) -> bool {
+    let held = &replicas[slot];
+    held.last_batch <= log.wal.released()
+        && held.engine.as_ref().is_none_or(|engine| engine.is_idle())
+        && !log.durable.holds(slot)
+}
 
-    /// Announces the groups that are here although their ids map to another core, and those that were removed here.
-    pub(in crate::core) fn announce_moved_groups(&mut self) {
-        let (core, cores) = (self.cx.config.core, self.cx.config.cores);
-        let all = self.groups.index.keys().copied().chain(self.log.wal.removed());
-        let elsewhere = all.filter(|group| core_of(*group, cores) != core);
-        self.cx.outputs.extend(elsewhere.map(Output::Placed));
-    }
+/// Announces the groups that are here although their ids map to another core, and those that were removed here.
+pub(in crate::core) fn announce_moved_groups(cx: &mut Context, replicas: &Groups, wal: &Wal) {
+    let (core, cores) = (cx.config.core, cx.config.cores);
+    let all = replicas.index.keys().copied().chain(wal.removed());
+    let elsewhere = all.filter(|group| core_of(*group, cores) != core);
+    cx.outputs.extend(elsewhere.map(Output::Placed));
+}
 
-    /// Fails the pending requests of a replica whose destination core is gone.
-    pub(super) fn end_live(&mut self, mut live: Live, why: Unavailable) {
-        live.held.give_up(Unknown::Stopped, &mut self.cx.outputs);
-        live.mails.into_iter().for_each(|mail| self.refuse_mail(mail, why));
-        self.cx.answer(Answer::MoveGroup(live.reply, Err(why.into())));
-    }
+/// Fails the pending requests of a replica whose destination core is gone.
+pub(super) fn end_live(cx: &mut Context, mut live: Live, why: Unavailable) {
+    live.held.give_up(Unknown::Stopped, &mut cx.outputs);
+    live.mails.into_iter().for_each(|mail| refuse_mail(cx, mail, why));
+    cx.answer(Answer::MoveGroup(live.reply, Err(why.into())));
 }

@@ -3,7 +3,7 @@
 //! A call that blocks cannot be cancelled, so only the wait ends. Time in the queue of the apply threads does not count
 //! while other engines of the node are still being opened or destroyed, because a large batch is slow but not stuck.
 
-use crate::core::host::Host;
+use crate::core::context::Context;
 use crate::core::jobs::OpeningId;
 use crate::core::machine::engine::EngineCell;
 use crate::engine::ApplyThreads;
@@ -64,12 +64,12 @@ impl EngineWaits {
     }
 
     /// Returns the waits that have lasted too long. A wait that the caller does not end expires again after the same time.
-    pub(super) fn expired(&mut self, host: &Host) -> Vec<OpeningId> {
+    pub(super) fn expired(&mut self, cx: &Context) -> Vec<OpeningId> {
         if self.waits.is_empty() {
             return Vec::new();
         }
-        let (now, timeout) = (host.cx.now, host.stall_timeout().max(host.cx.config.proposal_timeout.saturating_mul(2)));
-        let completed = host.cx.machines.apply_threads().map_or(0, ApplyThreads::lifecycle_jobs);
+        let (now, timeout) = (cx.now, cx.stall_timeout().max(cx.config.proposal_timeout.saturating_mul(2)));
+        let completed = cx.machines.apply_threads().map_or(0, ApplyThreads::lifecycle_jobs);
         if completed != self.progress.0 {
             self.progress = (completed, now);
         }

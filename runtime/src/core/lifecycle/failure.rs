@@ -6,16 +6,14 @@
 //! machine. It waits until all records of the replica are durable, so that messages still in flight to peers remain true.
 
 use super::Lifecycle;
-use crate::core::group::FailingEntry;
-use crate::core::group::life::Life;
-use crate::core::group::replica::Replica;
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::log::Log;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::Waiting;
-use crate::core::machine::MachineFailed;
 use crate::event::Event;
-use crate::mail::{Answer, Reply, RestartError, Unavailable, Unknown};
+use crate::mail::{Answer, Reply, RestartError, Unavailable};
 use raftyard_raft::GroupId;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
@@ -35,20 +33,26 @@ pub(super) struct Failures {
 }
 
 impl Lifecycle {
-    pub(in crate::core) fn handle_restart(&mut self, host: &mut Host, group: GroupId, reply: RestartReply) {
-        let slot = match self.restartable(host, group) {
+    pub(in crate::core) fn handle_restart(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Groups,
+        group: GroupId,
+        reply: RestartReply,
+    ) {
+        let slot = match self.restartable(cx, replicas, group) {
             Ok(slot) => slot,
-            Err(error) => return host.cx.answer(Answer::Restart(reply, Err(error))),
+            Err(error) => return cx.answer(Answer::Restart(reply, Err(error))),
         };
         if self.failures.restarting.insert(slot, Some(reply)).is_none() {
             self.failures.due.push_back(slot);
         }
     }
 
-    fn restartable(&self, host: &Host, group: GroupId) -> Result<Slot, RestartError> {
-        host.cx.check_running()?;
-        let slot = *host.groups.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
-        if host.groups[slot].runs() {
+    fn restartable(&self, cx: &Context, replicas: &Groups, group: GroupId) -> Result<Slot, RestartError> {
+        cx.check_running()?;
+        let slot = *replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+        if replicas[slot].runs() {
             return Err(RestartError::NotFailed);
         }
         if self.moves.holds(group) {
@@ -64,20 +68,20 @@ impl Lifecycle {
     }
 
     /// Starts pending restarts until the batch is full.
-    pub(in crate::core) fn record_restarts(&mut self, host: &mut Host) {
-        while host.log.wal.has_room_for(0)
+    pub(in crate::core) fn record_restarts(&mut self, replicas: &Groups, log: &mut Log) {
+        while log.wal.has_room_for(0)
             && let Some(slot) = self.failures.due.pop_front()
         {
-            let raft = &host.groups[slot].raft;
+            let raft = &replicas[slot].raft;
             let (group, replica) = (raft.group(), raft.replica());
             // A snapshot that was being recorded will not be completed.
-            host.log.wal.abandon_snapshot(group);
+            log.wal.abandon_snapshot(group);
             let (seq, recovered) = match self.failures.lost.remove(&slot) {
-                Some(Loss::From(first)) => host.log.wal.record_loss(group, replica, first),
-                Some(Loss::Everything) => host.log.wal.record_amnesia(group, replica),
-                None => host.log.wal.record_as_is(group, replica),
+                Some(Loss::From(first)) => log.wal.record_loss(group, replica, first),
+                Some(Loss::Everything) => log.wal.record_amnesia(group, replica),
+                None => log.wal.record_as_is(group, replica),
             };
-            host.log.durable.push(seq, Waiting::Reopening(slot, Box::new(recovered)));
+            log.durable.push(seq, Waiting::Reopening(slot, Box::new(recovered)));
         }
     }
 
@@ -96,41 +100,47 @@ impl Lifecycle {
     }
 
     /// Fails the caller of a restart that takes too long. The restart itself continues.
-    pub(super) fn release_restart_caller(&mut self, host: &mut Host, slot: Slot) {
+    pub(super) fn release_restart_caller(&mut self, cx: &mut Context, slot: Slot) {
         if let Some(reply) = self.failures.restarting.get_mut(&slot).and_then(Option::take) {
-            host.cx.answer(Answer::Restart(reply, Err(RestartError::NotOpened)));
+            cx.answer(Answer::Restart(reply, Err(RestartError::NotOpened)));
         }
     }
 
     /// Completes a restart and responds to its caller, if there is one.
-    pub(in crate::core) fn finish_restart(&mut self, host: &mut Host, slot: Slot, result: Result<(), RestartError>) {
+    pub(in crate::core) fn finish_restart(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Groups,
+        slot: Slot,
+        result: Result<(), RestartError>,
+    ) {
         match result {
             Ok(()) => {
-                let group = host.groups[slot].raft.group();
-                host.cx.report(Event::GroupRestarted { group });
+                let group = replicas[slot].raft.group();
+                cx.report(Event::GroupRestarted { group });
             }
             // The replica remains failed, but now for a different reason.
             Err(RestartError::NotOpened) => {
-                if self.failed.since(host.groups[slot].raft.group()).is_none() {
-                    self.watch_failed(host, slot);
+                if self.failed.since(replicas[slot].raft.group()).is_none() {
+                    self.watch_failed(cx, replicas, slot);
                 }
-                host.report_failure(slot);
+                replicas.report_failure(cx, slot);
             }
             Err(_) => {}
         }
         if let Some(Some(reply)) = self.failures.restarting.remove(&slot) {
-            host.cx.answer(Answer::Restart(reply, result));
+            cx.answer(Answer::Restart(reply, result));
         }
     }
 
     /// Forgets the failure of a replica that is removed, replaced, or leaves this core.
-    pub(in crate::core) fn forget_failure(&mut self, host: &mut Host, slot: Slot) {
-        let group = host.groups[slot].raft.group();
-        host.groups.failing.remove(&group);
+    pub(in crate::core) fn forget_failure(&mut self, cx: &mut Context, replicas: &mut Groups, slot: Slot) {
+        let group = replicas[slot].raft.group();
+        replicas.failing.remove(&group);
         self.failures.lost.remove(&slot);
         self.refills.remove(&slot);
         self.failures.due.retain(|due| *due != slot);
-        self.finish_restart(host, slot, Err(Unavailable::NoSuchGroup.into()));
+        self.finish_restart(cx, replicas, slot, Err(Unavailable::NoSuchGroup.into()));
     }
 
     /// Takes the loss that was noted while a group was stopped.
@@ -139,45 +149,22 @@ impl Lifecycle {
     }
 
     /// Rejects all pending restarts, because the core is stopping or its log failed.
-    pub(in crate::core) fn give_up_restarts(&mut self, host: &mut Host, why: Unavailable) {
+    pub(in crate::core) fn give_up_restarts(&mut self, cx: &mut Context, why: Unavailable) {
         self.failures.due.clear();
         self.refills.clear();
         for reply in std::mem::take(&mut self.failures.restarting).into_values().flatten() {
-            host.cx.answer(Answer::Restart(reply, Err(why.into())));
+            cx.answer(Answer::Restart(reply, Err(why.into())));
         }
-    }
-}
-
-impl Host {
-    /// Stops a replica whose state machine failed, and returns whether it was running. The other components of the core drop
-    /// their state for it in [`Core::clean_up_failed`](crate::core::Core::clean_up_failed).
-    pub(in crate::core) fn fail_replica(&mut self, slot: Slot, failed: MachineFailed) -> bool {
-        let held = &mut self.groups[slot];
-        if !held.runs() {
-            return false;
-        }
-        let (group, index) = (held.raft.group(), failed.at.unwrap_or(held.raft.applied()));
-        let before = self.groups.failing.get(&group).filter(|entry| entry.index == index);
-        let times = before.map_or(0, |entry| entry.times) + 1;
-        self.groups.failing.insert(group, FailingEntry { index, times, witnesses: 0 });
-        tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
-        self.groups[slot].notify_fatal(&failed.reason, &self.cx.jobs);
-        self.stop(slot, Life::Failed(failed.reason), Unknown::GroupFailed);
-        // Transfer leadership immediately to the most up-to-date voter. If that fails, the others elect a leader after an
-        // election timeout.
-        let keeps_up = |replica| self.watch.lagging_peer(slot, replica).is_none();
-        let Replica { raft, identity, .. } = &mut self.groups[slot];
-        if let Some(outgoing) = raft.resign_preferring(self.cx.now, keeps_up) {
-            self.links.send(outgoing.node, *identity, &outgoing.message);
-        }
-        self.groups.failed.push(slot);
-        true
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::group::life::Life;
+    use crate::core::machine::MachineFailed;
+    use crate::core::operations::failure::fail_replica;
+    use crate::core::status::status_of;
     use crate::core::testing::TestHost;
     use raftyard_raft::LogIndex;
 
@@ -185,15 +172,21 @@ mod tests {
 
     fn restart(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Waits {
         let (reply, answer) = oneshot::channel();
-        lifecycle.handle_restart(host, GroupId(1), reply);
+        lifecycle.handle_restart(&mut host.parts.cx, &host.parts.replicas, GroupId(1), reply);
         host.deliver();
         answer
     }
 
     fn fail(host: &mut TestHost, at: u64) -> u32 {
-        host.groups[0].life = Life::Running;
-        host.fail_replica(0, MachineFailed { reason: "it can't".to_owned(), at: Some(LogIndex(at)) });
-        host.status_of(0).failure.expect("it failed").times
+        host.replicas[0].life = Life::Running;
+        fail_replica(
+            &mut host.parts.cx,
+            &mut host.parts.replicas,
+            &mut host.parts.links,
+            0,
+            MachineFailed { reason: "it can't".to_owned(), at: Some(LogIndex(at)) },
+        );
+        status_of(&host.parts.cx, &host.parts.replicas, &host.parts.links, 0).failure.expect("it failed").times
     }
 
     #[test]
@@ -211,7 +204,7 @@ mod tests {
         fail(&mut host, 1);
         let first = restart(&mut lifecycle, &mut host);
         assert_eq!(restart(&mut lifecycle, &mut host).try_recv(), Ok(Err(RestartError::InProgress)));
-        lifecycle.finish_restart(&mut host, 0, Ok(()));
+        lifecycle.finish_restart(&mut host.parts.cx, &host.parts.replicas, 0, Ok(()));
         host.deliver();
         assert_eq!(first.try_recv(), Ok(Ok(())));
     }
@@ -223,7 +216,7 @@ mod tests {
         fail(&mut host, 1);
         lifecycle.note_loss(0, Loss::From(LogIndex(1)));
         restart(&mut lifecycle, &mut host);
-        lifecycle.record_restarts(&mut host);
+        lifecycle.record_restarts(&host.parts.replicas, &mut host.parts.log);
         let released = host.log.wal.released();
         assert!(host.log.durable.pop_released(released).is_none());
         host.write();
@@ -239,10 +232,10 @@ mod tests {
         host.lead_group(1, &[1], &[]);
         fail(&mut host, 1);
         let answer = restart(&mut lifecycle, &mut host);
-        lifecycle.forget_failure(&mut host, 0);
+        lifecycle.forget_failure(&mut host.parts.cx, &mut host.parts.replicas, 0);
         host.deliver();
         assert_eq!(answer.try_recv(), Ok(Err(RestartError::Unavailable(Unavailable::NoSuchGroup))));
-        lifecycle.record_restarts(&mut host);
+        lifecycle.record_restarts(&host.parts.replicas, &mut host.parts.log);
         assert!(host.log.durable.is_empty(), "the group is not reopened");
     }
 }

@@ -1,9 +1,9 @@
 //! Creation, failure, restart, move, replacement and removal of the groups of a core.
 
 mod arrival;
-mod creation;
+pub(super) mod creation;
 pub(super) mod departure;
-pub(super) mod engine_waits;
+mod engine_waits;
 mod failure;
 mod former_members;
 pub(super) mod opening;
@@ -12,9 +12,13 @@ mod refill;
 mod replacement;
 pub(super) mod restoring;
 
+use crate::core::context::Context;
 use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::log::Log;
 use crate::core::log::durable::{Creation, Waiting};
+use crate::core::transport::Links;
 use crate::mail::{RemoveError, Reply};
 use creation::BulkCreation;
 use departure::Moves;
@@ -50,6 +54,14 @@ pub(super) struct Lifecycle {
     /// Whether this node may have lost replicas without any record of them. If so, it rejects replicas that a caller asks it to
     /// create. It only joins groups in which it is already a member, under new replica ids.
     may_have_lost_replicas: bool,
+}
+
+/// The state that creations, restarts and moves borrow. They write to the log, but cannot send to other nodes.
+pub(super) struct LifecycleView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) log: &'a mut Log,
+    pub(super) links: &'a Links,
 }
 
 impl Lifecycle {

@@ -3,18 +3,19 @@
 
 use super::Lifecycle;
 use super::creation::Wanted;
-use super::engine_waits::EngineWaits;
+use super::engine_waits::{EngineWaits, JobProgress};
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::life::Life;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::core::jobs::{Lane, OpeningId, Outcome};
 use crate::core::log::durable::Requester;
-use crate::core::machine::Machine;
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::open_machine_with;
+use crate::core::machine::{Contained, Machine, contain};
 use crate::mail::{Answer, CreateGroupError, RemoveError, Reply, Unavailable};
 use raftyard_raft::{GroupId, ReplicaId};
-use raftyard_storage::wal::RecoveredGroup;
+use raftyard_storage::wal::{RecoveredGroup, Wal};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -60,7 +61,7 @@ impl Lifecycle {
     /// Starts a job that opens the group's engine, with the snapshot from the log if there is one.
     pub(in crate::core) fn open_engine(
         &mut self,
-        host: &Host,
+        cx: &Context,
         purpose: Purpose,
         cell: EngineCell,
         group: RecoveredGroup,
@@ -71,10 +72,10 @@ impl Lifecycle {
             self.creating.insert(group.group);
         }
         let id = self.openings.next_id();
-        let progress = self.openings.waits.begin(id, cell.clone(), host.cx.now);
+        let progress = self.openings.waits.begin(id, cell.clone(), cx.now);
         self.openings.under_way.insert(id, (group.group, purpose));
-        let (machines, group) = (Arc::clone(&host.cx.machines), Box::new(group));
-        host.cx.jobs.give(Lane::of(group.group), move || {
+        let (machines, group) = (Arc::clone(&cx.machines), Box::new(group));
+        cx.jobs.give(Lane::of(group.group), move || {
             progress.track(&*machines, || {
                 let machine = Machine::open(&*machines, group.group, cell).map_err(|failed| failed.reason);
                 let opened = machine.and_then(|machine| {
@@ -99,16 +100,18 @@ impl Lifecycle {
     /// opening started.
     pub(in crate::core) fn takes_place(
         &self,
-        host: &Host,
+        cx: &Context,
+        replicas: &Groups,
+        wal: &Wal,
         group: GroupId,
         slot: Option<Slot>,
         replica: ReplicaId,
     ) -> bool {
         match slot {
-            None => self.lacks(host, group, None, replica),
+            None => self.lacks(cx, replicas, wal, group, None, replica),
             Some(slot) => {
-                let held = &host.groups[slot];
-                host.groups.index.get(&group) == Some(&slot)
+                let held = &replicas[slot];
+                replicas.index.get(&group) == Some(&slot)
                     && matches!(held.life, Life::Reopening)
                     && held.raft.replica() < replica
             }
@@ -121,11 +124,11 @@ impl Lifecycle {
     }
 
     /// Starts a job in which the engine of a removed group deletes its data. The removal is recorded afterwards.
-    pub(in crate::core) fn destroy_engine(&mut self, host: &mut Host, slot: Slot, reply: RemoveReply) {
-        let cell = host.groups[slot].engine.as_ref().expect("the caller has checked for an engine").cell.clone();
+    pub(in crate::core) fn destroy_engine(&mut self, cx: &Context, replicas: &Groups, slot: Slot, reply: RemoveReply) {
+        let cell = replicas[slot].engine.as_ref().expect("the caller has checked for an engine").cell.clone();
         let id = self.openings.next_id();
         self.openings.destroying.insert(id, (slot, Some(reply)));
-        host.destroy_engine(id, slot, cell.clone(), self.openings.waits.begin(id, cell, host.cx.now));
+        start_destroy_job(cx, replicas, id, slot, cell.clone(), self.openings.waits.begin(id, cell, cx.now));
     }
 
     pub(in crate::core) fn engine_destroyed(&mut self, id: OpeningId, slot: Slot) {
@@ -137,17 +140,17 @@ impl Lifecycle {
 
     /// Fails the requests that have waited too long for an engine. A creation is abandoned. A restart or a removal continues
     /// when the engine responds.
-    pub(in crate::core) fn expire_engine_waits(&mut self, host: &mut Host) {
-        for id in self.openings.waits.expired(host) {
+    pub(in crate::core) fn expire_engine_waits(&mut self, cx: &mut Context, replicas: &Groups) {
+        for id in self.openings.waits.expired(cx) {
             if let Some((slot, reply)) = self.openings.destroying.get_mut(&id) {
-                let group = host.groups[*slot].raft.group();
+                let group = replicas[*slot].raft.group();
                 tracing::warn!(
                     %group,
                     "the removal of the group is delayed, because the engine has not deleted its data yet; the removal \
                      continues when the engine responds"
                 );
                 let error = RemoveError::Unavailable(Unavailable::GroupFailed);
-                host.cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(error))));
+                cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(error))));
                 self.openings.waits.end(id);
             }
             let Some((group, purpose)) = self.openings.under_way.get(&id) else { continue };
@@ -158,35 +161,58 @@ impl Lifecycle {
             );
             match *purpose {
                 Purpose::Reopen(slot) | Purpose::Replace(Some(slot), _) => {
-                    if host.groups.index.get(&group) == Some(&slot) {
-                        self.release_restart_caller(host, slot);
+                    if replicas.index.get(&group) == Some(&slot) {
+                        self.release_restart_caller(cx, slot);
                     }
                 }
-                Purpose::Create(..) | Purpose::Replace(None, _) => self.abandon_opening(host, id, group),
+                Purpose::Create(..) | Purpose::Replace(None, _) => self.abandon_opening(cx, id, group),
             }
         }
     }
 
-    fn abandon_opening(&mut self, host: &mut Host, id: OpeningId, group: GroupId) {
+    fn abandon_opening(&mut self, cx: &mut Context, id: OpeningId, group: GroupId) {
         // The engine must be closed before a repeated request opens another one on the same files.
         if let Some(cell) = self.openings.waits.end(id) {
-            host.close(group, cell);
+            cx.jobs.close_engine(group, cell);
         }
         if let Some(Purpose::Create(_, requester)) = self.end_opening(id) {
-            self.answer_creation(host, requester, group, Err(CreateGroupError::Overloaded));
+            self.answer_creation(cx, requester, group, Err(CreateGroupError::Overloaded));
         }
     }
 
     /// Fails all pending creations and removals that wait for an engine. The log has failed, so they can no longer be recorded.
-    pub(in crate::core) fn fail_openings(&mut self, host: &mut Host) {
+    pub(in crate::core) fn fail_openings(&mut self, cx: &mut Context) {
         self.openings.waits = EngineWaits::default();
         for (group, purpose) in std::mem::take(&mut self.openings.under_way).into_values() {
             if let Purpose::Create(_, requester) = purpose {
-                self.answer_creation(host, requester, group, Err(CreateGroupError::WalFailed));
+                self.answer_creation(cx, requester, group, Err(CreateGroupError::WalFailed));
             }
         }
         for reply in std::mem::take(&mut self.openings.destroying).into_values().filter_map(|(_, reply)| reply) {
-            host.cx.answer(Answer::RemoveGroup(reply, Err(Unavailable::WalFailed.into())));
+            cx.answer(Answer::RemoveGroup(reply, Err(Unavailable::WalFailed.into())));
         }
     }
+}
+
+/// Starts a job in which an engine deletes its data. If the engine has failed, the job opens another instance for the
+/// deletion.
+fn start_destroy_job(
+    cx: &Context,
+    replicas: &Groups,
+    id: OpeningId,
+    slot: Slot,
+    cell: EngineCell,
+    progress: JobProgress,
+) {
+    let (group, machines) = (replicas[slot].raft.group(), Arc::clone(&cx.machines));
+    cx.jobs.give(Lane::of(group), move || {
+        progress.track(&*machines, || {
+            let opened =
+                if cell.open().is_some() { Ok(()) } else { Machine::open(&*machines, group, cell.clone()).map(drop) };
+            let engine = cell.open().take();
+            let result =
+                opened.and_then(|()| engine.map_or(Ok(()), |engine| contain(|| Contained::release(engine).destroy())));
+            Outcome::Destroyed { id, slot, result }
+        })
+    });
 }

@@ -23,15 +23,18 @@
 //! `replacement` implements the leader's side.
 
 use super::Lifecycle;
-use crate::core::context::Phase;
-use crate::core::host::Host;
+use crate::core::context::{Context, Phase};
+use crate::core::group::Groups;
 use crate::core::ids::{CoreId, Slot};
+use crate::core::operations::identity::identity_payload;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
+use crate::core::transport::Links;
 use crate::mail::Mail;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, GroupId, Instant, NodeId, ReplicaId};
+use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -70,81 +73,105 @@ impl Lifecycle {
     /// response is for an earlier request, or if no replacement is needed or possible now.
     pub(in crate::core) fn next_replica(
         &self,
-        host: &Host,
+        cx: &Context,
+        replicas: &Groups,
+        wal: &Wal,
         answer: &ReplacementAnswer,
     ) -> Option<(Option<Slot>, ReplicaId)> {
         let ReplacementAnswer { group, token, highest } = *answer;
         let requested = self.recreation.requests.get(&group).is_some_and(|request| request.token == token);
-        let room = self.creations.len() < host.cx.config.creations_max && !host.log.wal.is_full();
-        if !requested || !room || host.cx.phase != Phase::Running {
+        let room = self.creations.len() < cx.config.creations_max && !wal.is_full();
+        if !requested || !room || cx.phase != Phase::Running {
             return None;
         }
-        let slot = host.groups.index.get(&group).copied();
+        let slot = replicas.index.get(&group).copied();
         // The lost replica may have been new, so that its group never knew its id.
-        let here = slot.map(|slot| &host.groups[slot].raft).filter(|raft| raft.limit() == DiskLoss::Amnesia);
+        let here = slot.map(|slot| &replicas[slot].raft).filter(|raft| raft.limit() == DiskLoss::Amnesia);
         let here = here.filter(|_| !planted(Bug::SameReplacement)).map(|raft| raft.replica());
         let highest = highest.max(here.unwrap_or_default());
         if highest.0 == u64::MAX {
             return None;
         }
         let replica = ReplicaId(highest.0 + 1);
-        self.lacks(host, group, slot, replica).then_some((slot, replica))
+        self.lacks(cx, replicas, wal, group, slot, replica).then_some((slot, replica))
     }
 
     /// Whether this node needs a new replica of a group. If `slot` is given, the new replica would replace the replica there.
-    pub(in crate::core) fn lacks(&self, host: &Host, group: GroupId, slot: Option<Slot>, replica: ReplicaId) -> bool {
-        if host.groups.index.get(&group).copied() != slot {
+    pub(super) fn lacks(
+        &self,
+        cx: &Context,
+        replicas: &Groups,
+        wal: &Wal,
+        group: GroupId,
+        slot: Option<Slot>,
+        replica: ReplicaId,
+    ) -> bool {
+        if replicas.index.get(&group).copied() != slot {
             return false;
         }
         match slot {
-            Some(slot) => host.unplaced_replica(slot).is_some() && host.groups[slot].raft.replica() < replica,
-            None => !self.creating.contains(&group) && host.log.wal.may_create(group, replica),
+            Some(slot) => unplaced_replica(cx, replicas, slot).is_some() && replicas[slot].raft.replica() < replica,
+            None => !self.creating.contains(&group) && wal.may_create(group, replica),
         }
     }
 
     /// Starts a request if the replica in `slot` is lost, or is new and not yet a member.
-    pub(in crate::core) fn check_membership(&mut self, host: &mut Host, slot: Slot) {
-        if host.unplaced_replica(slot).is_some() {
-            self.begin_request(host, host.groups[slot].raft.group());
+    pub(in crate::core) fn check_membership(&mut self, cx: &Context, replicas: &Groups, slot: Slot) {
+        if unplaced_replica(cx, replicas, slot).is_some() {
+            self.begin_request(cx, replicas[slot].raft.group());
         }
     }
 
     /// Handles a peer's message to a replica that does not exist here. This node may have lost that replica. A replica that was
     /// removed is different, because the log has a record of it.
-    pub(in crate::core) fn handle_missing_replica(&mut self, host: &mut Host, group: GroupId, replica: ReplicaId) {
+    pub(in crate::core) fn handle_missing_replica(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Groups,
+        wal: &Wal,
+        group: GroupId,
+        replica: ReplicaId,
+    ) {
         // A message for replica 0 means that this node is not a member.
         if !self.may_have_lost_replicas || replica == ReplicaId(0) {
             return;
         }
-        if let Some(wal) = host.log.wal.moved_to(group) {
+        if let Some(wal) = wal.moved_to(group) {
             // The replica belongs on the core to which its group moved. If that core has lost all record of it, that core
             // redirects peers to this core.
             let mail = Mail::Missed { group, replica };
-            host.cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail });
-        } else if core_of(group, host.cx.config.cores) == host.cx.config.core {
-            self.seek_missing_replica(host, group, replica);
+            cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail });
+        } else if core_of(group, cx.config.cores) == cx.config.core {
+            self.seek_missing_replica(cx, replicas, wal, group, replica);
         }
     }
 
     /// Starts a request for a lost replica, on the core where that replica belongs.
-    pub(in crate::core) fn seek_missing_replica(&mut self, host: &mut Host, group: GroupId, replica: ReplicaId) {
+    pub(in crate::core) fn seek_missing_replica(
+        &mut self,
+        cx: &Context,
+        replicas: &Groups,
+        wal: &Wal,
+        group: GroupId,
+        replica: ReplicaId,
+    ) {
         // `may_create` is also false for a replica that exists here.
-        let known = self.creating.contains(&group) || !host.log.wal.may_create(group, replica);
-        let full = self.recreation.requests.len() >= host.groups.count() as usize + SOUGHT_MAX;
+        let known = self.creating.contains(&group) || !wal.may_create(group, replica);
+        let full = self.recreation.requests.len() >= replicas.count() as usize + SOUGHT_MAX;
         if self.may_have_lost_replicas && !known && !full {
-            self.begin_request(host, group);
+            self.begin_request(cx, group);
         }
     }
 
-    fn begin_request(&mut self, host: &mut Host, group: GroupId) {
+    fn begin_request(&mut self, cx: &Context, group: GroupId) {
         let recreation = &mut self.recreation;
         if !recreation.requests.contains_key(&group) {
             recreation.tokens += 1;
             // The token is unique across all cores and all restarts of this node.
-            let number = recreation.tokens * u64::from(host.cx.config.cores) + u64::from(host.cx.config.core.0);
-            let token = host.cx.config.boot.wrapping_add(number);
-            recreation.requests.insert(group, Request { token, attempts: 0, due: host.cx.now });
-            recreation.due.push(Reverse((host.cx.now, group)));
+            let number = recreation.tokens * u64::from(cx.config.cores) + u64::from(cx.config.core.0);
+            let token = cx.config.boot.wrapping_add(number);
+            recreation.requests.insert(group, Request { token, attempts: 0, due: cx.now });
+            recreation.due.push(Reverse((cx.now, group)));
         }
     }
 
@@ -159,7 +186,13 @@ impl Lifecycle {
     }
 
     /// Sends the requests that are due, up to a limit per heartbeat.
-    pub(in crate::core) fn request_replacements(&mut self, host: &mut Host, now: Instant) {
+    pub(in crate::core) fn request_replacements(
+        &mut self,
+        cx: &Context,
+        replicas: &Groups,
+        links: &mut Links,
+        now: Instant,
+    ) {
         for _ in 0..REQUESTS_MAX {
             let Some(Reverse((at, group))) = self.recreation.due.peek().copied().filter(|due| due.0.0 <= now) else {
                 return;
@@ -167,9 +200,9 @@ impl Lifecycle {
             self.recreation.due.pop();
             let request = self.recreation.requests.get(&group).copied().filter(|request| request.due == at);
             let Some(mut request) = request else { continue };
-            let slot = host.groups.index.get(&group).copied();
+            let slot = replicas.index.get(&group).copied();
             let newcomer = match slot {
-                Some(slot) => host.unplaced_replica(slot),
+                Some(slot) => unplaced_replica(cx, replicas, slot),
                 None => (request.attempts < SOUGHT_ATTEMPTS_MAX).then_some(ReplicaId(0)),
             };
             let Some(newcomer) = newcomer else {
@@ -177,51 +210,49 @@ impl Lifecycle {
                 continue;
             };
             let body = ReplacementRequest { group, token: request.token, newcomer }.encode();
-            let identity = host.identity_payload(group);
-            for node in host.request_targets(slot, request.attempts) {
-                host.links.send_with_payload(node, group, FrameKind::ReplacementRequest, &identity, &body);
+            let identity = identity_payload(replicas, links, group);
+            for node in request_targets(cx, replicas, links, slot, request.attempts) {
+                links.send_with_payload(node, group, FrameKind::ReplacementRequest, &identity, &body);
             }
             request.attempts += 1;
-            request.due = now.after(host.cx.config.heartbeat_interval * (1 << request.attempts.min(BACKOFF_MAX)));
+            request.due = now.after(cx.config.heartbeat_interval * (1 << request.attempts.min(BACKOFF_MAX)));
             self.recreation.due.push(Reverse((request.due, group)));
             self.recreation.requests.insert(group, request);
         }
     }
 }
 
-impl Host {
-    /// The id of the replica in `slot` if it still has to become a member. Zero if its replacement has yet to be created, and
-    /// `None` if nothing is needed.
-    pub(super) fn unplaced_replica(&self, slot: Slot) -> Option<ReplicaId> {
-        let held = &self.groups[slot];
-        let raft = &held.raft;
-        if !held.runs() {
-            None
-        } else if raft.limit() == DiskLoss::Amnesia {
-            Some(ReplicaId(0))
-        } else if held.imports && raft.configuration().is_empty() {
-            // The replica is an initial member of a new, imported group. Any leader that added it would be leading an older
-            // group.
-            None
-        } else {
-            // A replica that joined may know no committed configuration, or one that still contains its predecessor. The change
-            // that adds the replica may have been overwritten by another leader.
-            let committed = raft.committed_configuration().0;
-            let before = committed.member_on(self.cx.config.node).is_some_and(|member| member.replica < raft.replica());
-            // The state machine may have kept a configuration from before this node became a member.
-            let early = raft.replica() > committed.highest_replica();
-            (committed.is_empty() || before || early).then(|| raft.replica())
-        }
+/// The id of the replica in `slot` if it still has to become a member. Zero if its replacement has yet to be created, and
+/// `None` if nothing is needed.
+pub(super) fn unplaced_replica(cx: &Context, replicas: &Groups, slot: Slot) -> Option<ReplicaId> {
+    let held = &replicas[slot];
+    let raft = &held.raft;
+    if !held.runs() {
+        None
+    } else if raft.limit() == DiskLoss::Amnesia {
+        Some(ReplicaId(0))
+    } else if held.imports && raft.configuration().is_empty() {
+        // The replica is an initial member of a new, imported group. Any leader that added it would be leading an older
+        // group.
+        None
+    } else {
+        // A replica that joined may know no committed configuration, or one that still contains its predecessor. The change
+        // that adds the replica may have been overwritten by another leader.
+        let committed = raft.committed_configuration().0;
+        let before = committed.member_on(cx.config.node).is_some_and(|member| member.replica < raft.replica());
+        // The state machine may have kept a configuration from before this node became a member.
+        let early = raft.replica() > committed.highest_replica();
+        (committed.is_empty() || before || early).then(|| raft.replica())
     }
+}
 
-    fn request_targets(&self, slot: Option<Slot>, attempts: u32) -> Vec<NodeId> {
-        let members = slot.map(|slot| self.groups[slot].raft.configuration().members());
-        match members {
-            Some(members) if !members.is_empty() && attempts % ASK_ALL_EVERY != ASK_ALL_EVERY - 1 => {
-                members.iter().map(|member| member.node).filter(|node| *node != self.cx.config.node).collect()
-            }
-            _ => self.links.peers.keys().copied().collect(),
+fn request_targets(cx: &Context, replicas: &Groups, links: &Links, slot: Option<Slot>, attempts: u32) -> Vec<NodeId> {
+    let members = slot.map(|slot| replicas[slot].raft.configuration().members());
+    match members {
+        Some(members) if !members.is_empty() && attempts % ASK_ALL_EVERY != ASK_ALL_EVERY - 1 => {
+            members.iter().map(|member| member.node).filter(|node| *node != cx.config.node).collect()
         }
+        _ => links.peers.keys().copied().collect(),
     }
 }
 
@@ -239,13 +270,13 @@ mod tests {
         host.connect(2);
         host.connect(3);
         let mut lifecycle = Lifecycle::default();
-        lifecycle.check_membership(&mut host, 0);
+        lifecycle.check_membership(&host.parts.cx, &host.parts.replicas, 0);
         (lifecycle, host)
     }
 
     fn questions(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Vec<ReplacementRequest> {
         let now = host.cx.now;
-        lifecycle.request_replacements(host, now);
+        lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links, now);
         let read = |frame: SentFrame| ReplacementRequest::read(&frame.body).expect("the frame is well-formed");
         host.sent().into_iter().map(read).collect()
     }
@@ -270,9 +301,9 @@ mod tests {
     fn replica_with_a_configuration_older_than_itself_requests_membership() {
         let mut host = TestHost::with(|config| config.node = NodeId(9));
         let slot = host.add_group(1, &[2, 3], &[]);
-        assert_eq!(host.unplaced_replica(slot), Some(ReplicaId(9)));
+        assert_eq!(unplaced_replica(&host.parts.cx, &host.parts.replicas, slot), Some(ReplicaId(9)));
         let slot = host.add_group(2, &[2, 9, 10], &[]);
-        assert_eq!(host.unplaced_replica(slot), None);
+        assert_eq!(unplaced_replica(&host.parts.cx, &host.parts.replicas, slot), None);
     }
 
     #[test]
@@ -281,7 +312,9 @@ mod tests {
         let token = questions(&mut lifecycle, &mut host)[0].token;
         let next = |lifecycle: &Lifecycle, host: &TestHost, token, highest| {
             let answer = ReplacementAnswer { group: GroupId(1), token, highest: ReplicaId(highest) };
-            lifecycle.next_replica(host, &answer).map(|(slot, replica)| (slot, replica.0))
+            lifecycle
+                .next_replica(&host.parts.cx, &host.parts.replicas, &host.parts.log.wal, &answer)
+                .map(|(slot, replica)| (slot, replica.0))
         };
         assert_eq!(next(&lifecycle, &host, token, 7), Some((Some(0), 8)));
         assert_eq!(next(&lifecycle, &host, token + 1, 7), None);
@@ -297,7 +330,13 @@ mod tests {
             let mut host = TestHost::new();
             host.connect(2);
             let mut lifecycle = Lifecycle { may_have_lost_replicas, ..Lifecycle::default() };
-            lifecycle.handle_missing_replica(&mut host, GroupId(5), ReplicaId(1));
+            lifecycle.handle_missing_replica(
+                &mut host.parts.cx,
+                &host.parts.replicas,
+                &host.parts.log.wal,
+                GroupId(5),
+                ReplicaId(1),
+            );
             let asked = !questions(&mut lifecycle, &mut host).is_empty();
             assert_eq!(asked, may_have_lost_replicas);
         }

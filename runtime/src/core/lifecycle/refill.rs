@@ -8,10 +8,13 @@
 //! So the restart of a voter waits for evidence that the group can re-replicate it, and keeps the log otherwise.
 
 use super::Lifecycle;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::life::Life;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
+use crate::core::log::Log;
 use crate::core::log::disk::Loss;
+use crate::core::operations::removal::take_removal_of_failed;
 use crate::mail::RestartError;
 use raftyard_raft::{Body, Instant, LogIndex, Message};
 use std::collections::BTreeMap;
@@ -36,23 +39,37 @@ pub(super) struct Refill {
 
 impl Lifecycle {
     /// Discards the log of a replica whose state machine holds entries only up to `applied`, as soon as that is harmless.
-    pub(in crate::core) fn refill(&mut self, host: &mut Host, slot: Slot, applied: LogIndex) {
-        let (raft, now) = (&host.groups[slot].raft, host.cx.now);
+    pub(in crate::core) fn refill(
+        &mut self,
+        cx: &Context,
+        replicas: &Groups,
+        log: &mut Log,
+        slot: Slot,
+        applied: LogIndex,
+    ) {
+        let (raft, now) = (&replicas[slot].raft, cx.now);
         let votes =
             [raft.configuration(), raft.committed_configuration().0].map(|members| members.is_voter(raft.replica()));
         let is_needed = votes.contains(&true) && raft.last().index > LogIndex(0);
         // Without a failure, the core is reopening the replica because its log is not intact.
-        let failed_at = self.failed.since(raft.group()).filter(|_| matches!(host.groups[slot].life, Life::Failed(_)));
-        let Some(failed_at) = failed_at.filter(|_| is_needed) else { return host.discard_log(slot) };
-        let timeout = host.cx.settings.election_timeout_max;
+        let failed_at = self.failed.since(raft.group()).filter(|_| matches!(replicas[slot].life, Life::Failed(_)));
+        let Some(failed_at) = failed_at.filter(|_| is_needed) else { return discard_log(replicas, log, slot) };
+        let timeout = cx.settings.election_timeout_max;
         let (counts_from, expires) = (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
         self.refills.insert(slot, Refill { applied, counts_from, expires });
     }
 
     /// Handles a message for a replica that does not run.
     #[cold]
-    pub(in crate::core) fn take_message_for_stopped(&mut self, host: &mut Host, slot: Slot, message: &Message<'_>) {
-        let held = &host.groups[slot];
+    pub(in crate::core) fn take_message_for_stopped(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Groups,
+        log: &mut Log,
+        slot: Slot,
+        message: &Message<'_>,
+    ) {
+        let held = &replicas[slot];
         if message.to != held.raft.replica() || !matches!(held.life, Life::Failed(_)) {
             return;
         }
@@ -65,23 +82,23 @@ impl Lifecycle {
                 }
                 _ => false,
             };
-            let witnesses = host.groups.failing.get(&message.group).map_or(0, |failing| failing.witnesses);
+            let witnesses = replicas.failing.get(&message.group).map_or(0, |failing| failing.witnesses);
             let sender = held.raft.configuration().member_index(message.from);
-            can_refill && host.cx.now >= refill.counts_from && sender.is_none_or(|index| witnesses & 1 << index == 0)
+            can_refill && cx.now >= refill.counts_from && sender.is_none_or(|index| witnesses & 1 << index == 0)
         };
         if self.refills.get(&slot).is_some_and(is_evidence) {
             self.refills.remove(&slot);
-            host.discard_log(slot);
+            discard_log(replicas, log, slot);
         } else if let Body::NotMember { index } = message.body {
-            host.take_removal_of_failed(slot, index);
+            take_removal_of_failed(cx, replicas, slot, index);
         }
     }
 
     /// Rejects the restarts for which no evidence has arrived.
-    pub(in crate::core) fn expire_refills(&mut self, host: &mut Host, now: Instant) {
+    pub(in crate::core) fn expire_refills(&mut self, cx: &mut Context, replicas: &mut Groups, now: Instant) {
         let expired: Vec<_> = self.refills.extract_if(.., |_, refill| refill.expires <= now).collect();
         for (slot, Refill { applied, .. }) in expired {
-            let raft = &host.groups[slot].raft;
+            let raft = &replicas[slot].raft;
             let (group, base) = (raft.group(), raft.base().position.index);
             let remedy = if applied == LogIndex(0) { "" } else { "delete the state machine's files, " };
             let reason = format!(
@@ -92,17 +109,15 @@ impl Lifecycle {
                  again"
             );
             tracing::error!(%group, %reason, "the group was not restarted");
-            host.groups[slot].life = Life::Failed(reason);
-            self.finish_restart(host, slot, Err(RestartError::NotOpened));
+            replicas[slot].life = Life::Failed(reason);
+            self.finish_restart(cx, replicas, slot, Err(RestartError::NotOpened));
         }
     }
 }
 
-impl Host {
-    fn discard_log(&mut self, slot: Slot) {
-        let (group, replica) = (self.groups[slot].raft.group(), self.groups[slot].raft.replica());
-        tracing::warn!(%group, "the state machine needs entries that were compacted; discarding the log so that the \
-             leader re-replicates the group");
-        self.log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
-    }
+fn discard_log(replicas: &Groups, log: &mut Log, slot: Slot) {
+    let (group, replica) = (replicas[slot].raft.group(), replicas[slot].raft.replica());
+    tracing::warn!(%group, "the state machine needs entries that were compacted; discarding the log so that the \
+         leader re-replicates the group");
+    log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
 }

@@ -3,12 +3,17 @@
 //! according to the configuration at that time. See `recreation` for the safety argument.
 
 use super::Lifecycle;
-use crate::core::context::Phase;
-use crate::core::host::Host;
+use super::former_members::notify_lost_replica;
+use crate::core::context::{Context, Phase};
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::{Replicas, Update};
+use crate::core::operations::limits::slot_for_proposal;
+use crate::core::transport::Links;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use bytes::Bytes;
-use raftyard_raft::{ConfigurationEntry, GroupId, Instant, Member, MemberChange, NodeId, ReadState, ReadTicket, Role};
+use raftyard_raft::{ConfigurationEntry, GroupId, Member, MemberChange, NodeId, ReadState, ReadTicket, Role};
+use raftyard_storage::wal::Wal;
 
 /// Maximum number of requests that wait for a response. Further requests are dropped, and their senders repeat them.
 const PENDING_MAX: usize = 1024;
@@ -27,56 +32,61 @@ pub(in crate::core) struct PendingRequest {
 impl Lifecycle {
     pub(in crate::core) fn handle_replacement_request(
         &mut self,
-        host: &mut Host,
-        now: Instant,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        wal: &Wal,
+        links: &mut Links,
         node: NodeId,
         request: &ReplacementRequest,
     ) {
-        let Some(&slot) = host.groups.index.get(&request.group) else { return };
-        host.update_with(slot, |host| self.take_replacement_request(host, now, slot, node, request));
+        let Some(&slot) = replicas.index.get(&request.group) else { return };
+        let update = replicas.begin_update(cx, links, slot);
+        let has_work = self.take_replacement_request(cx, replicas, wal, links, &update, (node, request));
+        replicas.finish_update(cx, links, update, has_work);
     }
 
     /// Returns whether the request gave the replica any work to do.
     fn take_replacement_request(
         &mut self,
-        host: &mut Host,
-        now: Instant,
-        slot: Slot,
-        node: NodeId,
-        request: &ReplacementRequest,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        wal: &Wal,
+        links: &mut Links,
+        update: &Update,
+        (node, request): (NodeId, &ReplacementRequest),
     ) -> bool {
         let ReplacementRequest { group, token, newcomer } = *request;
-        let held = &mut host.groups[slot];
+        let slot = update.slot();
+        let held = &replicas[slot];
         let configuration = held.raft.configuration();
         // The highest id is not final during a membership change. The sender will repeat the request.
         let stable = !configuration.is_joint() && held.raft.configuration_index() <= held.raft.commit();
         let leads = held.runs() && held.raft.role() == Role::Leader;
-        if host.cx.phase != Phase::Running || !leads || !stable {
+        if cx.phase != Phase::Running || !leads || !stable {
             return false;
         }
         // A node that was removed from the group is not added back.
         let Some(member) = configuration.member_on(node).filter(|member| member.replica != newcomer) else {
             if newcomer.0 == 0 {
-                host.notify_lost_replica(slot, node);
+                notify_lost_replica(replicas, links, slot, node);
             }
             return false;
         };
         if newcomer > configuration.highest_replica() {
-            return host.replace_member(slot, member, newcomer);
+            return replace_member(cx, replicas, wal, update, member, newcomer);
         }
         if self.replacements.len() >= PENDING_MAX {
             return false;
         }
-        let ticket = held.raft.read_index(now);
+        let ticket = replicas.raft_mut(update).read_index(cx.now);
         self.replacements.extend(ticket.ok().map(|ticket| PendingRequest { slot, group, node, token, ticket }));
         ticket.is_ok()
     }
 
     /// Responds to each pending request once a quorum has confirmed this leader after its arrival.
-    pub(in crate::core) fn answer_replacements(&mut self, host: &mut Host) {
-        let (groups, links) = (&host.groups, &mut host.links);
+    pub(in crate::core) fn answer_replacements(&mut self, replicas: &Groups, links: &mut Links) {
         self.replacements.retain(|pending| {
-            let held = &groups[pending.slot];
+            let held = &replicas[pending.slot];
             if !held.runs() || held.raft.group() != pending.group {
                 return false;
             }
@@ -94,28 +104,33 @@ impl Lifecycle {
     }
 }
 
-impl Host {
-    /// Replaces a lost member. A node has only one replica of a group, so `newcomer` proves that the previous replica is
-    /// permanently lost. Returns whether the membership change started.
-    fn replace_member(&mut self, slot: Slot, lost: Member, newcomer: raftyard_raft::ReplicaId) -> bool {
-        let raft = &mut self.groups[slot].raft;
-        let group = raft.group();
-        let member = Member { replica: newcomer, node: lost.node };
-        let configuration = raft.configuration();
-        let votes = configuration.is_voter(lost.replica) || configuration.is_promoting(lost.replica);
-        let add = if votes { MemberChange::AddVoterWhenCaughtUp(member) } else { MemberChange::AddLearner(member) };
-        if self.slot_for_proposal(group, ConfigurationEntry::OVERHEAD_BYTES_MAX).is_err() {
-            return false;
-        }
-        let changes = [MemberChange::Remove(lost.replica), add];
-        if let Err(error) = self.groups[slot].raft.change_membership(&changes, Bytes::new()) {
-            tracing::debug!(%group, node = %lost.node, %error, "a lost replica cannot be replaced yet");
-            return false;
-        }
-        tracing::warn!(%group, node = %lost.node, lost = %lost.replica, %newcomer, "replacing a lost replica");
-        self.cx.counters.replicas_replaced += 1;
-        true
+/// Replaces a lost member. A node has only one replica of a group, so `newcomer` proves that the previous replica is
+/// permanently lost. Returns whether the membership change started.
+fn replace_member(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    wal: &Wal,
+    update: &Update,
+    lost: Member,
+    newcomer: raftyard_raft::ReplicaId,
+) -> bool {
+    let raft = &replicas[update.slot()].raft;
+    let group = raft.group();
+    let member = Member { replica: newcomer, node: lost.node };
+    let configuration = raft.configuration();
+    let votes = configuration.is_voter(lost.replica) || configuration.is_promoting(lost.replica);
+    let add = if votes { MemberChange::AddVoterWhenCaughtUp(member) } else { MemberChange::AddLearner(member) };
+    if slot_for_proposal(cx, replicas, wal, group, ConfigurationEntry::OVERHEAD_BYTES_MAX).is_err() {
+        return false;
     }
+    let changes = [MemberChange::Remove(lost.replica), add];
+    if let Err(error) = replicas.raft_mut(update).change_membership(&changes, Bytes::new()) {
+        tracing::debug!(%group, node = %lost.node, %error, "a lost replica cannot be replaced yet");
+        return false;
+    }
+    tracing::warn!(%group, node = %lost.node, lost = %lost.replica, %newcomer, "replacing a lost replica");
+    cx.counters.replicas_replaced += 1;
+    true
 }
 
 #[cfg(test)]
@@ -127,13 +142,20 @@ mod tests {
     /// Delivers a replacement request from `node` for `newcomer`. Returns the highest ids that the leader reports, and the
     /// resulting member ids.
     fn ask(host: &mut TestHost, node: u64, newcomer: u64) -> (Vec<u64>, Vec<u64>) {
-        let (mut lifecycle, now) = (Lifecycle::default(), host.cx.now);
+        let mut lifecycle = Lifecycle::default();
         let request = ReplacementRequest { group: GroupId(1), token: 5, newcomer: ReplicaId(newcomer) };
-        lifecycle.handle_replacement_request(host, now, NodeId(node), &request);
-        lifecycle.answer_replacements(host);
+        lifecycle.handle_replacement_request(
+            &mut host.parts.cx,
+            &mut host.parts.replicas,
+            &host.parts.log.wal,
+            &mut host.parts.links,
+            NodeId(node),
+            &request,
+        );
+        lifecycle.answer_replacements(&host.parts.replicas, &mut host.parts.links);
         let highest = |body: &[u8]| ReplacementAnswer::read(body).expect("the frame is well-formed").highest.0;
         let told = host.sent().iter().map(|frame| highest(&frame.body)).collect();
-        (told, host.groups[0].raft.configuration().members().iter().map(|member| member.replica.0).collect())
+        (told, host.replicas[0].raft.configuration().members().iter().map(|member| member.replica.0).collect())
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Reads a state machine's snapshot from the log, so that its replica can be reopened.
 
-use crate::core::context::Phase;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::life::Life;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
-use crate::core::log::disk::{Loss, RETRY_INTERVAL};
-use crate::core::snapshot::Snapshots;
-use raftyard_raft::{Instant, LogIndex};
-use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup};
+use crate::core::log::Log;
+use crate::core::log::disk::Loss;
+use raftyard_raft::LogIndex;
+use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup, Wal};
+use rustc_hash::FxHashMap;
 
 /// Maximum number of retries of a failed read, which take about five seconds. After that the group stays stopped.
 const REFUSALS_MAX: u32 = 50;
@@ -32,30 +33,50 @@ pub(in crate::core) enum ChunkOutcome {
     Refused(Slot),
 }
 
-impl Snapshots {
+/// The snapshots that are being read from the log.
+#[derive(Default)]
+pub(in crate::core) struct SnapshotLoader {
+    /// Replicas that wait for their state machine's snapshot, keyed by the read in flight.
+    restoring: FxHashMap<FetchId, Restoring>,
+    /// Replicas whose snapshots could not be read from disk. The reads are retried.
+    refused: Vec<Restoring>,
+}
+
+impl SnapshotLoader {
+    pub(in crate::core) fn has_failed_reads(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
+    /// Retries the reads that failed with an I/O error.
+    pub(in crate::core) fn retry(&mut self, wal: &mut Wal) {
+        std::mem::take(&mut self.refused).into_iter().for_each(|restoring| self.read_on(wal, restoring));
+    }
+
     /// Starts reading a snapshot from the log, in order to reopen the replica with it.
-    pub(in crate::core) fn begin_restoring(&mut self, host: &mut Host, slot: Slot, recovered: RecoveredGroup) {
-        self.read_on(host, Restoring { slot, recovered, bytes: Vec::new(), refusals: 0 });
+    pub(in crate::core) fn begin_restoring(&mut self, wal: &mut Wal, slot: Slot, recovered: RecoveredGroup) {
+        self.read_on(wal, Restoring { slot, recovered, bytes: Vec::new(), refusals: 0 });
     }
 
     /// Reads the next chunk.
-    fn read_on(&mut self, host: &mut Host, restoring: Restoring) {
-        let id = host.log.wal.fetch_chunk(restoring.recovered.group, restoring.bytes.len() as u64);
+    fn read_on(&mut self, wal: &mut Wal, restoring: Restoring) {
+        let id = wal.fetch_chunk(restoring.recovered.group, restoring.bytes.len() as u64);
         self.restoring.insert(id, restoring);
     }
 
     /// Takes the next chunk of a snapshot that is being read from the log.
     pub(in crate::core) fn take_chunk(
         &mut self,
-        host: &mut Host,
+        cx: &Context,
+        replicas: &mut Groups,
+        log: &mut Log,
         id: FetchId,
         result: Result<FetchedData, FetchError>,
     ) -> ChunkOutcome {
         let Some(mut restoring) = self.restoring.remove(&id) else { return ChunkOutcome::Taken };
         let slot = restoring.slot;
         let (group, replica) = (restoring.recovered.group, restoring.recovered.replica);
-        let held = &host.groups[slot].raft;
-        if host.groups.index.get(&group) != Some(&slot) || held.replica() != replica {
+        let held = &replicas[slot].raft;
+        if replicas.index.get(&group) != Some(&slot) || held.replica() != replica {
             return ChunkOutcome::Taken;
         }
         let total = restoring.recovered.snapshot.map_or(0, |(_, bytes)| bytes);
@@ -64,46 +85,25 @@ impl Snapshots {
             Err(FetchError::Io(_)) if restoring.refusals < REFUSALS_MAX => {
                 restoring.refusals += 1;
                 self.refused.push(restoring);
-                host.retry_later();
+                log.retry_later(cx);
                 return ChunkOutcome::Taken;
             }
             Err(FetchError::Io(error)) => {
                 tracing::error!(%group, %error, "cannot read the group's snapshot from the log");
-                host.groups[slot].life = Life::Failed(error.to_string());
+                replicas[slot].life = Life::Failed(error.to_string());
                 return ChunkOutcome::Refused(slot);
             }
             // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.
             _ => {
-                host.log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
+                log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
                 return ChunkOutcome::Taken;
             }
         }
         let read = restoring.bytes.len() as u64;
         if read < total {
-            self.read_on(host, restoring);
+            self.read_on(&mut log.wal, restoring);
             return ChunkOutcome::Taken;
         }
         ChunkOutcome::Last(slot, Box::new(restoring.recovered), restoring.bytes)
-    }
-
-    pub(in crate::core) fn retry_disk(&mut self, host: &mut Host, now: Instant) {
-        let full = host.log.wal.is_full();
-        if host.log.retry_at > now || (!full && host.log.refused.is_empty() && self.refused.is_empty()) {
-            return;
-        }
-        host.log.retry_at = now.after(RETRY_INTERVAL);
-        if full {
-            host.log.wal.retry();
-        }
-        host.fetch_again();
-        std::mem::take(&mut self.refused).into_iter().for_each(|restoring| self.read_on(host, restoring));
-    }
-
-    /// When to retry after a full disk or a failed read.
-    pub(in crate::core) fn next_retry(&self, host: &Host) -> Option<Instant> {
-        let full = host.cx.phase == Phase::Running && host.log.wal.is_full();
-        let refused = matches!(host.cx.phase, Phase::Running | Phase::Stopping)
-            && !(host.log.refused.is_empty() && self.refused.is_empty());
-        (full || refused).then_some(host.log.retry_at)
     }
 }

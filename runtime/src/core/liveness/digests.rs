@@ -9,8 +9,9 @@
 //! A matching digest replaces only the individual requests and agreements. It must never acknowledge a heartbeat. See
 //! docs/internals/heartbeats.md for the safety argument and the effect of a hash collision.
 
+use super::Liveness;
+use super::heartbeats::Session;
 use super::witnesses::WITNESSED_MAX;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, FrameKind};
 use raftyard_raft::planted::{Bug, planted};
@@ -104,11 +105,11 @@ impl Digests {
     }
 }
 
-impl Host {
+impl Liveness<'_> {
     /// Whether a peer is about to coalesce many groups again, which would make individual heartbeats for them wasteful.
     pub(super) fn expects_recoalescing(&self, now: Instant) -> bool {
         let patience = self.cx.settings.election_timeout_min / 3;
-        let expects = |session: &super::heartbeats::Session| {
+        let expects = |session: &Session| {
             session.digests.recoalescing != Recoalescing::Done
                 && now.since(session.began) < patience
                 && self.links.receives_from(session.node, session.core)
@@ -164,13 +165,13 @@ impl Host {
     /// not idle. Examines at most `most` groups. If `coalesced` is set, a group that is not coalesced counts as not idle.
     fn run(&self, place: usize, (first, last): (GroupId, GroupId), most: usize, key: u64, coalesced: bool) -> Run {
         let mut run = Run { last, ..Run::default() };
-        for (looked, (group, slot)) in self.groups.index.between(first, last).enumerate() {
+        for (looked, (group, slot)) in self.replicas.index.between(first, last).enumerate() {
             if looked == most {
                 (run.last, run.next) = (GroupId(group.0 - 1), Some(group));
                 break;
             }
             let Some((index, replica)) = self.follower_there(slot, place) else { continue };
-            let held = &self.groups[slot];
+            let held = &self.replicas[slot];
             let idle = held.raft.caught_up() & if coalesced { held.commit_known() } else { u32::MAX };
             if idle & (1 << index) == 0 {
                 (run.last, run.cut) = (GroupId(group.0 - 1), true);
@@ -185,7 +186,7 @@ impl Host {
 
     /// The member index and replica id that a peer's core has in a group that is led here.
     fn follower_there(&self, slot: Slot, place: usize) -> Option<(usize, ReplicaId)> {
-        let (held, session) = (&self.groups[slot], &self.heartbeats.sessions[place]);
+        let (held, session) = (&self.replicas[slot], &self.heartbeats.sessions[place]);
         if held.raft.role() != Role::Leader || !held.runs() {
             return None;
         }
@@ -200,8 +201,8 @@ impl Host {
     /// frame.
     fn accept_bucket(&mut self, place: usize, bucket: &Bucket, witnessed: &mut Vec<GroupId>) -> bool {
         let (mut digest, mut agreed) = (0u128, Vec::new());
-        for (_, slot) in self.groups.index.between(bucket.first, bucket.last) {
-            let raft = &self.groups[slot].raft;
+        for (_, slot) in self.replicas.index.between(bucket.first, bucket.last) {
+            let raft = &self.replicas[slot].raft;
             if self.may_coalesce(slot, place, bucket.number) && raft.commit() == raft.last().index {
                 digest = digest.wrapping_add(hash(raft, raft.replica(), bucket.number));
                 agreed.push(slot);
@@ -212,7 +213,7 @@ impl Host {
             return false;
         }
         for slot in agreed {
-            let held = &self.groups[slot];
+            let held = &self.replicas[slot];
             if held.is_witness && witnessed.len() < WITNESSED_MAX {
                 witnessed.push(held.raft.group());
             } else if held.is_witness {
@@ -234,7 +235,7 @@ impl Host {
                 continue;
             }
             for (slot, index) in run.led {
-                let raft = &self.groups[slot].raft;
+                let raft = &self.replicas[slot].raft;
                 let (group, term, last) = (raft.group(), raft.term(), raft.last().index);
                 let replica = raft.configuration().members()[index].replica;
                 self.handle_coalesced(
@@ -244,8 +245,12 @@ impl Host {
                 );
                 if planted(Bug::DigestAcknowledges) {
                     let keeps_promises = self.heartbeats.sessions[place].keeps_promises;
-                    self.groups[slot].raft.handle_heartbeat_acked(replica, now, keeps_promises);
-                    self.mark_dirty(slot);
+                    self.replicas[slot].raft.unlock(self.heartbeats.key).handle_heartbeat_acked(
+                        replica,
+                        now,
+                        keeps_promises,
+                    );
+                    self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
                 }
                 self.cx.counters.groups_returned += 1;
             }
@@ -297,13 +302,13 @@ impl Host {
     /// Whether the groups of a peer's bucket are coalesced here in the same state.
     fn matches(&self, place: usize, bucket: &Bucket) -> bool {
         let mut digest = 0u128;
-        for (looked, (_, slot)) in self.groups.index.between(bucket.first, bucket.last).enumerate() {
+        for (looked, (_, slot)) in self.replicas.index.between(bucket.first, bucket.last).enumerate() {
             if looked > COMPARED_MAX * 4 {
                 // This core has too many other groups between these ids to compare them with every heartbeat.
                 return true;
             }
-            let held = &self.groups[slot];
-            let idle = held.raft.commit() == held.raft.last().index && held.is_durable(self.log.wal.released());
+            let held = &self.replicas[slot];
+            let idle = held.raft.commit() == held.raft.last().index && held.is_durable(self.released);
             if held.coalescing.follows && held.coalescing.session == place && idle {
                 digest = digest.wrapping_add(hash(&held.raft, held.raft.replica(), bucket.number));
             }

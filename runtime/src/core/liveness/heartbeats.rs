@@ -8,10 +8,9 @@
 
 use super::coalescing::Behind;
 use super::digests::Digests;
-use super::{Heartbeats, Idling};
-use crate::core::context::Phase;
+use super::{Heartbeats, Idling, Liveness};
+use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::group::replica::coalescing::Listed;
-use crate::core::host::Host;
 use crate::core::ids::{CoreId, LinkId, Slot};
 use crate::core::transport::accepted::{Received, Speaker};
 use crate::core::transport::error::LinkError;
@@ -28,7 +27,7 @@ const RELEASES_MAX: usize = 1 << 16;
 const REQUESTS_MAX: usize = 1 << 14;
 /// How often per interval the core checks for groups that may have become idle.
 const IDLE_CHECKS: u32 = 8;
-/// Maximum number of groups that get individual heartbeats per interval. Groups that have waited for [`Host::patience`] are
+/// Maximum number of groups that get individual heartbeats per interval. Groups that have waited for [`Liveness::patience`] are
 /// exempt. After a restart or a failure, sending heartbeats for all groups at once would delay the coalesced heartbeats until
 /// peers consider this core dead.
 const INDIVIDUAL_MAX: usize = 4096;
@@ -78,7 +77,7 @@ pub(in crate::core) struct Session {
 }
 
 impl Heartbeats {
-    pub(in crate::core) fn find(&self, node: NodeId, core: CoreId) -> Option<usize> {
+    pub(super) fn find(&self, node: NodeId, core: CoreId) -> Option<usize> {
         self.sessions.iter().position(|session| session.node == node && session.core == core)
     }
 
@@ -158,11 +157,11 @@ impl Session {
     }
 }
 
-impl Host {
-    /// Sends individual heartbeats for active groups, and a coalesced heartbeat in each session. Returns false if this core
-    /// cannot write to its log, in which case its leaders have resigned.
-    pub(in crate::core) fn send_heartbeats(&mut self, now: Instant) -> bool {
-        self.heartbeats.followed_up.clear();
+impl Liveness<'_> {
+    /// Sends individual heartbeats for active groups, and builds a coalesced heartbeat for each session. Returns the coalesced
+    /// heartbeats for [`submit_heartbeats`](Liveness::submit_heartbeats). Returns `None` if this core cannot write to its log, in
+    /// which case its leaders have resigned.
+    pub(in crate::core) fn begin_interval(&mut self, now: Instant) -> Option<Vec<HeartbeatPart>> {
         self.heartbeats.unmultiplexed += 1;
         let submitted = self.is_multiplexed();
         for place in 0..self.heartbeats.sessions.len() {
@@ -171,10 +170,10 @@ impl Host {
                 self.end_session(place);
             }
         }
-        if self.is_stalled(now) {
+        if self.is_stalled {
             // A core that can't write must not lead: its groups could commit nothing.
             self.resign_all();
-            return false;
+            return None;
         }
         self.heartbeat_active(now, submitted);
         let mut parts = Vec::new();
@@ -190,8 +189,7 @@ impl Host {
             let heartbeat = session.compose(sent_bytes, session.releases.clone(), compared.into_iter().collect());
             parts.push(HeartbeatPart { node, from: self.cx.config.core, to: core, beat: heartbeat });
         }
-        self.submit_heartbeats(parts);
-        true
+        Some(parts)
     }
 
     /// Sends individual heartbeats for the groups that need them.
@@ -211,19 +209,19 @@ impl Host {
     pub(in crate::core) fn idle_groups(&mut self) {
         let (now, interval) = (self.cx.now, self.cx.config.heartbeat_interval);
         // A follower treats a coalescing request as a heartbeat, so a core that cannot write must send neither.
-        if now < self.heartbeats.idle_at || self.is_stalled(now) {
+        if now < self.heartbeats.idle_at || self.is_stalled {
             return;
         }
         self.heartbeats.idle_at = now.after(interval / IDLE_CHECKS);
         let is_due = |idling: &Idling| idling.since.after(interval) <= now;
         for looked in 0..self.heartbeats.idling.len() {
-            if looked % Self::PREFETCH_MAX == 0 {
+            if looked % PREFETCH_MAX == 0 {
                 let next = self.heartbeats.idling.iter().take_while(|idling| is_due(idling));
-                self.prefetch(next.map(|idling| idling.slot));
+                self.replicas.prefetch(next.map(|idling| idling.slot));
             }
             let next = self.heartbeats.idling.pop_front_if(|idling| is_due(idling));
             let Some(Idling { slot, last, .. }) = next else { break };
-            let held = &self.groups[slot];
+            let held = &self.replicas[slot];
             if held.coalescing.listed != Listed::Later {
                 continue;
             }
@@ -265,7 +263,7 @@ impl Host {
 
     /// Returns whether the group needed an individual heartbeat.
     fn heartbeat_group(&mut self, now: Instant, slot: Slot) -> bool {
-        let held = &mut self.groups[slot];
+        let held = &mut self.replicas[slot];
         held.coalescing.listed = Listed::No;
         if !held.runs() {
             return false;
@@ -274,26 +272,26 @@ impl Host {
         let mut behind = if leads { self.behind(slot) } else { Behind::Nothing };
         if behind == Behind::Entries {
             // An acknowledged heartbeat may complete the operation that made the group active, such as a read.
-            self.sync_heartbeats(slot);
+            self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
             behind = self.behind(slot);
         }
         if behind != Behind::Nothing {
             self.request_coalescing(slot);
         }
-        let held = &self.groups[slot];
+        let held = &self.replicas[slot];
         // A new leader's voters already know it, and a follower treats a coalescing request as a heartbeat. But the leader needs
         // responses to individual heartbeats to confirm that it has a quorum.
         let silent = now.since(held.raft.round().max(held.led.since)) >= self.patience();
         let needs_heartbeat = behind == Behind::Entries || (behind == Behind::Coalescing && silent);
         if needs_heartbeat {
-            self.groups[slot].raft.send_heartbeats(now);
+            self.replicas[slot].raft.unlock(self.heartbeats.key).send_heartbeats(now);
         }
-        if needs_heartbeat || (waits && self.groups[slot].raft.repeat_requests()) {
-            self.mark_dirty(slot);
+        if needs_heartbeat || (waits && self.replicas[slot].raft.unlock(self.heartbeats.key).repeat_requests()) {
+            self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
         } else if waits || behind != Behind::Nothing {
-            self.enlist(slot);
+            self.heartbeats.enlist(self.cx, self.replicas, slot);
         } else {
-            self.groups[slot].raft.shrink_to_fit();
+            self.replicas[slot].raft.shrink_to_fit();
             self.cx.counters.groups_settled += u64::from(leads);
         }
         needs_heartbeat
@@ -306,7 +304,13 @@ impl Host {
     }
 
     /// Handles the heartbeats of another node's cores, which this node's first core has received.
-    pub(super) fn receive_heartbeats(&mut self, now: Instant, link: LinkId, from: Sender, parts: Vec<HeartbeatPart>) {
+    pub(in crate::core) fn receive_heartbeats(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        from: Sender,
+        parts: Vec<HeartbeatPart>,
+    ) {
         for HeartbeatPart { from: core, beat: heartbeat, .. } in parts {
             if !self.links.receives_from(from.node, core) {
                 // A core whose messages don't arrive counts as unreachable.
@@ -348,8 +352,8 @@ impl Host {
             session.requests_received.extend(groups.into_iter().take(room));
             session.digests.receive_buckets(buckets);
             for at in heard..self.heartbeats.sessions[place].requests_received.len() {
-                if (at - heard).is_multiple_of(Self::PREFETCH_MAX) {
-                    self.prefetch_groups(
+                if (at - heard).is_multiple_of(PREFETCH_MAX) {
+                    self.replicas.prefetch_groups(
                         self.heartbeats.sessions[place].requests_received[at..].iter().map(|request| request.group),
                     );
                 }
@@ -357,8 +361,8 @@ impl Host {
                 self.receive_request(place, &request);
             }
         } else {
-            for some in groups.chunks(Self::PREFETCH_MAX) {
-                self.prefetch_groups(some.iter().map(|answer| answer.group));
+            for some in groups.chunks(PREFETCH_MAX) {
+                self.replicas.prefetch_groups(some.iter().map(|answer| answer.group));
                 some.iter().for_each(|answer| self.handle_coalesced(now, place, answer));
             }
             self.handle_buckets(now, place, buckets);
@@ -420,14 +424,15 @@ impl Host {
 
     /// Responds to this turn's coalescing requests. Runs at the end of the turn, when the state of all replicas is known.
     pub(in crate::core) fn answer_requests(&mut self) {
-        let stalled = self.is_stalled(self.cx.now);
+        let stalled = self.is_stalled;
         for place in 0..self.heartbeats.sessions.len() {
             let requests = std::mem::take(&mut self.heartbeats.sessions[place].requests_received);
             let agreed: Vec<CoalescedGroup> =
                 requests.into_iter().filter(|request| !stalled && self.accept_request(place, request)).collect();
             if !agreed.is_empty() {
-                let is_witness =
-                    |group: &GroupId| self.groups.index.get(group).is_some_and(|slot| self.groups[*slot].is_witness);
+                let is_witness = |group: &GroupId| {
+                    self.replicas.index.get(group).is_some_and(|slot| self.replicas[*slot].is_witness)
+                };
                 let witnessed: Vec<_> = agreed.iter().map(|answer| answer.group).filter(is_witness).collect();
                 self.send_in_session(place, FrameKind::CoalesceAnswer, agreed, Vec::new(), &witnessed);
             }
@@ -455,7 +460,7 @@ impl Host {
         let ending: Vec<usize> =
             sessions.filter(|(place, session)| ends(*place, session)).map(|(place, _)| place).collect();
         if ending.iter().any(|&place| self.heartbeats.sessions[place].used) {
-            for slot in self.groups.slots() {
+            for slot in self.replicas.slots() {
                 self.leave_sessions(slot, node, only);
             }
         }
@@ -480,53 +485,38 @@ impl Host {
         }
     }
 
-    /// Records that the log makes progress or has nothing to write. Runs before the end of a turn adds new writes.
-    pub(in crate::core) fn note_progress(&mut self) {
-        let released = self.log.wal.released();
-        // A full disk does not count as a stall. Leaders that no replica can replace keep serving requests that need no write.
-        if self.log.durable.is_empty() || released != self.heartbeats.progress.0 || self.log.wal.awaits_room() {
-            self.heartbeats.progress = (released, self.cx.now);
-        }
-    }
-
     /// Makes all leaders on this core resign. Stopping heartbeats is not enough: every append, and every heartbeat round for a
     /// read, shows the followers that their leader is alive. A busy group would keep a leader that cannot commit.
     fn resign_all(&mut self) {
-        for slot in self.groups.slots() {
-            let raft = &self.groups[slot].raft;
+        for slot in self.replicas.slots() {
+            let raft = &self.replicas[slot].raft;
             // A replica that forms a quorum alone has no follower that could take over.
-            if !self.groups[slot].runs() || raft.role() != Role::Leader || raft.is_alone() {
+            if !self.replicas[slot].runs() || raft.role() != Role::Leader || raft.is_alone() {
                 continue;
             }
-            self.sync_heartbeats(slot);
-            let held = &mut self.groups[slot];
-            if let Some(outgoing) = held.raft.resign(self.cx.now) {
+            self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
+            let held = &mut self.replicas[slot];
+            if let Some(outgoing) = held.raft.unlock(self.heartbeats.key).resign(self.cx.now) {
                 self.links.send(outgoing.node, held.identity, &outgoing.message);
             }
             // The other replicas may still commit the pending proposals, but this replica cannot find out until its disk
             // recovers.
             held.give_up_proposals(Unknown::LeaderChanged, &mut self.cx.outputs);
-            self.groups.count_waiting(slot);
+            self.replicas.count_waiting(slot);
             self.cx.counters.leaders_resigned += 1;
-            self.mark_dirty(slot);
+            self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
         }
-    }
-
-    /// Whether this core's log has made no progress for so long that other nodes should lead its groups, or has failed.
-    pub(in crate::core) fn is_stalled(&self, now: Instant) -> bool {
-        let waits = !self.log.durable.is_empty() && self.log.wal.released() == self.heartbeats.progress.0;
-        let stalled = waits && now.since(self.heartbeats.progress.1) >= self.cx.settings.election_timeout_min;
-        stalled || !matches!(self.cx.phase, Phase::Running | Phase::Stopping)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::group::Groups;
 
     #[test]
     fn a_blocked_connection_is_noticed_after_a_burst() {
-        let mut heartbeats = Heartbeats::new(1, Instant(0));
+        let mut heartbeats = Heartbeats::new(1, Groups::with_capacity(0).1);
         let place = heartbeats.find_or_begin(Instant(0), NodeId(2), CoreId(0));
         let session = &mut heartbeats.sessions[place];
         let mut receive = |at, sent_bytes, bytes, last_at| {

@@ -5,38 +5,40 @@ mod coalescing;
 mod digests;
 pub(super) mod heartbeats;
 mod multiplexing;
+pub(super) mod replicas;
+mod sync;
 #[cfg(test)]
 mod tests;
-mod update;
 mod witnesses;
 
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::group::protocol::ProtocolKey;
 use crate::core::ids::{CoreId, Slot};
-use crate::core::transport::starts::LogGrowth;
+use crate::core::transport::Links;
 use crate::wire::HeartbeatPart;
 use heartbeats::Session;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId};
 use raftyard_storage::wal::BatchSeq;
-use rustc_hash::FxHashSet;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A coalesced group that changed at `since`, when its log ended at `last`.
 #[derive(Clone, Copy, Debug)]
 struct Idling {
-    pub(super) since: Instant,
+    since: Instant,
     slot: Slot,
-    pub(super) last: LogIndex,
+    last: LogIndex,
 }
 
 /// The coalesced heartbeats of a core.
-#[derive(Debug, Default)]
-pub(super) struct Heartbeats {
-    pub(super) sessions: Vec<Session>,
-    /// When the next heartbeats are due.
-    pub(super) next: Instant,
+#[derive(Debug)]
+struct Heartbeats {
+    key: ProtocolKey,
+    sessions: Vec<Session>,
     /// On the first core only: the heartbeats for the node's next frames. Each core submits one list per interval.
     submitted: Vec<HeartbeatPart>,
     /// The most recently allocated session id or sequence number.
-    pub(super) number: u64,
+    number: u64,
     /// Incremented for every heartbeat and acknowledgement received. A replica that was synced at a lower value is out of date.
     news: u64,
     /// Groups to check with the next heartbeat, each with the time at which it was queued. A group appears at most once.
@@ -46,25 +48,43 @@ pub(super) struct Heartbeats {
     idling: VecDeque<Idling>,
     /// The earliest time of the next check of `idling`. The check does not trigger a turn.
     idle_at: Instant,
-    /// The last batch that the log released, and when the log last made progress or had nothing to write.
-    progress: (BatchSeq, Instant),
     /// Intervals since the first core, which sends this core's heartbeats, last showed that it is alive.
     unmultiplexed: u32,
-    pub(super) growth: LogGrowth,
-    /// Replicas for which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
-    pub(super) followed_up: FxHashSet<(NodeId, GroupId)>,
     /// Groups for which this node is a witness, keyed by the leader's core that must be notified. Drained in each turn.
     witnessed: BTreeMap<(NodeId, CoreId), Vec<GroupId>>,
 }
 
 impl Heartbeats {
     /// Starts numbering at a random point, so that nothing sent by an earlier process of this node matches.
-    pub(super) fn new(boot: u64, now: Instant) -> Heartbeats {
-        Heartbeats { next: now, number: boot >> 1, ..Heartbeats::default() }
+    fn new(boot: u64, key: ProtocolKey) -> Heartbeats {
+        Heartbeats {
+            key,
+            sessions: Vec::new(),
+            submitted: Vec::new(),
+            number: boot >> 1,
+            news: 0,
+            active: VecDeque::new(),
+            idling: VecDeque::new(),
+            idle_at: Instant(0),
+            unmultiplexed: 0,
+            witnessed: BTreeMap::new(),
+        }
     }
 
     fn next_number(&mut self) -> u64 {
         self.number += 1;
         self.number
     }
+}
+
+/// Exchanges heartbeats with other cores, and negotiates which groups are coalesced. It has no access to the log.
+pub(super) struct Liveness<'a> {
+    heartbeats: &'a mut Heartbeats,
+    replicas: &'a mut Groups,
+    cx: &'a mut Context,
+    links: &'a mut Links,
+    /// The newest durable batch of the log.
+    released: BatchSeq,
+    /// Whether the log has failed or makes no progress.
+    is_stalled: bool,
 }

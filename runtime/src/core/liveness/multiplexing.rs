@@ -9,8 +9,7 @@
 //! In each interval the first core notifies the other cores that it is alive. If it stalls, for example in a slow state machine,
 //! their leaders switch to individual heartbeats over the message connections before the followers time out.
 
-use crate::core::context::Phase;
-use crate::core::host::Host;
+use super::Liveness;
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::{Aggregate, Output};
 use crate::core::transport::error::LinkError;
@@ -19,32 +18,10 @@ use raftyard_raft::{Instant, Sender};
 use raftyard_storage::incarnations::LogMark;
 use std::collections::BTreeMap;
 
-impl Host {
-    fn is_multiplexer(&self) -> bool {
-        self.cx.config.core == MULTIPLEXER
-    }
-
-    /// Whether this core has stopped permanently. After its log fails, the first core still multiplexes for the other cores.
-    pub(in crate::core) fn is_over(&self) -> bool {
-        match self.cx.phase {
-            Phase::Running | Phase::Stopping => false,
-            Phase::Failed => self.cx.failed_closing || !(self.is_multiplexer() && self.cx.config.cores > 1),
-            Phase::Closing => true,
-        }
-    }
-
-    /// When the next heartbeat is due: on all cores of a node at the same moment, and on the first core a little later,
-    /// when the others have submitted theirs.
-    pub(in crate::core) fn heartbeat_after(&self, now: Instant) -> Instant {
-        let interval = u64::try_from(self.cx.config.heartbeat_interval.as_nanos()).unwrap_or(u64::MAX).max(1);
-        let late = if self.is_multiplexer() && self.cx.config.cores > 1 { interval / 16 } else { 0 };
-        Instant((now.0.saturating_sub(late) / interval + 1).saturating_mul(interval).saturating_add(late))
-    }
-
+impl Liveness<'_> {
     /// Hands this core's heartbeats of an interval to the first core.
-    pub(super) fn submit_heartbeats(&mut self, parts: Vec<HeartbeatPart>) {
-        self.advance_mark();
-        if self.is_multiplexer() {
+    pub(in crate::core) fn submit_heartbeats(&mut self, parts: Vec<HeartbeatPart>) {
+        if self.cx.is_multiplexer() {
             self.heartbeats.submitted.extend(parts);
         } else if !parts.is_empty() {
             self.cx.outputs.push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Said(parts) });
@@ -56,12 +33,12 @@ impl Host {
     pub(super) fn is_multiplexed(&self) -> bool {
         let interval = self.cx.config.heartbeat_interval;
         let patience = (self.cx.settings.election_timeout_min * 2 / 5).max(interval * 3);
-        self.is_multiplexer() || interval.saturating_mul(self.heartbeats.unmultiplexed) < patience
+        self.cx.is_multiplexer() || interval.saturating_mul(self.heartbeats.unmultiplexed) < patience
     }
 
     /// Sends one frame to each peer node, with the heartbeats that all cores have submitted.
-    pub(in crate::core) fn flush_heartbeats(&mut self) {
-        if self.is_multiplexer() {
+    pub(in crate::core) fn send_submitted(&mut self, mark: LogMark) {
+        if self.cx.is_multiplexer() {
             let others = (0..self.cx.config.cores).map(CoreId).filter(|core| *core != MULTIPLEXER);
             self.cx.outputs.extend(others.map(|core| Output::Aggregate { core, aggregate: Aggregate::Carried }));
         }
@@ -70,20 +47,18 @@ impl Host {
             by_node.entry(part.node).or_default().push(part);
         }
         for (node, parts) in by_node {
-            self.links.send_heartbeats_to(node, self.log_mark(), &parts);
+            self.links.send_heartbeats_to(node, mark, &parts);
         }
     }
 
-    pub(in crate::core) fn handle_aggregate(&mut self, now: Instant, aggregate: Aggregate) {
-        match aggregate {
-            Aggregate::Said(parts) => self.heartbeats.submitted.extend(parts),
-            Aggregate::Heard { link, from, parts, mark, .. } => {
-                self.note_mark(from.node, mark);
-                self.receive_heartbeats(now, link, from, parts);
-            }
-            Aggregate::Carried => self.heartbeats.unmultiplexed = 0,
-            Aggregate::Wrote(batches) => self.note_other_log(batches),
-        }
+    /// On the first core: takes the heartbeats that another core has submitted.
+    pub(in crate::core) fn take_submitted(&mut self, parts: Vec<HeartbeatPart>) {
+        self.heartbeats.submitted.extend(parts);
+    }
+
+    /// Notes that the first core is alive.
+    pub(in crate::core) fn note_multiplexer_alive(&mut self) {
+        self.heartbeats.unmultiplexed = 0;
     }
 
     /// Dispatches the heartbeats in a peer node's frame to the cores that they are for.
@@ -98,7 +73,7 @@ impl Host {
             return Err(LinkError::OutOfPlace(frame.kind));
         }
         let mark = LogMark::decode(frame.payload);
-        self.note_mark(from.node, mark);
+        self.links.note_mark(from.node, mark);
         let mut by_core = BTreeMap::<CoreId, Vec<HeartbeatPart>>::new();
         for part in HeartbeatPart::read_all(from.node, frame.body)? {
             by_core.entry(part.to).or_default().push(part);
@@ -126,14 +101,14 @@ mod tests {
         sender.connect(2);
         let now = sender.cx.now;
         sender.send_heartbeats(now);
-        let said = std::mem::take(&mut sender.heartbeats.submitted).remove(0);
+        let said = std::mem::take(&mut sender.replicas.heartbeats.submitted).remove(0);
         let mut body = Vec::new();
         for to in [1, 9, 1] {
             HeartbeatPart { to: CoreId(to), ..said.clone() }.write(&mut body);
         }
         let from = Sender { node: said.node, keeps_promises: true };
         let frame = Frame { kind: FrameKind::Heartbeats, payload: &[], body: &body };
-        host.dispatch_heartbeats(now, LinkId::accepted(1), from, &frame).expect("the frame is well-formed");
+        host.liveness().dispatch_heartbeats(now, LinkId::accepted(1), from, &frame).expect("the frame is well-formed");
         let outputs = host.deliver();
         let [Output::Aggregate { core: CoreId(1), aggregate: Aggregate::Heard { parts, .. } }] = &outputs[..] else {
             panic!("{outputs:?}");
@@ -146,7 +121,7 @@ mod tests {
         let mut host = TestHost::with(|config| (config.core, config.cores) = (CoreId(1), 2));
         let timeout = host.cx.settings.election_timeout_min;
         let began = host.cx.now;
-        while host.is_multiplexed() {
+        while host.liveness().is_multiplexed() {
             let interval = host.cx.config.heartbeat_interval;
             let now = host.pass(interval);
             host.send_heartbeats(now);
@@ -154,6 +129,6 @@ mod tests {
         assert!(host.cx.now.since(began) < timeout, "the followers would time out");
         let now = host.cx.now;
         host.handle_aggregate(now, Aggregate::Carried);
-        assert!(host.is_multiplexed());
+        assert!(host.liveness().is_multiplexed());
     }
 }

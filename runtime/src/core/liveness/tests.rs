@@ -25,7 +25,7 @@ fn at_rest(groups: u64) -> (TestHost, TestHost) {
     for _ in 0..10 {
         leader.beat_with(&mut follower);
     }
-    assert!(follower.groups.slots().all(|slot| follower.is_at_rest(slot)));
+    assert!(follower.replicas.slots().all(|slot| follower.replicas.is_idle(slot)));
     (leader, follower)
 }
 
@@ -34,7 +34,7 @@ fn idle_groups_send_no_messages() {
     let (mut leader, mut follower) = at_rest(100);
     let bytes: usize = (0..50).map(|_| leader.beat_with(&mut follower)).sum();
     assert_eq!(bytes, 0);
-    assert!(leader.groups.iter().all(|held| held.raft.role() == Role::Leader));
+    assert!(leader.replicas.iter().all(|held| held.raft.role() == Role::Leader));
 }
 
 #[test]
@@ -43,23 +43,23 @@ fn followers_get_election_deadlines_when_the_leaders_core_goes_silent() {
     let timeout = follower.cx.settings.election_timeout_min;
     let now = follower.pass(timeout / 2);
     follower.send_heartbeats(now);
-    assert!(follower.is_at_rest(0));
+    assert!(follower.replicas.is_idle(0));
     let now = follower.pass(timeout / 2);
     follower.send_heartbeats(now);
-    assert!(!follower.is_at_rest(0) && !follower.is_at_rest(1));
-    assert!(follower.groups.deadlines.next().is_some());
+    assert!(!follower.replicas.is_idle(0) && !follower.replicas.is_idle(1));
+    assert!(follower.replicas.deadlines.next().is_some());
 }
 
 #[test]
 fn idle_leader_steps_down_without_acknowledgements() {
     let (mut leader, _) = at_rest(1);
     let (began, interval) = (leader.cx.now, leader.cx.config.heartbeat_interval);
-    while leader.groups[0].raft.role() == Role::Leader {
+    while leader.replicas[0].raft.role() == Role::Leader {
         let now = leader.pass(interval);
         leader.send_heartbeats(now);
         leader.turn();
-        while let Some(slot) = leader.groups.deadlines.pop_due(now) {
-            leader.update_due(slot, |host| host.groups[slot].raft.handle_deadline(now));
+        while let Some(slot) = leader.replicas.deadlines.pop_due(now) {
+            leader.handle_deadline(now, slot);
         }
         assert!(
             now.since(began) <= leader.cx.settings.election_timeout_max * 2,
@@ -71,37 +71,43 @@ fn idle_leader_steps_down_without_acknowledgements() {
 #[test]
 fn an_agreement_from_before_a_release_does_not_count() {
     let (mut leader, _) = at_rest(1);
-    let place = leader.heartbeats.find(NodeId(2), CoreId(0)).expect("the cores have a session");
-    let raft = &leader.groups[0].raft;
-    let (term, last, number) = (raft.term(), raft.last().index, leader.heartbeats.number);
+    let place = leader.replicas.heartbeats.find(NodeId(2), CoreId(0)).expect("the cores have a session");
+    let raft = &leader.replicas[0].raft;
+    let (term, last, number) = (raft.term(), raft.last().index, leader.replicas.heartbeats.number);
     let follower = Member { replica: ReplicaId(2), node: NodeId(2) };
     let said = CoalescedGroup { group: GroupId(1), replica: follower.replica, term, number, last };
     let now = leader.cx.now;
-    leader.handle_coalesced(now, place, &said);
-    assert!(leader.heard_by_heartbeats(0, follower) > Instant(0));
-    leader.handle_release(place, &said);
-    leader.handle_coalesced(now, place, &said);
-    assert_eq!(leader.heard_by_heartbeats(0, follower), Instant(0));
+    leader.liveness().handle_coalesced(now, place, &said);
+    assert!(
+        leader.parts.replicas.heartbeats.heard_by_heartbeats(&leader.parts.replicas, &leader.parts.links, 0, follower)
+            > Instant(0)
+    );
+    leader.liveness().handle_release(place, &said);
+    leader.liveness().handle_coalesced(now, place, &said);
+    assert_eq!(
+        leader.parts.replicas.heartbeats.heard_by_heartbeats(&leader.parts.replicas, &leader.parts.links, 0, follower),
+        Instant(0)
+    );
 }
 
 #[test]
 fn reconnected_cores_coalesce_again_without_per_group_messages() {
     let (mut leader, mut follower) = at_rest(600);
-    leader.end_sessions_with(NodeId(2));
-    follower.end_sessions_with(NodeId(1));
-    assert!(!follower.is_at_rest(0));
+    leader.liveness().end_sessions_with(NodeId(2));
+    follower.liveness().end_sessions_with(NodeId(1));
+    assert!(!follower.replicas.is_idle(0));
     let bytes: usize = (0..5).map(|_| leader.beat_with(&mut follower)).sum();
     assert!(bytes < 600, "{bytes} bytes");
-    assert!(follower.groups.slots().all(|slot| follower.is_at_rest(slot)));
+    assert!(follower.replicas.slots().all(|slot| follower.replicas.is_idle(slot)));
 }
 
 #[test]
 fn diverged_group_is_not_coalesced_with_its_bucket() {
     let (mut leader, mut follower) = at_rest(5);
-    leader.end_sessions_with(NodeId(2));
-    follower.end_sessions_with(NodeId(1));
+    leader.liveness().end_sessions_with(NodeId(2));
+    follower.liveness().end_sessions_with(NodeId(1));
     // Meanwhile the follower voted in a later term, and its response was lost.
-    let last = LogPosition { index: follower.groups[3].raft.last().index.next(), ..follower.groups[3].raft.last() };
+    let last = LogPosition { index: follower.replicas[3].raft.last().index.next(), ..follower.replicas[3].raft.last() };
     follower.hear(3, 1, 7, Body::Vote { last, transfer: true });
     follower.turn();
     follower.sent();
@@ -109,22 +115,22 @@ fn diverged_group_is_not_coalesced_with_its_bucket() {
         leader.beat_with(&mut follower);
     }
     assert_eq!((follower.cx.counters.digests_differed, leader.cx.counters.groups_returned), (1, 0));
-    let rest: Vec<_> = follower.groups.slots().filter(|slot| follower.is_at_rest(*slot)).collect();
+    let rest: Vec<_> = follower.replicas.slots().filter(|slot| follower.replicas.is_idle(*slot)).collect();
     assert_eq!(rest, [0, 1, 2, 4], "the other groups are coalesced individually");
 }
 
 #[test]
 fn follower_accepts_coalescing_only_when_its_state_is_durable() {
     let (_, mut follower) = at_rest(1);
-    let place = follower.heartbeats.find(NodeId(1), CoreId(0)).expect("the cores have a session");
-    let raft = &follower.groups[0].raft;
+    let place = follower.replicas.heartbeats.find(NodeId(1), CoreId(0)).expect("the cores have a session");
+    let raft = &follower.replicas[0].raft;
     let (previous, commit, term) = (raft.last(), raft.commit(), raft.term());
     let entry = Entry { term, index: previous.index.next(), kind: EntryKind::Command, data: Bytes::new() };
     let asked = CoalescedGroup { group: GroupId(1), replica: ReplicaId(2), term, number: u64::MAX, last: commit };
     follower.hear(0, 1, term.0, Body::Append { previous, commit, entries: (&[entry], &[]) });
-    assert!(!follower.accept_request(place, &asked));
+    assert!(!follower.liveness().accept_request(place, &asked));
     follower.settle(0);
-    assert!(follower.accept_request(place, &asked));
+    assert!(follower.liveness().accept_request(place, &asked));
 }
 
 #[test]
@@ -133,17 +139,17 @@ fn late_heartbeat_from_an_earlier_session_is_ignored() {
     let now = leader.cx.now;
     let mut say = |ends: bool| {
         if ends {
-            leader.end_sessions_with(NodeId(2));
+            leader.liveness().end_sessions_with(NodeId(2));
         }
         leader.send_heartbeats(now);
-        std::mem::take(&mut leader.heartbeats.submitted)
+        std::mem::take(&mut leader.replicas.heartbeats.submitted)
     };
     let (early, late) = (say(false), say(true));
     let (name, from) = (late[0].beat.own, Sender { node: NodeId(1), keeps_promises: true });
     for parts in [late, early] {
-        follower.receive_heartbeats(now, LinkId::accepted(1), from, parts);
+        follower.liveness().receive_heartbeats(now, LinkId::accepted(1), from, parts);
         follower.send_heartbeats(now);
-        let answer = std::mem::take(&mut follower.heartbeats.submitted);
+        let answer = std::mem::take(&mut follower.replicas.heartbeats.submitted);
         assert_eq!(answer[0].beat.heard, name);
     }
 }
@@ -152,14 +158,14 @@ fn late_heartbeat_from_an_earlier_session_is_ignored() {
 fn stalled_core_resigns_except_in_single_voter_groups() {
     let mut host = TestHost::new();
     let (shared, alone) = (host.lead_group(1, &[1, 2], &[]), host.lead_group(2, &[1], &[]));
-    host.note_progress();
+    host.parts.log.note_progress(&host.parts.cx);
     host.log.durable.push(BatchSeq(u64::MAX), Waiting::Peer(LinkId::accepted(1)));
     let timeout = host.cx.settings.election_timeout_min;
     let [before, after] = [(); 2].map(|()| {
         let now = host.pass(timeout / 2);
-        host.note_progress();
-        (host.send_heartbeats(now), host.groups[shared].raft.role())
+        host.parts.log.note_progress(&host.parts.cx);
+        (host.send_heartbeats(now), host.replicas[shared].raft.role())
     });
     assert_eq!((before, after), ((true, Role::Leader), (false, Role::Follower)));
-    assert_eq!(host.groups[alone].raft.role(), Role::Leader);
+    assert_eq!(host.replicas[alone].raft.role(), Role::Leader);
 }

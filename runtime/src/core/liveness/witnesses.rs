@@ -4,7 +4,7 @@
 //!
 //! Safety must not depend on this information. A witness that receives leadership transfers it back.
 
-use crate::core::host::Host;
+use super::Liveness;
 use crate::core::ids::CoreId;
 use crate::core::transport::accepted::Speaker;
 use crate::wire::{CoreHeartbeat, FrameKind};
@@ -13,7 +13,7 @@ use raftyard_raft::{Body, EntryKind, GroupId, Message, NodeId};
 /// Maximum number of witnessed groups that one frame lists.
 pub(super) const WITNESSED_MAX: usize = 1 << 14;
 
-impl Host {
+impl Liveness<'_> {
     /// Identifies this replica as a witness to the sender of `message`, if the kind of message calls for it.
     pub(in crate::core) fn answer_as_witness(&mut self, speaker: Speaker, message: &Message<'_>) {
         let due = match message.body {
@@ -49,13 +49,13 @@ impl Host {
     /// Records that `node` is a witness of the groups listed in the payload of an agreement.
     pub(super) fn note_witnessed(&mut self, node: NodeId, payload: &[u8]) {
         for group in payload.as_chunks().0 {
-            let Some(&slot) = self.groups.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
-            let held = &mut self.groups[slot];
+            let Some(&slot) = self.replicas.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
+            let held = &mut self.replicas[slot];
             held.led.witnesses |= held.followers_on(node);
             let (group, members) = (held.raft.group(), held.raft.configuration());
             let index = members.member_on(node).and_then(|member| members.member_index(member.replica));
             if let Some(index) = index.filter(|_| !held.runs())
-                && let Some(failing) = self.groups.failing.get_mut(&group)
+                && let Some(failing) = self.replicas.failing.get_mut(&group)
             {
                 failing.witnesses |= 1 << index;
             }

@@ -1,13 +1,15 @@
 //! A core's log operations other than writing: reading back entries that are only on disk, evicting entries from memory, and
 //! handling data loss and a full disk.
 
+use super::Log;
 use super::durable::Waiting;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::replica::Replica;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{DiskLoss, Fetch, Instant, LogIndex, ReplicaId, Role};
-use raftyard_storage::wal::{BatchSeq, FetchError, FetchId, Fetched, FetchedData, RecoveredGroup};
+use raftyard_raft::{DiskLoss, Fetch, GroupId, Instant, LogIndex, ReplicaId, Role};
+use raftyard_storage::wal::{BatchSeq, FetchId, RecoveredGroup};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
 
@@ -21,19 +23,9 @@ pub(in crate::core) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Entries that are being read for a replica.
 #[derive(Debug)]
 pub(in crate::core) struct Fetching {
-    slot: Slot,
-    replica: ReplicaId,
-    fetch: Fetch,
-}
-
-/// The outcome of a read from the log.
-pub(in crate::core) enum Entries {
-    /// The replica has the entries, or no longer needs them.
-    Taken,
-    /// The disk lost the entries from this index on.
-    Lost(Slot, LogIndex),
-    /// Data that no replica requested.
-    Others(FetchId, Result<FetchedData, FetchError>),
+    pub(in crate::core) slot: Slot,
+    pub(in crate::core) replica: ReplicaId,
+    pub(in crate::core) fetch: Fetch,
 }
 
 /// The state of the eviction of entries from memory.
@@ -54,37 +46,48 @@ pub(in crate::core) enum Loss {
     Everything,
 }
 
-impl Host {
-    /// Handles a completed read, and passes the entries to the replica that requested them.
-    pub(in crate::core) fn take_entries(&mut self, fetched: Fetched) -> Entries {
-        let Fetched { id, group, result } = fetched;
-        let Some(Fetching { slot, replica, fetch }) = self.log.fetching.remove(&id) else {
-            return self.take_entries_for_reader(id, result);
-        };
-        let held = &self.groups[slot];
-        if !held.runs() || held.raft.group() != group || held.raft.replica() != replica {
-            return Entries::Taken;
+/// Evicts the applied entries of a busy group from memory when no peer is known to need them, or when there are
+/// very many. Doing this step by step avoids dropping a hundred thousand entries at once when the log is compacted,
+/// which would delay every group of the core by milliseconds.
+#[inline]
+pub(in crate::core) fn evict_applied(replicas: &mut Groups, slot: Slot) {
+    let raft = &mut replicas[slot].raft;
+    let upto = raft.needed_by_none().max(LogIndex(raft.applied().0.saturating_sub(ENTRIES_KEPT)));
+    if upto >= raft.first_in_memory() {
+        // A leader's log empties after each write, and its buffer is freed when the group becomes idle. A follower's log
+        // is empty only while the group is idle.
+        raft.evict_keeping_capacity(upto);
+        if raft.role() != Role::Leader {
+            raft.shrink_to_fit();
         }
-        match result {
-            Ok(FetchedData::Entries(entries)) => self.update(slot, |held, _| held.raft.handle_fetched(fetch, entries)),
-            Ok(FetchedData::Chunk(_)) | Err(FetchError::Gone) => {
-                self.update(slot, |held, _| held.raft.handle_fetch_failed(fetch));
-            }
-            Err(FetchError::Io(error)) => {
-                tracing::warn!(%group, %error, "reading entries from the log failed; the read will be retried");
-                self.log.refused.push((group, Fetching { slot, replica, fetch }));
-                self.retry_later();
-                return Entries::Taken;
-            }
-            Err(FetchError::Lost { first }) => return Entries::Lost(slot, first),
-        }
-        Entries::Taken
+    }
+}
+
+impl Log {
+    /// Ends a read. Returns `None` if no replica requested it.
+    pub(in crate::core) fn take_fetch(&mut self, id: FetchId) -> Option<Fetching> {
+        self.fetching.remove(&id)
     }
 
-    /// Reads the entries that a replica needs and does not have in memory.
+    /// Keeps a read that failed with an I/O error until it is retried.
+    pub(in crate::core) fn retry_fetch_later(&mut self, cx: &Context, group: GroupId, fetching: Fetching) {
+        self.refused.push((group, fetching));
+        self.retry_later(cx);
+    }
+
+    pub(in crate::core) fn has_failed_fetches(&self) -> bool {
+        !self.refused.is_empty()
+    }
+
+    pub(in crate::core) fn take_failed_fetches(&mut self) -> Vec<(GroupId, Fetching)> {
+        std::mem::take(&mut self.refused)
+    }
+
+    /// Reads the entries that a replica needs and does not have in memory. Returns whether the replica received entries that
+    /// needed no disk read, in which case the caller must poll the replica again.
     #[cold]
-    pub(in crate::core) fn poll_fetches(&mut self, slot: Slot) {
-        let raft = &mut self.groups[slot].raft;
+    pub(in crate::core) fn start_fetches(&mut self, replicas: &mut Groups, slot: Slot) -> bool {
+        let raft = &mut replicas[slot].raft;
         let mut known = false;
         while let Some(fetch) = raft.poll_fetch() {
             if let Some(entries) = raft.known_entries(&fetch) {
@@ -92,21 +95,19 @@ impl Host {
                 known = true;
                 continue;
             }
-            let id = self.log.wal.fetch(raft.group(), fetch.first, raft.unknown_until(&fetch), fetch.bytes_max);
-            self.log.fetching.insert(id, Fetching { slot, replica: raft.replica(), fetch });
+            let id = self.wal.fetch(raft.group(), fetch.first, raft.unknown_until(&fetch), fetch.bytes_max);
+            self.fetching.insert(id, Fetching { slot, replica: raft.replica(), fetch });
         }
-        if known {
-            self.poll_again(slot);
-        }
+        known
     }
 
     /// Cancels the reads of a replica that leaves this core.
-    pub(in crate::core) fn forget_fetches(&mut self, slot: Slot) {
-        let raft = &mut self.groups[slot].raft;
-        for (_, Fetching { fetch, .. }) in self.log.fetching.extract_if(|_, fetching| fetching.slot == slot) {
+    pub(in crate::core) fn forget_fetches(&mut self, replicas: &mut Groups, slot: Slot) {
+        let raft = &mut replicas[slot].raft;
+        for (_, Fetching { fetch, .. }) in self.fetching.extract_if(|_, fetching| fetching.slot == slot) {
             raft.handle_fetch_failed(fetch);
         }
-        for (_, Fetching { fetch, .. }) in self.log.refused.extract_if(.., |(_, refused)| refused.slot == slot) {
+        for (_, Fetching { fetch, .. }) in self.refused.extract_if(.., |(_, refused)| refused.slot == slot) {
             raft.handle_fetch_failed(fetch);
         }
     }
@@ -115,56 +116,39 @@ impl Host {
     /// detects the same loss again.
     pub(in crate::core) fn record_unknown_members(&mut self, group: &mut RecoveredGroup) -> BatchSeq {
         group.limit = DiskLoss::Amnesia;
-        if self.log.wal.has_room() { self.log.wal.record_amnesia(group.group, group.replica).0 } else { BatchSeq(0) }
+        if self.wal.has_room() { self.wal.record_amnesia(group.group, group.replica).0 } else { BatchSeq(0) }
     }
 
     /// Records pending losses until the batch is full.
     pub(in crate::core) fn record_losses(&mut self) {
-        while self.log.wal.has_room_for(0)
-            && let Some((slot, group, replica, loss)) = self.log.losses.pop()
+        while self.wal.has_room_for(0)
+            && let Some((slot, group, replica, loss)) = self.losses.pop()
         {
             let (seq, group) = match loss {
-                Loss::From(first) => self.log.wal.record_loss(group, replica, first),
-                Loss::Everything => self.log.wal.record_amnesia(group, replica),
+                Loss::From(first) => self.wal.record_loss(group, replica, first),
+                Loss::Everything => self.wal.record_amnesia(group, replica),
             };
-            self.log.durable.push(seq, Waiting::Reopening(slot, Box::new(group)));
-        }
-    }
-
-    /// Evicts the applied entries of a busy group from memory when no peer is known to need them, or when there are
-    /// very many. Doing this step by step avoids dropping a hundred thousand entries at once when the log is compacted,
-    /// which would delay every group of the core by milliseconds.
-    #[inline]
-    pub(in crate::core) fn evict_applied(&mut self, slot: Slot) {
-        let raft = &mut self.groups[slot].raft;
-        let upto = raft.needed_by_none().max(LogIndex(raft.applied().0.saturating_sub(ENTRIES_KEPT)));
-        if upto >= raft.first_in_memory() {
-            // A leader's log empties after each write, and its buffer is freed when the group becomes idle. A follower's log
-            // is empty only while the group is idle.
-            raft.evict_keeping_capacity(upto);
-            if raft.role() != Role::Leader {
-                raft.shrink_to_fit();
-            }
+            self.durable.push(seq, Waiting::Reopening(slot, Box::new(group)));
         }
     }
 
     /// Evicts entries from memory when they use too much of it. Each turn visits a limited number of groups, in
     /// rotation.
-    pub(in crate::core) fn evict(&mut self) {
-        let high = self.cx.config.log_bytes_max / 4 * 3;
-        if self.groups.log_bytes <= high || self.groups.count() == 0 {
-            return self.log.evicting.stuck.clear();
+    pub(in crate::core) fn evict(&mut self, cx: &Context, replicas: &mut Groups) {
+        let high = cx.config.log_bytes_max / 4 * 3;
+        if replicas.log_bytes <= high || replicas.count() == 0 {
+            return self.evicting.stuck.clear();
         }
-        for _ in 0..self.groups.count().min(EVICTIONS_MAX) {
-            self.log.evicting.hand = (self.log.evicting.hand + 1) % self.groups.count();
-            let held = &mut self.groups[self.log.evicting.hand];
+        for _ in 0..replicas.count().min(EVICTIONS_MAX) {
+            self.evicting.hand = (self.evicting.hand + 1) % replicas.count();
+            let held = &mut replicas[self.evicting.hand];
             if held.runs() {
                 held.raft.evict(LogIndex::MAX);
-                let slot = Slot::try_from(self.log.evicting.hand).expect("a core hosts fewer than 2^32 groups");
-                self.groups.count_log_bytes(slot);
-                self.evict_stuck(slot);
+                let slot = Slot::try_from(self.evicting.hand).expect("a core hosts fewer than 2^32 groups");
+                replicas.count_log_bytes(slot);
+                self.evict_stuck(cx, replicas, slot);
             }
-            if self.groups.log_bytes <= high / 2 {
+            if replicas.log_bytes <= high / 2 {
                 return;
             }
         }
@@ -176,35 +160,25 @@ impl Host {
     ///
     /// A core whose memory is full accepts neither proposals nor appends. If entries could be evicted only after a quorum had
     /// them, full cores would deadlock, and a group without a quorum would block all other groups on its core.
-    fn evict_stuck(&mut self, slot: Slot) {
-        let Replica { raft, engine, .. } = &mut self.groups[slot];
+    fn evict_stuck(&mut self, cx: &Context, replicas: &mut Groups, slot: Slot) {
+        let Replica { raft, engine, .. } = &mut replicas[slot];
         // Committed entries that a slow engine has not consumed can be evicted too. They are read back when the engine is ready.
-        let (now, commit) = (self.cx.now, if engine.is_some() { raft.applied() } else { raft.commit() });
+        let (now, commit) = (cx.now, if engine.is_some() { raft.applied() } else { raft.commit() });
         if raft.last().index == raft.applied() || planted(Bug::UncommittedStay) {
-            self.log.evicting.stuck.remove(&slot);
+            self.evicting.stuck.remove(&slot);
             return;
         }
-        let (seen, since) = *self.log.evicting.stuck.entry(slot).or_insert((commit, now));
+        let (seen, since) = *self.evicting.stuck.entry(slot).or_insert((commit, now));
         if seen != commit {
-            self.log.evicting.stuck.insert(slot, (commit, now));
-        } else if now.since(since) >= self.cx.settings.election_timeout_min && raft.evict_unapplied() > 0 {
-            self.groups.count_log_bytes(slot);
+            self.evicting.stuck.insert(slot, (commit, now));
+        } else if now.since(since) >= cx.settings.election_timeout_min && raft.evict_unapplied() > 0 {
+            replicas.count_log_bytes(slot);
         }
     }
 
-    pub(in crate::core) fn retry_later(&mut self) {
-        if self.log.retry_at <= self.cx.now {
-            self.log.retry_at = self.cx.now.after(RETRY_INTERVAL);
-        }
-    }
-
-    /// Retries the reads that failed with an I/O error.
-    pub(in crate::core) fn fetch_again(&mut self) {
-        for (group, Fetching { slot, replica, fetch }) in std::mem::take(&mut self.log.refused) {
-            let held = &self.groups[slot];
-            if held.runs() && held.raft.group() == group && held.raft.replica() == replica {
-                self.update(slot, |held, _| held.raft.handle_fetch_failed(fetch));
-            }
+    pub(in crate::core) fn retry_later(&mut self, cx: &Context) {
+        if self.retry_at <= cx.now {
+            self.retry_at = cx.now.after(RETRY_INTERVAL);
         }
     }
 }
@@ -212,9 +186,11 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::host::fetches::FetchOutcome;
     use crate::core::testing::TestHost;
     use bytes::Bytes;
     use raftyard_raft::Body;
+    use raftyard_storage::wal::{FetchError, Fetched};
 
     /// A leader whose uncommitted entries exceed the memory limit.
     fn full_host() -> TestHost {
@@ -233,7 +209,7 @@ mod tests {
         host.poll_fetches(0);
         host.write();
         while let Some(fetched) = host.log.wal.poll_fetched() {
-            assert!(matches!(host.take_entries(fetched), Entries::Taken));
+            assert!(matches!(host.take_entries(fetched), FetchOutcome::Taken));
         }
         host.settle(0);
     }
@@ -242,41 +218,41 @@ mod tests {
     fn uncommitted_entries_are_evicted_after_an_election_timeout() {
         let mut host = full_host();
         let timeout = host.cx.settings.election_timeout_min;
-        host.evict();
+        host.parts.log.evict(&host.parts.cx, &mut host.parts.replicas);
         host.pass(timeout / 2);
-        host.evict();
-        assert!(host.groups.log_bytes > 10_000, "they may be committed in a moment");
+        host.parts.log.evict(&host.parts.cx, &mut host.parts.replicas);
+        assert!(host.replicas.log_bytes > 10_000, "they may be committed in a moment");
         host.pass(timeout / 2);
-        host.evict();
-        assert!(host.groups.log_bytes < 1000);
+        host.parts.log.evict(&host.parts.cx, &mut host.parts.replicas);
+        assert!(host.replicas.log_bytes < 1000);
     }
 
     #[test]
     fn evicted_entries_are_read_back_to_be_applied() {
         let mut host = full_host();
-        host.groups[0].raft.evict_unapplied();
+        host.replicas[0].raft.evict_unapplied();
         host.hear(0, 2, 1, Body::AppendAccepted { matched: LogIndex(11) });
         host.settle(0);
-        assert_eq!(host.groups[0].raft.applied(), LogIndex(1));
+        assert_eq!(host.replicas[0].raft.applied(), LogIndex(1));
         read(&mut host);
-        assert_eq!(host.groups[0].raft.applied(), LogIndex(11));
+        assert_eq!(host.replicas[0].raft.applied(), LogIndex(11));
     }
 
     #[test]
     fn loss_is_not_attributed_to_the_next_replica_in_the_slot() {
         for stays in [true, false] {
             let mut host = full_host();
-            host.groups[0].raft.evict_unapplied();
+            host.replicas[0].raft.evict_unapplied();
             host.hear(0, 2, 1, Body::AppendAccepted { matched: LogIndex(11) });
             host.poll_fetches(0);
             if !stays {
                 let newcomer = host.nobody();
-                host.groups.exchange(0, newcomer);
+                host.replicas.exchange(0, newcomer);
             }
             host.write();
             let fetched = host.log.wal.poll_fetched().expect("it was asked for");
             let lost = host.take_entries(Fetched { result: Err(FetchError::Lost { first: LogIndex(2) }), ..fetched });
-            assert_eq!(matches!(lost, Entries::Lost(0, LogIndex(2))), stays);
+            assert_eq!(matches!(lost, FetchOutcome::Lost(0, LogIndex(2))), stays);
         }
     }
 }

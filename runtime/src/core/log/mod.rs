@@ -2,15 +2,21 @@
 
 pub(super) mod disk;
 pub(super) mod durable;
-mod meter;
+pub(super) mod mark;
+pub(super) mod meter;
+mod stall;
 
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::ids::Slot;
-use crate::core::readers::Readers;
+use crate::core::port::Output;
 use disk::{Evicting, Fetching, Loss};
-use durable::DurableQueue;
+use durable::{DurableQueue, Waiting};
+use mark::LogGrowth;
 use meter::Meter;
 use raftyard_raft::{GroupId, Instant, ReplicaId};
-use raftyard_storage::wal::{FetchId, Wal};
+use raftyard_storage::wal::{BatchSeq, FetchId, Wal};
 use rustc_hash::FxHashMap;
 
 /// The log of a core, and the operations in progress on it.
@@ -21,11 +27,13 @@ pub(super) struct Log {
     /// Reads in flight, and the replicas that requested them.
     fetching: FxHashMap<FetchId, Fetching>,
     /// Reads that failed with an I/O error. They are retried after a delay.
-    pub(super) refused: Vec<(GroupId, Fetching)>,
+    refused: Vec<(GroupId, Fetching)>,
     /// Losses that have yet to be recorded.
     pub(super) losses: Vec<(Slot, GroupId, ReplicaId, Loss)>,
     evicting: Evicting,
-    pub(super) readers: Readers,
+    /// The last batch that was released, and when the log last made progress or had nothing to write.
+    progress: (BatchSeq, Instant),
+    growth: LogGrowth,
     /// When to ask a full disk for space again.
     pub(super) retry_at: Instant,
     /// When to write a further batch after the newest batch, to prove that the newest batch was durable.
@@ -42,9 +50,26 @@ impl Log {
             refused: Vec::new(),
             losses: Vec::new(),
             evicting: Evicting::default(),
-            readers: Readers::default(),
+            progress: Default::default(),
+            growth: LogGrowth::default(),
             retry_at: now,
             seal_at: None,
         }
+    }
+
+    pub(super) fn poll_io(&mut self, cx: &mut Context) {
+        while let Some((id, op)) = self.wal.poll_io() {
+            cx.outputs.push_back(Output::Io { id, op });
+        }
+    }
+
+    /// Prefetches the groups whose records have just become durable.
+    pub(super) fn prefetch_released(&self, replicas: &Groups) {
+        let released = self.wal.released();
+        let next = self.durable.iter().take(PREFETCH_MAX).take_while(|(seq, _)| *seq <= released);
+        replicas.prefetch(next.filter_map(|(_, waiting)| match waiting {
+            Waiting::Receipt(slot, _) => Some(*slot),
+            _ => None,
+        }));
     }
 }

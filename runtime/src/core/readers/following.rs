@@ -4,12 +4,16 @@
 //! would silently skip the new entries up to its own position, so it gets an error instead. Two checks detect such a
 //! follower: it has seen another identity, or it starts beyond the commit index of an imported group.
 
-use super::Query;
-use crate::core::host::Host;
+use super::{Query, Readers};
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::transport::Links;
 use crate::identity::{GroupIdentity, HistoryPin};
 use crate::mail::{Answer, EntriesError, Limit, Mail, Unavailable};
 use raftyard_raft::{LogIndex, ReadState, ReadTicket};
+use raftyard_storage::wal::Wal;
 
 /// Maximum number of requests that wait for the leader to confirm its commit index.
 const UNCONFIRMED_MAX: usize = 1024;
@@ -29,43 +33,60 @@ impl Following {
         self.unconfirmed.is_empty()
     }
 
-    pub(in crate::core) fn handle_follow(&mut self, host: &mut Host, query: Query, pin: HistoryPin) {
-        let Ok(slot) = host.available(query.group) else { return host.handle_entries(query) };
-        let held = &host.groups[slot];
+    pub(in crate::core) fn handle_follow(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Groups,
+        wal: &mut Wal,
+        readers: &mut Readers,
+        query: Query,
+        pin: HistoryPin,
+    ) {
+        let Ok(slot) = replicas.available(cx, query.group) else {
+            return readers.handle_entries(cx, replicas, wal, query);
+        };
+        let held = &replicas[slot];
         // A replica without any state may still adopt the identity of its leader.
         let has_history = held.imports || held.raft.applied() > LogIndex(0);
         if !pin.admits(if has_history { held.identity } else { GroupIdentity::UNKNOWN }, held.imports) {
-            reject(host, slot, query);
+            reject(cx, replicas, slot, query);
         } else if !held.imports || query.first <= held.raft.last().index.next() {
-            host.handle_entries(query);
+            readers.handle_entries(cx, replicas, wal, query);
         } else if self.unconfirmed.len() < UNCONFIRMED_MAX {
             self.unconfirmed.push((query, pin, None));
         } else {
-            let overloaded = Unavailable::Overloaded(host.overload(Limit::Reads));
-            host.cx.answer(Answer::Entries(query.reply, Err(overloaded.into())));
+            let overloaded = Unavailable::Overloaded(cx.overload(Limit::Reads));
+            cx.answer(Answer::Entries(query.reply, Err(overloaded.into())));
         }
     }
 
     /// Continues the waiting requests. Returns the requests whose replicas have stopped or moved, for the core to route again.
-    pub(in crate::core) fn advance(&mut self, host: &mut Host) -> Vec<Mail> {
+    pub(in crate::core) fn advance(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        wal: &mut Wal,
+        links: &Links,
+        readers: &mut Readers,
+    ) -> Vec<Mail> {
         let mut returned = Vec::new();
         for (query, pin, ticket) in std::mem::take(&mut self.unconfirmed) {
-            let Ok(slot) = host.available(query.group) else {
+            let Ok(slot) = replicas.available(cx, query.group) else {
                 let Query { group, first, bytes_max, reply, .. } = query;
                 returned.push(Mail::Follow { group, first, bytes_max, pin, reply });
                 continue;
             };
             let ticket = ticket.filter(|(of, _)| *of == slot);
-            match ticket.map_or(ReadState::Lost, |(_, ticket)| host.groups[slot].raft.read_state(&ticket)) {
+            match ticket.map_or(ReadState::Lost, |(_, ticket)| replicas[slot].raft.read_state(&ticket)) {
                 _ if query.reply.is_closed() => {}
                 ReadState::Ready(commit) if query.first > commit.next() => {
                     pin.reject_all();
-                    reject(host, slot, query);
+                    reject(cx, replicas, slot, query);
                 }
-                ReadState::Ready(_) => host.handle_entries(query),
+                ReadState::Ready(_) => readers.handle_entries(cx, replicas, wal, query),
                 ReadState::Waiting => self.unconfirmed.push((query, pin, ticket)),
                 ReadState::Lost => {
-                    let ticket = host.update(slot, |held, cx| held.raft.read_index(cx.now));
+                    let ticket = replicas.update(cx, links, slot, |held, cx| held.raft_mut().read_index(cx.now));
                     self.unconfirmed.push((query, pin, ticket.ok().map(|ticket| (slot, ticket))));
                 }
             }
@@ -75,7 +96,7 @@ impl Following {
 }
 
 /// The caller must start again from a snapshot or a query of the state machine, as it must after a compaction.
-fn reject(host: &mut Host, slot: Slot, query: Query) {
-    let first = host.groups[slot].raft.base().position.index.next();
-    host.cx.answer(Answer::Entries(query.reply, Err(EntriesError::Compacted { first })));
+fn reject(cx: &mut Context, replicas: &Groups, slot: Slot, query: Query) {
+    let first = replicas[slot].raft.base().position.index.next();
+    cx.answer(Answer::Entries(query.reply, Err(EntriesError::Compacted { first })));
 }

@@ -5,13 +5,13 @@
 
 pub(super) mod following;
 
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
-use crate::core::log::disk::Entries;
 use crate::group::LogEntry;
 use crate::mail::{Answer, EntriesError, Limit, Mail, Reply, Unavailable, Unknown};
 use raftyard_raft::{Entry, GroupId, LogIndex};
-use raftyard_storage::wal::{FetchError, FetchId, FetchedData};
+use raftyard_storage::wal::{FetchError, FetchId, FetchedData, Wal};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
@@ -80,6 +80,11 @@ impl Readers {
         self.waiting_count + others >= WAITING_MAX
     }
 
+    /// Ends a disk read. Returns `None` if no reader requested it.
+    pub(super) fn take_fetch(&mut self, id: FetchId) -> Option<Query> {
+        self.reading.remove(&id)
+    }
+
     /// Parks a request until its first entry is available.
     fn keep(&mut self, query: Query) {
         self.waiting_count += 1;
@@ -105,13 +110,13 @@ impl Readers {
 
     /// Whether no request was served or queued since the last turn. Most cores have no readers.
     #[inline]
-    fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         self.served == 0 && !self.swept && self.due.is_empty() && self.queued.is_empty()
     }
 
     /// Whether any request can be served now.
     #[inline]
-    fn has_work(&self) -> bool {
+    pub(super) fn has_work(&self) -> bool {
         !self.due.is_empty() || (!self.queued.is_empty() && self.reading.len() < READING_MAX)
     }
 }
@@ -123,142 +128,133 @@ impl From<Query> for Mail {
     }
 }
 
-impl Host {
-    pub(super) fn handle_entries(&mut self, query: Query) {
-        let served = self.log.readers.served >= SERVED_MAX;
-        let found = if served { Ok(Found::Unknown) } else { self.find_entries(&query) };
-        let readers = &mut self.log.readers;
+impl Readers {
+    pub(super) fn handle_entries(&mut self, cx: &mut Context, replicas: &Groups, wal: &mut Wal, query: Query) {
+        let served = self.served >= SERVED_MAX;
+        let found = if served { Ok(Found::Unknown) } else { find_entries(cx, replicas, &query) };
         let waits = match found {
             Ok(Found::Unknown) => true,
-            Ok(Found::OnDisk(_)) => readers.reading.len() >= READING_MAX,
+            Ok(Found::OnDisk(_)) => self.reading.len() >= READING_MAX,
             Ok(Found::NotYet) => query.wait,
             Ok(Found::Here(_)) | Err(_) => false,
         };
-        if waits && readers.is_full() {
-            let full = Unavailable::Overloaded(self.overload(Limit::Reads));
-            return self.answer_reader(query, Err(full.into()));
+        if waits && self.is_full() {
+            let full = Unavailable::Overloaded(cx.overload(Limit::Reads));
+            return self.answer_reader(cx, query, Err(full.into()));
         }
         match found {
-            Ok(Found::Unknown) => readers.due.push_back(query),
-            Ok(Found::OnDisk(_)) if waits => readers.queued.push_back(query),
+            Ok(Found::Unknown) => self.due.push_back(query),
+            Ok(Found::OnDisk(_)) if waits => self.queued.push_back(query),
             Ok(Found::OnDisk(last)) => {
                 let bytes_max = query.bytes_max.min(ANSWER_BYTES_MAX);
-                let id = self.log.wal.fetch(query.group, query.first, last, bytes_max);
-                readers.reading.insert(id, query);
+                let id = wal.fetch(query.group, query.first, last, bytes_max);
+                self.reading.insert(id, query);
             }
-            Ok(Found::NotYet) if waits => readers.keep(query),
-            Ok(Found::NotYet) => self.answer_reader(query, Ok(Vec::new())),
-            Ok(Found::Here(entries)) => self.answer_reader(query, Ok(entries)),
-            Err(error) => self.answer_reader(query, Err(error)),
+            Ok(Found::NotYet) if waits => self.keep(query),
+            Ok(Found::NotYet) => self.answer_reader(cx, query, Ok(Vec::new())),
+            Ok(Found::Here(entries)) => self.answer_reader(cx, query, Ok(entries)),
+            Err(error) => self.answer_reader(cx, query, Err(error)),
         }
     }
 
-    fn answer_reader(&mut self, query: Query, result: Result<Vec<LogEntry>, EntriesError>) {
-        self.log.readers.served += 1 + result.as_ref().map_or(0, Vec::len);
-        self.cx.answer(Answer::Entries(query.reply, result));
-    }
-
-    #[inline]
-    pub(super) fn is_without_readers(&self) -> bool {
-        self.log.readers.is_idle()
-    }
-
-    /// Whether any waiting request can be served now.
-    #[inline]
-    pub(super) fn has_readers(&self) -> bool {
-        self.log.readers.has_work()
+    fn answer_reader(&mut self, cx: &mut Context, query: Query, result: Result<Vec<LogEntry>, EntriesError>) {
+        self.served += 1 + result.as_ref().map_or(0, Vec::len);
+        cx.answer(Answer::Entries(query.reply, result));
     }
 
     /// Resets the serving budget. Called after a turn has handled its inputs, and at the end of the turn.
-    pub(super) fn renew_readers(&mut self) {
-        (self.log.readers.served, self.log.readers.swept) = (0, false);
+    pub(super) fn reset_budget(&mut self) {
+        (self.served, self.swept) = (0, false);
     }
 
     /// The next request that is ready to be served. Its group may be moving, or have moved, to another core by now.
-    pub(super) fn next_reader(&mut self) -> Option<Mail> {
-        let readers = &mut self.log.readers;
-        if readers.served >= SERVED_MAX || !readers.has_work() {
+    pub(super) fn next_ready(&mut self) -> Option<Mail> {
+        if self.served >= SERVED_MAX || !self.has_work() {
             return None;
         }
-        readers.due.pop_front().or_else(|| readers.queued.pop_front()).map(Mail::from)
+        self.due.pop_front().or_else(|| self.queued.pop_front()).map(Mail::from)
     }
+}
 
-    fn find_entries(&self, query: &Query) -> Result<Found, EntriesError> {
-        let slot = self.available(query.group)?;
-        let raft = &self.groups[slot].raft;
-        let (base, last) = (raft.base().position.index, query.last.min(self.groups[slot].applied_index()));
-        if query.first <= base {
-            return Err(EntriesError::Compacted { first: base.next() });
-        }
-        if query.first > last {
-            // An empty range returns immediately instead of waiting.
-            return Ok(if query.first > query.last { Found::Here(Vec::new()) } else { Found::NotYet });
-        }
-        if query.first < raft.first_in_memory() {
-            return Ok(Found::OnDisk(last));
-        }
-        let (left, right) = raft.entries(query.first, last);
-        let mut room = query.bytes_max.min(ANSWER_BYTES_MAX);
-        let fits = |(place, entry): &(usize, &Entry)| {
-            let fits = *place == 0 || entry.cost() <= room;
-            room = room.saturating_sub(entry.cost());
-            fits
-        };
-        let entries = left.iter().chain(right).enumerate().take_while(fits);
-        Ok(Found::Here(entries.map(|(_, entry)| LogEntry::of(entry)).collect()))
+fn find_entries(cx: &Context, replicas: &Groups, query: &Query) -> Result<Found, EntriesError> {
+    let slot = replicas.available(cx, query.group)?;
+    let raft = &replicas[slot].raft;
+    let (base, last) = (raft.base().position.index, query.last.min(replicas[slot].applied_index()));
+    if query.first <= base {
+        return Err(EntriesError::Compacted { first: base.next() });
     }
+    if query.first > last {
+        // An empty range returns immediately instead of waiting.
+        return Ok(if query.first > query.last { Found::Here(Vec::new()) } else { Found::NotYet });
+    }
+    if query.first < raft.first_in_memory() {
+        return Ok(Found::OnDisk(last));
+    }
+    let (left, right) = raft.entries(query.first, last);
+    let mut room = query.bytes_max.min(ANSWER_BYTES_MAX);
+    let fits = |(place, entry): &(usize, &Entry)| {
+        let fits = *place == 0 || entry.cost() <= room;
+        room = room.saturating_sub(entry.cost());
+        fits
+    };
+    let entries = left.iter().chain(right).enumerate().take_while(fits);
+    Ok(Found::Here(entries.map(|(_, entry)| LogEntry::of(entry)).collect()))
+}
 
-    /// Handles a completed disk read if it belongs to a reader. Any other read is returned to the caller.
-    pub(super) fn take_entries_for_reader(&mut self, id: FetchId, result: Result<FetchedData, FetchError>) -> Entries {
-        let Some(query) = self.log.readers.reading.remove(&id) else { return Entries::Others(id, result) };
+impl Readers {
+    /// Handles the completed disk read of a request. Returns the replica and the index if the disk has lost entries.
+    pub(super) fn handle_fetched(
+        &mut self,
+        cx: &mut Context,
+        replicas: &Groups,
+        query: Query,
+        result: Result<FetchedData, FetchError>,
+    ) -> Option<(Slot, LogIndex)> {
         let group = query.group;
         let (result, lost) = match result {
             Ok(FetchedData::Entries(entries)) => (Ok(entries.iter().map(LogEntry::of).collect()), None),
             Ok(FetchedData::Chunk(_)) | Err(FetchError::Gone) => {
                 // The log was compacted meanwhile, or the group has left.
-                self.log.readers.due.push_front(query);
-                return Entries::Taken;
+                self.due.push_front(query);
+                return None;
             }
             Err(FetchError::Io(_)) => (Err(EntriesError::Unreadable), None),
             Err(FetchError::Lost { first }) => (Err(EntriesError::Unreadable), Some(first)),
         };
-        self.answer_reader(query, result);
-        match lost.zip(self.groups.index.get(&group)) {
-            Some((first, &slot)) => Entries::Lost(slot, first),
-            None => Entries::Taken,
-        }
+        self.answer_reader(cx, query, result);
+        replicas.index.get(&group).copied().zip(lost)
     }
 
     /// Wakes the readers of a replica that has applied more entries. They are served at the end of the turn.
     #[inline]
-    pub(super) fn note_applied(&mut self, slot: Slot) {
-        if !self.log.readers.waiting.is_empty() {
-            let held = &self.groups[slot];
-            self.log.readers.wake(held.raft.group(), held.applied_index());
+    pub(super) fn note_applied(&mut self, replicas: &Groups, slot: Slot) {
+        if !self.waiting.is_empty() {
+            let held = &replicas[slot];
+            self.wake(held.raft.group(), held.applied_index());
         }
     }
 
     /// Removes and returns the requests that wait for entries of a group that leaves this core.
-    pub(super) fn take_readers(&mut self, group: GroupId) -> impl Iterator<Item = Mail> + use<> {
-        self.log.readers.take_waiting(group).into_iter().map(Mail::from)
+    pub(super) fn take_requests(&mut self, group: GroupId) -> impl Iterator<Item = Mail> + use<> {
+        self.take_waiting(group).into_iter().map(Mail::from)
     }
 
     /// Fails the requests that wait for entries of a group that stops.
-    pub(super) fn give_up_readers(&mut self, group: GroupId, why: Unknown) {
-        if self.log.readers.waiting.is_empty() {
+    pub(super) fn fail_group(&mut self, cx: &mut Context, group: GroupId, why: Unknown) {
+        if self.waiting.is_empty() {
             return;
         }
-        for query in self.log.readers.take_waiting(group) {
-            self.cx.answer(Answer::Entries(query.reply, Err(Unavailable::from(why).into())));
+        for query in self.take_waiting(group) {
+            cx.answer(Answer::Entries(query.reply, Err(Unavailable::from(why).into())));
         }
     }
 
     /// Fails all requests, because the log failed.
-    pub(super) fn fail_readers(&mut self) {
-        let Readers { due, queued, reading, waiting, .. } = std::mem::take(&mut self.log.readers);
+    pub(super) fn fail_all(&mut self, cx: &mut Context) {
+        let Readers { due, queued, reading, waiting, .. } = std::mem::take(self);
         let others = reading.into_values().chain(waiting.into_values().flatten());
         for query in due.into_iter().chain(queued).chain(others) {
-            self.cx.answer(Answer::Entries(query.reply, Err(Unavailable::WalFailed.into())));
+            cx.answer(Answer::Entries(query.reply, Err(Unavailable::WalFailed.into())));
         }
     }
 }
@@ -267,6 +263,7 @@ impl Host {
 mod tests {
     use super::*;
     use crate::core::group::life::MoveStep;
+    use crate::core::host::fetches::FetchOutcome;
     use crate::core::testing::{TestHost, is_awaited};
     use crate::group::EntryContent;
     use bytes::Bytes;
@@ -278,7 +275,12 @@ mod tests {
     fn ask(host: &mut TestHost, first: u64, last: u64, bytes_max: usize, wait: bool) -> Waits {
         let (reply, answer) = oneshot::channel();
         let (first, last) = (LogIndex(first), LogIndex(last));
-        host.handle_entries(Query { group: GroupId(1), first, last, bytes_max, wait, reply });
+        host.parts.readers.handle_entries(
+            &mut host.parts.cx,
+            &host.parts.replicas,
+            &mut host.parts.log.wal,
+            Query { group: GroupId(1), first, last, bytes_max, wait, reply },
+        );
         host.deliver();
         answer
     }
@@ -299,17 +301,22 @@ mod tests {
     fn write(host: &mut TestHost) {
         host.take_proposal(Instant(u64::MAX), 0, Bytes::from(vec![7; 1000]), oneshot::channel().0);
         host.settle(0);
-        host.note_applied(0);
+        host.parts.readers.note_applied(&host.parts.replicas, 0);
         serve(host);
     }
 
     /// Runs the part of the end of a turn that serves readers.
     fn serve(host: &mut TestHost) {
-        host.renew_readers();
-        while let Some(Mail::Entries { group, first, last, bytes_max, wait, reply }) = host.next_reader() {
-            host.handle_entries(Query { group, first, last, bytes_max, wait, reply });
+        host.readers.reset_budget();
+        while let Some(Mail::Entries { group, first, last, bytes_max, wait, reply }) = host.readers.next_ready() {
+            host.parts.readers.handle_entries(
+                &mut host.parts.cx,
+                &host.parts.replicas,
+                &mut host.parts.log.wal,
+                Query { group, first, last, bytes_max, wait, reply },
+            );
         }
-        host.renew_readers();
+        host.readers.reset_budget();
         host.deliver();
     }
 
@@ -336,10 +343,10 @@ mod tests {
         assert_eq!(told.len(), 1);
         assert_eq!(told[0].content, EntryContent::Command(Bytes::from(vec![7; 1000])));
         assert!(is_awaited(&later));
-        host.give_up_readers(GroupId(1), Unknown::GroupRemoved);
+        host.parts.readers.fail_group(&mut host.parts.cx, GroupId(1), Unknown::GroupRemoved);
         host.deliver();
         assert_eq!(later.try_recv(), Ok(Err(Unavailable::NoSuchGroup.into())));
-        assert_eq!(host.log.readers.waiting_count, 0);
+        assert_eq!(host.readers.waiting_count, 0);
     }
 
     #[test]
@@ -354,14 +361,14 @@ mod tests {
         serve(&mut host);
         assert!(is_awaited(&ask(&mut host)));
         assert!(waiting.iter().all(is_awaited));
-        assert_eq!(host.log.readers.waiting_count, 11);
+        assert_eq!(host.readers.waiting_count, 11);
     }
 
     /// Completes the pending disk reads and delivers their results.
     fn read_disk(host: &mut TestHost) {
         host.write();
         while let Some(fetched) = host.log.wal.poll_fetched() {
-            assert!(matches!(host.take_entries(fetched), Entries::Taken));
+            assert!(matches!(host.take_entries(fetched), FetchOutcome::Taken));
         }
         host.deliver();
     }
@@ -369,26 +376,26 @@ mod tests {
     #[test]
     fn reader_of_a_paused_group_is_rerouted_instead_of_failed() {
         let mut host = written(4);
-        host.groups[0].raft.evict(LogIndex(5));
+        host.replicas[0].raft.evict(LogIndex(5));
         let answer = ask(&mut host, 1, 5, usize::MAX, false);
-        let base = host.groups[0].raft.base_at(LogIndex(3)).expect("it is there");
+        let base = host.replicas[0].raft.base_at(LogIndex(3)).expect("it is there");
         let begins = Some((base.position, (*base.configuration).clone(), base.configuration_index));
         let change = StateChange { base: begins, ..StateChange::default() };
         host.log.wal.record_state(GroupId(1), ReplicaId(1), change);
-        host.groups[0].raft.compact(LogIndex(3)).expect("it is applied");
+        host.replicas[0].raft.compact(LogIndex(3)).expect("it is applied");
         host.pause(0, MoveStep::Copying);
         read_disk(&mut host);
         assert!(is_awaited(&answer), "it has not failed");
         // The request is returned to the core, which routes requests for moving groups.
-        assert!(matches!(host.next_reader(), Some(Mail::Entries { first: LogIndex(1), .. })));
+        assert!(matches!(host.readers.next_ready(), Some(Mail::Entries { first: LogIndex(1), .. })));
     }
 
     #[test]
     fn disk_reads_and_waiting_readers_are_bounded() {
         let mut host = written(4);
-        host.groups[0].raft.evict(LogIndex(5));
+        host.replicas[0].raft.evict(LogIndex(5));
         let waiting: Vec<_> = (0..READING_MAX + WAITING_MAX).map(|_| ask(&mut host, 2, 2, 0, false)).collect();
-        assert!(waiting.iter().all(is_awaited) && host.log.readers.reading.len() == READING_MAX);
+        assert!(waiting.iter().all(is_awaited) && host.readers.reading.len() == READING_MAX);
         let refused = ask(&mut host, 2, 2, 0, false).try_recv().expect("answered");
         assert!(matches!(refused, Err(EntriesError::Unavailable(Unavailable::Overloaded(_)))), "{refused:?}");
         for round in 1..4 {
@@ -406,13 +413,13 @@ mod tests {
         let served = |waiting: &[Waits]| waiting.iter().filter(|answer| !is_awaited(answer)).count();
         // Each gets one entry.
         assert_eq!(served(&waiting), SERVED_MAX / 2);
-        assert!(host.has_readers());
+        assert!(host.readers.has_work());
         serve(&mut host);
-        assert_eq!((served(&waiting), host.has_readers()), (SERVED_MAX, false));
+        assert_eq!((served(&waiting), host.readers.has_work()), (SERVED_MAX, false));
         // The limit also applies to requests that do not wait for an entry.
         let asked: Vec<_> = (0..SERVED_MAX).map(|_| ask(&mut host, 3, 3, 0, false)).collect();
         assert_eq!(served(&asked), SERVED_MAX / 2);
         serve(&mut host);
-        assert_eq!((served(&asked), host.has_readers()), (SERVED_MAX, false));
+        assert_eq!((served(&asked), host.readers.has_work()), (SERVED_MAX, false));
     }
 }

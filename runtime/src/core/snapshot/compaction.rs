@@ -9,16 +9,18 @@
 //! - The running replica has already applied the entries.
 //! - A snapshot takes effect only through a record that follows all of its chunks.
 
-use super::Snapshots;
 use super::saving::{CompactionRequest, TURN_BYTES_MAX};
+use super::{SnapshotView, Snapshots};
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::replica::Replica;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
+use crate::core::transport::Links;
 use crate::mail::{Answer, CompactError, Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
-use raftyard_storage::wal::{BatchSeq, StateChange};
+use raftyard_storage::wal::{BatchSeq, StateChange, Wal};
 
 /// Maximum number of groups whose logs are checked or compacted per turn.
 const COMPACTIONS_MAX: u32 = 256;
@@ -30,60 +32,72 @@ const REQUESTS_MAX: usize = 1024;
 impl Snapshots {
     /// Queues a group's log for compaction if it is too long.
     #[inline]
-    pub(in crate::core) fn check_log_length(&mut self, host: &mut Host, slot: Slot) {
-        let full = host.log.wal.is_full();
-        let group = &host.groups[slot];
-        let long = group.runs() && !group.kept.queued && group.is_long(&host.cx.config, full);
-        if long && (full || !self.is_held(host, slot)) {
-            host.groups[slot].kept.queued = true;
+    pub(in crate::core) fn check_log_length(
+        &mut self,
+        cx: &Context,
+        replicas: &mut Groups,
+        wal: &Wal,
+        links: &mut Links,
+        slot: Slot,
+    ) {
+        let full = wal.is_full();
+        let group = &replicas[slot];
+        let long = group.runs() && !group.kept.queued && group.is_long(&cx.config, full);
+        if long && (full || !self.is_held(cx, replicas, wal, links, slot)) {
+            replicas[slot].kept.queued = true;
             self.compactions.push_back(slot);
         }
     }
 
     /// Whether a log that is due for compaction has to wait for a peer.
     #[cold]
-    fn is_held(&mut self, host: &mut Host, slot: Slot) -> bool {
-        let Some(floor) = self.witness_floor(host, slot) else { return self.keeps_log(host, slot) };
-        self.ask_for_floor(host, slot);
-        floor <= host.groups[slot].kept.base
+    fn is_held(&mut self, cx: &Context, replicas: &Groups, wal: &Wal, links: &mut Links, slot: Slot) -> bool {
+        let Some(floor) = self.witness_floor(cx, replicas, wal, links, slot) else {
+            return self.keeps_log(cx, replicas, slot);
+        };
+        self.ask_for_floor(cx, replicas, links, slot);
+        floor <= replicas[slot].kept.base
     }
 
     /// Compacts logs until the batch is full.
-    pub(in crate::core) fn compact_logs(&mut self, host: &mut Host) {
-        if host.log.wal.is_full() && host.groups.count() > 0 {
-            for _ in 0..host.groups.count().min(COMPACTIONS_MAX) {
-                self.compact_hand = (self.compact_hand + 1) % host.groups.count();
+    pub(in crate::core) fn compact_logs(&mut self, view: &mut SnapshotView<'_>) {
+        if view.wal.is_full() && view.replicas.count() > 0 {
+            for _ in 0..view.replicas.count().min(COMPACTIONS_MAX) {
+                self.compact_hand = (self.compact_hand + 1) % view.replicas.count();
                 self.check_log_length(
-                    host,
+                    view.cx,
+                    view.replicas,
+                    view.wal,
+                    view.links,
                     Slot::try_from(self.compact_hand).expect("a core hosts fewer than 2^32 groups"),
                 );
             }
         }
-        if self.expiry.is_due(host) {
-            self.expire_entries(host);
+        if self.expiry.is_due(view.meter) {
+            self.expire_entries(view);
         }
-        self.sweep_floors(host);
-        self.serve_requests(host);
-        let (room, mut saves) = (host.log.wal.room_bytes(), 0);
-        self.save_snapshots(host);
+        self.sweep_floors(view);
+        self.serve_requests(view);
+        let (room, mut saves) = (view.wal.room_bytes(), 0);
+        self.save_snapshots(view);
         for _ in 0..self.compactions.len().min(COMPACTIONS_MAX as usize) {
             // With many groups, entries expire in more groups per turn than there are slots for their small snapshots.
-            if self.saving.len() >= host.cx.config.snapshots_max
+            if self.saving.len() >= view.cx.config.snapshots_max
                 && saves < SAVES_MAX
-                && self.compactions.front().is_some_and(|slot| host.groups[*slot].kept.has_expired)
-                && room.saturating_sub(host.log.wal.room_bytes()) < TURN_BYTES_MAX / 2
+                && self.compactions.front().is_some_and(|slot| view.replicas[*slot].kept.has_expired)
+                && room.saturating_sub(view.wal.room_bytes()) < TURN_BYTES_MAX / 2
             {
                 saves += 1;
-                self.save_snapshots(host);
+                self.save_snapshots(view);
             }
-            if !host.log.wal.has_room_for(0) {
+            if !view.wal.has_room_for(0) {
                 return;
             }
             let Some(slot) = self.compactions.pop_front() else { return };
-            let group = &mut host.groups[slot];
+            let group = &mut view.replicas[slot];
             group.kept.queued = false;
-            if group.runs() && !self.compact_log(host, slot) {
-                host.groups[slot].kept.queued = true;
+            if group.runs() && !self.compact_log(view, slot) {
+                view.replicas[slot].kept.queued = true;
                 self.compactions.push_back(slot);
             }
         }
@@ -91,43 +105,43 @@ impl Snapshots {
 
     /// Queues the logs that have entries which the core's budget no longer covers.
     #[cold]
-    fn expire_entries(&mut self, host: &mut Host) {
-        for slot in self.expiry.sweep(host) {
-            host.groups[slot].kept.has_expired = true;
-            self.check_log_length(host, slot);
-            if host.groups[slot].engine.is_some() {
+    fn expire_entries(&mut self, view: &mut SnapshotView<'_>) {
+        for slot in self.expiry.sweep(view) {
+            view.replicas[slot].kept.has_expired = true;
+            self.check_log_length(view.cx, view.replicas, view.wal, view.links, slot);
+            if view.replicas[slot].engine.is_some() {
                 // If the engine's durable position holds the log back, the poll starts to watch that position.
-                host.poll_again(slot);
+                view.replicas.poll_again(view.cx, view.links, slot);
             }
         }
     }
 
     /// Compacts a log, or starts saving the snapshot that compaction needs. Returns false if the compaction has to wait.
-    fn compact_log(&mut self, host: &mut Host, slot: Slot) -> bool {
-        let group = &host.groups[slot];
+    fn compact_log(&mut self, view: &mut SnapshotView<'_>, slot: Slot) -> bool {
+        let group = &view.replicas[slot];
         let applied = group.raft.applied();
         if group.kept.reset_due {
             return false;
         }
         match group.durable() {
             Err(failed) => {
-                self.fail(host, slot, failed);
+                self.fail(view, slot, failed);
             }
             Ok(Some(durable)) => {
-                self.compact_entries(host, slot, durable.position.index.min(applied), None, LogIndex(0));
+                self.compact_entries(view, slot, durable.position.index.min(applied), None, LogIndex(0));
             }
             Ok(None) => {
                 let saved = group.kept.snapshot.map_or(LogIndex(0), |(position, _)| position.index);
-                let full = host.log.wal.is_full();
+                let full = view.wal.is_full();
                 let covers_expired = group.kept.has_expired
-                    && saved >= self.expiry.discardable(host, slot)
-                    && !group.exceeds_retention(&host.cx.config);
+                    && saved >= self.expiry.discardable(view, slot)
+                    && !group.exceeds_retention(&view.cx.config);
                 if (full && saved > group.kept.base) || (!full && covers_expired) {
-                    self.compact_entries(host, slot, saved, None, LogIndex(0));
+                    self.compact_entries(view, slot, saved, None, LogIndex(0));
                 } else if planted(Bug::CompactedUnsaved) {
-                    self.compact_entries(host, slot, applied, None, LogIndex(0));
+                    self.compact_entries(view, slot, applied, None, LogIndex(0));
                 } else {
-                    return self.begin_saving(host, slot, None);
+                    return self.begin_saving(view, slot, None);
                 }
             }
         }
@@ -139,18 +153,18 @@ impl Snapshots {
     /// `at_least`. Returns `None` if there was nothing to record.
     pub(super) fn compact_entries(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         slot: Slot,
         held: LogIndex,
         snapshot: Option<(LogPosition, u64)>,
         at_least: LogIndex,
     ) -> Option<BatchSeq> {
-        let full = host.log.wal.is_full();
-        let keeps = !full && self.keeps_log(host, slot);
-        let retained = if keeps { u64::MAX } else { host.groups[slot].retained(&host.cx.config, full) };
-        let floor = self.witness_floor(host, slot).unwrap_or(held);
-        let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(host, slot) };
-        let Replica { raft, kept, .. } = &mut host.groups[slot];
+        let full = view.wal.is_full();
+        let keeps = !full && self.keeps_log(view.cx, view.replicas, slot);
+        let retained = if keeps { u64::MAX } else { view.replicas[slot].retained(&view.cx.config, full) };
+        let floor = self.witness_floor(view.cx, view.replicas, view.wal, view.links, slot).unwrap_or(held);
+        let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(view, slot) };
+        let Replica { raft, kept, .. } = &mut view.replicas[slot];
         kept.has_expired &= held < expired;
         assert!(held <= raft.applied() && held <= raft.durable(), "only applied and durable entries are compacted");
         let last = raft.last().index;
@@ -164,36 +178,41 @@ impl Snapshots {
         }
         let begins = base.as_ref().map(|b| (b.position, (*b.configuration).clone(), b.configuration_index));
         let change = StateChange { base: begins, snapshot, ..StateChange::default() };
-        let seq = host.log.wal.record_state(raft.group(), raft.replica(), change);
+        let seq = view.wal.record_state(raft.group(), raft.replica(), change);
         kept.snapshot = snapshot.or(kept.snapshot);
         if let Some(base) = base {
             let index = base.position.index;
             raft.compact(index).expect("it is applied, above the base, and its members are known");
             kept.begin(index, last);
-            host.cx.counters.logs_compacted += 1;
-            host.groups.count_log_bytes(slot);
+            view.cx.counters.logs_compacted += 1;
+            view.replicas.count_log_bytes(slot);
         }
         Some(seq)
     }
 
     pub(in crate::core) fn handle_compact(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         group: GroupId,
         index: LogIndex,
         reply: CompactReply,
     ) {
-        let checked = self.check_compact(host, group, index);
+        let checked = self.check_compact(view, group, index);
         match checked {
-            Ok(slot) if index == host.groups[slot].kept.base => host.cx.answer(Answer::Compact(reply, Ok(()))),
+            Ok(slot) if index == view.replicas[slot].kept.base => view.cx.answer(Answer::Compact(reply, Ok(()))),
             Ok(slot) => self.requests.push_back(CompactionRequest { slot, group, index, reply }),
-            Err(error) => host.cx.answer(Answer::Compact(reply, Err(error))),
+            Err(error) => view.cx.answer(Answer::Compact(reply, Err(error))),
         }
     }
 
-    fn check_compact(&mut self, host: &mut Host, group: GroupId, index: LogIndex) -> Result<Slot, CompactError> {
-        let slot = host.available(group)?;
-        let Replica { raft, kept, .. } = &host.groups[slot];
+    fn check_compact(
+        &mut self,
+        view: &mut SnapshotView<'_>,
+        group: GroupId,
+        index: LogIndex,
+    ) -> Result<Slot, CompactError> {
+        let slot = view.replicas.available(view.cx, group)?;
+        let Replica { raft, kept, .. } = &view.replicas[slot];
         let (applied, base) = (raft.applied(), kept.base);
         if index > applied {
             return Err(CompactError::NotApplied { index, applied });
@@ -204,68 +223,68 @@ impl Snapshots {
         if index > base && raft.base_at(index).is_none() {
             return Err(CompactError::MembersUnknown { index });
         }
-        match host.groups[slot].durable() {
+        match view.replicas[slot].durable() {
             Err(failed) => {
-                self.fail(host, slot, failed);
+                self.fail(view, slot, failed);
                 Err(Unavailable::GroupFailed.into())
             }
             Ok(Some(durable)) if index > durable.position.index => {
-                if let Some(engine) = &mut host.groups[slot].engine {
+                if let Some(engine) = &mut view.replicas[slot].engine {
                     // The engine's durable position may have advanced. Refresh it for the next request.
                     engine.ask();
-                    host.poll_again(slot);
+                    view.replicas.poll_again(view.cx, view.links, slot);
                 }
                 Err(CompactError::NotDurable { index, durable: durable.position.index })
             }
             _ if self.requests.len() >= REQUESTS_MAX => {
-                Err(Unavailable::Overloaded(host.overload(Limit::Compactions)).into())
+                Err(Unavailable::Overloaded(view.cx.overload(Limit::Compactions)).into())
             }
             _ => Ok(slot),
         }
     }
 
     /// Serves compaction requests until the batch is full. A request that needs a snapshot waits for it to be saved.
-    fn serve_requests(&mut self, host: &mut Host) {
+    fn serve_requests(&mut self, view: &mut SnapshotView<'_>) {
         for _ in 0..self.requests.len() {
-            if !host.log.wal.has_room_for(0) {
+            if !view.wal.has_room_for(0) {
                 return;
             }
             let Some(request) = self.requests.pop_front() else { return };
-            if host.groups.index.get(&request.group) != Some(&request.slot) || !host.groups[request.slot].runs() {
+            if view.replicas.index.get(&request.group) != Some(&request.slot) || !view.replicas[request.slot].runs() {
                 let error = Unavailable::GroupFailed.into();
-                host.cx.answer(Answer::Compact(request.reply, Err(error)));
+                view.cx.answer(Answer::Compact(request.reply, Err(error)));
                 continue;
             }
-            self.serve_request(host, request);
+            self.serve_request(view, request);
         }
     }
 
-    fn serve_request(&mut self, host: &mut Host, request: CompactionRequest) {
+    fn serve_request(&mut self, view: &mut SnapshotView<'_>, request: CompactionRequest) {
         let CompactionRequest { slot, index, .. } = request;
-        let group = &host.groups[slot];
+        let group = &view.replicas[slot];
         let held = match group.durable() {
             Ok(Some(durable)) => durable.position.index.min(group.raft.applied()),
             Ok(None) => group.kept.snapshot.map_or(LogIndex(0), |(position, _)| position.index),
             Err(failed) => {
-                self.fail(host, slot, failed);
-                return host.cx.answer(Answer::Compact(request.reply, Err(Unavailable::GroupFailed.into())));
+                self.fail(view, slot, failed);
+                return view.cx.answer(Answer::Compact(request.reply, Err(Unavailable::GroupFailed.into())));
             }
         };
         if group.engine.as_ref().is_some_and(|engine| engine.installing) {
             // The engine may take arbitrarily long, and the snapshot replaces the log anyway.
-            return host.cx.answer(Answer::Compact(request.reply, Err(CompactError::Overtaken)));
+            return view.cx.answer(Answer::Compact(request.reply, Err(CompactError::Overtaken)));
         }
         if group.kept.reset_due {
             return self.requests.push_back(request);
         }
         if held < index {
             // The state machine is in memory, so its snapshot must be saved in the log first.
-            self.begin_saving(host, slot, Some(request));
+            self.begin_saving(view, slot, Some(request));
             return;
         }
-        match self.compact_entries(host, slot, held, None, index) {
-            Some(seq) => host.log.durable.push(seq, Waiting::Compacted(request.reply)),
-            None => host.cx.answer(Answer::Compact(request.reply, Ok(()))),
+        match self.compact_entries(view, slot, held, None, index) {
+            Some(seq) => view.durable.push(seq, Waiting::Compacted(request.reply)),
+            None => view.cx.answer(Answer::Compact(request.reply, Ok(()))),
         }
     }
 }
@@ -286,17 +305,23 @@ mod tests {
         }
         host.settle(0);
         // Normally the end of a turn updates this.
-        host.groups[0].kept.entry_bytes = entries * 100;
+        host.replicas[0].kept.entry_bytes = entries * 100;
         (Snapshots::new(1), host)
     }
 
     fn base_after(snapshots: &mut Snapshots, host: &mut TestHost) -> LogIndex {
-        snapshots.check_log_length(host, 0);
+        snapshots.check_log_length(
+            &host.parts.cx,
+            &mut host.parts.replicas,
+            &host.parts.log.wal,
+            &mut host.parts.links,
+            0,
+        );
         for _ in 0..3 {
-            snapshots.compact_logs(host);
+            snapshots.compact_logs(&mut host.snapshot_view());
             host.write();
         }
-        host.groups[0].raft.base().position.index
+        host.replicas[0].raft.base().position.index
     }
 
     #[test]
@@ -311,16 +336,16 @@ mod tests {
     fn log_is_not_compacted_if_its_snapshot_is_larger_than_the_gain() {
         let (mut snapshots, mut host) = leader(100);
         let position = LogPosition::default();
-        host.groups[0].kept.snapshot = Some((position, 1_000_000));
+        host.replicas[0].kept.snapshot = Some((position, 1_000_000));
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(0));
     }
 
     #[test]
     fn declined_snapshot_is_retried_after_the_retained_number_of_entries() {
         let (mut snapshots, mut host) = leader(100);
-        host.groups[0].kept.refused_at = LogIndex(91);
+        host.replicas[0].kept.refused_at = LogIndex(91);
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(0));
-        host.groups[0].kept.refused_at = LogIndex(90);
+        host.replicas[0].kept.refused_at = LogIndex(90);
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(90));
     }
 }

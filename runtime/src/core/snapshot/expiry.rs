@@ -12,10 +12,12 @@
 //! This module only decides which entries are no longer worth retaining. Compaction still checks that the state machine
 //! holds them durably, and that no snapshot transfer or witness needs them.
 
-use crate::core::host::Host;
+use super::SnapshotView;
 use crate::core::ids::Slot;
+use crate::core::log::meter::Meter;
 use crate::wire::Said;
 use raftyard_raft::{LogIndex, Role};
+use raftyard_storage::wal::Wal;
 
 /// Maximum number of groups that are visited per turn.
 const VISITS_MAX: u32 = 256;
@@ -71,34 +73,34 @@ impl Expiry {
 
     /// Returns whether a visit is due.
     #[inline]
-    pub(super) fn is_due(&self, host: &Host) -> bool {
-        host.log.meter.appended_bytes() >= self.due_at
+    pub(super) fn is_due(&self, meter: &Meter) -> bool {
+        meter.appended_bytes() >= self.due_at
     }
 
     /// Visits the groups that are due. Returns those whose expired entries should be compacted.
-    pub(super) fn sweep(&mut self, host: &Host) -> Vec<Slot> {
-        let (groups, period) = (host.groups.count(), self.lower_limit() / 2);
-        let is_tight = host.log.wal.usage().live > self.budget_bytes / 2
-            || host.log.wal.index_bytes() > self.budget_bytes.min(self.index_bytes_max / 2);
+    pub(super) fn sweep(&mut self, view: &SnapshotView<'_>) -> Vec<Slot> {
+        let (groups, period) = (view.replicas.count(), self.lower_limit() / 2);
+        let is_tight = view.wal.usage().live > self.budget_bytes / 2
+            || view.wal.index_bytes() > self.budget_bytes.min(self.index_bytes_max / 2);
         // A sweep that has fallen behind must not visit a group twice in quick succession.
-        self.due_at = self.due_at.max(host.log.meter.appended_bytes().saturating_sub(period / 4));
+        self.due_at = self.due_at.max(view.meter.appended_bytes().saturating_sub(period / 4));
         let mut found = Vec::new();
         for _ in 0..groups.min(VISITS_MAX) {
-            if !self.is_due(host) {
+            if !self.is_due(view.meter) {
                 break;
             }
             self.due_at = self.due_at.saturating_add((period / u64::from(groups)).max(1));
             let slot = self.hand % groups;
             self.hand = slot + 1;
-            if self.visit(host, slot, is_tight) {
+            if self.visit(view, slot, is_tight) {
                 found.push(slot);
             }
         }
         found
     }
 
-    fn visit(&mut self, host: &Host, slot: Slot, is_tight: bool) -> bool {
-        let replica = &host.groups[slot];
+    fn visit(&mut self, view: &SnapshotView<'_>, slot: Slot, is_tight: bool) -> bool {
+        let replica = &view.replicas[slot];
         if !replica.runs() || replica.has_own_retention() {
             return false;
         }
@@ -107,38 +109,39 @@ impl Expiry {
         }
         let expired = if is_tight { self.marks[slot as usize].applied } else { LogIndex(0) };
         self.marks[slot as usize] = Mark { applied: replica.raft.applied(), expired };
-        let (upto, kept) = (self.discardable(host, slot), &replica.kept);
+        let (upto, kept) = (self.discardable(view, slot), &replica.kept);
         let entries = (replica.raft.last().index.0.saturating_sub(kept.base.0)).max(1);
         let gain = (kept.entry_bytes / entries).saturating_mul(upto.0.saturating_sub(kept.base.0));
         let snapshot_bytes = kept.snapshot.filter(|(position, _)| position.index < upto).map_or(0, |(_, bytes)| bytes);
-        let gain_min = if self.is_index_full(host) { 0 } else { GAIN_BYTES_MIN.min(self.lower_limit() / GAIN_DIVISOR) };
+        let gain_min =
+            if self.is_index_full(view.wal) { 0 } else { GAIN_BYTES_MIN.min(self.lower_limit() / GAIN_DIVISOR) };
         gain > gain_min.max(snapshot_bytes.saturating_mul(GAIN_PER_SNAPSHOT))
     }
 
     /// Returns the index up to which a group's entries have expired and no member is known to need them. If the log's
     /// index has outgrown its limit, lagging members are disregarded, and they will get a snapshot.
-    pub(super) fn discardable(&self, host: &Host, slot: Slot) -> LogIndex {
+    pub(super) fn discardable(&self, view: &SnapshotView<'_>, slot: Slot) -> LogIndex {
         let expired = self.marks.get(slot as usize).map_or(LogIndex(0), |mark| mark.expired);
-        let raft = &host.groups[slot].raft;
+        let raft = &view.replicas[slot].raft;
         // A leader of an earlier release does not tell a witness which entries the other voters still need.
-        let is_old = |node| node != host.cx.config.node && !host.links.supports(node, Said::FLOOR_VERSION);
-        if host.groups[slot].is_witness && raft.leader().is_some_and(|leader| is_old(leader.node)) {
+        let is_old = |node| node != view.cx.config.node && !view.links.supports(node, Said::FLOOR_VERSION);
+        if view.replicas[slot].is_witness && raft.leader().is_some_and(|leader| is_old(leader.node)) {
             return LogIndex(0);
         }
-        if expired == LogIndex(0) || self.is_index_full(host) {
+        if expired == LogIndex(0) || self.is_index_full(view.wal) {
             return expired.min(raft.applied());
         }
         // A follower does not know the positions of the other members, but it may become their leader.
-        let is_reachable = |node| host.links.is_connected(node) && host.links.reaches(node, raft.group());
-        let is_away = |node| node != host.cx.config.node && !is_reachable(node);
+        let is_reachable = |node| view.links.is_connected(node) && view.links.reaches(node, raft.group());
+        let is_away = |node| node != view.cx.config.node && !is_reachable(node);
         if raft.role() != Role::Leader && raft.configuration().members().iter().any(|member| is_away(member.node)) {
             return LogIndex(0);
         }
         expired.min(raft.needed_by_none())
     }
 
-    fn is_index_full(&self, host: &Host) -> bool {
-        host.log.wal.index_bytes() > self.lower_limit()
+    fn is_index_full(&self, wal: &Wal) -> bool {
+        wal.index_bytes() > self.lower_limit()
     }
 
     /// Forgets a group that leaves this core.
@@ -171,8 +174,8 @@ mod tests {
         host.links.set_cores(NodeId(3), 2);
         let mut expiry = Expiry::new(1 << 30);
         expiry.marks.push(Mark { applied: LogIndex(1), expired: LogIndex(1) });
-        assert_eq!(expiry.discardable(&host, slot), LogIndex(0));
+        assert_eq!(expiry.discardable(&host.snapshot_view(), slot), LogIndex(0));
         host.connect(3);
-        assert_eq!(expiry.discardable(&host, slot), LogIndex(1));
+        assert_eq!(expiry.discardable(&host.snapshot_view(), slot), LogIndex(1));
     }
 }

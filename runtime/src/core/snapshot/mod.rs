@@ -1,33 +1,38 @@
-//! Snapshots of state machines: sent to peers, received from peers, saved in the log, and restored from there.
+//! Snapshots of state machines: sent to peers, received from peers, saved in the log, exported and imported. This folder also compacts logs.
 
 mod budget;
 mod compaction;
 mod expiry;
-pub(super) mod exporting;
+mod exporting;
+mod importing;
 mod receiving;
 mod saving;
 mod sending;
 mod stalls;
 mod streams;
+pub(super) mod taking;
 mod witness;
 
-use crate::core::host::Host;
+use crate::core::context::Context;
 use crate::core::ids::Slot;
-use crate::core::lifecycle::restoring::Restoring;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::log::durable::DurableQueue;
+use crate::core::log::meter::Meter;
+use crate::core::transport::Links;
 use crate::mail::{Mail, SnapshotError};
 use expiry::Expiry;
 use exporting::Export;
+use importing::Imports;
 use raftyard_raft::Instant;
-use raftyard_storage::wal::FetchId;
+use raftyard_storage::wal::Wal;
 use receiving::Receiving;
-use rustc_hash::FxHashMap;
 use saving::{CompactionRequest, Saving};
 use sending::Sending;
 use stalls::Stalls;
 use std::collections::VecDeque;
 use witness::Floors;
 
-/// The snapshot transfers, saves and restores in progress, and the logs to compact.
+/// The snapshot transfers, saves, exports and imports in progress, and the logs to compact.
 pub(super) struct Snapshots {
     sending: Sending,
     receiving: Receiving,
@@ -45,10 +50,18 @@ pub(super) struct Snapshots {
     compact_hand: Slot,
     /// Pending compaction requests. Bounded by `REQUESTS_MAX`.
     requests: VecDeque<CompactionRequest>,
-    /// Replicas whose snapshots could not be read from disk. The reads are retried.
-    pub(super) refused: Vec<Restoring>,
-    /// Replicas that wait for their state machine's snapshot, keyed by the read in flight.
-    pub(super) restoring: FxHashMap<FetchId, Restoring>,
+    imports: Imports,
+}
+
+/// The state that snapshots and compactions borrow. A snapshot is read from a replica, written to the log and sent to peers. The
+/// log's reads, losses and evictions are out of reach.
+pub(super) struct SnapshotView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a mut Replicas,
+    pub(super) wal: &'a mut Wal,
+    pub(super) durable: &'a mut DurableQueue,
+    pub(super) meter: &'a Meter,
+    pub(super) links: &'a mut Links,
 }
 
 impl Snapshots {
@@ -65,8 +78,7 @@ impl Snapshots {
             compactions: VecDeque::new(),
             compact_hand: 0,
             requests: VecDeque::new(),
-            refused: Vec::new(),
-            restoring: FxHashMap::default(),
+            imports: Imports::default(),
         }
     }
 
@@ -79,10 +91,10 @@ impl Snapshots {
         self.expiry.set_index_limit(bytes);
     }
 
-    /// When a transfer times out, or a read is retried.
-    pub(super) fn next_deadline(&self, host: &Host) -> Option<Instant> {
-        let transfers = self.sending.next_deadline(&host.cx).into_iter();
-        transfers.chain(self.receiving.next_deadline(&host.cx)).chain(self.next_retry(host)).min()
+    /// When a transfer times out, is retried, or may continue.
+    pub(super) fn next_deadline(&self, cx: &Context) -> Option<Instant> {
+        let transfers = self.sending.next_deadline(cx).into_iter();
+        transfers.chain(self.receiving.next_deadline(cx)).min()
     }
 
     /// Whether a snapshot is waiting for space in the log.
@@ -107,9 +119,9 @@ impl Snapshots {
     }
 
     /// Drops all snapshot state of a group that leaves this core.
-    pub(super) fn forget(&mut self, host: &mut Host, slot: Slot) {
-        self.end_exports(host, SnapshotError::Interrupted, |of| of == slot);
-        self.drop_snapshots(host, slot);
+    pub(super) fn forget(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
+        self.end_exports(view.cx, SnapshotError::Interrupted, |of| of == slot);
+        self.drop_snapshots(view, slot);
         self.expiry.forget(slot);
         self.compactions.retain(|queued| *queued != slot);
     }

@@ -22,22 +22,26 @@ mod reservations;
 #[cfg(test)]
 mod tests;
 
-use super::Snapshots;
 use super::budget::{Budget, Share, TICK};
+use super::importing::Imports;
 use super::sending::{INSTALL_TIMEOUTS, REMINDERS};
 use super::streams::Sink;
+use super::{SnapshotView, Snapshots};
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
-use crate::core::host::Host;
+use crate::core::group::Groups;
 use crate::core::ids::{CoreId, LinkId, Slot};
+use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
+use crate::core::operations::events::report_members;
 use crate::core::permits::Permit;
+use crate::core::transport::Links;
 use crate::event::Event;
 use crate::wire::{FrameKind, Said, SnapshotAnswer, SnapshotBegin, TransferId};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, NodeId, Raft, Sender};
-use raftyard_storage::wal::BatchSeq;
+use raftyard_storage::wal::{BatchSeq, Wal};
 use reservations::Reservations;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -124,12 +128,19 @@ struct Installing {
 }
 
 /// Reports that a snapshot has replaced a replica's state machine, which had applied entries up to `before`.
-fn note_installed(host: &mut Host, slot: Slot, sender: Sender, begin: &SnapshotBegin, before: LogIndex) {
-    host.cx.counters.snapshots_installed += 1;
+fn note_installed(
+    cx: &mut Context,
+    replicas: &Groups,
+    links: &mut Links,
+    slot: Slot,
+    sender: Sender,
+    begin: &SnapshotBegin,
+    before: LogIndex,
+) {
+    cx.counters.snapshots_installed += 1;
     let (group, from, index) = (begin.group, sender.node, begin.base.position.index);
-    host.cx.report(Event::SnapshotInstalled { group, from, index });
-    host.report_members(slot, before);
-    host.note_applied(slot);
+    cx.report(Event::SnapshotInstalled { group, from, index });
+    report_members(cx, replicas, links, slot, before);
 }
 
 /// The final response to a transfer that has ended.
@@ -174,8 +185,8 @@ impl Receiving {
     }
 
     /// Rejects the request for a slot that a leader has made for a group.
-    pub(super) fn reject_request(&mut self, host: &mut Host, slot: Slot) {
-        self.reservations.reject(host, slot);
+    pub(super) fn reject_request(&mut self, links: &mut Links, slot: Slot) {
+        self.reservations.reject(links, slot);
     }
 
     pub(in crate::core) fn push(&mut self, incoming: Incoming) {
@@ -212,49 +223,78 @@ fn reminder_interval(config: &CoreConfig) -> Duration {
 
 impl Snapshots {
     /// Sends the final response to a transfer, and keeps it in case the sender is unreachable now.
-    fn send_final_answer(&mut self, host: &mut Host, sender: Sender, begin: SnapshotBegin, said: Said) {
-        host.send_snapshot_answer(sender, begin.group, &SnapshotAnswer { transfer: begin.transfer, said });
+    fn send_final_answer(
+        &mut self,
+        cx: &mut Context,
+        links: &mut Links,
+        sender: Sender,
+        begin: SnapshotBegin,
+        said: Said,
+    ) {
+        send_snapshot_answer(
+            cx,
+            links,
+            &mut self.imports,
+            sender,
+            begin.group,
+            &SnapshotAnswer { transfer: begin.transfer, said },
+        );
         let answered = &mut self.receiving.final_answers;
         if answered.len() == FINAL_ANSWERS_MAX {
             answered.remove(0);
         }
-        answered.push(FinalAnswer { sender, begin, said, at: host.cx.now });
+        answered.push(FinalAnswer { sender, begin, said, at: cx.now });
     }
 
     /// Resends responses to a core that is reachable again. The responses, and the accompanying Raft replies, may have been lost,
     /// and the transfers would time out without them.
-    pub(in crate::core) fn answer_again(&mut self, host: &mut Host, now: Instant, node: NodeId, core: Option<CoreId>) {
+    pub(in crate::core) fn answer_again(
+        &mut self,
+        cx: &mut Context,
+        replicas: &mut Replicas,
+        links: &mut Links,
+        now: Instant,
+        node: NodeId,
+        core: Option<CoreId>,
+    ) {
         if planted(Bug::AnsweredOnce) {
             return;
         }
-        self.receiving.reservations.report_again(host, node);
+        self.receiving.reservations.report_again(links, node);
         for place in 0..self.receiving.incoming.len() {
             let incoming = &self.receiving.incoming[place];
             if incoming.sender.node == node {
                 let taken = incoming.told;
-                self.answer_snapshot(host, place, Said::Taken(taken));
+                self.answer_snapshot(cx, links, place, Said::Taken(taken));
             }
         }
-        let timeout = host.cx.config.snapshot_timeout * INSTALL_TIMEOUTS;
+        let timeout = cx.config.snapshot_timeout * INSTALL_TIMEOUTS;
         self.receiving.final_answers.retain(|answered| answered.at.after(timeout) > now);
-        let links = &host.links;
+
         let there = |answered: &mut FinalAnswer| {
             answered.sender.node == node && links.core_hosting(node, answered.begin.group) == core
         };
         let again: Vec<FinalAnswer> = self.receiving.final_answers.extract_if(.., there).collect();
         for FinalAnswer { sender, begin, said, .. } in again {
-            let slot = host.groups.index.get(&begin.group).copied();
+            let slot = replicas.index.get(&begin.group).copied();
             let here = slot.filter(|&slot| {
-                let held = &host.groups[slot];
+                let held = &replicas[slot];
                 held.runs() && held.raft.replica() == begin.to && held.raft.term() == begin.term
             });
             // The disk may have lost the snapshot since. The protocol would then treat it as installed, with an empty state
             // machine.
-            let has_it = here.is_none_or(|slot| has(&host.groups[slot].raft, begin.base.position));
+            let has_it = here.is_none_or(|slot| has(&replicas[slot].raft, begin.base.position));
             let said = if said == Said::Done && !has_it { Said::Failed } else { said };
-            host.send_snapshot_answer(sender, begin.group, &SnapshotAnswer { transfer: begin.transfer, said });
+            send_snapshot_answer(
+                cx,
+                links,
+                &mut self.imports,
+                sender,
+                begin.group,
+                &SnapshotAnswer { transfer: begin.transfer, said },
+            );
             if let Some(slot) = here.filter(|_| said == Said::Done) {
-                host.notify_protocol(now, sender, slot, &begin);
+                notify_protocol(cx, replicas, links, now, sender, slot, &begin);
             }
         }
     }
@@ -264,79 +304,92 @@ impl Snapshots {
         self.receiving.incoming.iter().any(|incoming| incoming.slot == slot)
     }
 
-    pub(super) fn end_receiving_of(&mut self, host: &mut Host, slot: Slot) {
+    pub(super) fn end_receiving_of(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
         while let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.slot == slot) {
-            self.fail_receiving(host, place);
+            self.fail_receiving(view, place);
         }
         while let Some(place) = self.receiving.installing.iter().position(|installing| installing.slot == slot) {
             let Installing { sender, begin, .. } = self.receiving.installing.swap_remove(place);
-            self.send_final_answer(host, sender, begin, Said::Failed);
+            self.send_final_answer(view.cx, view.links, sender, begin, Said::Failed);
         }
     }
 
-    pub(super) fn end_stalled_receiving(&mut self, host: &mut Host, now: Instant) {
-        self.remind_senders(host, now);
-        let timeout = host.cx.config.snapshot_timeout;
+    pub(super) fn end_stalled_receiving(&mut self, view: &mut SnapshotView<'_>, now: Instant) {
+        self.remind_senders(view.cx, view.links, now);
+        let timeout = view.cx.config.snapshot_timeout;
         while let Some(place) =
             self.receiving.incoming.iter().position(|incoming| incoming.progress_at.after(timeout) <= now)
         {
-            self.fail_receiving(host, place);
+            self.fail_receiving(view, place);
         }
     }
 
-    fn fail_receiving(&mut self, host: &mut Host, place: usize) {
-        let Incoming { sender, begin, .. } = self.end_receiving(host, place);
-        self.send_final_answer(host, sender, begin, Said::Failed);
+    fn fail_receiving(&mut self, view: &mut SnapshotView<'_>, place: usize) {
+        let Incoming { sender, begin, .. } = self.end_receiving(view.cx, view.replicas, view.wal, place);
+        self.send_final_answer(view.cx, view.links, sender, begin, Said::Failed);
     }
 
     /// Drops a partially received snapshot. The state machine and its log are unchanged.
-    fn end_receiving(&mut self, host: &mut Host, place: usize) -> Incoming {
+    fn end_receiving(&mut self, cx: &Context, replicas: &Groups, wal: &mut Wal, place: usize) -> Incoming {
         let incoming = self.receiving.incoming.swap_remove(place);
-        host.log.wal.abandon_snapshot(incoming.begin.group);
+        wal.abandon_snapshot(incoming.begin.group);
         // Otherwise each new attempt would get another window of chunks past the rate limit.
-        self.receiving.budget.charge(&host.cx, incoming.received - incoming.told);
+        self.receiving.budget.charge(cx, incoming.received - incoming.told);
         if incoming.sink.is_busy() {
-            self.stalls.insert(host, incoming.slot);
+            self.stalls.insert(cx, replicas, incoming.slot);
         }
         incoming
     }
 
-    fn answer_snapshot(&mut self, host: &mut Host, place: usize, said: Said) {
+    fn answer_snapshot(&mut self, cx: &mut Context, links: &mut Links, place: usize, said: Said) {
         let incoming = &self.receiving.incoming[place];
         let (sender, group) = (incoming.sender, incoming.begin.group);
         let answer = SnapshotAnswer { transfer: incoming.begin.transfer, said };
-        host.send_snapshot_answer(sender, group, &answer);
+        send_snapshot_answer(cx, links, &mut self.imports, sender, group, &answer);
     }
 }
 
-impl Host {
-    fn notify_protocol(&mut self, now: Instant, sender: Sender, slot: Slot, begin: &SnapshotBegin) {
-        if sender.node == self.cx.config.node {
-            self.update(slot, |replica, _| replica.raft.start_from(now, begin.base.clone()));
-            return;
+fn notify_protocol(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    links: &Links,
+    now: Instant,
+    sender: Sender,
+    slot: Slot,
+    begin: &SnapshotBegin,
+) {
+    if sender.node == cx.config.node {
+        replicas.update(cx, links, slot, |replica, _| replica.raft_mut().start_from(now, begin.base.clone()));
+        return;
+    }
+    let message = begin.message();
+    replicas.update(cx, links, slot, |replica, cx| {
+        if let Err(error) = replica.raft_mut().handle_message(now, sender, message) {
+            cx.counters.messages_refused += 1;
+            tracing::debug!(node = %sender.node, group = %begin.group, %error, "snapshot refused");
         }
-        let message = begin.message();
-        self.update(slot, |replica, cx| {
-            if let Err(error) = replica.raft.handle_message(now, sender, message) {
-                cx.counters.messages_refused += 1;
-                tracing::debug!(node = %sender.node, group = %begin.group, %error, "snapshot refused");
-            }
-        });
-    }
+    });
+}
 
-    fn send_snapshot_answer(&mut self, sender: Sender, group: GroupId, answer: &SnapshotAnswer) {
-        if sender.node == self.cx.config.node {
-            return self.answer_import(group, answer.said);
-        }
-        self.send_snapshot_report(sender.node, group, answer);
+fn send_snapshot_answer(
+    cx: &mut Context,
+    links: &mut Links,
+    imports: &mut Imports,
+    sender: Sender,
+    group: GroupId,
+    answer: &SnapshotAnswer,
+) {
+    if sender.node == cx.config.node {
+        return imports.answer(cx, group, answer.said);
     }
+    send_snapshot_report(links, sender.node, group, answer);
+}
 
-    /// Sends a report to the core of `node` that hosts `group`. A lost report is repeated, or its transfer times out.
-    pub(super) fn send_snapshot_report(&mut self, node: NodeId, group: GroupId, answer: &SnapshotAnswer) {
-        let mut body = Vec::new();
-        answer.write(&mut body);
-        self.links.send_apart(node, group, FrameKind::SnapshotAnswer, &body);
-    }
+/// Sends a report to the core of `node` that hosts `group`. A lost report is repeated, or its transfer times out.
+pub(super) fn send_snapshot_report(links: &mut Links, node: NodeId, group: GroupId, answer: &SnapshotAnswer) {
+    let mut body = Vec::new();
+    answer.write(&mut body);
+    links.send_apart(node, group, FrameKind::SnapshotAnswer, &body);
 }
 
 /// Whether a replica has everything that is in a snapshot up to `position`.

@@ -1,10 +1,11 @@
 //! Saves snapshots of in-memory state machines in the log. Both the number of concurrent saves and the bytes written per turn are
 //! bounded. A snapshot takes effect with the state record that refers to it, which follows its last chunk.
 
-use super::Snapshots;
 use super::streams::EngineSource;
+use super::taking::snapshot_of;
+use super::{SnapshotView, Snapshots};
+use crate::core::context::Context;
 use crate::core::group::replica::Snapshot;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
 use crate::core::machine::envelope::envelope;
@@ -14,6 +15,7 @@ use crate::mail::{Answer, CompactError, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReplicaId};
+use raftyard_storage::wal::Wal;
 
 /// Maximum number of snapshot bytes recorded per turn. They share the batch with proposals.
 pub(super) const TURN_BYTES_MAX: usize = 256 << 10;
@@ -60,7 +62,12 @@ impl Saving {
 impl Snapshots {
     /// Starts saving a snapshot of an in-memory state machine. `request` is completed when the snapshot is durable. Returns false
     /// if the save has to wait.
-    pub(super) fn begin_saving(&mut self, host: &mut Host, slot: Slot, request: Option<CompactionRequest>) -> bool {
+    pub(super) fn begin_saving(
+        &mut self,
+        view: &mut SnapshotView<'_>,
+        slot: Slot,
+        request: Option<CompactionRequest>,
+    ) -> bool {
         if let Some(saving) = self.saving.iter_mut().find(|saving| saving.slot == slot) {
             match request {
                 Some(request) if request.index > saving.position.index => self.requests.push_back(request),
@@ -68,158 +75,156 @@ impl Snapshots {
             }
             return true;
         }
-        if self.stalls.contains(host, slot) {
-            host.refuse(request, CompactError::NoSnapshot);
+        if self.stalls.contains(view.replicas, slot) {
+            reject_request(view.cx, request, CompactError::NoSnapshot);
             return false;
         }
-        if self.saving.len() >= host.cx.config.snapshots_max || self.is_receiving(slot) {
+        if self.saving.len() >= view.cx.config.snapshots_max || self.is_receiving(slot) {
             self.requests.extend(request);
             return false;
         }
-        let group = &mut host.groups[slot];
+        let group = &mut view.replicas[slot];
         let Some(base) = group.raft.base_at(group.raft.applied()) else {
             // A replica that joined may not have applied a configuration yet. It will do so later.
-            host.refuse(request, CompactError::NoSnapshot);
+            reject_request(view.cx, request, CompactError::NoSnapshot);
             return true;
         };
         if group.kept.snapshot.is_some_and(|(position, _)| position == base.position) {
-            host.refuse(request, CompactError::NoSnapshot);
+            reject_request(view.cx, request, CompactError::NoSnapshot);
             return true;
         }
         let id = group.raft.group();
-        let (base, source, of_engine) = match host.snapshot_of(slot, base) {
+        let (base, source, of_engine) = match snapshot_of(view.cx, view.replicas, slot, base) {
             Err(failed) => {
-                self.fail(host, slot, failed);
-                host.refuse(request, Unavailable::GroupFailed.into());
+                self.fail(view, slot, failed);
+                reject_request(view.cx, request, Unavailable::GroupFailed.into());
                 return true;
             }
             Ok(Snapshot::Later { begins }) => {
                 if begins {
-                    host.poll_again(slot);
+                    view.replicas.poll_again(view.cx, view.links, slot);
                 }
                 self.requests.extend(request);
                 return false;
             }
             Ok(Snapshot::None) => {
-                let held = &mut host.groups[slot];
+                let held = &mut view.replicas[slot];
                 held.kept.refused_at = held.raft.applied();
-                host.refuse(request, CompactError::NoSnapshot);
+                reject_request(view.cx, request, CompactError::NoSnapshot);
                 return true;
             }
             Ok(Snapshot::OnCore(base, source)) => (base, source, false),
             Ok(Snapshot::OfEngine(base, source))
-                if host.groups[slot].kept.snapshot.is_some_and(|(known, _)| known.index >= base.position.index)
+                if view.replicas[slot].kept.snapshot.is_some_and(|(known, _)| known.index >= base.position.index)
                     || request.as_ref().is_some_and(|request| request.index > base.position.index) =>
             {
                 // Either the log has a snapshot by now that is at least as new, or this snapshot was taken for an earlier request
                 // and is too old.
-                host.cx.jobs.discard(id, source);
+                view.cx.jobs.discard(id, source);
                 self.requests.extend(request);
                 return false;
             }
             Ok(Snapshot::OfEngine(base, source)) => {
-                let source = EngineSource::new(source, id, &host.cx.jobs);
+                let source = EngineSource::new(source, id, &view.cx.jobs);
                 (base, Contained::new(Box::new(source) as Box<dyn SnapshotSource>), true)
             }
         };
         self.saving.push(Saving {
             slot,
             group: id,
-            replica: host.groups[slot].raft.replica(),
+            replica: view.replicas[slot].raft.replica(),
             position: base.position,
             source,
             of_engine,
             waits: false,
             rest: envelope(&base),
             offset: 0,
-            progress_at: host.cx.now,
+            progress_at: view.cx.now,
             requests: request.into_iter().collect(),
         });
         true
     }
 
     /// Records more of each snapshot until the batch is full.
-    pub(super) fn save_snapshots(&mut self, host: &mut Host) {
+    pub(super) fn save_snapshots(&mut self, view: &mut SnapshotView<'_>) {
         let mut budget = TURN_BYTES_MAX;
         for mut saving in std::mem::take(&mut self.saving) {
-            match host.save(&mut saving, &mut budget) {
-                Ok(false) if saving.progress_at.after(host.cx.config.snapshot_timeout) <= host.cx.now => {
+            match record_chunks(view.cx, view.wal, &mut saving, &mut budget) {
+                Ok(false) if saving.progress_at.after(view.cx.config.snapshot_timeout) <= view.cx.now => {
                     tracing::warn!(group = %saving.group, "the state machine returned no snapshot data within snapshot_timeout");
-                    self.stalls.insert(host, saving.slot);
-                    let held = &mut host.groups[saving.slot];
+                    self.stalls.insert(view.cx, view.replicas, saving.slot);
+                    let held = &mut view.replicas[saving.slot];
                     held.kept.refused_at = held.raft.applied();
-                    host.end_saving(saving, CompactError::NoSnapshot);
+                    end_saving(view.cx, view.wal, saving, CompactError::NoSnapshot);
                 }
                 Ok(false) => self.saving.push(saving),
-                Ok(true) => self.name_snapshot(host, saving),
+                Ok(true) => self.name_snapshot(view, saving),
                 Err(failed) => {
                     let slot = saving.slot;
-                    host.end_saving(saving, Unavailable::GroupFailed.into());
-                    self.fail(host, slot, failed);
+                    end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
+                    self.fail(view, slot, failed);
                 }
             }
         }
     }
 
     /// Called when all chunks are recorded. Writes the record that makes the snapshot current and advances the log's base.
-    fn name_snapshot(&mut self, host: &mut Host, saving: Saving) {
+    fn name_snapshot(&mut self, view: &mut SnapshotView<'_>, saving: Saving) {
         let Saving { slot, position, offset, requests, .. } = saving;
         let at_least = requests.iter().map(|request| request.index).max().unwrap_or_default();
-        let seq = self.compact_entries(host, slot, position.index, Some((position, offset)), at_least);
+        let seq = self.compact_entries(view, slot, position.index, Some((position, offset)), at_least);
         let seq = seq.expect("a record with a snapshot is always written");
         for request in requests {
-            host.log.durable.push(seq, Waiting::Compacted(request.reply));
+            view.durable.push(seq, Waiting::Compacted(request.reply));
         }
     }
 }
 
-impl Host {
-    fn refuse(&mut self, request: Option<CompactionRequest>, error: CompactError) {
-        if let Some(request) = request {
-            self.cx.answer(Answer::Compact(request.reply, Err(error)));
-        }
+fn reject_request(cx: &mut Context, request: Option<CompactionRequest>, error: CompactError) {
+    if let Some(request) = request {
+        cx.answer(Answer::Compact(request.reply, Err(error)));
     }
+}
 
-    /// Records the next chunks. Returns true if all chunks are recorded and the batch has space for the record that makes them
-    /// current.
-    fn save(&mut self, saving: &mut Saving, budget: &mut usize) -> Result<bool, MachineFailed> {
-        let chunk_bytes_max = self.chunk_bytes_max();
-        saving.waits = false;
-        while self.log.wal.has_room_for(chunk_bytes_max) && *budget > 0 {
-            if saving.rest.is_empty() {
-                match contain(|| saving.source.next(chunk_bytes_max))? {
-                    None => return Ok(true),
-                    Some(chunk) if chunk.is_empty() => {
-                        saving.waits = saving.of_engine;
-                        return Ok(false);
-                    }
-                    Some(chunk) => saving.rest = chunk,
+/// Records the next chunks. Returns true if all chunks are recorded and the batch has space for the record that makes them
+/// current.
+fn record_chunks(cx: &Context, wal: &mut Wal, saving: &mut Saving, budget: &mut usize) -> Result<bool, MachineFailed> {
+    let chunk_bytes_max = chunk_bytes_max(cx);
+    saving.waits = false;
+    while wal.has_room_for(chunk_bytes_max) && *budget > 0 {
+        if saving.rest.is_empty() {
+            match contain(|| saving.source.next(chunk_bytes_max))? {
+                None => return Ok(true),
+                Some(chunk) if chunk.is_empty() => {
+                    saving.waits = saving.of_engine;
+                    return Ok(false);
                 }
-            }
-            let chunk = saving.rest.split_to(saving.rest.len().min(chunk_bytes_max));
-            self.log.wal.record_chunk(saving.group, saving.replica, saving.position, saving.offset, &chunk);
-            (saving.offset, saving.progress_at) = (saving.offset + chunk.len() as u64, self.cx.now);
-            *budget = budget.saturating_sub(chunk.len());
-            if planted(Bug::SnapshotNamedEarly) {
-                return Ok(true);
+                Some(chunk) => saving.rest = chunk,
             }
         }
-        saving.progress_at = self.cx.now;
-        Ok(false)
-    }
-
-    /// Aborts a snapshot that is being saved in the log.
-    pub(super) fn end_saving(&mut self, saving: Saving, why: CompactError) {
-        self.log.wal.abandon_snapshot(saving.group);
-        for request in saving.requests {
-            self.cx.answer(Answer::Compact(request.reply, Err(why)));
+        let chunk = saving.rest.split_to(saving.rest.len().min(chunk_bytes_max));
+        wal.record_chunk(saving.group, saving.replica, saving.position, saving.offset, &chunk);
+        (saving.offset, saving.progress_at) = (saving.offset + chunk.len() as u64, cx.now);
+        *budget = budget.saturating_sub(chunk.len());
+        if planted(Bug::SnapshotNamedEarly) {
+            return Ok(true);
         }
     }
+    saving.progress_at = cx.now;
+    Ok(false)
+}
 
-    /// Maximum size of a snapshot chunk. It does not exceed the maximum command size, so it always fits into a batch and a frame.
-    pub(super) fn chunk_bytes_max(&self) -> usize {
-        CHUNK_BYTES_MAX.min(self.cx.config.entry_bytes_max)
+/// Aborts a snapshot that is being saved in the log.
+pub(super) fn end_saving(cx: &mut Context, wal: &mut Wal, saving: Saving, why: CompactError) {
+    wal.abandon_snapshot(saving.group);
+    for request in saving.requests {
+        cx.answer(Answer::Compact(request.reply, Err(why)));
     }
+}
+
+/// Maximum size of a snapshot chunk. It does not exceed the maximum command size, so it always fits into a batch and a frame.
+pub(super) fn chunk_bytes_max(cx: &Context) -> usize {
+    CHUNK_BYTES_MAX.min(cx.config.entry_bytes_max)
 }
 
 #[cfg(test)]
@@ -235,8 +240,8 @@ mod tests {
 
     fn compact(snapshots: &mut Snapshots, host: &mut TestHost, index: u64) -> Waits {
         let (reply, answer) = oneshot::channel();
-        snapshots.handle_compact(host, GroupId(1), LogIndex(index), reply);
-        snapshots.compact_logs(host);
+        snapshots.handle_compact(&mut host.snapshot_view(), GroupId(1), LogIndex(index), reply);
+        snapshots.compact_logs(&mut host.snapshot_view());
         host.deliver();
         answer
     }
@@ -278,7 +283,7 @@ mod tests {
     #[test]
     fn envelope_round_trips_and_a_truncated_envelope_is_rejected() {
         let (_, host) = leader(|_| Memory::default());
-        let base = host.groups[0].raft.base_at(LogIndex(2)).expect("it is applied");
+        let base = host.replicas[0].raft.base_at(LogIndex(2)).expect("it is applied");
         let mut bytes = envelope(&base).to_vec();
         let len = bytes.len();
         bytes.extend_from_slice(b"state");

@@ -14,23 +14,28 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-use super::Snapshots;
 use super::budget::{Budget, Share, TICK};
 use super::receiving::Receiving;
+use super::saving::end_saving;
+use super::{SnapshotView, Snapshots};
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
-use crate::core::host::Host;
+use crate::core::group::Groups;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::{Contained, MachineFailed};
+use crate::core::operations::failure::fail_replica;
 use crate::core::permits::{Permit, Ticket};
+use crate::core::transport::Links;
 use crate::event::Event;
 use crate::group::SnapshotSource;
 use crate::mail::{Answer, Unavailable};
 use crate::wire::{Said, SnapshotAnswer, SnapshotBegin, SnapshotEnd};
 use bytes::Bytes;
+use frames::abort_transfer;
 use holding::CatchingUp;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId, ReplicaId, Role, Term};
+use raftyard_storage::wal::Wal;
 use requests::Request;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -213,15 +218,15 @@ impl Sending {
     }
 
     /// Ends the requests, transfers and retries for some peers, and frees the slots that these peers hold for them.
-    fn cancel(&mut self, host: &mut Host, matches: impl Fn(&Receiver) -> bool) {
-        self.requests.iter().filter(|request| matches(&request.receiver)).for_each(|request| request.withdraw(host));
+    fn cancel(&mut self, links: &mut Links, matches: impl Fn(&Receiver) -> bool) {
+        self.requests.iter().filter(|request| matches(&request.receiver)).for_each(|request| request.withdraw(links));
         self.requests.retain(|request| !matches(&request.receiver));
-        self.outgoing.extract_if(.., |out| matches(&out.receiver)).for_each(|out| host.abort(&out));
+        self.outgoing.extract_if(.., |out| matches(&out.receiver)).for_each(|out| abort_transfer(links, &out));
         self.due.retain(|due| !matches(&due.receiver));
     }
 
-    fn forget(&mut self, host: &mut Host, slot: Slot) {
-        self.cancel(host, |receiver| receiver.slot == slot);
+    fn forget(&mut self, links: &mut Links, slot: Slot) {
+        self.cancel(links, |receiver| receiver.slot == slot);
         self.wanted.retain(|(of, _), _| *of != slot);
         self.failures.retain(|(of, _), _| *of != slot);
         self.outruns.retain(|(of, _), _| *of != slot);
@@ -232,7 +237,7 @@ impl Snapshots {
     /// Handles a peer's report.
     pub(in crate::core) fn handle_snapshot_answer(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         now: Instant,
         node: NodeId,
         answer: &SnapshotAnswer,
@@ -241,15 +246,17 @@ impl Snapshots {
         let request = requests.iter().position(|own| (own.transfer, own.receiver.node) == (answer.transfer, node));
         let out = outgoing.iter().position(|out| (out.begin.transfer, out.receiver.node) == (answer.transfer, node));
         match (answer.said, request, out) {
-            (Said::FloorQuery { group, base }, ..) => self.handle_floor_query(host, node, group, base),
-            (Said::Floor { group, index }, ..) => self.handle_floor(host, node, group, index),
+            (Said::FloorQuery { group, base }, ..) => {
+                self.handle_floor_query(view.replicas, view.links, node, group, base)
+            }
+            (Said::Floor { group, index }, ..) => self.handle_floor(view, node, group, index),
             (said @ (Said::Queued | Said::Reserved), Some(position), _) => {
                 requests[position].handle_report(now, said == Said::Reserved);
             }
             (Said::Taken(bytes), _, Some(position)) => {
                 let out = &mut outgoing[position];
                 if bytes > out.sent {
-                    host.cx.counters.messages_refused += 1;
+                    view.cx.counters.messages_refused += 1;
                 } else if bytes > out.taken {
                     (out.taken, out.progress_at, out.patience) = (bytes, now, 0);
                     out.trim();
@@ -260,13 +267,13 @@ impl Snapshots {
             }
             (Said::Done, _, Some(position)) => {
                 let out = outgoing.swap_remove(position);
-                self.finish_sending(host, &out);
+                self.finish_sending(view.cx, view.replicas, &out);
             }
             (said @ (Said::Busy | Said::Failed), ..) => {
                 let requested = request.and_then(|position| requests.remove(position)).map(|own| own.receiver);
                 if let Some(receiver) = requested.or(out.map(|position| outgoing.swap_remove(position).receiver)) {
                     let backoff_max = if said == Said::Busy { BUSY_BACKOFF_MAX } else { BACKOFF_MAX };
-                    self.fail_sending(host, receiver, now, backoff_max);
+                    self.fail_sending(view.cx, receiver, now, backoff_max);
                 }
             }
             // The report is late: its request or transfer has ended.
@@ -299,10 +306,13 @@ impl Snapshots {
         }
     }
 
-    pub(in crate::core) fn handle_transfer_deadline(&mut self, host: &mut Host, now: Instant) {
-        let timeout = host.cx.config.snapshot_timeout;
+    pub(in crate::core) fn handle_transfer_deadline(&mut self, view: &mut SnapshotView<'_>, now: Instant) {
+        let timeout = view.cx.config.snapshot_timeout;
         for out in &mut self.sending.outgoing {
-            while out.deadline(timeout) <= now && out.patience + 1 < INSTALL_TIMEOUTS && host.installs(out, now) {
+            while out.deadline(timeout) <= now
+                && out.patience + 1 < INSTALL_TIMEOUTS
+                && is_installing(view.cx, view.replicas, out, now)
+            {
                 out.patience += 1;
             }
         }
@@ -312,82 +322,80 @@ impl Snapshots {
             tracing::warn!(replica = %to, %node, "a snapshot transfer made no progress within snapshot_timeout; retrying");
             if !out.ended && out.rest.is_empty() && out.taken == out.sent {
                 // The peer has acknowledged everything, so the transfer was waiting for the state machine.
-                self.stalls.insert(host, out.receiver.slot);
+                self.stalls.insert(view.cx, view.replicas, out.receiver.slot);
             }
-            host.abort(&out);
-            self.fail_sending(host, out.receiver, now, 0);
+            abort_transfer(view.links, &out);
+            self.fail_sending(view.cx, out.receiver, now, 0);
         }
         while let Some(place) = self.sending.due.iter().position(|due| due.at <= now) {
             let Due { receiver, catching_up, .. } = self.sending.due.swap_remove(place);
-            if host.groups[receiver.slot].raft.term() == receiver.term {
-                host.update(receiver.slot, |replica, _| replica.raft.handle_snapshot_failed(receiver.to));
+            if view.replicas[receiver.slot].raft.term() == receiver.term {
+                view.replicas.update(view.cx, view.links, receiver.slot, |replica, _| {
+                    replica.raft_mut().handle_snapshot_failed(receiver.to)
+                });
                 if let Some(before) = catching_up {
-                    self.check_catching_up(host, now, receiver, before);
+                    self.check_catching_up(view.cx, view.replicas, now, receiver, before);
                 }
             }
         }
-        self.end_stalled_receiving(host, now);
+        self.end_stalled_receiving(view, now);
     }
 
     /// Handles a state machine failure during snapshot work. Returns whether the group was running. A group that is paused for a
     /// move is not failed now. It may resume, and fails then.
-    pub(super) fn fail(&mut self, host: &mut Host, slot: Slot, failed: MachineFailed) -> bool {
-        let ran = host.fail_replica(slot, failed);
+    pub(super) fn fail(&mut self, view: &mut SnapshotView<'_>, slot: Slot, failed: MachineFailed) -> bool {
+        let ran = fail_replica(view.cx, view.replicas, view.links, slot, failed);
         if ran {
-            self.drop_snapshots(host, slot);
+            self.drop_snapshots(view, slot);
         }
         ran
     }
 
     /// Ends the transfers and saves of a group that was removed, stopped or replaced.
-    pub(in crate::core) fn drop_snapshots(&mut self, host: &mut Host, slot: Slot) {
-        self.sending.forget(host, slot);
+    pub(in crate::core) fn drop_snapshots(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
+        self.sending.forget(view.links, slot);
         self.floors.forget(slot);
-        self.receiving.reject_request(host, slot);
+        self.receiving.reject_request(view.links, slot);
         while let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
             let saving = self.saving.swap_remove(place);
-            host.end_saving(saving, Unavailable::GroupFailed.into());
+            end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
         }
-        self.end_receiving_of(host, slot);
-        self.end_exports(host, Unavailable::GroupFailed.into(), |of| of == slot);
+        self.end_receiving_of(view, slot);
+        self.end_exports(view.cx, Unavailable::GroupFailed.into(), |of| of == slot);
     }
 
     /// Ends all transfers and saves, because the core stops or its log failed.
-    pub(in crate::core) fn drop_all_snapshots(&mut self, host: &mut Host, why: Unavailable) {
+    pub(in crate::core) fn drop_all_snapshots(&mut self, cx: &mut Context, wal: &mut Wal, why: Unavailable) {
         self.sending = Sending::new(self.sending.next);
         while let Some(saving) = self.saving.pop() {
-            host.end_saving(saving, why.into());
+            end_saving(cx, wal, saving, why.into());
         }
         while let Some(request) = self.requests.pop_front() {
-            host.cx.answer(Answer::Compact(request.reply, Err(why.into())));
+            cx.answer(Answer::Compact(request.reply, Err(why.into())));
         }
         self.receiving = Receiving::default();
-        self.end_exports(host, why.into(), |_| true);
-        host.end_imports(why);
+        self.end_exports(cx, why.into(), |_| true);
+        self.imports.end_all(cx, why);
     }
 
     /// Completes a transfer after the peer has received the snapshot.
-    fn finish_sending(&mut self, host: &mut Host, out: &Outgoing) {
+    fn finish_sending(&mut self, cx: &mut Context, replicas: &Groups, out: &Outgoing) {
         let receiver = out.receiver;
-        host.cx.counters.snapshots_sent += 1;
-        let group = host.groups[receiver.slot].raft.group();
-        host.cx.report(Event::SnapshotSent { group, to: receiver.node });
+        cx.counters.snapshots_sent += 1;
+        let group = replicas[receiver.slot].raft.group();
+        cx.report(Event::SnapshotSent { group, to: receiver.node });
         self.sending.failures.remove(&(receiver.slot, receiver.to));
         // The peer may lose the snapshot before it is durable, and the peer's Raft reply may be lost.
         if !planted(Bug::SnapshotForgotten) {
             let catching_up =
                 Some(CatchingUp { index: out.begin.base.position.index, bytes: out.sent, behind: u64::MAX });
-            self.sending.due.push(Due {
-                receiver,
-                at: host.cx.now.after(host.cx.config.snapshot_timeout),
-                catching_up,
-            });
+            self.sending.due.push(Due { receiver, at: cx.now.after(cx.config.snapshot_timeout), catching_up });
         }
     }
 
     /// Handles a failed transfer. After a backoff, the protocol requests another snapshot if the peer still needs one.
-    fn fail_sending(&mut self, host: &mut Host, receiver: Receiver, now: Instant, backoff_max: u32) {
-        host.cx.counters.snapshots_failed += 1;
+    fn fail_sending(&mut self, cx: &mut Context, receiver: Receiver, now: Instant, backoff_max: u32) {
+        cx.counters.snapshots_failed += 1;
         let times = self.sending.failures.entry((receiver.slot, receiver.to)).or_default();
         let backoff = if planted(Bug::OfferedAtOnce) { 0 } else { backoff_max.min(*times) };
         *times += 1;
@@ -395,26 +403,24 @@ impl Snapshots {
     }
 }
 
-impl Host {
-    /// Whether a peer appears to be installing a snapshot: it was sent all chunks, and its core has stopped responding to
-    /// heartbeats although the connection is up. Restarting the transfer would release the entries that follow the snapshot that
-    /// the peer has just received, so snapshots would be sent over and over.
-    fn installs(&self, out: &Outgoing, now: Instant) -> bool {
-        let raft = &self.groups[out.receiver.slot].raft;
-        let acked = raft.peers().find(|peer| peer.member.replica == out.receiver.to).map(|peer| peer.acked);
-        out.ended && acked.is_some_and(|acked| acked.after(self.cx.config.snapshot_timeout / 2) <= now)
-    }
+/// Whether a peer appears to be installing a snapshot: it was sent all chunks, and its core has stopped responding to
+/// heartbeats although the connection is up. Restarting the transfer would release the entries that follow the snapshot that
+/// the peer has just received, so snapshots would be sent over and over.
+fn is_installing(cx: &Context, replicas: &Groups, out: &Outgoing, now: Instant) -> bool {
+    let raft = &replicas[out.receiver.slot].raft;
+    let acked = raft.peers().find(|peer| peer.member.replica == out.receiver.to).map(|peer| peer.acked);
+    out.ended && acked.is_some_and(|acked| acked.after(cx.config.snapshot_timeout / 2) <= now)
+}
 
-    /// Whether a peer lacks entries that this log no longer has, as far as the protocol knows.
-    fn needs_snapshot(&self, receiver: Receiver) -> bool {
-        let raft = &self.groups[receiver.slot].raft;
-        let peer = raft.peers().find(|peer| peer.member.replica == receiver.to);
-        peer.is_some_and(|peer| peer.needs_snapshot || peer.matched < raft.base().position.index)
-    }
+/// Whether a peer lacks entries that this log no longer has, as far as the protocol knows.
+fn needs_snapshot(replicas: &Groups, receiver: Receiver) -> bool {
+    let raft = &replicas[receiver.slot].raft;
+    let peer = raft.peers().find(|peer| peer.member.replica == receiver.to);
+    peer.is_some_and(|peer| peer.needs_snapshot || peer.matched < raft.base().position.index)
+}
 
-    /// Whether the replica is still the leader in the term in which the peer needed a snapshot.
-    fn leads(&self, receiver: Receiver) -> bool {
-        let raft = &self.groups[receiver.slot].raft;
-        raft.role() == Role::Leader && raft.term() == receiver.term
-    }
+/// Whether the replica is still the leader in the term in which the peer needed a snapshot.
+fn still_leads(replicas: &Groups, receiver: Receiver) -> bool {
+    let raft = &replicas[receiver.slot].raft;
+    raft.role() == Role::Leader && raft.term() == receiver.term
 }

@@ -4,7 +4,8 @@
 //! slot for another timeout and queue more jobs and chunks behind the call that hangs. A probe job in the engine's lane
 //! shows when the engine responds again.
 
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
 use raftyard_raft::{GroupId, Instant};
 use std::collections::BTreeMap;
@@ -21,39 +22,39 @@ pub(super) struct Stalls {
 
 impl Stalls {
     /// Whether the engine of a replica must not be given snapshot work.
-    pub(super) fn contains(&self, host: &Host, slot: Slot) -> bool {
-        self.probes.contains_key(&host.groups[slot].raft.group())
+    pub(super) fn contains(&self, replicas: &Groups, slot: Slot) -> bool {
+        self.probes.contains_key(&replicas[slot].raft.group())
     }
 
     /// Withholds snapshot work from an engine until it has finished the jobs that it has now. Does nothing for a state
     /// machine that runs on the core.
-    pub(in crate::core) fn insert(&mut self, host: &Host, slot: Slot) {
-        let replica = &host.groups[slot];
-        if replica.engine.is_some() && !self.contains(host, slot) {
+    pub(super) fn insert(&mut self, cx: &Context, replicas: &Groups, slot: Slot) {
+        let replica = &replicas[slot];
+        if replica.engine.is_some() && !self.contains(replicas, slot) {
             let (group, probe) = (replica.raft.group(), Arc::new(()));
-            host.cx.jobs.discard(group, Arc::clone(&probe));
+            cx.jobs.discard(group, Arc::clone(&probe));
             self.probes.insert(group, probe);
         }
     }
 
     /// Readmits the engines that have responded, and frees the slots of those that take too long to return a snapshot.
-    pub(super) fn update(&mut self, host: &mut Host) {
-        if self.probes.is_empty() && self.taking.is_empty() && host.groups.snapshots.is_empty() {
+    pub(super) fn update(&mut self, cx: &Context, replicas: &mut Groups) {
+        if self.probes.is_empty() && self.taking.is_empty() && replicas.snapshots.is_empty() {
             return;
         }
-        let (now, timeout) = (host.cx.now, host.cx.config.snapshot_timeout);
+        let (now, timeout) = (cx.now, cx.config.snapshot_timeout);
         for (group, _) in self.probes.extract_if(.., |_, probe| Arc::strong_count(probe) == 1) {
-            let Some(&slot) = host.groups.index.get(&group) else { continue };
+            let Some(&slot) = replicas.index.get(&group) else { continue };
             // A late snapshot is tracked again, so that it is dropped if no caller claims it.
-            let pending = host.groups[slot].engine.as_ref().is_some_and(|engine| engine.keeps_snapshot(now, timeout));
-            if pending && !host.groups.snapshots.contains(&slot) {
-                host.groups.snapshots.push(slot);
+            let pending = replicas[slot].engine.as_ref().is_some_and(|engine| engine.keeps_snapshot(now, timeout));
+            if pending && !replicas.snapshots.contains(&slot) {
+                replicas.snapshots.push(slot);
             }
         }
         let before = std::mem::take(&mut self.taking);
-        for slot in host.groups.snapshots.clone() {
+        for slot in replicas.snapshots.clone() {
             // With a zero timeout, a snapshot that is ready does not count.
-            if !host.groups[slot].engine.as_ref().is_some_and(|engine| engine.keeps_snapshot(now, Duration::ZERO)) {
+            if !replicas[slot].engine.as_ref().is_some_and(|engine| engine.keeps_snapshot(now, Duration::ZERO)) {
                 continue;
             }
             let since = before.iter().find(|(of, _)| *of == slot).map_or(now, |(_, since)| *since);
@@ -61,10 +62,10 @@ impl Stalls {
                 self.taking.push((slot, since));
                 continue;
             }
-            let group = host.groups[slot].raft.group();
+            let group = replicas[slot].raft.group();
             tracing::warn!(%group, "the engine has not returned a snapshot within snapshot_timeout");
-            host.groups.snapshots.retain(|of| *of != slot);
-            self.insert(host, slot);
+            replicas.snapshots.retain(|of| *of != slot);
+            self.insert(cx, replicas, slot);
         }
     }
 }

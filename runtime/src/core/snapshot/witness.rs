@@ -7,11 +7,15 @@
 //!
 //! The floor affects availability only. Safety never depends on it.
 
-use super::Snapshots;
-use crate::core::host::Host;
+use super::receiving::send_snapshot_report;
+use super::{SnapshotView, Snapshots};
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::transport::Links;
 use crate::wire::{Said, SnapshotAnswer, TransferId};
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role};
+use raftyard_storage::wal::Wal;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -46,54 +50,70 @@ impl Floors {
 
 impl Snapshots {
     /// The index up to which a replica may compact its log automatically. `None` means that there is no such limit.
-    pub(super) fn witness_floor(&self, host: &Host, slot: Slot) -> Option<LogIndex> {
-        let (replica, own) = (&host.groups[slot], host.cx.config.node);
-        if !replica.is_witness || host.log.wal.is_full() {
+    pub(super) fn witness_floor(
+        &self,
+        cx: &Context,
+        replicas: &Groups,
+        wal: &Wal,
+        links: &Links,
+        slot: Slot,
+    ) -> Option<LogIndex> {
+        let (replica, own) = (&replicas[slot], cx.config.node);
+        if !replica.is_witness || wal.is_full() {
             return None;
         }
         match replica.raft.leader().map(|leader| leader.node) {
-            _ if replica.raft.role() == Role::Leader => Some(self.floor_as_leader(host, slot, own, replica.kept.base)),
+            _ if replica.raft.role() == Role::Leader => {
+                Some(self.floor_as_leader(replicas, slot, own, replica.kept.base))
+            }
             // An older leader never reports a floor, and the log must not grow for as long as that node leads.
-            Some(leader) if !host.links.supports(leader, Said::FLOOR_VERSION) => None,
+            Some(leader) if !links.supports(leader, Said::FLOOR_VERSION) => None,
             _ => Some(self.floors.known.get(&slot).map_or(LogIndex(0), |floor| floor.index)),
         }
     }
 
     /// Asks the leader for the floor, at most once per heartbeat interval.
-    pub(super) fn ask_for_floor(&mut self, host: &mut Host, slot: Slot) {
-        let (replica, floor) = (&host.groups[slot], self.floors.known.entry(slot).or_default());
-        if let Some(leader) = replica.raft.leader().filter(|leader| leader.node != host.cx.config.node)
-            && floor.ask_at <= host.cx.now
-            && host.links.supports(leader.node, Said::FLOOR_VERSION)
+    pub(super) fn ask_for_floor(&mut self, cx: &Context, replicas: &Groups, links: &mut Links, slot: Slot) {
+        let (replica, floor) = (&replicas[slot], self.floors.known.entry(slot).or_default());
+        if let Some(leader) = replica.raft.leader().filter(|leader| leader.node != cx.config.node)
+            && floor.ask_at <= cx.now
+            && links.supports(leader.node, Said::FLOOR_VERSION)
         {
-            floor.ask_at = host.cx.now.after(host.cx.config.heartbeat_interval);
+            floor.ask_at = cx.now.after(cx.config.heartbeat_interval);
             let group = replica.raft.group();
             let said = Said::FloorQuery { group, base: replica.kept.base };
-            host.send_snapshot_report(leader.node, group, &SnapshotAnswer { transfer: TransferId(0), said });
+            send_snapshot_report(links, leader.node, group, &SnapshotAnswer { transfer: TransferId(0), said });
         }
     }
 
     /// Replies to a witness whose log starts after `base`.
-    pub(super) fn handle_floor_query(&self, host: &mut Host, witness: NodeId, group: GroupId, base: LogIndex) {
-        let Some(&slot) = host.groups.index.get(&group) else { return };
-        if host.groups[slot].runs() && host.groups[slot].raft.role() == Role::Leader {
-            let said = Said::Floor { group, index: self.floor_as_leader(host, slot, witness, base) };
-            host.send_snapshot_report(witness, group, &SnapshotAnswer { transfer: TransferId(0), said });
+    pub(super) fn handle_floor_query(
+        &self,
+        replicas: &Groups,
+        links: &mut Links,
+        witness: NodeId,
+        group: GroupId,
+        base: LogIndex,
+    ) {
+        let Some(&slot) = replicas.index.get(&group) else { return };
+        if replicas[slot].runs() && replicas[slot].raft.role() == Role::Leader {
+            let said = Said::Floor { group, index: self.floor_as_leader(replicas, slot, witness, base) };
+            send_snapshot_report(links, witness, group, &SnapshotAnswer { transfer: TransferId(0), said });
         }
     }
 
     /// Handles the leader's reply.
-    pub(super) fn handle_floor(&mut self, host: &mut Host, from: NodeId, group: GroupId, index: LogIndex) {
-        let Some(&slot) = host.groups.index.get(&group) else { return };
-        let from_leader = host.groups[slot].raft.leader().is_some_and(|leader| leader.node == from);
+    pub(super) fn handle_floor(&mut self, view: &mut SnapshotView<'_>, from: NodeId, group: GroupId, index: LogIndex) {
+        let Some(&slot) = view.replicas.index.get(&group) else { return };
+        let from_leader = view.replicas[slot].raft.leader().is_some_and(|leader| leader.node == from);
         if let Some(floor) = self.floors.known.get_mut(&slot).filter(|_| from_leader) {
             floor.index = index;
-            self.check_log_length(host, slot);
+            self.check_log_length(view.cx, view.replicas, view.wal, view.links, slot);
         }
     }
 
-    fn floor_as_leader(&self, host: &Host, slot: Slot, witness: NodeId, base: LogIndex) -> LogIndex {
-        let replica = &host.groups[slot];
+    fn floor_as_leader(&self, replicas: &Groups, slot: Slot, witness: NodeId, base: LogIndex) -> LogIndex {
+        let replica = &replicas[slot];
         let raft = &replica.raft;
         let served = raft.peers().filter(|peer| {
             let id = peer.member.replica;
@@ -108,17 +128,17 @@ impl Snapshots {
     }
 
     /// Checks the held logs again, and forgets the floors of the logs that are no longer due for compaction.
-    pub(super) fn sweep_floors(&mut self, host: &mut Host) {
-        if self.floors.known.is_empty() || host.cx.now < self.floors.sweep_at {
+    pub(super) fn sweep_floors(&mut self, view: &mut SnapshotView<'_>) {
+        if self.floors.known.is_empty() || view.cx.now < self.floors.sweep_at {
             return;
         }
         let slots: Vec<Slot> =
             self.floors.known.range(self.floors.hand..).map(|(slot, _)| *slot).take(SWEPT_MAX).collect();
         self.floors.hand = slots.last().filter(|_| slots.len() == SWEPT_MAX).map_or(0, |last| last + 1);
-        self.floors.sweep_at = host.cx.now.after(SWEEP_INTERVAL);
+        self.floors.sweep_at = view.cx.now.after(SWEEP_INTERVAL);
         for slot in slots {
-            if host.groups[slot].runs() && host.groups[slot].is_long(&host.cx.config, false) {
-                self.check_log_length(host, slot);
+            if view.replicas[slot].runs() && view.replicas[slot].is_long(&view.cx.config, false) {
+                self.check_log_length(view.cx, view.replicas, view.wal, view.links, slot);
             } else {
                 self.floors.forget(slot);
             }

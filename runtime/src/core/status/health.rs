@@ -1,85 +1,102 @@
 //! Aggregates the health of a core while a status query visits its groups.
 
+use super::StatusView;
 use crate::apply::ApplyState;
-use crate::core::host::Host;
+use crate::core::apply::ApplyWatch;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::transport::Links;
 use crate::group::CoreStatus;
-use crate::health::{ApplyHealth, CoreHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup};
+use crate::health::{ApplyHealth, CoreHealth, DiskHealth, GroupCounts, GroupProblem, PeerHealth, UnhealthyGroup};
 use raftyard_raft::{DiskLoss, NodeId, Role};
 
-impl CoreHealth {
+/// The health of a core, as far as its groups have been counted.
+#[derive(Debug)]
+pub(super) struct HealthCount(pub(super) CoreHealth);
+
+impl HealthCount {
     /// The health of a core before any of its groups is counted.
-    pub(in crate::core) fn begin(host: &Host, load: CoreStatus) -> CoreHealth {
-        let mut health = CoreHealth {
+    pub(super) fn begin(view: &StatusView<'_>, load: CoreStatus, disk: DiskHealth) -> HealthCount {
+        let mut health = HealthCount(CoreHealth {
             load,
             groups: GroupCounts::default(),
             unhealthy: Vec::new(),
             peers: Vec::new(),
-            apply: ApplyHealth { handovers: host.watch.handovers, ..ApplyHealth::default() },
-            disk: host.log.meter.health(&host.log.wal, host.cx.now),
-            snapshots_sent: host.cx.counters.snapshots_sent,
-            snapshots_failed: host.cx.counters.snapshots_failed,
-            snapshots_installed: host.cx.counters.snapshots_installed,
-        };
-        let mut up = host.links.up();
+            apply: ApplyHealth { handovers: view.watch.handovers, ..ApplyHealth::default() },
+            disk,
+            snapshots_sent: view.cx.counters.snapshots_sent,
+            snapshots_failed: view.cx.counters.snapshots_failed,
+            snapshots_installed: view.cx.counters.snapshots_installed,
+        });
+        let mut up = view.links.up();
         // The connections to a hung or partitioned node stay open for a long time, so require a recent heartbeat too.
         up.retain(|&(node, core)| {
-            let heard = host.heartbeats.find(node, core).map(|place| host.heartbeats.sessions[place].heard);
-            heard.is_some_and(|heard| host.cx.now.since(heard) <= host.cx.settings.election_timeout_max)
+            let heard = view.replicas.session_with_core(node, core).map(|session| session.heard);
+            heard.is_some_and(|heard| view.cx.now.since(heard) <= view.cx.settings.election_timeout_max)
         });
-        for &node in host.links.peers.keys() {
+        for &node in view.links.peers.keys() {
             health.peer(node).connected = up.iter().any(|&(connected, _)| connected == node);
         }
         health
     }
 
-    pub(in crate::core) fn count(&mut self, host: &Host, slot: Slot) {
-        let held = &host.groups[slot];
+    pub(super) fn count(&mut self, view: &StatusView<'_>, slot: Slot) {
+        let held = &view.replicas[slot];
         let problem = if held.life.failure().is_some() {
-            self.groups.failed += 1;
+            self.0.groups.failed += 1;
             Some(GroupProblem::Failed)
         } else if held.is_former_member() {
-            self.groups.removed += 1;
+            self.0.groups.removed += 1;
             Some(GroupProblem::Removed)
         } else if held.raft.limit() == DiskLoss::Amnesia {
-            self.groups.failed += 1;
+            self.0.groups.failed += 1;
             Some(GroupProblem::Lost)
         } else if held.raft.role() == Role::Leader {
-            self.groups.led += 1;
-            self.count_followers(host, slot)
+            self.0.groups.led += 1;
+            self.count_followers(view.cx, view.replicas, view.links, slot)
         } else if held.raft.leader().is_some() {
-            self.groups.followed += 1;
+            self.0.groups.followed += 1;
             None
         } else {
-            self.groups.leaderless += 1;
+            self.0.groups.leaderless += 1;
             Some(GroupProblem::Leaderless)
         };
-        if let Some(problem) = problem.into_iter().chain(self.count_apply_progress(host, slot)).min() {
+        if let Some(problem) =
+            problem.into_iter().chain(self.count_apply_progress(view.replicas, view.watch, slot)).min()
+        {
             let group = UnhealthyGroup { problem, group: held.raft.group() };
-            self.unhealthy.insert(self.unhealthy.partition_point(|worse| *worse < group), group);
-            self.unhealthy.truncate(UnhealthyGroup::NAMED_MAX);
+            self.0.unhealthy.insert(self.0.unhealthy.partition_point(|worse| *worse < group), group);
+            self.0.unhealthy.truncate(UnhealthyGroup::NAMED_MAX);
         }
     }
 
-    fn count_apply_progress(&mut self, host: &Host, slot: Slot) -> Option<GroupProblem> {
-        let (held, state) = (&host.groups[slot], host.watch.state(slot));
+    fn count_apply_progress(&mut self, replicas: &Groups, watch: &ApplyWatch, slot: Slot) -> Option<GroupProblem> {
+        let (held, state) = (&replicas[slot], watch.state(slot));
         if !held.runs() {
             return None;
         }
-        self.apply += ApplyHealth {
+        self.0.apply += ApplyHealth {
             stalled: u64::from(state == ApplyState::Stalled),
             lagging: u64::from(state == ApplyState::Lagging),
             lag_entries_max: held.apply_lag(),
-            waiting_for_max: host.watch.waiting_for(slot),
+            waiting_for_max: watch.waiting_for(slot),
             handovers: 0,
         };
         (state == ApplyState::Stalled).then_some(GroupProblem::EngineStalled)
     }
 
     /// Counts a leader's followers, and returns the worst problem among them.
-    fn count_followers(&mut self, host: &Host, slot: Slot) -> Option<GroupProblem> {
-        let commit = host.groups[slot].raft.commit();
-        let problems = host.peers_of(slot).into_iter().filter_map(|follower| {
+    fn count_followers(
+        &mut self,
+        cx: &Context,
+        replicas: &Replicas,
+        links: &Links,
+        slot: Slot,
+    ) -> Option<GroupProblem> {
+        let commit = replicas[slot].raft.commit();
+        let problems = replicas.peers_of(cx, links, slot).into_iter().filter_map(|follower| {
             let peer = self.peer(follower.node);
             peer.replicas += 1;
             if follower.down_for.is_some() || !follower.reachable {
@@ -91,7 +108,7 @@ impl CoreHealth {
                 peer.replicas_lagging += 1;
                 problem = Some(GroupProblem::ReplicaLagging(peer.node));
             }
-            if let Some(report) = host.watch.lagging_peer(slot, follower.replica) {
+            if let Some(report) = replicas.lagging.report(slot, follower.replica) {
                 peer.apply_lag_entries_max = peer.apply_lag_entries_max.max(commit.0.saturating_sub(report.applied.0));
                 if report.state == ApplyState::Stalled {
                     peer.replicas_stalled += 1;
@@ -104,7 +121,7 @@ impl CoreHealth {
     }
 
     fn peer(&mut self, node: NodeId) -> &mut PeerHealth {
-        let place = self.peers.binary_search_by_key(&node, |peer| peer.node).unwrap_or_else(|place| {
+        let place = self.0.peers.binary_search_by_key(&node, |peer| peer.node).unwrap_or_else(|place| {
             let new = PeerHealth {
                 node,
                 connected: false,
@@ -114,9 +131,9 @@ impl CoreHealth {
                 replicas_stalled: 0,
                 apply_lag_entries_max: 0,
             };
-            self.peers.insert(place, new);
+            self.0.peers.insert(place, new);
             place
         });
-        &mut self.peers[place]
+        &mut self.0.peers[place]
     }
 }

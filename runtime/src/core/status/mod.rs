@@ -1,17 +1,23 @@
 //! Collects the status of all groups of a core. The work is spread over several turns, so that a query over a hundred thousand
-//! groups does not delay other requests. This file also reports a leader's view of its peers.
+//! groups does not delay other requests.
 
 mod health;
 
 use crate::apply::ApplyState;
+use crate::core::apply::ApplyWatch;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::replica::members::members_without;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
-use crate::group::{CoreStatus, Failure, GroupStatus, PeerStatus, RoleName};
-use crate::health::CoreHealth;
-use crate::mail::{Answer, HealthReply, Limit, Only, StatusReply, Unavailable};
+use crate::core::transport::Links;
+use crate::group::{CoreStatus, GroupStatus, RoleName};
+use crate::health::DiskHealth;
+use crate::mail::{Answer, GroupLocation, HealthReply, Limit, Only, StatusReply, Unavailable};
+use health::HealthCount;
 use raftyard_raft::GroupId;
+use raftyard_storage::wal::Wal;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -38,74 +44,58 @@ struct StatusQuery {
 #[derive(Debug)]
 enum Found {
     Statuses(Only, Vec<GroupStatus>, StatusReply),
-    Health(Box<CoreHealth>, HealthReply),
+    Health(Box<HealthCount>, HealthReply),
+}
+
+/// The state that status queries read. They change nothing, and borrow `cx` mutably only to respond.
+pub(super) struct StatusView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a Replicas,
+    pub(super) links: &'a Links,
+    pub(super) watch: &'a ApplyWatch,
 }
 
 impl Found {
-    fn add(&mut self, host: &Host, slot: Slot) {
+    fn add(&mut self, view: &StatusView<'_>, slot: Slot) {
         match self {
             Found::Statuses(only, found, _) => {
-                let status = host.status_of(slot);
-                if *only == Only::Everybody || is_unhealthy(&status) || has_stalled_replica(host, slot, &status) {
+                let status = status_of(view.cx, view.replicas, view.links, slot);
+                if *only == Only::Everybody
+                    || is_unhealthy(&status)
+                    || has_stalled_replica(view.replicas, view.watch, slot, &status)
+                {
                     found.push(status);
                 }
             }
-            Found::Health(health, _) => health.count(host, slot),
+            Found::Health(health, _) => health.count(view, slot),
         }
     }
 
     fn into_answer(self, outcome: Result<(), Unavailable>) -> Answer {
         match self {
             Found::Statuses(_, found, reply) => Answer::StatusQuery(reply, outcome.map(|()| found)),
-            Found::Health(health, reply) => Answer::Health(reply, outcome.map(|()| vec![*health])),
+            Found::Health(health, reply) => Answer::Health(reply, outcome.map(|()| vec![health.0])),
         }
     }
 }
 
-impl Host {
-    pub(super) fn handle_status_query_of(&mut self, group: GroupId, only: Only, reply: StatusReply) {
-        let mut found = Found::Statuses(only, Vec::new(), reply);
-        if let Some(&slot) = self.groups.index.get(&group) {
-            found.add(self, slot);
-        }
-        self.cx.answer(found.into_answer(Ok(())));
+pub(super) fn handle_status_query_of(view: &mut StatusView<'_>, group: GroupId, only: Only, reply: StatusReply) {
+    let mut found = Found::Statuses(only, Vec::new(), reply);
+    if let Some(&slot) = view.replicas.index.get(&group) {
+        found.add(view, slot);
     }
+    view.cx.answer(found.into_answer(Ok(())));
+}
 
-    pub(super) fn status_of(&self, slot: Slot) -> GroupStatus {
-        let held = &self.groups[slot];
-        let failure = held.life.failure().map(|reason| {
-            let entry = self.groups.failing.get(&held.raft.group()).copied().unwrap_or_default();
-            Box::new(Failure { reason: reason.into_owned(), index: entry.index, times: entry.times })
-        });
-        let mut status = GroupStatus { failure, peers: self.peers_of(slot), ..held.status() };
-        if held.is_former_member() {
-            status.configuration = Arc::new(members_without(&status.configuration, status.replica));
-            status.preferred_leader = preferred_leaders(status.group, &status.configuration).next();
-        }
-        status
+pub(super) fn status_of(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot) -> GroupStatus {
+    let held = &replicas[slot];
+    let failure = replicas.failure_of(slot);
+    let mut status = GroupStatus { failure, peers: replicas.peers_of(cx, links, slot), ..held.status() };
+    if held.is_former_member() {
+        status.configuration = Arc::new(members_without(&status.configuration, status.replica));
+        status.preferred_leader = preferred_leaders(status.group, &status.configuration).next();
     }
-
-    /// The status of a group's other members, as far as its leader knows it.
-    pub(super) fn peers_of(&self, slot: Slot) -> Vec<PeerStatus> {
-        let held = &self.groups[slot];
-        let peers = held.raft.peers().map(|peer| {
-            // A new leader has received nothing yet from some members. It counts their silence from its election,
-            // because it does not know of contacts before that.
-            let since = if held.led.since.0 == 0 { self.cx.now } else { held.led.since };
-            // Coalesced heartbeats are applied to an idle replica lazily, so the session's last contact counts too.
-            let last_contact = peer.acked.max(self.heard_by_heartbeats(slot, peer.member));
-            let silent_for = self.cx.now.since(since.max(last_contact));
-            PeerStatus {
-                replica: peer.member.replica,
-                node: peer.member.node,
-                match_index: peer.matched,
-                down_for: (silent_for > self.cx.settings.election_timeout_max).then_some(silent_for),
-                reachable: self.links.reaches(peer.member.node, held.raft.group()),
-                pending: peer.needs_snapshot,
-            }
-        });
-        peers.collect()
-    }
+    status
 }
 
 fn is_unhealthy(status: &GroupStatus) -> bool {
@@ -113,9 +103,9 @@ fn is_unhealthy(status: &GroupStatus) -> bool {
     here || status.peers.iter().any(|peer| !peer.is_healthy())
 }
 
-fn has_stalled_replica(host: &Host, slot: Slot, status: &GroupStatus) -> bool {
-    let peers = status.peers.iter().map(|peer| host.watch.peer_state(slot, peer.replica));
-    peers.chain([host.watch.state(slot)]).any(|state| state == ApplyState::Stalled)
+fn has_stalled_replica(replicas: &Groups, watch: &ApplyWatch, slot: Slot, status: &GroupStatus) -> bool {
+    let peers = status.peers.iter().map(|peer| replicas.lagging.state(slot, peer.replica));
+    peers.chain([watch.state(slot)]).any(|state| state == ApplyState::Stalled)
 }
 
 impl StatusQueries {
@@ -123,37 +113,60 @@ impl StatusQueries {
         self.waiting.is_empty()
     }
 
-    pub(super) fn handle(&mut self, host: &mut Host, only: Only, reply: StatusReply) {
-        let expected = if only == Only::Everybody { host.groups.index.len() } else { 0 };
-        self.begin(host, Found::Statuses(only, Vec::with_capacity(expected), reply));
+    pub(super) fn handle(&mut self, cx: &mut Context, replicas: &Groups, only: Only, reply: StatusReply) {
+        let expected = if only == Only::Everybody { replicas.index.len() } else { 0 };
+        self.begin(cx, Found::Statuses(only, Vec::with_capacity(expected), reply));
     }
 
-    pub(super) fn handle_health(&mut self, host: &mut Host, load: CoreStatus, reply: HealthReply) {
-        self.begin(host, Found::Health(Box::new(CoreHealth::begin(host, load)), reply));
+    pub(super) fn handle_health(
+        &mut self,
+        view: &mut StatusView<'_>,
+        load: CoreStatus,
+        disk: DiskHealth,
+        reply: HealthReply,
+    ) {
+        let health = HealthCount::begin(view, load, disk);
+        self.begin(view.cx, Found::Health(Box::new(health), reply));
     }
 
-    fn begin(&mut self, host: &mut Host, found: Found) {
+    fn begin(&mut self, cx: &mut Context, found: Found) {
         if self.waiting.len() >= QUERIES_MAX {
-            return host.cx.answer(found.into_answer(Err(Unavailable::Overloaded(host.overload(Limit::Surveys)))));
+            return cx.answer(found.into_answer(Err(Unavailable::Overloaded(cx.overload(Limit::Surveys)))));
         }
         self.waiting.push_back(StatusQuery { next: 0, found });
     }
 
     /// Continues the oldest query.
-    pub(super) fn collect(&mut self, host: &mut Host) {
+    pub(super) fn collect(&mut self, view: &mut StatusView<'_>) {
         let Some(mut query) = self.waiting.pop_front() else { return };
-        let end = host.groups.count().min(query.next + VISITED_MAX);
+        let end = view.replicas.count().min(query.next + VISITED_MAX);
         for slot in query.next..end {
             // A free slot may still hold the replica of a removed group.
-            if host.groups.index.get(&host.groups[slot].raft.group()) != Some(&slot) {
+            if view.replicas.index.get(&view.replicas[slot].raft.group()) != Some(&slot) {
                 continue;
             }
-            query.found.add(host, slot);
+            query.found.add(view, slot);
         }
-        if end < host.groups.count() {
+        if end < view.replicas.count() {
             query.next = end;
             return self.waiting.push_front(query);
         }
-        host.cx.answer(query.found.into_answer(Ok(())));
+        view.cx.answer(query.found.into_answer(Ok(())));
+    }
+}
+
+/// The location of a group, as far as this core knows it.
+pub(super) fn locate(cx: &Context, replicas: &Groups, wal: &Wal, group: GroupId) -> GroupLocation {
+    let here = cx.config.node;
+    if replicas.index.contains_key(&group) {
+        return GroupLocation::Here { core: cx.config.core };
+    }
+    if let Some((replica, members)) = replicas.removed.get(group) {
+        let nodes = members.members().iter().map(|member| member.node).filter(|node| *node != here);
+        return GroupLocation::Removed { replica: *replica, nodes: nodes.collect() };
+    }
+    match wal.removed_replica(group) {
+        Some(replica) => GroupLocation::Removed { replica, nodes: Vec::new() },
+        None => GroupLocation::Unknown,
     }
 }

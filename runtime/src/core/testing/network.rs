@@ -31,7 +31,7 @@ impl TestHost {
 
     /// Connects this core to the only core of `node` in both directions, and brings up all connections requested so far.
     pub(in crate::core) fn connect(&mut self, node: u64) {
-        let Host { links, cx, .. } = &mut self.host;
+        let Host { links, cx, .. } = &mut self.parts;
         links.set_cores(NodeId(node), 1);
         links.connect(NodeId(node), GroupId(1));
         links.handle_deadline(cx.now, &mut cx.outputs);
@@ -47,18 +47,18 @@ impl TestHost {
 
     /// Ends a turn: polls the groups that changed, and sends their messages.
     pub(in crate::core) fn turn(&mut self) {
-        self.note_progress();
-        self.idle_groups();
-        for slot in std::mem::take(&mut self.groups.dirty) {
-            self.groups[slot].dirty = false;
+        self.parts.log.note_progress(&self.parts.cx);
+        self.liveness().idle_groups();
+        for slot in std::mem::take(&mut self.replicas.dirty) {
+            self.replicas[slot].dirty = false;
             self.settle(slot);
-            let Host { groups, links, .. } = &mut self.host;
-            while let Some(outgoing) = groups[slot].raft.poll_message() {
+            let Host { replicas, links, .. } = &mut self.parts;
+            while let Some(outgoing) = replicas[slot].raft.poll_message() {
                 links.send(outgoing.node, Default::default(), &outgoing.message);
             }
-            self.end_poll(slot);
+            self.parts.replicas.end_poll(&self.parts.cx, slot);
         }
-        self.answer_requests();
+        self.liveness().answer_requests();
     }
 
     /// Delivers the sent frames to `other`. Returns their size in bytes, excluding coalesced heartbeats.
@@ -71,19 +71,19 @@ impl TestHost {
             other.links.note_received(now, link, bytes);
             let frame = Frame { kind, payload: &payload, body: &body };
             if kind == FrameKind::Heartbeats {
-                other.dispatch_heartbeats(now, link, from, &frame).expect("the frame is well-formed");
+                other.liveness().dispatch_heartbeats(now, link, from, &frame).expect("the frame is well-formed");
                 continue;
             }
             said += bytes;
             if kind != FrameKind::Messages {
                 let speaker = Speaker { from, core: CoreId(0), cores: 1 };
-                other.handle_coalescing(now, speaker, &frame).expect("the frame is well-formed");
+                other.liveness().handle_coalescing(now, speaker, &frame).expect("the frame is well-formed");
                 continue;
             }
             let mut reader = BatchReader::default();
             let mut messages = reader.open(&frame).expect("the frame is well-formed");
             while let Some(message) = messages.read().expect("the frame is well-formed") {
-                let slot = *other.groups.index.get(&message.group).expect("it is there");
+                let slot = *other.replicas.index.get(&message.group).expect("it is there");
                 let handled = other.update(slot, |held, cx| held.raft.handle_message(cx.now, from, message));
                 handled.expect("a message that a replica may send");
             }

@@ -1,14 +1,17 @@
 //! Verifies a peer's identity before any of its messages are accepted.
 
-use crate::core::host::Host;
+use super::Links;
+use super::starts::share_start;
+use crate::core::context::Context;
 use crate::core::ids::LinkId;
+use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
 use crate::core::port::Output;
 use crate::wire::{FrameKind, Hello, Refusal, finish_frame, start_frame};
 use raftyard_raft::NodeId;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_storage::incarnations::Lineage;
-use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
+use raftyard_storage::wal::{BatchSeq, StoreId, Wal, WalConfig};
 
 /// Maximum size of a handshake frame.
 pub(crate) const HANDSHAKE_BYTES_MAX: usize = 256;
@@ -28,10 +31,10 @@ pub(in crate::core) enum Identity {
     Busy,
 }
 
-impl Host {
-    pub(in crate::core) fn check_hello(&self, hello: &Hello) -> Result<(), Refusal> {
-        let config = &self.cx.config;
-        if hello.format != self.links.format {
+impl Links {
+    pub(in crate::core) fn check_hello(&self, cx: &Context, hello: &Hello) -> Result<(), Refusal> {
+        let config = &cx.config;
+        if hello.format != self.format {
             return Err(Refusal::Format);
         }
         if hello.cluster != config.cluster {
@@ -43,10 +46,10 @@ impl Host {
         if hello.to_core != config.core {
             return Err(Refusal::Core(config.core.0));
         }
-        if self.links.retired.contains(hello.node) {
+        if self.retired.contains(hello.node) {
             return Err(Refusal::Retired);
         }
-        if !self.can_reach(hello.node) {
+        if !self.can_reach(cx, hello.node) {
             return Err(Refusal::Stranger);
         }
         Ok(())
@@ -55,8 +58,16 @@ impl Host {
     /// Compares a peer's store id with the first store id seen for its node id, and its incarnation with the last incarnation
     /// seen. Both are recorded durably before this core responds to the peer or accepts its messages. Neither a wiped disk nor an
     /// older copy of the disk can therefore rejoin as the original node.
-    pub(super) fn identify(&mut self, node: NodeId, store: StoreId, start: Option<Lineage>, link: LinkId) -> Identity {
-        let Some(peer) = self.links.peers.get(&node) else { return Identity::Foreign };
+    pub(super) fn identify(
+        &mut self,
+        cx: &mut Context,
+        log: &mut Log,
+        node: NodeId,
+        store: StoreId,
+        start: Option<Lineage>,
+        link: LinkId,
+    ) -> Identity {
+        let Some(peer) = self.peers.get(&node) else { return Identity::Foreign };
         if peer.store.is_some_and(|(known, _)| known != store) && !planted(Bug::StoreNotCompared) {
             return Identity::Foreign;
         }
@@ -64,49 +75,55 @@ impl Host {
             return Identity::Outdated(met);
         }
         let met = peer.start.map(|(met, _)| met);
-        let stored = self.record_store(node, store);
+        let stored = self.record_store(&mut log.wal, node, store);
         let Some(seq) = stored.and_then(|stored| match start {
-            Some(lineage) => Some(stored.max(self.record_start(node, lineage.start)?)),
+            Some(lineage) => Some(stored.max(self.record_start(&mut log.wal, node, lineage.start)?)),
             None => Some(stored),
         }) else {
             return Identity::Busy;
         };
         if let Some(lineage) = start.filter(|lineage| Some(lineage.start) != met) {
-            self.share_start(node, lineage);
+            share_start(cx, node, lineage);
         }
-        if seq <= self.log.wal.released() {
+        if seq <= log.wal.released() {
             return Identity::Known;
         }
-        self.log.durable.push(seq, Waiting::Peer(link));
+        log.durable.push(seq, Waiting::Peer(link));
         Identity::Recording
     }
 
     /// Records a node's data directory unless it is already recorded. Returns the batch that holds the record, or `None` if the
     /// current batch has no space.
-    fn record_store(&mut self, node: NodeId, store: StoreId) -> Option<BatchSeq> {
-        let peer = self.links.peers.get_mut(&node)?;
+    fn record_store(&mut self, wal: &mut Wal, node: NodeId, store: StoreId) -> Option<BatchSeq> {
+        let peer = self.peers.get_mut(&node)?;
         if let Some((_, seq)) = peer.store {
             return Some(seq);
         }
-        if !self.log.wal.has_room_for(0) {
+        if !wal.has_room_for(0) {
             return None;
         }
-        let seq = self.log.wal.record_peer(node, store);
+        let seq = wal.record_peer(node, store);
         peer.store = Some((store, seq));
         Some(seq)
     }
 
     /// Responds to a handshake. No other frame is ever sent over an accepted connection.
-    pub(in crate::core) fn reply(&mut self, link: LinkId, kind: FrameKind, write: impl FnOnce(&mut Vec<u8>)) {
+    pub(in crate::core) fn reply(
+        &self,
+        cx: &mut Context,
+        link: LinkId,
+        kind: FrameKind,
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
         let mut body = Vec::new();
         write(&mut body);
         let mut buffer = Vec::new();
         let start = start_frame(&mut buffer);
         if kind == FrameKind::Welcome {
-            buffer.extend_from_slice(self.links.introduction());
+            buffer.extend_from_slice(self.introduction());
         }
         finish_frame(&mut buffer, start, kind, &body);
-        self.cx.outputs.push_back(Output::Send { link, buffer });
+        cx.outputs.push_back(Output::Send { link, buffer });
     }
 }
 
@@ -126,7 +143,7 @@ mod tests {
             if written {
                 host.write();
             }
-            host.identify(NodeId(2), StoreId(store), None, LINK)
+            host.parts.links.identify(&mut host.parts.cx, &mut host.parts.log, NodeId(2), StoreId(store), None, LINK)
         };
         assert!(matches!(identify(5, false), Identity::Recording));
         assert!(matches!(identify(5, false), Identity::Recording), "not even for another connection");
@@ -153,9 +170,16 @@ mod tests {
             promise_nanos: 0,
             purpose: Purpose::Messages,
         };
-        assert!(host.check_hello(&right).is_ok());
-        assert!(host.check_hello(&Hello { entry_bytes_max: u32::MAX, frame_bytes_max: u32::MAX, ..right }).is_ok());
-        let refused = |hello: Hello| host.check_hello(&hello).expect_err("the handshake is rejected").to_string();
+        assert!(host.parts.links.check_hello(&host.parts.cx, &right).is_ok());
+        assert!(
+            host.parts
+                .links
+                .check_hello(&host.parts.cx, &Hello { entry_bytes_max: u32::MAX, frame_bytes_max: u32::MAX, ..right })
+                .is_ok()
+        );
+        let refused = |hello: Hello| {
+            host.parts.links.check_hello(&host.parts.cx, &hello).expect_err("the handshake is rejected").to_string()
+        };
         let wrong = [
             Hello { cluster: 2, ..right },
             Hello { node: NodeId(9), ..right },

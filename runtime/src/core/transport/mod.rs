@@ -8,11 +8,11 @@ mod dialling;
 pub(super) mod error;
 pub(super) mod handshake;
 mod hosting;
-mod peers;
+pub(super) mod peers;
 mod retired;
 mod routing;
 mod sending;
-pub(super) mod starts;
+mod starts;
 #[cfg(test)]
 mod tests;
 mod wanted;
@@ -29,7 +29,7 @@ use raftyard_raft::{GroupId, Instant, NodeId, Sender};
 use raftyard_storage::incarnations::Incarnation;
 use raftyard_storage::wal::{BatchSeq, StoreId};
 use retired::Retired;
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use sending::put_frame;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -117,6 +117,8 @@ pub(super) struct Links {
     dialled: u64,
     /// Groups of this core whose replica on another node was moved away from the core that the group's id determines.
     moved: FxHashMap<(NodeId, GroupId), CoreId>,
+    /// Replicas for which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
+    followed_up: FxHashSet<(NodeId, GroupId)>,
     hello: Hello,
     /// The payload of every handshake frame.
     introduction: Vec<u8>,
@@ -172,6 +174,7 @@ impl Links {
             accepted: BTreeMap::new(),
             dialled: 0,
             moved: FxHashMap::default(),
+            followed_up: FxHashSet::default(),
             hello,
             introduction: Introduction::new(config.start, config.names, opened_at).encode(),
             wire_version: WIRE_VERSION_NEWEST,

@@ -1,8 +1,9 @@
 //! The other nodes that this core knows: when a node becomes a peer, and when it is forgotten.
 
-use crate::core::context::Phase;
+use super::Links;
+use crate::core::context::{Context, Phase};
+use crate::core::group::Groups;
 use crate::core::group::life::Life;
-use crate::core::host::Host;
 use crate::core::ids::CoreId;
 use crate::core::port::Output;
 use crate::mail::Mail;
@@ -32,22 +33,20 @@ pub(in crate::core) struct Peer {
     pub(super) wire_version: u8,
 }
 
-impl Host {
+impl Links {
     /// Whether a node is a peer, or could be added as one.
-    pub(in crate::core) fn can_reach(&self, node: NodeId) -> bool {
-        let can_meet =
-            self.cx.phase == Phase::Running && node != self.cx.config.node && !self.links.retired.contains(node);
-        self.links.peers.contains_key(&node)
-            || can_meet && (self.cx.config.peers.contains(&node) || self.cx.config.directory.has(node))
+    pub(in crate::core) fn can_reach(&self, cx: &Context, node: NodeId) -> bool {
+        let can_meet = cx.phase == Phase::Running && node != cx.config.node && !self.retired.contains(node);
+        self.peers.contains_key(&node) || can_meet && (cx.config.peers.contains(&node) || cx.config.directory.has(node))
     }
 
     /// Adds the nodes that groups have tried to reach as peers of all cores, if the nodes can be resolved.
-    pub(in crate::core) fn meet_wanted(&mut self) {
-        for node in self.links.wanted.take() {
-            if self.meet(node) {
-                self.introduce(node);
-            } else if !self.links.peers.contains_key(&node) {
-                self.links.wanted.keep(node);
+    pub(in crate::core) fn meet_wanted(&mut self, cx: &mut Context) {
+        for node in self.wanted.take() {
+            if self.meet(cx, node) {
+                announce_peer(cx, node);
+            } else if !self.peers.contains_key(&node) {
+                self.wanted.keep(node);
             }
         }
     }
@@ -58,17 +57,17 @@ impl Host {
     ///
     /// A configured peer is kept until it has accepted this process once. Only a peer's rejection shows a node that it runs on an
     /// empty data directory or an older copy, and the groups that contain that peer may be exactly the groups that were lost.
-    pub(in crate::core) fn forget_unnamed(&mut self) {
-        let now = self.cx.now;
-        if now.since(self.links.swept.0) < self.cx.settings.election_timeout_max * SWEEP_TIMEOUTS {
+    pub(in crate::core) fn forget_unnamed(&mut self, cx: &mut Context, replicas: &Groups) {
+        let now = cx.now;
+        if now.since(self.swept.0) < cx.settings.election_timeout_max * SWEEP_TIMEOUTS {
             return;
         }
-        let absent = self.links.absent();
-        let mut unnamed = &absent & &self.links.swept.1;
-        self.links.swept = (now, absent);
-        let has_welcomed = |node: &NodeId| self.links.peers.get(node).is_some_and(|peer| peer.has_welcomed);
-        unnamed.retain(|node| !self.cx.config.peers.contains(node) || has_welcomed(node));
-        for held in self.groups.iter().filter(|held| !matches!(held.life, Life::Vacant)) {
+        let absent = self.absent();
+        let mut unnamed = &absent & &self.swept.1;
+        self.swept = (now, absent);
+        let has_welcomed = |node: &NodeId| self.peers.get(node).is_some_and(|peer| peer.has_welcomed);
+        unnamed.retain(|node| !cx.config.peers.contains(node) || has_welcomed(node));
+        for held in replicas.iter().filter(|held| !matches!(held.life, Life::Vacant)) {
             if unnamed.is_empty() {
                 return;
             }
@@ -79,23 +78,25 @@ impl Host {
             }
         }
         for node in unnamed {
-            self.cx.counters.nodes_forgotten += 1;
-            self.links.forget(node, &mut self.cx.outputs);
+            cx.counters.nodes_forgotten += 1;
+            self.forget(node, &mut cx.outputs);
         }
     }
+}
 
-    /// Asks the other cores of this node to add a peer. The first core needs it too, because it carries all cores' heartbeats.
-    pub(in crate::core) fn introduce(&mut self, node: NodeId) {
-        for core in (0..self.cx.config.cores).map(CoreId).filter(|core| *core != self.cx.config.core) {
-            self.cx.outputs.push_back(Output::ToCore { core, mail: Mail::Named { node } });
-        }
+/// Asks the other cores of this node to add a peer. The first core needs it too, because it carries all cores' heartbeats.
+pub(in crate::core) fn announce_peer(cx: &mut Context, node: NodeId) {
+    for core in (0..cx.config.cores).map(CoreId).filter(|core| *core != cx.config.core) {
+        cx.outputs.push_back(Output::ToCore { core, mail: Mail::Named { node } });
     }
+}
 
+impl Links {
     /// Adds a node to the peers if it can be resolved. Returns false if it cannot be resolved or is already a peer.
-    pub(in crate::core) fn meet(&mut self, node: NodeId) -> bool {
-        let meets = !self.links.peers.contains_key(&node) && self.can_reach(node);
+    pub(in crate::core) fn meet(&mut self, cx: &mut Context, node: NodeId) -> bool {
+        let meets = !self.peers.contains_key(&node) && self.can_reach(cx, node);
         if meets {
-            self.links.add_peer(node, self.cx.now, &mut self.cx.outputs);
+            self.add_peer(node, cx.now, &mut cx.outputs);
         }
         meets
     }
@@ -126,10 +127,10 @@ mod tests {
         });
         host.deliver();
         host.links.connect(NodeId(9), GroupId(1));
-        host.meet_wanted();
+        host.parts.links.meet_wanted(&mut host.parts.cx);
         assert!(host.deliver().is_empty() && !host.links.wanted.has_new());
         found.store(true, Ordering::Relaxed);
-        host.meet_wanted();
+        host.parts.links.meet_wanted(&mut host.parts.cx);
         let told = host.deliver().into_iter().map(|output| match output {
             Output::Dial { node, .. } => (node, None),
             Output::ToCore { core, mail: Mail::Named { node } } => (node, Some(core)),
@@ -142,8 +143,15 @@ mod tests {
     #[test]
     fn absent_node_that_is_in_no_group_is_no_longer_dialled() {
         let mut host = TestHost::with(|config| config.directory = Directory(Some(Arc::new(|_| true))));
-        assert!([7, 8, 9].into_iter().all(|node| host.meet(NodeId(node))));
-        host.identify(NodeId(9), StoreId(5), None, LinkId::accepted(1));
+        assert!([7, 8, 9].into_iter().all(|node| host.parts.links.meet(&mut host.parts.cx, NodeId(node))));
+        host.parts.links.identify(
+            &mut host.parts.cx,
+            &mut host.parts.log,
+            NodeId(9),
+            StoreId(5),
+            None,
+            LinkId::accepted(1),
+        );
         host.add_group(1, &[1, 8], &[]);
         host.connect(7);
         // Nodes 2 and 3 are configured peers. Node 2 accepted a handshake before it went down.
@@ -151,7 +159,7 @@ mod tests {
         let mut dialled = Vec::new();
         for round in 0..6 {
             let now = host.pass(std::time::Duration::from_secs(10));
-            host.forget_unnamed();
+            host.parts.links.forget_unnamed(&mut host.parts.cx, &host.parts.replicas);
             let mut outputs = std::collections::VecDeque::new();
             host.links.handle_deadline(now, &mut outputs);
             dialled.extend(outputs.into_iter().filter_map(|output| match output {
@@ -161,8 +169,18 @@ mod tests {
         }
         assert!(dialled.contains(&8) && !dialled.contains(&9), "{dialled:?}");
         assert!(host.links.peers.keys().map(|node| node.0).eq([3, 7, 8]));
-        assert!(host.meet(NodeId(9)));
-        assert!(matches!(host.identify(NodeId(9), StoreId(6), None, LinkId::accepted(2)), Identity::Foreign));
+        assert!(host.parts.links.meet(&mut host.parts.cx, NodeId(9)));
+        assert!(matches!(
+            host.parts.links.identify(
+                &mut host.parts.cx,
+                &mut host.parts.log,
+                NodeId(9),
+                StoreId(6),
+                None,
+                LinkId::accepted(2)
+            ),
+            Identity::Foreign
+        ));
     }
 
     #[test]
@@ -172,8 +190,31 @@ mod tests {
         let mut host = TestHost::new();
         host.links = Links::new(&config, &[(NodeId(9), StoreId(5))], Default::default());
         host.cx.config.directory = config.directory;
-        assert!(host.meet(NodeId(9)) && !host.meet(NodeId(8)));
-        assert!(matches!(host.identify(NodeId(9), StoreId(6), None, LinkId::accepted(1)), Identity::Foreign));
-        assert!(matches!(host.identify(NodeId(9), StoreId(5), None, LinkId::accepted(2)), Identity::Known));
+        assert!(
+            host.parts.links.meet(&mut host.parts.cx, NodeId(9))
+                && !host.parts.links.meet(&mut host.parts.cx, NodeId(8))
+        );
+        assert!(matches!(
+            host.parts.links.identify(
+                &mut host.parts.cx,
+                &mut host.parts.log,
+                NodeId(9),
+                StoreId(6),
+                None,
+                LinkId::accepted(1)
+            ),
+            Identity::Foreign
+        ));
+        assert!(matches!(
+            host.parts.links.identify(
+                &mut host.parts.cx,
+                &mut host.parts.log,
+                NodeId(9),
+                StoreId(5),
+                None,
+                LinkId::accepted(2)
+            ),
+            Identity::Known
+        ));
     }
 }

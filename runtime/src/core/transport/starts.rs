@@ -27,82 +27,44 @@
 //! A group whose only replica was on the node when the copy was made is kept, even if other nodes joined it later, because its
 //! data may exist on no other node.
 
+use super::Links;
 use super::handshake::Identity;
 use super::peers::Peer;
-use crate::core::context::Phase;
-use crate::core::host::Host;
-use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
-use crate::core::port::{Aggregate, Output};
+use crate::core::context::Context;
+use crate::core::ids::{CoreId, LinkId};
+use crate::core::log::Log;
+use crate::core::port::Output;
 use crate::mail::Mail;
 use crate::wire::Introduction;
 use raftyard_raft::NodeId;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_storage::incarnations::{Incarnation, Lineage, LogMark};
-use raftyard_storage::io::WriteMode;
-use raftyard_storage::wal::{BatchSeq, StoreId, WalConfig};
+use raftyard_storage::wal::{BatchSeq, StoreId, Wal};
 
-/// The number of batches by which a mark lags behind the durable position. Corruption of the newest batches looks like a torn
-/// write, and must not cost a node all its replicas.
-const MARK_LAG: u64 = WalConfig::DEPTH_MAX as u64 + 1;
-
-/// How the logs of a node have grown since the last heartbeat.
-#[derive(Debug, Default)]
-pub(in crate::core) struct LogGrowth {
-    /// The durable position of this core's log at the last heartbeat.
-    released: Option<BatchSeq>,
-    /// On the first core only: the number of batches in other logs that the first core's log has not yet matched.
-    behind: u64,
-}
-
-impl Host {
-    pub(in crate::core) fn note_other_log(&mut self, batches: u64) {
-        let growth = &mut self.heartbeats.growth;
-        growth.behind = (growth.behind + batches).min(MARK_LAG + 1);
-    }
-
-    /// Keeps the first core's log growing while any log of the node grows. Runs with each heartbeat.
-    pub(in crate::core) fn advance_mark(&mut self) {
-        let (wal, growth) = (&mut self.log.wal, &mut self.heartbeats.growth);
-        let grown = growth.released.replace(wal.released()).map_or(0, |before| wal.released().0 - before.0);
-        if self.cx.config.core != MULTIPLEXER && grown > 0 {
-            self.cx.outputs.push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Wrote(grown) });
-        }
-        growth.behind = growth.behind.saturating_sub(grown);
-        if growth.behind > 0 && self.cx.phase == Phase::Running && !wal.is_confined() && wal.has_room_for(0) {
-            wal.record_noop();
-        }
-    }
-
-    /// The mark that the first core sends with its node's heartbeats.
-    pub(in crate::core) fn log_mark(&self) -> LogMark {
-        let wal = &self.log.wal;
-        let durable = if wal.config().mode == WriteMode::Volatile { 0 } else { wal.released().0 };
-        LogMark { start: self.cx.config.start, batch: BatchSeq(durable.saturating_sub(MARK_LAG)) }
-    }
-
+impl Links {
     pub(in crate::core) fn note_mark(&mut self, node: NodeId, mark: LogMark) {
-        if let Some(peer) = self.links.peers.get_mut(&node) {
+        if let Some(peer) = self.peers.get_mut(&node) {
             peer.mark = peer.mark.max(mark);
         }
     }
 
-    /// Like [`identify`](Host::identify), but first checks that the peer's log has not been rolled back.
+    /// Like [`identify`](Links::identify), but first checks that the peer's log has not been rolled back.
     pub(in crate::core) fn check_peer(
         &mut self,
-        node: NodeId,
-        store: StoreId,
-        boot: u64,
+        cx: &mut Context,
+        log: &mut Log,
+        (node, store, boot): (NodeId, StoreId, u64),
         introduction: Introduction,
         link: LinkId,
     ) -> Identity {
         let found = LogMark { start: introduction.start, batch: introduction.opened_at };
         let lineage = introduction.of(boot);
         let is_behind = |peer: &Peer| peer.store.is_some_and(|(known, _)| known == store) && found.lacks(peer.mark);
-        if self.links.peers.get(&node).is_some_and(is_behind) && !planted(Bug::LiveCopyBelieved) {
+        if self.peers.get(&node).is_some_and(is_behind) && !planted(Bug::LiveCopyBelieved) {
             return Identity::Outdated(self.outdated(node, lineage).unwrap_or(found.start));
         }
-        let identity = self.identify(node, store, lineage, link);
-        if let (Identity::Known | Identity::Recording, Some(peer)) = (&identity, self.links.peers.get_mut(&node)) {
+        let identity = self.identify(cx, log, node, store, lineage, link);
+        if let (Identity::Known | Identity::Recording, Some(peer)) = (&identity, self.peers.get_mut(&node)) {
             peer.wire_version = introduction.speaks;
         }
         identity
@@ -110,7 +72,7 @@ impl Host {
 
     /// If a node runs on an older copy of its data directory, returns the highest start number to which that applies.
     pub(super) fn outdated(&self, node: NodeId, lineage: Option<Lineage>) -> Option<u64> {
-        let (met, _) = self.links.peers.get(&node)?.start?;
+        let (met, _) = self.peers.get(&node)?.start?;
         let lineage = lineage?;
         // A node with an empty directory also lacks the recorded incarnation, so both planted bugs must disable this check. The
         // store id alone detects only a node whose starts have no numbers.
@@ -121,39 +83,41 @@ impl Host {
 
     /// Records a node's incarnation unless it is already recorded. Returns the batch that holds the record, or `None` if the
     /// current batch has no space.
-    pub(super) fn record_start(&mut self, node: NodeId, start: Incarnation) -> Option<BatchSeq> {
+    pub(super) fn record_start(&mut self, wal: &mut Wal, node: NodeId, start: Incarnation) -> Option<BatchSeq> {
         // The record must not overwrite the record of a retired node with a large id.
-        let record = start.record(node).filter(|(id, _)| !self.links.retired.contains(*id));
+        let record = start.record(node).filter(|(id, _)| !self.retired.contains(*id));
         let Some((id, store)) = record else { return Some(BatchSeq(0)) };
-        let peer = self.links.peers.get_mut(&node)?;
+        let peer = self.peers.get_mut(&node)?;
         if let Some((met, seq)) = peer.start
             && met == start
         {
             return Some(seq);
         }
-        if !self.log.wal.has_room_for(0) {
+        if !wal.has_room_for(0) {
             return None;
         }
-        let seq = self.log.wal.record_peer(id, store);
+        let seq = wal.record_peer(id, store);
         peer.start = Some((start, seq));
         Some(seq)
     }
+}
 
-    /// Shares a peer's incarnation with the other cores of this node. The peer may be restored from a copy before it connects to
-    /// them.
-    pub(super) fn share_start(&mut self, node: NodeId, lineage: Lineage) {
-        for core in (0..self.cx.config.cores).map(CoreId).filter(|core| *core != self.cx.config.core) {
-            self.cx.outputs.push_back(Output::ToCore { core, mail: Mail::Met { node, lineage: Box::new(lineage) } });
-        }
+/// Shares a peer's incarnation with the other cores of this node. The peer may be restored from a copy before it connects to
+/// them.
+pub(super) fn share_start(cx: &mut Context, node: NodeId, lineage: Lineage) {
+    for core in (0..cx.config.cores).map(CoreId).filter(|core| *core != cx.config.core) {
+        cx.outputs.push_back(Output::ToCore { core, mail: Mail::Met { node, lineage: Box::new(lineage) } });
     }
+}
 
+impl Links {
     /// Records a peer's incarnation that another core of this node has seen.
-    pub(in crate::core) fn learn_start(&mut self, node: NodeId, lineage: Lineage) {
+    pub(in crate::core) fn learn_start(&mut self, cx: &mut Context, wal: &mut Wal, node: NodeId, lineage: Lineage) {
         // This core may have forgotten the node while that node was down.
-        self.meet(node);
+        self.meet(cx, node);
         if self.outdated(node, Some(lineage)).is_none() {
             // If the batch has no space, the incarnation is recorded when the peer connects to this core.
-            self.record_start(node, lineage.start);
+            self.record_start(wal, node, lineage.start);
         }
     }
 }
@@ -161,12 +125,20 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::log::mark::MARK_LAG;
     use crate::core::testing::TestHost;
     use raftyard_storage::incarnations::BootIds;
 
     fn meet(host: &mut TestHost, number: u64, boot: u64) -> Identity {
         let lineage = Lineage::new(number, boot, BootIds::UNKNOWN);
-        host.identify(NodeId(2), StoreId(5), lineage, LinkId::accepted(1))
+        host.parts.links.identify(
+            &mut host.parts.cx,
+            &mut host.parts.log,
+            NodeId(2),
+            StoreId(5),
+            lineage,
+            LinkId::accepted(1),
+        )
     }
 
     #[test]
@@ -185,15 +157,15 @@ mod tests {
         meet(&mut host, 7, 70);
         let beat = |host: &mut TestHost| {
             for _ in 0..3 * MARK_LAG {
-                host.advance_mark();
+                host.parts.log.advance_mark(&mut host.parts.cx);
                 host.write();
             }
             host.log.wal.released()
         };
         let copied = beat(&mut host);
-        host.note_other_log(100);
+        host.log.note_other_log(100);
         let grown = beat(&mut host);
-        assert!(host.log_mark().batch > copied);
+        assert!(host.parts.log.mark(&host.parts.cx).batch > copied);
         assert_eq!(beat(&mut host), grown);
     }
 
@@ -211,7 +183,7 @@ mod tests {
             .collect();
         assert_eq!(told.iter().map(|(core, ..)| core.0).collect::<Vec<_>>(), [1, 2]);
         let mut other = TestHost::new();
-        other.learn_start(told[0].1, told[0].2);
+        other.parts.links.learn_start(&mut other.parts.cx, &mut other.parts.log.wal, told[0].1, told[0].2);
         assert!(matches!(meet(&mut other, 6, 60), Identity::Outdated(7)));
     }
 }

@@ -23,7 +23,7 @@ fn host() -> (Lifecycle, TestHost) {
 
 fn ask(lifecycle: &mut Lifecycle, host: &mut TestHost, to: u16) -> Moved {
     let (reply, answer) = oneshot::channel();
-    lifecycle.handle_move(host, GROUP, CoreId(to), reply);
+    lifecycle.handle_move(&mut host.parts.cx, &mut host.parts.replicas, GROUP, CoreId(to), reply);
     host.deliver();
     answer
 }
@@ -31,14 +31,19 @@ fn ask(lifecycle: &mut Lifecycle, host: &mut TestHost, to: u16) -> Moved {
 /// Starts a move to the other core and pauses the group.
 fn depart(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Moved {
     let answer = ask(lifecycle, host, OTHER.0);
-    lifecycle.pause_to_move(host, GROUP, Vec::new());
+    lifecycle.pause_to_move(&mut host.lifecycle_view(), GROUP, Vec::new());
     answer
 }
 
 /// Routes a proposal. Returns `None` if this core should handle it immediately.
 fn propose(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Option<Proposed> {
     let (reply, answer) = oneshot::channel();
-    let kept = lifecycle.route_mail(host, Mail::Propose { group: GROUP, data: Bytes::new(), reply });
+    let kept = lifecycle.route_mail(
+        &mut host.parts.cx,
+        &host.parts.replicas,
+        &host.parts.log.wal,
+        Mail::Propose { group: GROUP, data: Bytes::new(), reply },
+    );
     host.deliver();
     kept.is_none().then_some(answer)
 }
@@ -69,10 +74,16 @@ fn requests_wait_for_a_paused_group_and_resume_if_the_move_is_aborted() {
     assert!(propose(&mut lifecycle, &mut host).is_none());
     let moved = depart(&mut lifecycle, &mut host);
     let (waits, id) = (propose(&mut lifecycle, &mut host).expect("it waits"), lifecycle.moves.departures[&GROUP].id);
-    lifecycle.handle_answer_to_move(&mut host, id, &MoveMessage::Refused(Unavailable::Stopped));
+    lifecycle.handle_answer_to_move(
+        &mut host.parts.cx,
+        &mut host.parts.replicas,
+        &host.parts.links,
+        id,
+        &MoveMessage::Refused(Unavailable::Stopped),
+    );
     host.deliver();
     assert_eq!(moved.try_recv(), Ok(Err(Unavailable::Stopped.into())));
-    assert!(is_awaited(&waits) && host.groups[0].runs());
+    assert!(is_awaited(&waits) && host.replicas[0].runs());
     assert!(matches!(lifecycle.moves.next.pop_front(), Some(Next::Mail(Mail::Propose { .. }))));
 }
 
@@ -88,11 +99,11 @@ fn requests_for_a_paused_group_are_bounded_and_time_out() {
     assert_eq!([told(0), told(MAILS_MAX)], [None, Some(Limit::Mailbox)]);
     let timeout = host.cx.config.proposal_timeout;
     let now = host.pass(timeout - Duration::from_millis(1));
-    lifecycle.expire_moves(&mut host, now);
+    lifecycle.expire_moves(&mut host.parts.cx, &mut host.parts.replicas, now);
     host.deliver();
     assert_eq!(told(0), None);
     let now = host.pass(Duration::from_millis(1));
-    lifecycle.expire_moves(&mut host, now);
+    lifecycle.expire_moves(&mut host.parts.cx, &mut host.parts.replicas, now);
     host.deliver();
     assert!((0..MAILS_MAX).all(|at| told(at) == Some(Limit::Moves)));
 }
@@ -103,11 +114,17 @@ fn fully_copied_group_does_not_resume_if_the_destination_is_lost() {
         let (mut lifecycle, mut host) = host();
         let moved = depart(&mut lifecycle, &mut host);
         let waits = propose(&mut lifecycle, &mut host).expect("it waits");
-        host.groups[0].life = Life::Moving(step);
+        host.replicas[0].life = Life::Moving(step);
         let id = lifecycle.moves.departures[&GROUP].id;
-        lifecycle.handle_answer_to_move(&mut host, id, &MoveMessage::Lost);
+        lifecycle.handle_answer_to_move(
+            &mut host.parts.cx,
+            &mut host.parts.replicas,
+            &host.parts.links,
+            id,
+            &MoveMessage::Lost,
+        );
         host.deliver();
-        assert_eq!(host.groups[0].runs(), goes_on, "{step:?}");
+        assert_eq!(host.replicas[0].runs(), goes_on, "{step:?}");
         assert_eq!(moved.try_recv(), Ok(Err(Unavailable::WalFailed.into())));
         assert_eq!(is_awaited(&waits), goes_on, "the proposal is requeued or fails immediately");
     }
@@ -118,12 +135,18 @@ fn replacement_request_resumes_after_an_aborted_move() {
     let mut host = TestHost::with(|config| config.cores = 2);
     host.add_replica(GROUP.0, Configuration::joining());
     let mut lifecycle = Lifecycle::default();
-    lifecycle.check_membership(&mut host, 0);
+    lifecycle.check_membership(&host.parts.cx, &host.parts.replicas, 0);
     depart(&mut lifecycle, &mut host);
     let now = host.cx.now;
-    lifecycle.request_replacements(&mut host, now);
+    lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links, now);
     assert!(!lifecycle.has_request_for(GROUP), "a paused replica asks nothing");
     let id = lifecycle.moves.departures[&GROUP].id;
-    lifecycle.handle_answer_to_move(&mut host, id, &MoveMessage::Refused(Unavailable::Stopped));
+    lifecycle.handle_answer_to_move(
+        &mut host.parts.cx,
+        &mut host.parts.replicas,
+        &host.parts.links,
+        id,
+        &MoveMessage::Refused(Unavailable::Stopped),
+    );
     assert!(lifecycle.has_request_for(GROUP));
 }

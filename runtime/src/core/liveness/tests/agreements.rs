@@ -3,6 +3,7 @@
 use super::pair::{FOLLOWER, LEADER, Pair, heartbeat, receive, session};
 use crate::core::group::life::{Life, MoveStep};
 use crate::core::ids::CoreId;
+use crate::core::lifecycle::creation::restore_replica;
 use crate::core::machine::{Contained, Machine, OpenedMachine};
 use crate::wire::CoalescedGroup;
 use raftyard_raft::{Body, GroupId, LogIndex, LogPosition, NodeId, ReplicaId, Term};
@@ -37,8 +38,8 @@ fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() 
     let promise = pair.promise();
     pair.tick();
     let (place, request) = (session(&pair.follower, NodeId(3)), pair.request());
-    pair.follower.receive_request(place, &request);
-    assert!(!pair.follower.accept_request(place, &request));
+    pair.follower.liveness().receive_request(place, &request);
+    assert!(!pair.follower.liveness().accept_request(place, &request));
     assert_eq!(pair.promise(), promise);
 }
 
@@ -46,7 +47,7 @@ fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() 
 fn request_to_a_paused_replica_is_neither_accepted_nor_a_heartbeat() {
     let mut pair = Pair::released();
     let promise = pair.promise();
-    pair.follower.groups[0].life = Life::Moving(MoveStep::Copying);
+    pair.follower.replicas[0].life = Life::Moving(MoveStep::Copying);
     pair.tick();
     let request = pair.request();
     assert!(!pair.follower_agrees_to(request));
@@ -68,12 +69,20 @@ fn follower_that_is_restricted_after_data_loss_does_not_agree() {
     follower.write();
     let machine = Machine::OnCore(Contained::new(follower.cx.machines.open(GroupId(1))));
     let opened = OpenedMachine { machine, holds: None, preloaded: false, members_lost: false };
-    let reopened = follower.restored(recovered, opened, Duration::ZERO, follower.cx.now).expect("the replica opens");
-    follower.groups.exchange(0, reopened);
+    let reopened = restore_replica(
+        &follower.parts.cx,
+        &follower.parts.log.wal,
+        recovered,
+        opened,
+        Duration::ZERO,
+        follower.cx.now,
+    )
+    .expect("the replica opens");
+    follower.replicas.exchange(0, reopened);
     let append = Body::Append { previous: LogPosition::default(), commit: LogIndex(0), entries: (&[], &[]) };
     follower.hear(0, LEADER.0, 1, append);
     follower.settle(0);
-    assert_eq!(follower.groups[0].raft.leader().map(|leader| leader.node), Some(LEADER));
+    assert_eq!(follower.replicas[0].raft.leader().map(|leader| leader.node), Some(LEADER));
 
     let request = CoalescedGroup { last: LogIndex(0), ..pair.request() };
     assert!(!pair.follower_agrees_to(request));
@@ -84,7 +93,7 @@ fn request_that_was_overtaken_by_its_release_is_rejected() {
     let mut pair = Pair::coalesced();
     let late = pair.request();
     let without_release = heartbeat(&mut pair.leader);
-    pair.leader.leave_core(0, FOLLOWER);
+    pair.leader.liveness().leave_core(0, FOLLOWER);
     pair.exchange_heartbeats();
     // A late heartbeat must not make the follower forget the release.
     receive(&mut pair.follower, LEADER, without_release);
@@ -112,15 +121,16 @@ fn request_from_a_core_that_the_leader_has_left_is_rejected() {
 /// Returns a pair whose leader has sent a request, and the agreement that would answer it.
 fn requested() -> (Pair, CoalescedGroup) {
     let mut pair = Pair::released();
-    pair.leader.request_coalescing(0);
+    pair.leader.liveness().request_coalescing(0);
     let place = session(&pair.leader, FOLLOWER);
-    let request = pair.leader.heartbeats.sessions[place].requests_to_send.pop().expect("the follower is caught up");
+    let request =
+        pair.leader.replicas.heartbeats.sessions[place].requests_to_send.pop().expect("the follower is caught up");
     (pair, request)
 }
 
 fn deliver_agreement(pair: &mut Pair, from: NodeId, agreement: CoalescedGroup) {
     let (now, place) = (pair.leader.cx.now, session(&pair.leader, from));
-    pair.leader.handle_coalesced(now, place, &agreement);
+    pair.leader.liveness().handle_coalesced(now, place, &agreement);
 }
 
 #[test]

@@ -12,12 +12,12 @@ fn propose(pair: &mut Pair) {
 #[test]
 fn leader_of_an_uncoalesced_group_sends_a_heartbeat_in_the_next_interval_if_an_append_is_lost() {
     let mut pair = Pair::coalesced();
-    pair.leader.leave_core(0, FOLLOWER);
+    pair.leader.liveness().leave_core(0, FOLLOWER);
     propose(&mut pair);
     let lost = pair.leader.sent();
     assert!(lost.iter().any(|frame| frame.kind == FrameKind::Messages));
     pair.run(1);
-    assert_eq!(pair.leader.groups[0].raft.round(), pair.leader.cx.now);
+    assert_eq!(pair.leader.replicas[0].raft.round(), pair.leader.cx.now);
 }
 
 /// If another write follows within the interval, its append carries the commit index and no request is needed.
@@ -55,13 +55,13 @@ fn keep_writing(pair: &mut Pair, intervals: usize) {
 #[test]
 fn continuously_written_group_needs_no_coalescing_requests() {
     let mut pair = Pair::coalesced();
-    let round = pair.leader.groups[0].raft.round();
-    let last_request = pair.follower.groups[0].coalescing.number;
+    let round = pair.leader.replicas[0].raft.round();
+    let last_request = pair.follower.replicas[0].coalescing.number;
     keep_writing(&mut pair, 20);
-    assert_eq!(pair.follower.groups[0].coalescing.number, last_request);
-    assert_eq!(pair.leader.groups[0].raft.round(), round, "there was no individual heartbeat either");
+    assert_eq!(pair.follower.replicas[0].coalescing.number, last_request);
+    assert_eq!(pair.leader.replicas[0].raft.round(), round, "there was no individual heartbeat either");
     pair.run(2);
-    assert_eq!(pair.follower.groups[0].raft.commit(), pair.leader.groups[0].raft.last().index);
+    assert_eq!(pair.follower.replicas[0].raft.commit(), pair.leader.replicas[0].raft.last().index);
 }
 
 #[test]
@@ -75,15 +75,15 @@ fn continuously_written_group_sends_heartbeats_if_its_appends_are_lost() {
         pair.tick();
         pair.leader.turn();
     }
-    assert!(pair.leader.groups[0].raft.round() > lost_since);
+    assert!(pair.leader.replicas[0].raft.round() > lost_since);
 }
 
 #[test]
 fn busy_group_is_left_out_of_the_bucket_after_a_reconnection() {
     let (mut leader, mut follower) = super::at_rest(3);
-    leader.end_sessions_with(FOLLOWER);
-    follower.end_sessions_with(LEADER);
-    leader.groups[1].raft.propose(Bytes::new()).expect("the replica leads");
+    leader.liveness().end_sessions_with(FOLLOWER);
+    follower.liveness().end_sessions_with(LEADER);
+    leader.replicas[1].raft.propose(Bytes::new()).expect("the replica leads");
     leader.beat_with(&mut follower);
     leader.beat_with(&mut follower);
     let counters = leader.cx.counters;

@@ -30,9 +30,9 @@ impl Pair {
         let mut pair = Pair { leader, follower, audited: 0 };
         pair.run(10);
         for host in [&mut pair.leader, &mut pair.follower] {
-            assert!(host.is_at_rest(0));
+            assert!(host.replicas.is_idle(0));
             // A deadline from before the coalescing would hide that a later one was not scheduled.
-            while host.groups.deadlines.pop_due(Instant::NEVER).is_some() {}
+            while host.replicas.deadlines.pop_due(Instant::NEVER).is_some() {}
         }
         pair
     }
@@ -40,7 +40,7 @@ impl Pair {
     /// The session is up and the follower is caught up, but the leader has released the group.
     pub(super) fn released() -> Pair {
         let mut pair = Pair::coalesced();
-        pair.leader.leave_core(0, FOLLOWER);
+        pair.leader.liveness().leave_core(0, FOLLOWER);
         pair.exchange_heartbeats();
         assert!(!pair.follower_is_coalesced());
         pair
@@ -94,8 +94,8 @@ impl Pair {
 
     /// A valid coalescing request for the group. The follower's agreement would have the same content.
     pub(super) fn request(&mut self) -> CoalescedGroup {
-        let number = self.leader.heartbeats.next_number();
-        let raft = &self.leader.groups[0].raft;
+        let number = self.leader.replicas.heartbeats.next_number();
+        let raft = &self.leader.replicas[0].raft;
         CoalescedGroup { group: GroupId(1), replica: ReplicaId(2), term: raft.term(), number, last: raft.last().index }
     }
 
@@ -110,7 +110,7 @@ impl Pair {
         let speaker = Speaker { from: sender(LEADER), core: CoreId(0), cores: 1 };
         let frame = Frame { kind: FrameKind::CoalesceRequest, payload: &[], body: &body.encode() };
         let now = self.follower.cx.now;
-        self.follower.handle_coalescing(now, speaker, &frame).expect("the frame is well-formed");
+        self.follower.liveness().handle_coalescing(now, speaker, &frame).expect("the frame is well-formed");
     }
 
     /// Delivers a request in the current session, and returns whether the follower agrees.
@@ -122,20 +122,20 @@ impl Pair {
 
     /// Ends the follower's turn, and returns whether it agrees to any group or bucket.
     pub(super) fn follower_sends_agreement(&mut self) -> bool {
-        self.follower.answer_requests();
+        self.follower.liveness().answer_requests();
         let answers = self.follower.sent().into_iter().filter(|frame| frame.kind == FrameKind::CoalesceAnswer);
         let mut answers = answers.map(|frame| CoreHeartbeat::read(&frame.body).expect("the frame is well-formed"));
         answers.any(|answer| !answer.groups.is_empty() || !answer.buckets.is_empty())
     }
 
     pub(super) fn follower_is_coalesced(&self) -> bool {
-        self.follower.groups[0].coalescing.follows
+        self.follower.replicas[0].coalescing.follows
     }
 
     /// The time until which the follower would reject a vote request that arrived now.
     pub(super) fn promise(&mut self) -> Instant {
         self.follower.update(0, |_, _| ());
-        self.follower.groups[0].raft.promise()
+        self.follower.replicas[0].raft.promise()
     }
 
     /// The promise that a heartbeat gives if it arrives now.
@@ -148,7 +148,7 @@ impl Pair {
         let ticket = self.leader.update(0, |held, cx| held.raft.read_index(cx.now)).expect("the replica leads");
         meanwhile(self);
         self.leader.update(0, |_, _| ());
-        matches!(self.leader.groups[0].raft.read_state(&ticket), ReadState::Ready(_))
+        matches!(self.leader.replicas[0].raft.read_state(&ticket), ReadState::Ready(_))
     }
 
     /// Whether coalesced heartbeats are enough for the leader to serve a linearizable read.
@@ -161,7 +161,7 @@ impl Pair {
         (0..=self.intervals_per_timeout()).any(|_| {
             self.exchange_heartbeats();
             handle_deadlines(&mut self.follower);
-            self.follower.groups[0].raft.role() != Role::Follower
+            self.follower.replicas[0].raft.role() != Role::Follower
         })
     }
 }
@@ -172,14 +172,14 @@ pub(super) fn sender(node: NodeId) -> Sender {
 
 /// The index of a core's session with a node.
 pub(super) fn session(host: &TestHost, node: NodeId) -> usize {
-    host.heartbeats.find(node, CoreId(0)).expect("the cores have a session")
+    host.replicas.heartbeats.find(node, CoreId(0)).expect("the cores have a session")
 }
 
 /// The coalesced heartbeat that a core sends to its only peer now.
 pub(super) fn heartbeat(host: &mut TestHost) -> CoreHeartbeat {
     let now = host.cx.now;
     host.send_heartbeats(now);
-    std::mem::take(&mut host.heartbeats.submitted).remove(0).beat
+    std::mem::take(&mut host.replicas.heartbeats.submitted).remove(0).beat
 }
 
 /// Delivers a coalesced heartbeat over the connection that the cores have used so far.
@@ -189,13 +189,13 @@ pub(super) fn receive(host: &mut TestHost, from: NodeId, beat: CoreHeartbeat) {
 
 pub(super) fn receive_over(host: &mut TestHost, link: LinkId, from: Sender, beat: CoreHeartbeat) {
     let (now, part) = (host.cx.now, HeartbeatPart { node: from.node, from: CoreId(0), to: CoreId(0), beat });
-    host.receive_heartbeats(now, link, from, vec![part]);
+    host.liveness().receive_heartbeats(now, link, from, vec![part]);
 }
 
 /// Handles the deadlines that are due.
 pub(super) fn handle_deadlines(host: &mut TestHost) {
     let now = host.cx.now;
-    while let Some(slot) = host.groups.deadlines.pop_due(now) {
-        host.update_due(slot, |host| host.groups[slot].raft.handle_deadline(now));
+    while let Some(slot) = host.replicas.deadlines.pop_due(now) {
+        host.handle_deadline(now, slot);
     }
 }

@@ -18,7 +18,7 @@ const PAUSES: Change = ("pauses for a move", |host| host.pause(0, MoveStep::Copy
 #[test]
 fn heartbeats_confirm_no_read_after_the_follower_stops_following() {
     let follows_another: Change = ("follows the leader of a later term", |host| {
-        let (previous, commit) = (host.groups[0].raft.last(), host.groups[0].raft.commit());
+        let (previous, commit) = (host.replicas[0].raft.last(), host.replicas[0].raft.commit());
         host.hear(0, 3, 2, Body::Append { previous, commit, entries: (&[], &[]) });
     });
     for (what, change) in [FAILS, PAUSES, follows_another] {
@@ -31,7 +31,8 @@ fn heartbeats_confirm_no_read_after_the_follower_stops_following() {
 #[test]
 fn follower_campaigns_after_the_leader_stops_leading() {
     let steps_down: Change = ("steps down", |host| host.update(0, |held, cx| held.raft.step_down(cx.now)));
-    let loses_track: Change = ("looks for the follower on another core", |host| host.leave_core(0, FOLLOWER));
+    let loses_track: Change =
+        ("looks for the follower on another core", |host| host.liveness().leave_core(0, FOLLOWER));
     for (what, change) in [FAILS, PAUSES, steps_down, loses_track] {
         let mut pair = Pair::coalesced();
         change(&mut pair.leader);
@@ -42,7 +43,7 @@ fn follower_campaigns_after_the_leader_stops_leading() {
 #[test]
 fn heartbeats_of_a_core_that_the_follower_has_left_confirm_no_read() {
     let mut pair = Pair::coalesced();
-    pair.leader.leave_core(0, FOLLOWER);
+    pair.leader.liveness().leave_core(0, FOLLOWER);
     assert!(!pair.heartbeats_confirm_read());
 }
 
@@ -70,7 +71,7 @@ fn release_is_repeated_until_it_is_acknowledged() {
 fn duplicated_release_does_not_end_a_later_agreement() {
     let mut pair = Pair::coalesced();
     pair.follower.pause(0, MoveStep::Copying);
-    pair.follower.groups[0].life = Life::Running;
+    pair.follower.replicas[0].life = Life::Running;
     let release = pair.heartbeat_and_reply();
     receive(&mut pair.leader, FOLLOWER, release.clone());
     pair.run(10);
@@ -82,7 +83,7 @@ fn duplicated_release_does_not_end_a_later_agreement() {
 #[test]
 fn release_that_was_overtaken_by_a_later_request_is_ignored() {
     let mut pair = Pair::coalesced();
-    pair.leader.leave_core(0, FOLLOWER);
+    pair.leader.liveness().leave_core(0, FOLLOWER);
     let request = pair.request();
     assert!(pair.follower_agrees_to(request));
     pair.exchange_heartbeats();
@@ -95,7 +96,7 @@ fn release_from_another_session_is_ignored() {
     pair.follower.connect(3);
     heartbeat(&mut pair.follower);
     let (place, release) = (session(&pair.follower, NodeId(3)), pair.request());
-    pair.follower.handle_release(place, &release);
+    pair.follower.liveness().handle_release(place, &release);
     pair.exchange_heartbeats();
     assert_eq!(pair.promise(), pair.fresh_promise());
 }
@@ -103,7 +104,7 @@ fn release_from_another_session_is_ignored() {
 /// The leader's lease may rest on the last heartbeat that the follower's core acknowledged.
 #[test]
 fn follower_keeps_the_promise_of_its_last_heartbeat_when_coalescing_ends() {
-    let session_ends: Change = ("ends the session", |host| host.end_sessions_with(LEADER));
+    let session_ends: Change = ("ends the session", |host| host.liveness().end_sessions_with(LEADER));
     for (what, change) in [PAUSES, session_ends] {
         let mut pair = Pair::coalesced();
         pair.exchange_heartbeats();
@@ -117,7 +118,7 @@ fn follower_keeps_the_promise_of_its_last_heartbeat_when_the_leader_releases_it(
     let mut pair = Pair::coalesced();
     pair.exchange_heartbeats();
     let promise = pair.fresh_promise();
-    pair.leader.leave_core(0, FOLLOWER);
+    pair.leader.liveness().leave_core(0, FOLLOWER);
     pair.exchange_heartbeats();
     assert_eq!(pair.promise(), promise);
 }
@@ -130,8 +131,8 @@ fn idle_leader_steps_down_when_it_can_reach_no_majority() {
     for link in (1..100).map(LinkId::dialled).filter(to_follower).collect::<Vec<_>>() {
         leader.links.handle_down(began, link);
     }
-    leader.end_sessions_with(FOLLOWER);
-    while leader.groups[0].raft.role() == Role::Leader {
+    leader.liveness().end_sessions_with(FOLLOWER);
+    while leader.replicas[0].raft.role() == Role::Leader {
         let now = leader.pass(interval);
         assert!(now.since(began) <= leader.cx.settings.election_timeout_max * 2, "the leader is still in office");
         leader.send_heartbeats(now);
@@ -144,7 +145,7 @@ fn idle_leader_steps_down_when_it_can_reach_no_majority() {
 fn follower_is_released_however_often_it_was_asked_to_coalesce() {
     for repetitions in 1..=2 {
         let mut pair = Pair::released();
-        (0..repetitions).for_each(|_| pair.leader.request_coalescing(0));
+        (0..repetitions).for_each(|_| pair.leader.liveness().request_coalescing(0));
         let request = pair.request();
         assert!(pair.follower_agrees_to(request));
         pair.leader.update(0, |held, cx| held.raft.step_down(cx.now));

@@ -27,7 +27,7 @@ fn leader_steps_down_if_the_followers_heartbeats_acknowledge_nothing() {
         pair.leader.turn();
         handle_deadlines(&mut pair.leader);
     }
-    assert_ne!(pair.leader.groups[0].raft.role(), Role::Leader);
+    assert_ne!(pair.leader.replicas[0].raft.role(), Role::Leader);
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn follower_campaigns_if_heartbeats_arrive_but_messages_do_not() {
         let reply = pair.heartbeat_and_reply_with_lost(1_000_000);
         receive(&mut pair.leader, FOLLOWER, reply);
         handle_deadlines(&mut pair.follower);
-        pair.follower.groups[0].raft.role() != Role::Follower
+        pair.follower.replicas[0].raft.role() != Role::Follower
     });
     assert!(campaigns);
 }
@@ -58,7 +58,7 @@ fn messages_that_are_delayed_for_less_than_an_election_timeout_do_not_end_the_se
 #[test]
 fn follower_campaigns_after_the_leaders_message_connection_closes() {
     let mut pair = Pair::coalesced();
-    pair.follower.end_session_over(LinkId::accepted(LEADER.0));
+    pair.follower.liveness().end_session_over(LinkId::accepted(LEADER.0));
     assert!(pair.follower_campaigns());
 }
 
@@ -116,10 +116,10 @@ fn request_from_an_ended_session_is_ignored() {
         let request = pair.request();
         let body = pair.frame_with(request);
         if leader_ended {
-            pair.leader.end_sessions_with(FOLLOWER);
+            pair.leader.liveness().end_sessions_with(FOLLOWER);
         }
         if follower_ended {
-            pair.follower.end_sessions_with(LEADER);
+            pair.follower.liveness().end_sessions_with(LEADER);
         }
         pair.exchange_heartbeats();
         pair.deliver_request(&body);
@@ -133,7 +133,7 @@ fn request_is_dropped_if_its_session_ends_in_the_same_turn() {
     let request = pair.request();
     let body = pair.frame_with(request);
     pair.deliver_request(&body);
-    pair.follower.end_sessions_with(LEADER);
+    pair.follower.liveness().end_sessions_with(LEADER);
     assert!(!pair.follower_sends_agreement());
 }
 
@@ -142,11 +142,11 @@ fn request_is_dropped_if_its_session_ends_in_the_same_turn() {
 fn unsent_request_is_dropped_when_its_session_ends() {
     for ends in [false, true] {
         let mut pair = Pair::released();
-        pair.leader.request_coalescing(0);
+        pair.leader.liveness().request_coalescing(0);
         if ends {
-            pair.leader.end_sessions_with(FOLLOWER);
+            pair.leader.liveness().end_sessions_with(FOLLOWER);
         }
-        pair.leader.idle_groups();
+        pair.leader.liveness().idle_groups();
         assert_eq!(pair.leader.sent().iter().any(|frame| frame.kind == FrameKind::CoalesceRequest), !ends);
     }
 }
@@ -156,7 +156,7 @@ fn first_core_keeps_running_with_a_failed_log_only_if_it_carries_heartbeats_of_o
     for (cores, stops) in [(1, true), (2, false)] {
         let mut host = TestHost::with(|config| config.cores = cores);
         host.cx.phase = Phase::Failed;
-        assert_eq!(host.is_over(), stops, "{cores} cores");
+        assert_eq!(host.cx.is_over(), stops, "{cores} cores");
     }
 }
 
@@ -164,9 +164,9 @@ fn first_core_keeps_running_with_a_failed_log_only_if_it_carries_heartbeats_of_o
 fn leader_leaves_coalescing_before_its_followers_time_out_if_the_first_core_stalls() {
     let Pair { mut leader, .. } = Pair::coalesced();
     (leader.cx.config.core, leader.cx.config.cores) = (CoreId(1), 2);
-    leader.heartbeats.unmultiplexed = 0;
+    leader.replicas.heartbeats.unmultiplexed = 0;
     let (began, interval) = (leader.cx.now, leader.cx.config.heartbeat_interval);
-    while leader.is_at_rest(0) {
+    while leader.replicas.is_idle(0) {
         let now = leader.pass(interval);
         assert!(now.since(began) < leader.cx.settings.election_timeout_min, "the follower may campaign by now");
         leader.send_heartbeats(now);
@@ -216,7 +216,7 @@ fn session_ends_instead_of_sending_an_unbounded_list_of_releases() {
     let mut pair = Pair::coalesced();
     let before = heartbeat(&mut pair.leader);
     let (place, release) = (session(&pair.leader, FOLLOWER), pair.request());
-    pair.leader.heartbeats.sessions[place].releases = vec![release; 100_000];
+    pair.leader.replicas.heartbeats.sessions[place].releases = vec![release; 100_000];
     let after = heartbeat(&mut pair.leader);
     assert_eq!(after.groups.len(), 0);
     assert!(after.own > before.own);
@@ -236,7 +236,7 @@ fn only_a_follower_that_keeps_promises_extends_the_lease() {
         let mut pair = Pair::coalesce(leader, follower);
         assert!(!pair.follower_campaigns());
         pair.leader.update(0, |_, _| ());
-        assert_eq!(pair.leader.groups[0].raft.lease_read(pair.leader.cx.now).is_ok(), keeps_promises);
+        assert_eq!(pair.leader.replicas[0].raft.lease_read(pair.leader.cx.now).is_ok(), keeps_promises);
     }
 }
 
@@ -245,7 +245,7 @@ fn audit_repairs_a_disagreement_about_an_idle_group() {
     let mut pair = Pair::coalesced();
     pair.run(30);
     assert_eq!(pair.leader.cx.counters.disagreements, 0);
-    pair.follower.groups[0].coalescing.follows = false;
+    pair.follower.replicas[0].coalescing.follows = false;
     pair.run(30);
     assert_eq!(pair.leader.cx.counters.disagreements, 1);
     assert!(pair.follower_is_coalesced());

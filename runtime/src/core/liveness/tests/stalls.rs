@@ -9,7 +9,7 @@ use raftyard_storage::wal::BatchSeq;
 
 /// Lets an election timeout pass. If `stalled`, a write is in flight for all of that time.
 fn pass_timeout(host: &mut TestHost, stalled: bool) {
-    host.note_progress();
+    host.parts.log.note_progress(&host.parts.cx);
     if stalled {
         host.log.durable.push(BatchSeq(u64::MAX), Waiting::Peer(LinkId::accepted(1)));
     }
@@ -24,10 +24,10 @@ fn sends_request(host: &mut TestHost) -> bool {
 /// Returns a pair in a new session, whose leader is about to request the group again as part of a bucket.
 fn reconnected() -> Pair {
     let mut pair = Pair::coalesced();
-    pair.leader.end_sessions_with(FOLLOWER);
-    pair.follower.end_sessions_with(LEADER);
+    pair.leader.liveness().end_sessions_with(FOLLOWER);
+    pair.follower.liveness().end_sessions_with(LEADER);
     pair.exchange_heartbeats();
-    assert!(pair.leader.heartbeats.sessions[session(&pair.leader, FOLLOWER)].up);
+    assert!(pair.leader.replicas.heartbeats.sessions[session(&pair.leader, FOLLOWER)].up);
     pair
 }
 
@@ -36,9 +36,9 @@ fn reconnected() -> Pair {
 fn stalled_leader_sends_no_request() {
     for stalled in [false, true] {
         let mut pair = Pair::released();
-        pair.leader.request_coalescing(0);
+        pair.leader.liveness().request_coalescing(0);
         pass_timeout(&mut pair.leader, stalled);
-        pair.leader.idle_groups();
+        pair.leader.liveness().idle_groups();
         assert_eq!(sends_request(&mut pair.leader), !stalled);
     }
 }
@@ -48,7 +48,7 @@ fn stalled_leader_requests_no_bucket() {
     for stalled in [false, true] {
         let mut pair = reconnected();
         pass_timeout(&mut pair.leader, stalled);
-        pair.leader.answer_requests();
+        pair.leader.liveness().answer_requests();
         assert_eq!(sends_request(&mut pair.leader), !stalled);
     }
 }
@@ -67,7 +67,7 @@ fn stalled_follower_agrees_to_no_request() {
 fn stalled_follower_agrees_to_no_bucket() {
     for stalled in [false, true] {
         let mut pair = reconnected();
-        pair.leader.answer_requests();
+        pair.leader.liveness().answer_requests();
         pass_timeout(&mut pair.follower, stalled);
         pair.leader.bring_to(&mut pair.follower);
         assert_eq!(pair.follower_sends_agreement(), !stalled);

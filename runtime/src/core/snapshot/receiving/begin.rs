@@ -1,22 +1,25 @@
 //! Decides whether a snapshot that a sender announces is received.
 
-use super::{InLog, Incoming, has};
-use crate::core::host::Host;
+use super::{InLog, Incoming, has, notify_protocol};
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::envelope::envelope;
 use crate::core::permits::Permit;
-use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::budget::Share;
+use crate::core::snapshot::saving::end_saving;
 use crate::core::snapshot::streams::Sink;
+use crate::core::snapshot::{SnapshotView, Snapshots};
 use crate::wire::{Said, SnapshotBegin};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, Instant, LogIndex, Sender};
+use raftyard_storage::wal::Wal;
 use std::collections::VecDeque;
 
 impl Snapshots {
     pub(in crate::core) fn handle_snapshot_begin(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         now: Instant,
         link: LinkId,
         sender: Sender,
@@ -29,7 +32,7 @@ impl Snapshots {
         let resumed = self.receiving.incoming.iter().position(same);
         if begin.is_request() {
             if resumed.is_none() {
-                self.handle_slot_request(host, link, sender.node, &begin);
+                self.handle_slot_request(view, link, sender.node, &begin);
             }
             return;
         }
@@ -38,38 +41,38 @@ impl Snapshots {
             let incoming = &mut self.receiving.incoming[place];
             (incoming.link, incoming.sender, incoming.progress_at) = (Some(link), sender, now);
             let taken = incoming.told;
-            return self.answer_snapshot(host, place, Said::Taken(taken));
+            return self.answer_snapshot(view.cx, view.links, place, Said::Taken(taken));
         }
-        match self.begin_receiving(host, now, link, sender, &begin) {
+        match self.begin_receiving(view, now, link, sender, &begin) {
             Ok(incoming) => self.receiving.incoming.push(incoming),
-            Err(said) => self.send_final_answer(host, sender, begin, said),
+            Err(said) => self.send_final_answer(view.cx, view.links, sender, begin, said),
         }
     }
 
     pub(in crate::core::snapshot) fn begin_receiving(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         now: Instant,
         link: LinkId,
         sender: Sender,
         begin: &SnapshotBegin,
     ) -> Result<Incoming, Said> {
         // An import has no leader. Its term is the term of its last entry.
-        let imported = sender.node == host.cx.config.node;
+        let imported = sender.node == view.cx.config.node;
         let reserved = self.receiving.reservations.redeem(sender.node, begin);
-        let slot = self.check_begin(host, now, sender, begin, imported)?;
-        let permit = self.take_slot(host, slot, sender, reserved)?;
-        let (in_memory, sink) = self.open_sink(host, slot)?;
+        let slot = self.check_begin(view, now, sender, begin, imported)?;
+        let permit = self.take_slot(view, slot, sender, reserved)?;
+        let (in_memory, sink) = self.open_sink(view, slot)?;
         if let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
             // The log accepts one snapshot per group at a time, and the received snapshot is newer.
             let saving = self.saving.swap_remove(place);
-            host.end_saving(saving, crate::mail::CompactError::Overtaken);
+            end_saving(view.cx, view.wal, saving, crate::mail::CompactError::Overtaken);
         }
         let head = envelope(&begin.base);
         let envelope_bytes = head.len() as u64;
         let log = in_memory.then(|| InLog { waiting: VecDeque::from([head]), recorded: 0, envelope_bytes });
         let (link, begin, members_in) = (Some(link), begin.clone(), None);
-        let without_data = host.groups[slot].is_witness && !imported;
+        let without_data = view.replicas[slot].is_witness && !imported;
         let (received, told, checksum, complete, progress_at) = (0, 0, 0, without_data, now);
         Ok(Incoming {
             slot,
@@ -93,39 +96,39 @@ impl Snapshots {
     /// Finds the replica that needs this snapshot, and ends an older transfer to it.
     fn check_begin(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         now: Instant,
         sender: Sender,
         begin: &SnapshotBegin,
         imported: bool,
     ) -> Result<Slot, Said> {
         let position = begin.base.position;
-        let Some(&slot) = host.groups.index.get(&begin.group) else {
-            host.cx.counters.messages_without_group += 1;
+        let Some(&slot) = view.replicas.index.get(&begin.group) else {
+            view.cx.counters.messages_without_group += 1;
             return Err(Said::Failed);
         };
         // A snapshot from an earlier leader must not end a later leader's transfer.
         let terms = self.receiving.incoming.iter().filter(|other| other.slot == slot).map(|other| other.begin.term);
-        let newest = terms.max().max(Some(host.groups[slot].raft.term()));
-        if !imported && self.receiving.has_from(slot, host.cx.config.node) {
+        let newest = terms.max().max(Some(view.replicas[slot].raft.term()));
+        if !imported && self.receiving.has_from(slot, view.cx.config.node) {
             // The other members finished their imports first. After its own import, this replica needs no snapshot.
             return Err(Said::Busy);
         }
         let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
         if !late {
-            self.end_receiving_of(host, slot);
+            self.end_receiving_of(view, slot);
         }
-        let raft = &host.groups[slot].raft;
-        if !host.groups[slot].runs() || raft.limit() == DiskLoss::Amnesia || raft.replica() != begin.to {
+        let raft = &view.replicas[slot].raft;
+        if !view.replicas[slot].runs() || raft.limit() == DiskLoss::Amnesia || raft.replica() != begin.to {
             return Err(Said::Failed);
         }
         if begin.base.configuration.is_empty() || position.index == LogIndex(0) || position.term > begin.term {
-            host.cx.counters.messages_refused += 1;
+            view.cx.counters.messages_refused += 1;
             return Err(Said::Failed);
         }
         if has(raft, position) || begin.term < raft.term() && !imported {
             // The replica needs no snapshot, and its Raft reply informs the leader.
-            host.notify_protocol(now, sender, slot, begin);
+            notify_protocol(view.cx, view.replicas, view.links, now, sender, slot, begin);
             return Err(Said::Done);
         }
         if late { Err(Said::Failed) } else { Ok(slot) }
@@ -135,64 +138,64 @@ impl Snapshots {
     /// of the node's permits.
     fn take_slot(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         slot: Slot,
         sender: Sender,
         reserved: Option<Permit>,
     ) -> Result<Option<Permit>, Said> {
-        let imported = sender.node == host.cx.config.node;
-        if self.is_blocked(host, slot) {
+        let imported = sender.node == view.cx.config.node;
+        if self.is_blocked(view.replicas, view.wal, slot) {
             return Err(Said::Busy);
         }
         if reserved.is_some() {
             return Ok(reserved.filter(|_| !imported));
         }
-        self.evict_disconnected(host);
-        if self.has_free_slot(host) && !self.receiving.reservations.has_waiting() {
+        self.evict_disconnected(view);
+        if self.has_free_slot(view.cx) && !self.receiving.reservations.has_waiting() {
             if imported {
                 return Ok(None);
             }
             if !self.receiving.budget.is_overdrawn()
-                && let Some(permit) = host.cx.config.snapshots_in.take()
+                && let Some(permit) = view.cx.config.snapshots_in.take()
             {
                 return Ok(Some(permit));
             }
         }
-        self.receiving.reservations.expect_retry(host.cx.now, sender.node);
+        self.receiving.reservations.expect_retry(view.cx.now, sender.node);
         Err(Said::Busy)
     }
 
-    fn has_free_slot(&self, host: &Host) -> bool {
-        self.receiving.incoming.len() + self.receiving.reservations.reserved() < host.cx.config.snapshots_max
+    fn has_free_slot(&self, cx: &Context) -> bool {
+        self.receiving.incoming.len() + self.receiving.reservations.reserved() < cx.config.snapshots_max
     }
 
     /// Whether a replica could not receive a snapshot now even with a slot.
-    pub(super) fn is_blocked(&self, host: &Host, slot: Slot) -> bool {
-        host.groups[slot].kept.reset_due || host.log.wal.is_full() || self.stalls.contains(host, slot)
+    pub(super) fn is_blocked(&self, replicas: &Groups, wal: &Wal, slot: Slot) -> bool {
+        replicas[slot].kept.reset_due || wal.is_full() || self.stalls.contains(replicas, slot)
     }
 
     /// If no slot is free, ends one transfer whose connection broke. Its sender may never reconnect.
-    pub(super) fn evict_disconnected(&mut self, host: &mut Host) {
-        if !self.has_free_slot(host)
+    pub(super) fn evict_disconnected(&mut self, view: &mut SnapshotView<'_>) {
+        if !self.has_free_slot(view.cx)
             && let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.link.is_none())
         {
-            self.fail_receiving(host, place);
+            self.fail_receiving(view, place);
         }
     }
 
     /// Returns whether the replica's state machine is in memory, and a sink for the snapshot.
-    fn open_sink(&mut self, host: &mut Host, slot: Slot) -> Result<(bool, Sink), Said> {
-        let group = &mut host.groups[slot];
-        let opened = group.durable().and_then(|durable| Ok((durable.is_none(), Sink::of(group, &host.cx.jobs)?)));
+    fn open_sink(&mut self, view: &mut SnapshotView<'_>, slot: Slot) -> Result<(bool, Sink), Said> {
+        let group = &mut view.replicas[slot];
+        let opened = group.durable().and_then(|durable| Ok((durable.is_none(), Sink::of(group, &view.cx.jobs)?)));
         let (in_memory, sink) = match opened {
             Ok(opened) => opened,
             Err(failed) => {
-                self.fail(host, slot, failed);
+                self.fail(view, slot, failed);
                 return Err(Said::Failed);
             }
         };
         let Some(sink) = sink else {
-            tracing::warn!(group = %host.groups[slot].raft.group(), "this replica needs a snapshot, but its state machine's `restore` method returned None");
+            tracing::warn!(group = %view.replicas[slot].raft.group(), "this replica needs a snapshot, but its state machine's `restore` method returned None");
             return Err(Said::Failed);
         };
         Ok((in_memory, sink))

@@ -1,49 +1,53 @@
 //! Replaces a state machine and its log with a complete snapshot.
 
-use super::{Incoming, Installing, note_installed, reminder_interval};
+use super::{Incoming, Installing, note_installed, notify_protocol, reminder_interval, send_snapshot_answer};
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::replica::retention::Kept;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::core::machine::MachineFailed;
 use crate::core::machine::envelope::empty_envelope;
-use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::streams::Sink;
+use crate::core::snapshot::{SnapshotView, Snapshots};
+use crate::core::transport::Links;
 use crate::wire::{Said, SnapshotAnswer};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Instant};
-use raftyard_storage::wal::StateChange;
+use raftyard_storage::wal::{StateChange, Wal};
 
 impl Snapshots {
     /// Records the members of incoming snapshots for state machines with their own storage. The log stores them as a snapshot
     /// with no state machine data.
-    pub(super) fn record_members(&mut self, host: &mut Host) {
-        while host.log.wal.has_room_for(0)
+    pub(super) fn record_members(&mut self, replicas: &mut Groups, wal: &mut Wal) {
+        while wal.has_room_for(0)
             && let Some(place) = self.receiving.incoming.iter().position(Incoming::needs_members)
         {
             let Incoming { slot, begin, .. } = &self.receiving.incoming[place];
             let (slot, group, replica, position) = (*slot, begin.group, begin.to, begin.base.position);
             // If the same snapshot arrived before and was not installed, the log already has the members.
-            if host.groups[slot].kept.snapshot.is_none_or(|(known, _)| known != position) {
+            if replicas[slot].kept.snapshot.is_none_or(|(known, _)| known != position) {
                 let envelope = empty_envelope(&begin.base);
                 let snapshot = Some((position, envelope.len() as u64));
-                host.log.wal.record_chunk(group, replica, position, 0, &envelope);
-                let seq = host.log.wal.record_state(group, replica, StateChange { snapshot, ..StateChange::default() });
-                host.groups[slot].kept.snapshot = snapshot;
-                host.note_recorded(slot, seq, 0);
+                wal.record_chunk(group, replica, position, 0, &envelope);
+                let seq = wal.record_state(group, replica, StateChange { snapshot, ..StateChange::default() });
+                replicas[slot].kept.snapshot = snapshot;
+                replicas.note_recorded(slot, seq, 0);
             }
-            self.receiving.incoming[place].members_in = Some(host.groups[slot].last_batch);
+            self.receiving.incoming[place].members_in = Some(replicas[slot].last_batch);
         }
     }
 
-    /// Offers a complete snapshot to the protocol, and installs it unless the protocol no longer needs it.
-    pub(super) fn install(&mut self, host: &mut Host, incoming: Incoming) {
+    /// Offers a complete snapshot to the protocol, and installs it unless the protocol no longer needs it. Returns whether
+    /// the state machine has been replaced. An engine is replaced later.
+    pub(super) fn install(&mut self, view: &mut SnapshotView<'_>, incoming: Incoming) -> bool {
         let Incoming { slot, sender, begin, sink, log, received: bytes, .. } = incoming;
         let position = begin.base.position;
-        let (before, applied) = (host.groups[slot].raft.base().position, host.groups[slot].raft.applied());
-        host.notify_protocol(host.cx.now, sender, slot, &begin);
-        let group = &mut host.groups[slot];
+        let (before, applied) = (view.replicas[slot].raft.base().position, view.replicas[slot].raft.applied());
+        notify_protocol(view.cx, view.replicas, view.links, view.cx.now, sender, slot, &begin);
+        let group = &mut view.replicas[slot];
         let taken = before != position && group.raft.base().position == position;
-        if taken || planted(Bug::SnapshotUnasked) {
+        let installs = taken || planted(Bug::SnapshotUnasked);
+        if installs {
             let recorded = group.kept.snapshot.filter(|(known, _)| *known == position);
             let snapshot = log.map(|log| (position, log.recorded)).or(recorded);
             let kept = Kept { base: position.index, snapshot, reset_due: true, ..Kept::default() };
@@ -55,65 +59,69 @@ impl Snapshots {
                     if let Some(engine) = &mut group.engine {
                         engine.installing = true;
                     }
-                    group.begin_after(&begin.base, &mut host.cx.outputs);
+                    group.begin_after(&begin.base, &mut view.cx.outputs);
                     writer.install(slot, begin.base.clone());
-                    let reminded_at = host.cx.now;
+                    let reminded_at = view.cx.now;
                     let installing = Installing { slot, sender, begin, bytes, applied, reminded_at };
-                    return self.receiving.installing.push(installing);
+                    self.receiving.installing.push(installing);
+                    return false;
                 }
             };
-            if let Err(failed) = group.install(sink, &begin.base, &mut host.cx.outputs) {
-                self.send_final_answer(host, sender, begin, Said::Failed);
-                self.fail(host, slot, failed);
-                return;
+            if let Err(failed) = group.install(sink, &begin.base, &mut view.cx.outputs) {
+                self.send_final_answer(view.cx, view.links, sender, begin, Said::Failed);
+                self.fail(view, slot, failed);
+                return false;
             }
-            note_installed(host, slot, sender, &begin, applied);
+            note_installed(view.cx, view.replicas, view.links, slot, sender, &begin, applied);
         } else {
-            host.log.wal.abandon_snapshot(begin.group);
-            if sender.node == host.cx.config.node {
+            view.wal.abandon_snapshot(begin.group);
+            if sender.node == view.cx.config.node {
                 tracing::warn!(group = %begin.group, "the import was rejected because the replica is not new: it \
                      already has a log, or has lost an earlier log");
-                return self.send_final_answer(host, sender, begin, Said::Failed);
+                self.send_final_answer(view.cx, view.links, sender, begin, Said::Failed);
+                return false;
             }
         }
-        self.send_final_answer(host, sender, begin, Said::Done);
+        self.send_final_answer(view.cx, view.links, sender, begin, Said::Done);
+        installs
     }
 
     /// Handles the end of an engine's snapshot installation. On success, `result` is the engine's durable position.
+    /// Returns whether a transfer has been completed.
     pub(in crate::core) fn engine_installed(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         slot: Slot,
         result: Result<Option<Base>, MachineFailed>,
-    ) {
+    ) -> bool {
         let place = self.receiving.installing.iter().position(|installing| installing.slot == slot);
         let ended = place.map(|place| self.receiving.installing.swap_remove(place));
         let said = if result.is_ok() { Said::Done } else { Said::Failed };
         match result {
             Ok(durable) => {
-                host.update(slot, |held, _| held.end_installation(durable));
+                view.replicas.update(view.cx, view.links, slot, |held, _| held.end_installation(durable));
                 if let Some(Installing { sender, begin, applied, .. }) = &ended {
-                    note_installed(host, slot, *sender, begin, *applied);
+                    note_installed(view.cx, view.replicas, view.links, slot, *sender, begin, *applied);
                 }
             }
             Err(failed) => {
-                self.fail(host, slot, failed);
+                self.fail(view, slot, failed);
             }
         }
-        if let Some(Installing { sender, begin, .. }) = ended {
-            self.send_final_answer(host, sender, begin, said);
-        }
+        let Some(Installing { sender, begin, .. }) = ended else { return false };
+        self.send_final_answer(view.cx, view.links, sender, begin, said);
+        said == Said::Done
     }
 
     /// Notifies the senders that their snapshots are still being installed.
-    pub(super) fn remind_senders(&mut self, host: &mut Host, now: Instant) {
-        let interval = reminder_interval(&host.cx.config);
+    pub(super) fn remind_senders(&mut self, cx: &mut Context, links: &mut Links, now: Instant) {
+        let interval = reminder_interval(&cx.config);
         for installing in &mut self.receiving.installing {
             if installing.reminded_at.after(interval) <= now {
                 installing.reminded_at = now;
                 let answer =
                     SnapshotAnswer { transfer: installing.begin.transfer, said: Said::Taken(installing.bytes) };
-                host.send_snapshot_answer(installing.sender, installing.begin.group, &answer);
+                send_snapshot_answer(cx, links, &mut self.imports, installing.sender, installing.begin.group, &answer);
             }
         }
     }

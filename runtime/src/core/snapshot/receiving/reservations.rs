@@ -4,12 +4,17 @@
 //! it. Senders on wire version 6 and imports make no requests: they start a transfer and retry if it is rejected. While
 //! requests are queued, such a rejection also joins the queue, so that the requests cannot starve these senders.
 
-use crate::core::host::Host;
+use super::send_snapshot_report;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::{LinkId, Slot};
+use crate::core::operations::reads::reject_reads_before_snapshot;
 use crate::core::permits::{Permit, Ticket};
-use crate::core::snapshot::Snapshots;
+use crate::core::snapshot::{SnapshotView, Snapshots};
+use crate::core::transport::Links;
 use crate::wire::{Said, SnapshotAnswer, SnapshotBegin, TransferId};
 use raftyard_raft::{DiskLoss, GroupId, Instant, LogIndex, NodeId, Term};
+use raftyard_storage::wal::Wal;
 use std::time::Duration;
 
 /// Maximum length of the queue. Further requests are rejected as busy.
@@ -48,14 +53,14 @@ impl Entry {
         self.node == node && self.request.is_some_and(|own| (own.transfer, own.group) == (begin.transfer, begin.group))
     }
 
-    fn report(&self, host: &mut Host, said: Said) {
+    fn report(&self, links: &mut Links, said: Said) {
         if let Some(Request { group, transfer, .. }) = self.request {
-            host.send_snapshot_report(self.node, group, &SnapshotAnswer { transfer, said });
+            send_snapshot_report(links, self.node, group, &SnapshotAnswer { transfer, said });
         }
     }
 
-    fn report_state(&self, host: &mut Host) {
-        self.report(host, if self.reserved.is_some() { Said::Reserved } else { Said::Queued });
+    fn report_state(&self, links: &mut Links) {
+        self.report(links, if self.reserved.is_some() { Said::Reserved } else { Said::Queued });
     }
 }
 
@@ -98,69 +103,82 @@ impl Reservations {
     }
 
     /// Rejects the request for a group, if there is one.
-    pub(super) fn reject(&mut self, host: &mut Host, slot: Slot) {
+    pub(super) fn reject(&mut self, links: &mut Links, slot: Slot) {
         for entry in self.queue.extract_if(.., |entry| entry.request.is_some_and(|own| own.slot == slot)) {
-            entry.report(host, Said::Failed);
+            entry.report(links, Said::Failed);
         }
     }
 
     /// Repeats the reports to a node that is reachable again.
-    pub(super) fn report_again(&self, host: &mut Host, node: NodeId) {
-        self.queue.iter().filter(|entry| entry.node == node).for_each(|entry| entry.report_state(host));
+    pub(super) fn report_again(&self, links: &mut Links, node: NodeId) {
+        self.queue.iter().filter(|entry| entry.node == node).for_each(|entry| entry.report_state(links));
     }
 }
 
 impl Snapshots {
     /// Handles a new or renewed request for a slot.
-    pub(super) fn handle_slot_request(&mut self, host: &mut Host, link: LinkId, node: NodeId, begin: &SnapshotBegin) {
+    pub(super) fn handle_slot_request(
+        &mut self,
+        view: &mut SnapshotView<'_>,
+        link: LinkId,
+        node: NodeId,
+        begin: &SnapshotBegin,
+    ) {
         let SnapshotBegin { group, term, transfer, .. } = *begin;
-        Self::reject_reads(host, begin);
+        Self::reject_reads(view.cx, view.replicas, begin);
         let known = self.receiving.reservations.queue.iter().position(|entry| entry.is_for(node, begin));
-        let slot = match self.check_slot_request(host, begin, known.is_some()) {
+        let slot = match self.check_slot_request(view.cx, view.replicas, view.wal, begin, known.is_some()) {
             Ok(slot) => slot,
             Err(said) => {
                 self.receiving.reservations.queue.retain(|entry| !entry.is_for(node, begin));
-                return host.send_snapshot_report(node, group, &SnapshotAnswer { transfer, said });
+                return send_snapshot_report(view.links, node, group, &SnapshotAnswer { transfer, said });
             }
         };
-        let (request, heard_at) = (Some(Request { slot, group, term, link, transfer }), host.cx.now);
+        let (request, heard_at) = (Some(Request { slot, group, term, link, transfer }), view.cx.now);
         if let Some(position) = known {
             let entry = &mut self.receiving.reservations.queue[position];
             (entry.request, entry.heard_at) = (request, heard_at);
-            entry.report_state(host);
+            entry.report_state(view.links);
         } else {
             // The request supersedes an earlier attempt for the same group.
-            self.receiving.reservations.reject(host, slot);
-            self.end_receiving_of(host, slot);
+            self.receiving.reservations.reject(view.links, slot);
+            self.end_receiving_of(view, slot);
             let entry = Entry { node, request, heard_at, reserved: None };
-            entry.report_state(host);
+            entry.report_state(view.links);
             self.receiving.reservations.queue.push(entry);
         }
         if self.receiving.reservations.has_waiting() {
-            self.evict_disconnected(host);
+            self.evict_disconnected(view);
         }
     }
 
     /// Fails the follower reads that would have to wait for the requested snapshot.
-    fn reject_reads(host: &mut Host, request: &SnapshotBegin) {
-        let Some(&slot) = host.groups.index.get(&request.group) else { return };
+    fn reject_reads(cx: &mut Context, replicas: &mut Groups, request: &SnapshotBegin) {
+        let Some(&slot) = replicas.index.get(&request.group) else { return };
         // A request names no position, but the leader makes it only for a replica that lacks entries.
         let mut snapshot = request.clone();
         snapshot.base.position.index = LogIndex(u64::MAX);
-        host.reject_reads_before_snapshot(slot, &snapshot.message());
+        reject_reads_before_snapshot(cx, replicas, slot, &snapshot.message());
     }
 
     /// Returns the slot of the replica, or the reason why a snapshot would be rejected now.
-    fn check_slot_request(&self, host: &mut Host, begin: &SnapshotBegin, renewed: bool) -> Result<Slot, Said> {
-        let Some(&slot) = host.groups.index.get(&begin.group) else {
-            host.cx.counters.messages_without_group += 1;
+    fn check_slot_request(
+        &self,
+        cx: &mut Context,
+        replicas: &Groups,
+        wal: &Wal,
+        begin: &SnapshotBegin,
+        renewed: bool,
+    ) -> Result<Slot, Said> {
+        let Some(&slot) = replicas.index.get(&begin.group) else {
+            cx.counters.messages_without_group += 1;
             return Err(Said::Failed);
         };
-        let (replica, queue) = (&host.groups[slot], &self.receiving.reservations.queue);
+        let (replica, queue) = (&replicas[slot], &self.receiving.reservations.queue);
         if !replica.runs() || replica.raft.limit() == DiskLoss::Amnesia || replica.raft.replica() != begin.to {
             return Err(Said::Failed);
         }
-        if self.receiving.has_from(slot, host.cx.config.node) || self.is_blocked(host, slot) {
+        if self.receiving.has_from(slot, cx.config.node) || self.is_blocked(replicas, wal, slot) {
             return Err(Said::Busy);
         }
         let requested = queue.iter().filter_map(|entry| entry.request).filter(|own| own.slot == slot);
@@ -173,29 +191,29 @@ impl Snapshots {
     }
 
     /// Drops the entries that have expired, and reserves the free slots for the oldest entries.
-    pub(super) fn grant_reservations(&mut self, host: &mut Host) {
+    pub(super) fn grant_reservations(&mut self, cx: &Context, wal: &Wal, links: &mut Links) {
         let super::Receiving { reservations, incoming, budget, .. } = &mut self.receiving;
         let mut ticket = reservations.ticket.take();
         if reservations.queue.is_empty() {
             return;
         }
-        let (now, timeout) = (host.cx.now, host.cx.config.snapshot_timeout);
+        let (now, timeout) = (cx.now, cx.config.snapshot_timeout);
         reservations.queue.retain(|entry| {
             now < entry.heard_at.after(timeout) && entry.reserved.as_ref().is_none_or(|(_, expires)| now < *expires)
         });
-        if budget.is_overdrawn() || host.log.wal.is_full() {
+        if budget.is_overdrawn() || wal.is_full() {
             return;
         }
-        let free = host.cx.config.snapshots_max.saturating_sub(incoming.len() + reservations.reserved());
+        let free = cx.config.snapshots_max.saturating_sub(incoming.len() + reservations.reserved());
         for entry in reservations.queue.iter_mut().filter(|entry| entry.reserved.is_none()).take(free) {
-            let Some(permit) = host.cx.config.snapshots_in.take_or_wait(&mut ticket) else {
+            let Some(permit) = cx.config.snapshots_in.take_or_wait(&mut ticket) else {
                 reservations.ticket = ticket;
                 return;
             };
             // A sender waits briefly for a sending slot on its side, and then up to one timeout for its engine.
             let lifetime = if entry.request.is_some() { timeout + timeout / 4 } else { RETRY_WAIT };
             entry.reserved = Some((permit, now.after(lifetime)));
-            entry.report_state(host);
+            entry.report_state(links);
         }
     }
 }

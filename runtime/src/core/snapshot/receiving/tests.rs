@@ -18,29 +18,34 @@ fn follower(groups: u64) -> (Snapshots, TestHost) {
 }
 
 fn begin(snapshots: &mut Snapshots, host: &mut TestHost, group: u64, from: u64, term: u64) -> LinkId {
-    let configuration = Arc::clone(host.groups[0].raft.configuration());
+    let configuration = Arc::clone(host.replicas[0].raft.configuration());
     let position = LogPosition { index: LogIndex(10), term: Term(1) };
     let base = Base { position, configuration, configuration_index: LogIndex(0) };
     let (from, to, transfer) = (ReplicaId(from), ReplicaId(1), TransferId(from));
     let begin = SnapshotBegin { transfer, group: GroupId(group), from, to, term: Term(term), base };
     let sender = Sender { node: NodeId(from.0), keeps_promises: true };
     let (now, link) = (host.cx.now, LinkId::accepted(from.0));
-    snapshots.handle_snapshot_begin(host, now, link, sender, begin);
+    snapshots.handle_snapshot_begin(&mut host.snapshot_view(), now, link, sender, begin);
     link
 }
 
 fn piece(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, offset: u64, piece: &[u8]) {
     let (now, transfer) = (host.cx.now, TransferId(2));
-    snapshots.handle_snapshot_chunk(host, now, link, SnapshotChunk { transfer, offset }, piece);
+    snapshots.handle_snapshot_chunk(&mut host.snapshot_view(), now, link, SnapshotChunk { transfer, offset }, piece);
 }
 
 /// Ends the transfer. Returns the final responses to the sender, and the contents of the state machine.
 fn end(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, whole: &[u8]) -> (Vec<Said>, Bytes) {
     let (now, transfer, checksum) = (host.cx.now, TransferId(2), crc32c::crc32c(whole));
-    snapshots.handle_snapshot_end(host, now, link, &SnapshotEnd { transfer, bytes: whole.len() as u64, checksum });
-    snapshots.receive_snapshots(host);
+    snapshots.handle_snapshot_end(
+        &mut host.snapshot_view(),
+        now,
+        link,
+        &SnapshotEnd { transfer, bytes: whole.len() as u64, checksum },
+    );
+    snapshots.receive_snapshots(&mut host.snapshot_view());
     let Ok(Snapshot::OnCore(_, mut source)) =
-        host.groups[0].snapshot(Base::initial(Arc::new(Configuration::joining())))
+        host.replicas[0].snapshot(Base::initial(Arc::new(Configuration::joining())))
     else {
         panic!()
     };
@@ -58,14 +63,14 @@ fn complete_snapshot_replaces_the_state_machine() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
-    snapshots.receive_snapshots(&mut host);
+    snapshots.receive_snapshots(&mut host.snapshot_view());
     assert_eq!(said(&mut host), [Said::Taken(3)]);
     // The sender has not seen the acknowledgement, and resends the chunk.
     piece(&mut snapshots, &mut host, link, 0, b"one");
     piece(&mut snapshots, &mut host, link, 3, b"two");
     let (said, held) = end(&mut snapshots, &mut host, link, b"onetwo");
     assert_eq!((&said[..], &held[..]), (&[Said::Taken(6), Said::Done][..], &b"onetwo"[..]));
-    assert_eq!(host.groups[0].raft.applied(), LogIndex(10));
+    assert_eq!(host.replicas[0].raft.applied(), LogIndex(10));
 }
 
 #[test]
@@ -84,7 +89,7 @@ fn snapshot_with_a_wrong_checksum_is_not_installed() {
     piece(&mut snapshots, &mut host, link, 0, b"one");
     let (said, held) = end(&mut snapshots, &mut host, link, b"onf");
     assert_eq!((&said[..], &held[..]), (&[Said::Failed][..], &b""[..]));
-    assert_eq!(host.groups[0].raft.applied(), LogIndex(0));
+    assert_eq!(host.replicas[0].raft.applied(), LogIndex(0));
 }
 
 #[test]
@@ -103,7 +108,7 @@ fn sender_is_notified_when_its_snapshot_is_not_installed() {
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
     // The group stops, as it would after a data loss or a state machine failure.
-    snapshots.drop_snapshots(&mut host, 0);
+    snapshots.drop_snapshots(&mut host.snapshot_view(), 0);
     assert_eq!(said(&mut host), [Said::Failed]);
     let mut host = TestHost::new();
     host.cx.machines = Arc::new(|_| Forgetful);
@@ -112,8 +117,8 @@ fn sender_is_notified_when_its_snapshot_is_not_installed() {
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
     let (now, transfer, checksum) = (host.cx.now, TransferId(2), crc32c::crc32c(b"one"));
-    snapshots.handle_snapshot_end(&mut host, now, link, &SnapshotEnd { transfer, bytes: 3, checksum });
-    snapshots.receive_snapshots(&mut host);
+    snapshots.handle_snapshot_end(&mut host.snapshot_view(), now, link, &SnapshotEnd { transfer, bytes: 3, checksum });
+    snapshots.receive_snapshots(&mut host.snapshot_view());
     assert_eq!(said(&mut host), [Said::Taken(3), Said::Failed]);
 }
 
@@ -126,7 +131,14 @@ fn final_response_is_kept_until_the_sender_would_time_out() {
     host.connect(2);
     let timeout = host.cx.config.snapshot_timeout;
     let now = host.pass(timeout * (INSTALL_TIMEOUTS - 1));
-    snapshots.answer_again(&mut host, now, NodeId(2), Some(CoreId(0)));
+    snapshots.answer_again(
+        &mut host.parts.cx,
+        &mut host.parts.replicas,
+        &mut host.parts.links,
+        now,
+        NodeId(2),
+        Some(CoreId(0)),
+    );
     assert_eq!(said(&mut host), [Said::Failed]);
 }
 
@@ -147,7 +159,7 @@ fn transfer_resumes_on_a_new_connection() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
-    snapshots.receive_snapshots(&mut host);
+    snapshots.receive_snapshots(&mut host.snapshot_view());
     said(&mut host);
     snapshots.handle_transfers_down(link);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);

@@ -1,95 +1,108 @@
 //! Sends the frames of one transfer, as far as its window and the budget allow.
 
 use super::{Outgoing, WINDOW_CHUNKS};
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::LinkId;
 use crate::core::machine::{MachineFailed, contain};
+use crate::core::operations::identity::identity_payload;
 use crate::core::snapshot::budget::Budget;
+use crate::core::snapshot::saving::chunk_bytes_max;
+use crate::core::transport::Links;
 use crate::wire::{FrameKind, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
 use bytes::Bytes;
 
-impl Host {
-    pub(super) fn begin_transfer(&mut self, link: LinkId, begin: &SnapshotBegin) {
-        let mut body = Vec::new();
-        begin.write(&mut body);
-        // Raft messages to an older peer carry no identity, so its snapshots carry none either.
-        let identified = self.links.dialled_peer(link).is_some_and(|(node, ..)| self.links.supports(node, 7));
-        let identity = if identified { self.identity_payload(begin.group) } else { Vec::new() };
-        self.links.send_snapshot(link, FrameKind::SnapshotBegin, &identity, &body);
-    }
+pub(super) fn begin_transfer(replicas: &Groups, links: &mut Links, link: LinkId, begin: &SnapshotBegin) {
+    let mut body = Vec::new();
+    begin.write(&mut body);
+    // Raft messages to an older peer carry no identity, so its snapshots carry none either.
+    let identified = links.dialled_peer(link).is_some_and(|(node, ..)| links.supports(node, 7));
+    let identity = if identified { identity_payload(replicas, links, begin.group) } else { Vec::new() };
+    links.send_snapshot(link, FrameKind::SnapshotBegin, &identity, &body);
+}
 
-    /// Resumes a transfer on a new connection, if there is one, and sends all unacknowledged frames again.
-    pub(super) fn resume(&mut self, out: &mut Outgoing, budget: &mut Budget) {
-        if out.link.is_some() {
-            return;
-        }
-        let Some(link) = self.links.snapshot_link(out.receiver.node, out.begin.group) else { return };
-        out.link = Some(link);
-        self.cx.counters.snapshots_resumed += 1;
-        self.begin_transfer(link, &out.begin);
-        let mut offset = out.unacked_at;
-        for chunk in &out.unacked {
-            self.send_chunk(link, out.begin.transfer, offset, chunk);
-            offset += chunk.len() as u64;
-        }
-        budget.charge(&self.cx, offset - out.unacked_at);
-        if out.ended {
-            self.end_transfer(link, &out.end());
-        }
+/// Resumes a transfer on a new connection, if there is one, and sends all unacknowledged frames again.
+pub(super) fn resume_transfer(
+    cx: &mut Context,
+    replicas: &Groups,
+    links: &mut Links,
+    out: &mut Outgoing,
+    budget: &mut Budget,
+) {
+    if out.link.is_some() {
+        return;
     }
-
-    fn send_chunk(&mut self, link: LinkId, transfer: TransferId, offset: u64, chunk: &Bytes) {
-        let mut body = Vec::new();
-        SnapshotChunk { transfer, offset }.write(&mut body);
-        self.links.send_snapshot(link, FrameKind::SnapshotChunk, chunk, &body);
+    let Some(link) = links.snapshot_link(out.receiver.node, out.begin.group) else { return };
+    out.link = Some(link);
+    cx.counters.snapshots_resumed += 1;
+    begin_transfer(replicas, links, link, &out.begin);
+    let mut offset = out.unacked_at;
+    for chunk in &out.unacked {
+        send_chunk(links, link, out.begin.transfer, offset, chunk);
+        offset += chunk.len() as u64;
     }
-
-    fn end_transfer(&mut self, link: LinkId, end: &SnapshotEnd) {
-        let mut body = Vec::new();
-        end.write(&mut body);
-        self.links.send_snapshot(link, FrameKind::SnapshotEnd, &[], &body);
+    budget.charge(cx, offset - out.unacked_at);
+    if out.ended {
+        end_transfer(links, link, &out.end());
     }
+}
 
-    /// Sends as many chunks as the window and the transfer's share of the rate limit allow.
-    pub(super) fn send_more(&mut self, out: &mut Outgoing, budget: &mut Budget) -> Result<(), MachineFailed> {
-        let chunk_bytes_max = self.chunk_bytes_max();
-        let Some(link) = out.link else { return Ok(()) };
-        while !out.ended && out.sent < out.taken + WINDOW_CHUNKS * chunk_bytes_max as u64 {
-            if out.rest.is_empty() {
-                match contain(|| out.source.next(chunk_bytes_max))? {
-                    None => {
-                        out.ended = true;
-                        self.end_transfer(link, &out.end());
-                        break;
-                    }
-                    // The state machine has no chunk ready yet.
-                    Some(chunk) if chunk.is_empty() => break,
-                    Some(chunk) => out.rest = chunk,
+fn send_chunk(links: &mut Links, link: LinkId, transfer: TransferId, offset: u64, chunk: &Bytes) {
+    let mut body = Vec::new();
+    SnapshotChunk { transfer, offset }.write(&mut body);
+    links.send_snapshot(link, FrameKind::SnapshotChunk, chunk, &body);
+}
+
+fn end_transfer(links: &mut Links, link: LinkId, end: &SnapshotEnd) {
+    let mut body = Vec::new();
+    end.write(&mut body);
+    links.send_snapshot(link, FrameKind::SnapshotEnd, &[], &body);
+}
+
+/// Sends as many chunks as the window and the transfer's share of the rate limit allow.
+pub(super) fn send_more(
+    cx: &Context,
+    links: &mut Links,
+    out: &mut Outgoing,
+    budget: &mut Budget,
+) -> Result<(), MachineFailed> {
+    let chunk_bytes_max = chunk_bytes_max(cx);
+    let Some(link) = out.link else { return Ok(()) };
+    while !out.ended && out.sent < out.taken + WINDOW_CHUNKS * chunk_bytes_max as u64 {
+        if out.rest.is_empty() {
+            match contain(|| out.source.next(chunk_bytes_max))? {
+                None => {
+                    out.ended = true;
+                    end_transfer(links, link, &out.end());
+                    break;
                 }
+                // The state machine has no chunk ready yet.
+                Some(chunk) if chunk.is_empty() => break,
+                Some(chunk) => out.rest = chunk,
             }
-            let allowed = budget.take(&self.cx, &mut out.share, out.rest.len().min(chunk_bytes_max) as u64);
-            if allowed == 0 {
-                break;
-            }
-            let chunk = out.rest.split_to(allowed as usize);
-            self.send_chunk(link, out.begin.transfer, out.sent, &chunk);
-            out.sent += chunk.len() as u64;
-            out.checksum = crc32c::crc32c_append(out.checksum, &chunk);
-            out.unacked.push_back(chunk);
         }
-        Ok(())
-    }
-
-    /// Notifies the peer that no more chunks will follow.
-    pub(super) fn abort(&mut self, out: &Outgoing) {
-        if let Some(link) = out.link {
-            self.send_abort(link, out.begin.transfer);
+        let allowed = budget.take(cx, &mut out.share, out.rest.len().min(chunk_bytes_max) as u64);
+        if allowed == 0 {
+            break;
         }
+        let chunk = out.rest.split_to(allowed as usize);
+        send_chunk(links, link, out.begin.transfer, out.sent, &chunk);
+        out.sent += chunk.len() as u64;
+        out.checksum = crc32c::crc32c_append(out.checksum, &chunk);
+        out.unacked.push_back(chunk);
     }
+    Ok(())
+}
 
-    pub(super) fn send_abort(&mut self, link: LinkId, transfer: TransferId) {
-        let mut body = Vec::new();
-        transfer.write(&mut body);
-        self.links.send_snapshot(link, FrameKind::SnapshotAbort, &[], &body);
+/// Notifies the peer that no more chunks will follow.
+pub(super) fn abort_transfer(links: &mut Links, out: &Outgoing) {
+    if let Some(link) = out.link {
+        send_abort(links, link, out.begin.transfer);
     }
+}
+
+pub(super) fn send_abort(links: &mut Links, link: LinkId, transfer: TransferId) {
+    let mut body = Vec::new();
+    transfer.write(&mut body);
+    links.send_snapshot(link, FrameKind::SnapshotAbort, &[], &body);
 }

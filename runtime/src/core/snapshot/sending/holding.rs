@@ -5,7 +5,8 @@
 //! snapshot, which is useless from that moment. The next attempt starts after a back-off and may hold more of the log.
 
 use super::{BACKOFF_MAX, Due, RETRY_PAUSE, Receiver, Sending};
-use crate::core::host::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::ids::Slot;
 use crate::core::snapshot::Snapshots;
 use raftyard_raft::planted::{Bug, planted};
@@ -27,41 +28,41 @@ pub(super) struct CatchingUp {
 
 impl Snapshots {
     /// Whether the compaction of a group's log has to wait for a peer.
-    pub(in crate::core::snapshot) fn keeps_log(&self, host: &Host, slot: Slot) -> bool {
+    pub(in crate::core::snapshot) fn keeps_log(&self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
         let Sending { outgoing, due, outruns, .. } = &self.sending;
         let in_flight = outgoing
             .iter()
-            .filter(|out| out.receiver.slot == slot && !host.has_outrun(slot, out.begin.base.position.index))
+            .filter(|out| out.receiver.slot == slot && !has_outrun(replicas, slot, out.begin.base.position.index))
             .map(|out| (out.receiver.to, out.taken, out.ended && out.taken == out.sent));
         let catching_up = due
             .iter()
-            .filter(|due| due.receiver.slot == slot && host.entries_behind(due.receiver).is_some())
+            .filter(|due| due.receiver.slot == slot && entries_behind(cx, replicas, due.receiver).is_some())
             .filter_map(|due| Some((due.receiver.to, due.catching_up?.bytes, true)));
-        let replica = &host.groups[slot];
+        let replica = &replicas[slot];
         let allowances = in_flight.chain(catching_up).map(|(to, bytes, delivered)| {
             // The time that an engine needs to install a snapshot may not depend on its size.
-            let bytes = if delivered { bytes.max(replica.allowance_min(&host.cx.config)) } else { bytes };
+            let bytes = if delivered { bytes.max(replica.allowance_min(&cx.config)) } else { bytes };
             let doublings = outruns.get(&(slot, to)).map_or(0, |times| DOUBLINGS_MAX.min(*times));
             bytes.saturating_mul(1 << doublings)
         });
-        let fits = |allowance| replica.kept.entry_bytes <= replica.held_bytes_max(&host.cx.config, allowance);
-        let allowance = allowances.max().or_else(|| self.prepares_snapshot(host, slot).then_some(0));
+        let fits = |allowance| replica.kept.entry_bytes <= replica.held_bytes_max(&cx.config, allowance);
+        let allowance = allowances.max().or_else(|| self.prepares_snapshot(cx, replicas, slot).then_some(0));
         allowance.is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
     }
 
     /// Whether a peer waits for a snapshot that the engine is taking or has just taken. A slow engine applies its
     /// backlog right after the snapshot, which must not compact the log before the transfer has started.
-    fn prepares_snapshot(&self, host: &Host, slot: Slot) -> bool {
+    fn prepares_snapshot(&self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
         let Sending { wanted, requests, .. } = &self.sending;
-        let engine = host.groups[slot].engine.as_ref();
-        engine.is_some_and(|engine| engine.keeps_snapshot(host.cx.now, host.cx.config.snapshot_timeout))
+        let engine = replicas[slot].engine.as_ref();
+        engine.is_some_and(|engine| engine.keeps_snapshot(cx.now, cx.config.snapshot_timeout))
             && (requests.iter().any(|request| request.receiver.slot == slot)
                 || wanted.range((slot, ReplicaId(0))..=(slot, ReplicaId(u64::MAX))).next().is_some())
     }
 
     /// Schedules the next snapshot for a peer whose last snapshot the log has outrun.
-    pub(super) fn back_off_after_outrun(&mut self, host: &Host, receiver: Receiver) {
-        let (group, replica) = (host.groups[receiver.slot].raft.group(), receiver.to);
+    pub(super) fn back_off_after_outrun(&mut self, cx: &Context, replicas: &Groups, receiver: Receiver) {
+        let (group, replica) = (replicas[receiver.slot].raft.group(), receiver.to);
         tracing::warn!(
             %group, %replica,
             "a peer needs another snapshot, because this node compacted its log past the previous snapshot before the \
@@ -69,17 +70,24 @@ impl Snapshots {
              `retain_bytes`"
         );
         let times = self.sending.outruns.entry((receiver.slot, receiver.to)).or_default();
-        let at = host.cx.now.after(RETRY_PAUSE * (1 << BACKOFF_MAX.min(*times)));
+        let at = cx.now.after(RETRY_PAUSE * (1 << BACKOFF_MAX.min(*times)));
         *times = times.saturating_add(1);
         self.sending.due.push(Due { receiver, at, catching_up: None });
     }
 
     /// Extends the hold by one `snapshot_timeout` if the peer has gained on the log since the last check.
-    pub(super) fn check_catching_up(&mut self, host: &Host, now: Instant, receiver: Receiver, before: CatchingUp) {
-        match host.entries_behind(receiver) {
+    pub(super) fn check_catching_up(
+        &mut self,
+        cx: &Context,
+        replicas: &Groups,
+        now: Instant,
+        receiver: Receiver,
+        before: CatchingUp,
+    ) {
+        match entries_behind(cx, replicas, receiver) {
             None => drop(self.sending.outruns.remove(&(receiver.slot, receiver.to))),
             Some(behind) if behind < before.behind => {
-                let at = now.after(host.cx.config.snapshot_timeout.max(RETRY_PAUSE));
+                let at = now.after(cx.config.snapshot_timeout.max(RETRY_PAUSE));
                 self.sending.due.push(Due { receiver, at, catching_up: Some(CatchingUp { behind, ..before }) });
             }
             Some(_) => {}
@@ -96,19 +104,17 @@ impl Sending {
     }
 }
 
-impl Host {
-    /// Whether the log lacks entries that follow a snapshot at `index`.
-    pub(super) fn has_outrun(&self, slot: Slot, index: LogIndex) -> bool {
-        index < self.groups[slot].raft.base().position.index
-    }
+/// Whether the log lacks entries that follow a snapshot at `index`.
+pub(super) fn has_outrun(replicas: &Groups, slot: Slot, index: LogIndex) -> bool {
+    index < replicas[slot].raft.base().position.index
+}
 
-    /// How many entries a peer lacks, if that is more than half of what the log retains for lagging peers.
-    fn entries_behind(&self, receiver: Receiver) -> Option<u64> {
-        let held = &self.groups[receiver.slot];
-        let (raft, last) = (&held.raft, held.raft.last().index);
-        let matched = raft.peers().find(|peer| peer.member.replica == receiver.to)?.matched;
-        let retained = held.retained(&self.cx.config, false);
-        let behind = last.0 - matched.0;
-        (raft.term() == receiver.term && behind > retained / 2).then_some(behind)
-    }
+/// How many entries a peer lacks, if that is more than half of what the log retains for lagging peers.
+fn entries_behind(cx: &Context, replicas: &Groups, receiver: Receiver) -> Option<u64> {
+    let held = &replicas[receiver.slot];
+    let (raft, last) = (&held.raft, held.raft.last().index);
+    let matched = raft.peers().find(|peer| peer.member.replica == receiver.to)?.matched;
+    let retained = held.retained(&cx.config, false);
+    let behind = last.0 - matched.0;
+    (raft.term() == receiver.term && behind > retained / 2).then_some(behind)
 }

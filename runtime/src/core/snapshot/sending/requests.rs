@@ -4,14 +4,19 @@
 //! other nodes. If no local slot is free when the reservation arrives, the request returns the reservation and tries
 //! the opposite order once. Every wait that holds one of the two slots is bounded, so the cores cannot deadlock.
 
-use super::{BACKOFF_MAX, Outgoing, Receiver, Wanted};
+use super::frames::{begin_transfer, send_abort};
+use super::holding::has_outrun;
+use super::{BACKOFF_MAX, Outgoing, Receiver, Wanted, needs_snapshot, still_leads};
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::replica::Snapshot;
-use crate::core::host::Host;
 use crate::core::ids::LinkId;
 use crate::core::machine::Contained;
 use crate::core::permits::Permit;
-use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::streams::EngineSource;
+use crate::core::snapshot::taking::snapshot_of;
+use crate::core::snapshot::{SnapshotView, Snapshots};
+use crate::core::transport::Links;
 use crate::group::SnapshotSource;
 use crate::wire::{SnapshotBegin, TransferId};
 use raftyard_raft::planted::{Bug, planted};
@@ -47,9 +52,9 @@ enum Stage {
 }
 
 impl Request {
-    pub(super) fn new(host: &Host, receiver: Receiver, transfer: TransferId, link: LinkId) -> Request {
-        let reserves = host.links.supports(receiver.node, SnapshotBegin::REQUEST_VERSION);
-        let (stage, now) = (if reserves { Stage::Unsent } else { Stage::Unreserved }, host.cx.now);
+    pub(super) fn new(cx: &Context, links: &Links, receiver: Receiver, transfer: TransferId, link: LinkId) -> Request {
+        let reserves = links.supports(receiver.node, SnapshotBegin::REQUEST_VERSION);
+        let (stage, now) = (if reserves { Stage::Unsent } else { Stage::Unreserved }, cx.now);
         Request { receiver, transfer, link, stage, slot: None, slot_first: false, sent_at: now, heard_at: now }
     }
 
@@ -72,9 +77,9 @@ impl Request {
     }
 
     /// Removes the request from the receiver's queue, or returns its reservation.
-    pub(super) fn withdraw(&self, host: &mut Host) {
+    pub(super) fn withdraw(&self, links: &mut Links) {
         if self.is_sent() {
-            host.send_abort(self.link, self.transfer);
+            send_abort(links, self.link, self.transfer);
         }
     }
 
@@ -88,64 +93,65 @@ impl Request {
     }
 
     /// Sends the request for the first time, or renews it, if either is due.
-    fn send(&mut self, host: &mut Host) {
-        let now = host.cx.now;
+    fn send(&mut self, cx: &Context, replicas: &Groups, links: &mut Links) {
+        let now = cx.now;
         if self.stage == Stage::Unsent && (self.has_slot() || !self.slot_first) {
             (self.stage, self.heard_at) = (Stage::Queued, now);
-        } else if !self.is_sent() || now < self.sent_at.after(host.cx.config.snapshot_timeout / RENEWALS) {
+        } else if !self.is_sent() || now < self.sent_at.after(cx.config.snapshot_timeout / RENEWALS) {
             return;
         }
         self.sent_at = now;
-        let members = Arc::clone(host.groups[self.receiver.slot].raft.configuration());
-        host.begin_transfer(self.link, &self.begin(host, Base::initial(members)));
+        let members = Arc::clone(replicas[self.receiver.slot].raft.configuration());
+        begin_transfer(replicas, links, self.link, &self.begin(replicas, Base::initial(members)));
     }
 
-    fn begin(&self, host: &Host, base: Base) -> SnapshotBegin {
+    fn begin(&self, replicas: &Groups, base: Base) -> SnapshotBegin {
         let Receiver { slot, to, term, .. } = self.receiver;
-        let raft = &host.groups[slot].raft;
+        let raft = &replicas[slot].raft;
         SnapshotBegin { transfer: self.transfer, group: raft.group(), from: raft.replica(), to, term, base }
     }
 }
 
 impl Snapshots {
     /// Advances all requests, oldest first.
-    pub(super) fn advance_requests(&mut self, host: &mut Host) {
+    pub(super) fn advance_requests(&mut self, view: &mut SnapshotView<'_>) {
         let mut lacks_permit = false;
         for _ in 0..self.sending.requests.len() {
             let Some(mut request) = self.sending.requests.pop_front() else { break };
-            if !self.check_request(host, &mut request) {
+            if !self.check_request(view.cx, view.replicas, view.links, &mut request) {
                 continue;
             }
             if (request.is_admitted() || request.slot_first)
                 && !request.has_slot()
-                && self.sending.free_slots(&host.cx.config) > 0
+                && self.sending.free_slots(&view.cx.config) > 0
             {
-                let permit = host.cx.config.snapshots_out.take_or_wait(&mut self.sending.ticket);
+                let permit = view.cx.config.snapshots_out.take_or_wait(&mut self.sending.ticket);
                 lacks_permit |= permit.is_none();
-                request.slot = permit.map(|permit| (permit, host.cx.now));
+                request.slot = permit.map(|permit| (permit, view.cx.now));
             }
-            if request.is_admitted() && request.has_slot() && self.start_transfer(host, &mut request) {
+            if request.is_admitted() && request.has_slot() && self.start_transfer(view, &mut request) {
                 continue;
             }
-            request.send(host);
+            request.send(view.cx, view.replicas, view.links);
             self.sending.requests.push_back(request);
         }
         self.sending.ticket.take_if(|_| !lacks_permit);
     }
 
     /// Ends the waits that have lasted too long. Returns false if the request has ended.
-    fn check_request(&mut self, host: &mut Host, request: &mut Request) -> bool {
-        let (now, timeout, receiver) = (host.cx.now, host.cx.config.snapshot_timeout, request.receiver);
+    fn check_request(&mut self, cx: &mut Context, replicas: &Groups, links: &mut Links, request: &mut Request) -> bool {
+        let (now, timeout, receiver) = (cx.now, cx.config.snapshot_timeout, request.receiver);
         let slot_expired = request.slot.as_ref().is_some_and(|(_, since)| since.after(timeout) <= now);
-        let needed = host.groups[receiver.slot].runs() && host.leads(receiver) && host.needs_snapshot(receiver);
-        if !needed || self.stalls.contains(host, receiver.slot) || slot_expired && request.is_admitted() {
-            request.withdraw(host);
+        let needed =
+            replicas[receiver.slot].runs() && still_leads(replicas, receiver) && needs_snapshot(replicas, receiver);
+        if !needed || self.stalls.contains(replicas, receiver.slot) || slot_expired && request.is_admitted() {
+            request.withdraw(links);
             self.sending.want(receiver);
             return false;
         }
         if request.is_sent() && request.heard_at.after(timeout) <= now {
-            request.withdraw(host);
-            self.fail_sending(host, receiver, now, 0);
+            request.withdraw(links);
+            self.fail_sending(cx, receiver, now, 0);
             return false;
         }
         if slot_expired {
@@ -155,7 +161,7 @@ impl Snapshots {
             && !request.has_slot()
             && since.after(timeout / SLOT_WAIT_DIVISOR) <= now
         {
-            request.withdraw(host);
+            request.withdraw(links);
             // Late reports about the returned reservation must not match the next attempt.
             (request.transfer, request.stage, request.slot_first) = (self.sending.next_id(), Stage::Unsent, true);
         }
@@ -163,43 +169,43 @@ impl Snapshots {
     }
 
     /// Asks the state machine for a snapshot and starts to send it. Returns false if the request has to wait.
-    fn start_transfer(&mut self, host: &mut Host, request: &mut Request) -> bool {
-        let (receiver, raft) = (request.receiver, &host.groups[request.receiver.slot].raft);
+    fn start_transfer(&mut self, view: &mut SnapshotView<'_>, request: &mut Request) -> bool {
+        let (receiver, raft) = (request.receiver, &view.replicas[request.receiver.slot].raft);
         let (slot, group) = (receiver.slot, raft.group());
         let Some(base) = raft.base_at(raft.applied()) else { return false };
-        let (base, source) = match host.snapshot_of(slot, base) {
+        let (base, source) = match snapshot_of(view.cx, view.replicas, slot, base) {
             Ok(Snapshot::OnCore(base, source)) => (base, source),
-            Ok(Snapshot::OfEngine(base, source)) if host.has_outrun(slot, base.position.index) => {
-                host.cx.jobs.discard(group, source);
+            Ok(Snapshot::OfEngine(base, source)) if has_outrun(view.replicas, slot, base.position.index) => {
+                view.cx.jobs.discard(group, source);
                 return false;
             }
             Ok(Snapshot::OfEngine(base, source)) => {
-                let source = EngineSource::new(source, group, &host.cx.jobs);
+                let source = EngineSource::new(source, group, &view.cx.jobs);
                 (base, Contained::new(Box::new(source) as Box<dyn SnapshotSource>))
             }
             Ok(Snapshot::Later { begins }) => {
                 if begins {
-                    host.poll_again(slot);
+                    view.replicas.poll_again(view.cx, view.links, slot);
                 }
                 return false;
             }
             Ok(Snapshot::None) => {
                 tracing::warn!(%group, replica = %receiver.to, "a peer needs a snapshot, but the state machine returned none");
-                request.withdraw(host);
+                request.withdraw(view.links);
                 if !planted(Bug::NoneForEver) {
-                    self.fail_sending(host, receiver, host.cx.now, BACKOFF_MAX);
+                    self.fail_sending(view.cx, receiver, view.cx.now, BACKOFF_MAX);
                 }
                 return true;
             }
             Err(failed) => {
-                request.withdraw(host);
-                self.fail(host, slot, failed);
+                request.withdraw(view.links);
+                self.fail(view, slot, failed);
                 return true;
             }
         };
-        let (begin, permit) = (request.begin(host, base), request.slot.take().map(|(permit, _)| permit));
-        host.begin_transfer(request.link, &begin);
-        self.sending.outgoing.push(Outgoing::new(receiver, begin, request.link, permit, source, host.cx.now));
+        let (begin, permit) = (request.begin(view.replicas, base), request.slot.take().map(|(permit, _)| permit));
+        begin_transfer(view.replicas, view.links, request.link, &begin);
+        self.sending.outgoing.push(Outgoing::new(receiver, begin, request.link, permit, source, view.cx.now));
         true
     }
 }

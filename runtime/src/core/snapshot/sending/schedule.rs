@@ -1,11 +1,15 @@
 //! Decides which peers are sent a snapshot now, and drives the transfers in progress.
 
+use super::frames::{abort_transfer, resume_transfer, send_more};
+use super::holding::has_outrun;
 use super::requests::Request;
-use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, Wanted};
+use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, Wanted, needs_snapshot, still_leads};
+use crate::core::context::Context;
+use crate::core::group::Groups;
 use crate::core::group::life::Life;
-use crate::core::host::Host;
 use crate::core::ids::Slot;
-use crate::core::snapshot::Snapshots;
+use crate::core::snapshot::{SnapshotView, Snapshots};
+use crate::core::transport::Links;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{NodeId, ReplicaId, Term};
 use std::ops::Bound;
@@ -14,7 +18,7 @@ impl Snapshots {
     /// Handles the protocol's report that a peer needs entries that the log no longer has.
     pub(in crate::core) fn want_snapshot(
         &mut self,
-        host: &mut Host,
+        view: &mut SnapshotView<'_>,
         slot: Slot,
         node: NodeId,
         to: ReplicaId,
@@ -22,33 +26,33 @@ impl Snapshots {
     ) {
         let receiver = Receiver { slot, to, node, term };
         let outrun = self.sending.due.iter().any(|due| {
-            let is_outrun = due.catching_up.is_some_and(|snapshot| host.has_outrun(slot, snapshot.index));
+            let is_outrun = due.catching_up.is_some_and(|snapshot| has_outrun(view.replicas, slot, snapshot.index));
             due.receiver.is(slot, to) && due.receiver.term == term && is_outrun
         });
-        self.sending.cancel(host, |other| other.is(slot, to));
+        self.sending.cancel(view.links, |other| other.is(slot, to));
         if outrun {
-            self.back_off_after_outrun(host, receiver);
+            self.back_off_after_outrun(view.cx, view.replicas, receiver);
         } else {
             self.sending.want(receiver);
         }
     }
 
     /// Starts the transfers that can start, and sends more chunks of the transfers and exports in progress.
-    pub(in crate::core) fn send_snapshots(&mut self, host: &mut Host) {
-        self.make_requests(host);
-        self.advance_requests(host);
+    pub(in crate::core) fn send_snapshots(&mut self, view: &mut SnapshotView<'_>) {
+        self.make_requests(view.cx, view.replicas, view.links);
+        self.advance_requests(view);
         let shares = self.sending.outgoing.iter_mut().map(|out| &mut out.share);
-        self.sending.budget.distribute(&host.cx, shares);
-        self.export_snapshots(host);
+        self.sending.budget.distribute(view.cx, shares);
+        self.export_snapshots(view);
         for out in std::mem::take(&mut self.sending.outgoing) {
-            self.advance_transfer(host, out);
+            self.advance_transfer(view, out);
         }
     }
 
     /// Turns waiting peers into requests, in round-robin order.
-    fn make_requests(&mut self, host: &mut Host) {
+    fn make_requests(&mut self, cx: &Context, replicas: &Groups, links: &mut Links) {
         for _ in 0..self.sending.wanted.len().min(CHECKED_MAX) {
-            let free = self.sending.free_slots(&host.cx.config);
+            let free = self.sending.free_slots(&cx.config);
             if free == 0 {
                 return;
             }
@@ -56,58 +60,65 @@ impl Snapshots {
             let next = self.sending.wanted.range(after).next().or_else(|| self.sending.wanted.iter().next());
             let Some((&(slot, to), &Wanted { node, term })) = next else { return };
             self.sending.hand = (slot, to);
-            if self.make_request(host, Receiver { slot, to, node, term }, free) {
+            if self.make_request(cx, replicas, links, Receiver { slot, to, node, term }, free) {
                 self.sending.wanted.remove(&(slot, to));
             }
         }
     }
 
     /// Returns true if a request was made or is no longer needed.
-    fn make_request(&mut self, host: &mut Host, receiver: Receiver, free_slots: usize) -> bool {
-        let group = &host.groups[receiver.slot];
+    fn make_request(
+        &mut self,
+        cx: &Context,
+        replicas: &Groups,
+        links: &mut Links,
+        receiver: Receiver,
+        free_slots: usize,
+    ) -> bool {
+        let group = &replicas[receiver.slot];
         if matches!(group.life, Life::Moving(_) | Life::Stranded(_)) && !planted(Bug::WaitForgotten) {
             // The group is paused for a move to another core. It stays here if the move is abandoned.
             return false;
         }
-        if !group.runs() || !host.leads(receiver) || !host.needs_snapshot(receiver) {
+        if !group.runs() || !still_leads(replicas, receiver) || !needs_snapshot(replicas, receiver) {
             return true;
         }
-        let Some(link) = host.links.snapshot_link(receiver.node, group.raft.group()) else { return false };
+        let Some(link) = links.snapshot_link(receiver.node, group.raft.group()) else { return false };
         // One receiving core is not asked for more slots than this core could use.
         let waiting = self.sending.requests.iter().filter(|request| request.link == link && !request.has_slot());
-        if waiting.count() >= free_slots || self.stalls.contains(host, receiver.slot) {
+        if waiting.count() >= free_slots || self.stalls.contains(replicas, receiver.slot) {
             return false;
         }
         let transfer = self.sending.next_id();
-        self.sending.requests.push_back(Request::new(host, receiver, transfer, link));
+        self.sending.requests.push_back(Request::new(cx, links, receiver, transfer, link));
         true
     }
 
-    fn advance_transfer(&mut self, host: &mut Host, mut out: Outgoing) {
+    fn advance_transfer(&mut self, view: &mut SnapshotView<'_>, mut out: Outgoing) {
         let slot = out.receiver.slot;
-        if !host.leads(out.receiver) {
+        if !still_leads(view.replicas, out.receiver) {
             // The new leader sends the peer what it needs.
-            host.cx.counters.snapshots_failed += 1;
-            return host.abort(&out);
+            view.cx.counters.snapshots_failed += 1;
+            return abort_transfer(view.links, &out);
         }
-        if !host.needs_snapshot(out.receiver) {
+        if !needs_snapshot(view.replicas, out.receiver) {
             // The peer's report is late or lost, or the peer installed an earlier snapshot after all.
-            host.abort(&out);
-            return self.finish_sending(host, &out);
+            abort_transfer(view.links, &out);
+            return self.finish_sending(view.cx, view.replicas, &out);
         }
-        if !out.ended && host.has_outrun(slot, out.begin.base.position.index) {
-            host.cx.counters.snapshots_failed += 1;
-            host.abort(&out);
-            return self.back_off_after_outrun(host, out.receiver);
+        if !out.ended && has_outrun(view.replicas, slot, out.begin.base.position.index) {
+            view.cx.counters.snapshots_failed += 1;
+            abort_transfer(view.links, &out);
+            return self.back_off_after_outrun(view.cx, view.replicas, out.receiver);
         }
-        host.resume(&mut out, &mut self.sending.budget);
+        resume_transfer(view.cx, view.replicas, view.links, &mut out, &mut self.sending.budget);
         out.permit.take_if(|_| out.patience > 0);
-        match host.send_more(&mut out, &mut self.sending.budget) {
+        match send_more(view.cx, view.links, &mut out, &mut self.sending.budget) {
             Ok(()) => self.sending.outgoing.push(out),
             Err(failed) => {
-                host.abort(&out);
-                if !self.fail(host, slot, failed) {
-                    self.fail_sending(host, out.receiver, host.cx.now, BACKOFF_MAX);
+                abort_transfer(view.links, &out);
+                if !self.fail(view, slot, failed) {
+                    self.fail_sending(view.cx, out.receiver, view.cx.now, BACKOFF_MAX);
                 }
             }
         }

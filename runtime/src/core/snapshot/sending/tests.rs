@@ -13,19 +13,19 @@ fn leader(bytes: usize) -> (Snapshots, TestHost) {
         host.take_proposal(Instant(u64::MAX), 0, Bytes::from(vec![7; 50_000]), oneshot::channel().0);
         host.settle(0);
     }
-    let last = host.groups[0].raft.last().index;
-    host.groups[0].raft.compact(last).expect("it is applied");
+    let last = host.replicas[0].raft.last().index;
+    host.replicas[0].raft.compact(last).expect("it is applied");
     host.connect(2);
     host.links.snapshot_link(NodeId(2), GroupId(1));
     host.connect(2);
     let mut snapshots = Snapshots::new(1);
-    snapshots.want_snapshot(&mut host, 0, NodeId(2), ReplicaId(2), Term(1));
+    snapshots.want_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
     (snapshots, host)
 }
 
 /// Runs one sending step. Returns the transfers that were started or resumed, and the number of payload bytes sent.
 fn send(snapshots: &mut Snapshots, host: &mut TestHost) -> (Vec<TransferId>, u64) {
-    snapshots.send_snapshots(host);
+    snapshots.send_snapshots(&mut host.snapshot_view());
     let sent = host.sent();
     let begun = sent.iter().filter(|frame| frame.kind == FrameKind::SnapshotBegin);
     let begun =
@@ -35,7 +35,7 @@ fn send(snapshots: &mut Snapshots, host: &mut TestHost) -> (Vec<TransferId>, u64
 
 fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, said: Said) {
     let now = host.cx.now;
-    snapshots.handle_snapshot_answer(host, now, NodeId(2), &SnapshotAnswer { transfer, said });
+    snapshots.handle_snapshot_answer(&mut host.snapshot_view(), now, NodeId(2), &SnapshotAnswer { transfer, said });
 }
 
 #[test]
@@ -51,8 +51,8 @@ fn rejected_snapshot_is_retried_with_exponential_backoff() {
             let pause = next.since(host.cx.now);
             assert_eq!(send(&mut snapshots, &mut host).0, [], "not before");
             let now = host.pass(pause);
-            snapshots.handle_transfer_deadline(&mut host, now);
-            snapshots.want_snapshot(&mut host, 0, NodeId(2), ReplicaId(2), Term(1));
+            snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
+            snapshots.want_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
             pause.as_millis()
         });
         assert_eq!(pauses, expected);
@@ -112,7 +112,7 @@ fn stalled_transfer_is_aborted_and_the_peer_is_notified() {
     send(&mut snapshots, &mut host);
     let timeout = host.cx.config.snapshot_timeout;
     let now = host.pass(timeout);
-    snapshots.handle_transfer_deadline(&mut host, now);
+    snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
     assert!(host.sent().iter().any(|frame| frame.kind == FrameKind::SnapshotAbort));
     assert_eq!(snapshots.sending.next_deadline(&host.cx), Some(now.after(RETRY_PAUSE)));
 }
@@ -125,8 +125,11 @@ fn peer_with_all_chunks_gets_extra_time_to_install() {
     let timeout = host.cx.config.snapshot_timeout;
     for _ in 1..INSTALL_TIMEOUTS {
         let now = host.pass(timeout);
-        snapshots.handle_transfer_deadline(&mut host, now);
-        assert!(host.sent().is_empty() && snapshots.keeps_log(&host, 0), "the log is held for the peer");
+        snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
+        assert!(
+            host.sent().is_empty() && snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0),
+            "the log is held for the peer"
+        );
         assert!(snapshots.sending.next_deadline(&host.cx) > Some(now));
     }
     answer(&mut snapshots, &mut host, begun[0], Said::Done);
@@ -141,15 +144,15 @@ fn slow_installation_does_not_block_other_transfers() {
     host.lead_group(2, &[1], &[3]);
     host.take_proposal(Instant(u64::MAX), 1, Bytes::from_static(b"x"), oneshot::channel().0);
     host.settle(1);
-    let last = host.groups[1].raft.last().index;
-    host.groups[1].raft.compact(last).expect("it is applied");
+    let last = host.replicas[1].raft.last().index;
+    host.replicas[1].raft.compact(last).expect("it is applied");
     host.links.snapshot_link(NodeId(3), GroupId(2));
     host.connect(3);
     assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
-    snapshots.want_snapshot(&mut host, 1, NodeId(3), ReplicaId(3), Term(1));
+    snapshots.want_snapshot(&mut host.snapshot_view(), 1, NodeId(3), ReplicaId(3), Term(1));
     assert_eq!(send(&mut snapshots, &mut host).0.len(), 0, "one at a time");
     let now = host.pass(host.cx.config.snapshot_timeout);
-    snapshots.handle_transfer_deadline(&mut host, now);
+    snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
     assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
 }
 
@@ -161,10 +164,10 @@ fn transfer_is_aborted_if_the_peer_is_not_installing_or_never_finishes() {
         let given_up = (1..).find(|_| {
             let now = host.pass(host.cx.config.snapshot_timeout);
             if speaks {
-                host.groups[0].raft.send_heartbeats(now);
+                host.replicas[0].raft.send_heartbeats(now);
                 host.hear(0, 2, 1, Body::HeartbeatAnswer { sent: now, lost: false });
             }
-            snapshots.handle_transfer_deadline(&mut host, now);
+            snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
             host.sent().iter().any(|frame| frame.kind == FrameKind::SnapshotAbort)
         });
         assert_eq!(given_up, Some(expected));
@@ -175,7 +178,7 @@ fn transfer_is_aborted_if_the_peer_is_not_installing_or_never_finishes() {
 fn transfer_ends_when_the_peer_acknowledges_an_append() {
     let (mut snapshots, mut host) = leader(500_000);
     send(&mut snapshots, &mut host);
-    let last = host.groups[0].raft.last().index;
+    let last = host.replicas[0].raft.last().index;
     host.hear(0, 2, 1, Body::AppendAccepted { matched: last });
     let (_, bytes) = send(&mut snapshots, &mut host);
     assert_eq!((bytes, host.cx.counters.snapshots_sent), (0, 1));
@@ -186,13 +189,13 @@ fn transfer_ends_when_the_peer_acknowledges_an_append() {
 fn log_is_held_after_a_snapshot_only_while_the_peer_catches_up() {
     let (mut snapshots, mut host) = leader(500_000);
     let (begun, _) = send(&mut snapshots, &mut host);
-    assert!(snapshots.keeps_log(&host, 0));
+    assert!(snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0));
     answer(&mut snapshots, &mut host, begun[0], Said::Done);
     let timeout = host.cx.config.snapshot_timeout;
     let kept = [(); 3].map(|()| {
-        let kept = snapshots.keeps_log(&host, 0);
+        let kept = snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0);
         let now = host.pass(timeout);
-        snapshots.handle_transfer_deadline(&mut host, now);
+        snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
         kept
     });
     assert_eq!(kept, [true, true, false], "the peer accepts no entries after the snapshot");

@@ -20,8 +20,13 @@ fn begin(lifecycle: &mut Lifecycle, destination: &mut TestHost, id: MoveId) {
 
 /// Delivers a message of the source, and makes the resulting records durable.
 fn receive(lifecycle: &mut Lifecycle, host: &mut TestHost, id: MoveId, body: MoveMessage) {
-    lifecycle.handle_core_message(host, CoreMessage { id, body });
-    while lifecycle.record_arriving(host, GROUP) {}
+    lifecycle.handle_core_message(
+        &mut host.parts.cx,
+        &mut host.parts.replicas,
+        &host.parts.links,
+        CoreMessage { id, body },
+    );
+    while lifecycle.record_arriving(&mut host.parts.cx, &mut host.parts.log, GROUP) {}
     host.write();
 }
 
@@ -40,8 +45,8 @@ fn message_of_an_earlier_move_does_not_affect_the_current_copy() {
     begin(&mut lifecycle, &mut host, MoveId { number: 2, ..FIRST_MOVE });
     receive(&mut lifecycle, &mut host, FIRST_MOVE, MoveMessage::Abandoned);
     assert!(host.log.wal.describe(GROUP).is_some());
-    lifecycle.arrival_recorded(&mut host, FIRST_MOVE);
-    lifecycle.moved_in(&mut host, FIRST_MOVE);
+    lifecycle.arrival_recorded(&mut host.parts.cx, FIRST_MOVE);
+    lifecycle.moved_in(&mut host.parts.cx, &host.parts.log.wal, FIRST_MOVE);
     assert!(messages(&mut host).is_empty());
 }
 
@@ -82,10 +87,15 @@ fn vote_and_restriction_at_the_end_of_the_copy_are_recorded() {
 #[test]
 fn core_does_not_sleep_while_a_part_of_a_copy_is_unrecorded() {
     let (mut lifecycle, mut host) = destination();
-    assert!(!lifecycle.has_work(&host.groups));
+    assert!(!lifecycle.has_work(&host.replicas));
     let body = MoveMessage::Entries(Vec::new(), None);
-    lifecycle.handle_core_message(&mut host, CoreMessage { id: FIRST_MOVE, body });
-    assert!(lifecycle.has_work(&host.groups));
+    lifecycle.handle_core_message(
+        &mut host.parts.cx,
+        &mut host.parts.replicas,
+        &host.parts.links,
+        CoreMessage { id: FIRST_MOVE, body },
+    );
+    assert!(lifecycle.has_work(&host.replicas));
 }
 
 /// The core that a group has left forwards reports of messages to a missing replica.
@@ -97,7 +107,7 @@ fn destination_asks_for_a_missing_replica_only_if_it_was_not_removed() {
     host.log.wal.record_creation(GROUP, ReplicaId(1), &Configuration::joining());
     host.log.wal.record_removal(GROUP, ReplicaId(1));
     for (replica, asks) in [(ReplicaId(1), false), (ReplicaId(2), true)] {
-        lifecycle.seek_missing_replica(&mut host, GROUP, replica);
+        lifecycle.seek_missing_replica(&host.parts.cx, &host.parts.replicas, &host.parts.log.wal, GROUP, replica);
         assert_eq!(lifecycle.has_request_for(GROUP), asks, "{replica}");
     }
 }

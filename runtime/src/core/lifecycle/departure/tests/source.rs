@@ -17,12 +17,18 @@ fn move_id(lifecycle: &Lifecycle) -> MoveId {
 }
 
 fn answer(lifecycle: &mut Lifecycle, host: &mut TestHost, body: &MoveMessage) {
-    lifecycle.handle_answer_to_move(host, move_id(lifecycle), body);
+    lifecycle.handle_answer_to_move(
+        &mut host.parts.cx,
+        &mut host.parts.replicas,
+        &host.parts.links,
+        move_id(lifecycle),
+        body,
+    );
 }
 
 /// Advances the move by one step, and returns the messages to the destination since the last call.
 fn advance(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Vec<MoveMessage> {
-    lifecycle.advance_departure(host, GROUP);
+    lifecycle.advance_departure(&mut host.lifecycle_view(), GROUP);
     messages(host)
 }
 
@@ -54,9 +60,9 @@ fn copy_of_a_running_group_is_never_declared_complete() {
     let (_moved, read) = begin_reading(&mut lifecycle, &mut host);
     host.write();
     let fetched = host.log.wal.poll_fetched().expect("the read has completed");
-    lifecycle.take_to_move(&mut host, read, fetched.result);
+    lifecycle.take_to_move(&mut host.lifecycle_view(), read, fetched.result);
     assert!(matches!(&messages(&mut host)[..], [MoveMessage::Entries(entries, None)] if entries.len() == 1));
-    assert!(host.groups[0].runs());
+    assert!(host.replicas[0].runs());
 }
 
 #[test]
@@ -64,7 +70,7 @@ fn copy_ends_only_when_the_last_record_is_durable() {
     let (mut lifecycle, mut host) = follower();
     let _moved = pause(&mut lifecycle, &mut host);
     let voted = HardState { term: Term(4), vote: Some(ReplicaId(2)) };
-    host.groups[0].last_batch = host.log.wal.record_group(GROUP, ReplicaId(1), Some(voted), (&[], &[]));
+    host.replicas[0].last_batch = host.log.wal.record_group(GROUP, ReplicaId(1), Some(voted), (&[], &[]));
     assert!(advance(&mut lifecycle, &mut host).is_empty());
     host.write();
     assert_eq!(end_of(&advance(&mut lifecycle, &mut host)).hard_state, voted);
@@ -100,7 +106,13 @@ fn answer_to_an_earlier_move_does_not_count_for_the_current_one() {
     let earlier = move_id(&lifecycle);
     answer(&mut lifecycle, &mut host, &MoveMessage::Refused(Unavailable::Stopped));
     let _second = pause(&mut lifecycle, &mut host);
-    lifecycle.handle_answer_to_move(&mut host, earlier, &MoveMessage::MovedIn(1));
+    lifecycle.handle_answer_to_move(
+        &mut host.parts.cx,
+        &mut host.parts.replicas,
+        &host.parts.links,
+        earlier,
+        &MoveMessage::MovedIn(1),
+    );
     advance(&mut lifecycle, &mut host);
     assert_eq!(host.log.wal.moved_to(GROUP), None, "the destination does not have the group yet");
 }
@@ -111,13 +123,20 @@ fn group_stays_stopped_if_the_end_of_its_copy_may_have_been_delivered() {
     let moved = pause(&mut lifecycle, &mut host);
     let body = advance(&mut lifecycle, &mut host).pop().expect("the copy has ended");
     let mail = Mail::Core(CoreMessage { id: move_id(&lifecycle), body });
-    lifecycle.handle_undelivered(&mut host, OTHER, mail, Unavailable::Stopped);
+    lifecycle.handle_undelivered(
+        &mut host.parts.cx,
+        &mut host.parts.replicas,
+        &host.parts.links,
+        OTHER,
+        mail,
+        Unavailable::Stopped,
+    );
     let (reply, restarted) = oneshot::channel();
-    lifecycle.handle_restart(&mut host, GROUP, reply);
+    lifecycle.handle_restart(&mut host.parts.cx, &host.parts.replicas, GROUP, reply);
     advance(&mut lifecycle, &mut host);
     assert_eq!(moved.try_recv(), Ok(Err(Unavailable::WalFailed.into())));
     assert_eq!(restarted.try_recv(), Ok(Err(RestartError::NotOpened)));
-    assert!(!host.groups[0].runs());
+    assert!(!host.replicas[0].runs());
 }
 
 #[test]
@@ -131,7 +150,7 @@ fn group_is_not_handed_to_a_core_that_failed_after_it_had_moved_in() {
         if destination_fails {
             answer(&mut lifecycle, &mut host, &MoveMessage::Lost);
         }
-        lifecycle.moved_out(&mut host, GROUP);
+        lifecycle.moved_out(&host.parts.replicas, GROUP);
         assert_eq!(matches!(lifecycle.next_step(), Some(Next::Leave(_))), !destination_fails);
     }
 }
@@ -142,8 +161,8 @@ fn failed_source_abandons_only_an_incomplete_copy() {
     for step in [MoveStep::Copying, MoveStep::Copied, MoveStep::Arrived, MoveStep::Leaving] {
         let (mut lifecycle, mut host) = follower();
         let moved = pause(&mut lifecycle, &mut host);
-        host.groups[0].life = Life::Moving(step);
-        lifecycle.fail_moves(&mut host);
+        host.replicas[0].life = Life::Moving(step);
+        lifecycle.fail_moves(&mut host.parts.cx, &mut host.parts.replicas);
         match messages(&mut host)[..] {
             [MoveMessage::Abandoned] => assert_eq!(step, MoveStep::Copying),
             [MoveMessage::Lost] => assert_ne!(step, MoveStep::Copying),
@@ -163,7 +182,7 @@ fn move_is_abandoned_when_the_core_stops_or_the_group_fails_or_is_removed() {
         } else if why == Unavailable::GroupFailed {
             host.stop(0, Life::Failed("test".into()), Unknown::GroupFailed);
         } else {
-            host.groups.index.remove(&GROUP);
+            host.replicas.index.remove(&GROUP);
             host.stop(0, Life::Vacant, Unknown::GroupRemoved);
         }
         assert!(matches!(advance(&mut lifecycle, &mut host)[..], [MoveMessage::Abandoned]));
@@ -175,7 +194,7 @@ fn move_is_abandoned_when_the_core_stops_or_the_group_fails_or_is_removed() {
 fn corrupt_entry_that_a_copy_finds_restricts_the_replica() {
     let (mut lifecycle, mut host) = host();
     let (moved, read) = begin_reading(&mut lifecycle, &mut host);
-    lifecycle.take_to_move(&mut host, read, Err(FetchError::Lost { first: LogIndex(1) }));
+    lifecycle.take_to_move(&mut host.lifecycle_view(), read, Err(FetchError::Lost { first: LogIndex(1) }));
     host.deliver();
     assert_eq!(moved.try_recv(), Ok(Err(Unavailable::GroupFailed.into())));
     assert!(matches!(lifecycle.next_step(), Some(Next::Lost(0, Loss::From(LogIndex(1))))));
@@ -201,7 +220,7 @@ fn worst_loss_found_during_a_pause_is_handled_when_the_group_resumes() {
 fn loss_of_a_group_that_has_left_is_not_charged_to_the_next_group_in_its_slot() {
     let (mut lifecycle, mut host) = follower();
     lifecycle.note_loss(0, Loss::Everything);
-    lifecycle.forget_failure(&mut host, 0);
+    lifecycle.forget_failure(&mut host.parts.cx, &mut host.parts.replicas, 0);
     assert!(lifecycle.take_loss(0).is_none());
 }
 
@@ -210,9 +229,15 @@ fn number_of_concurrent_moves_from_a_core_is_limited() {
     let (mut lifecycle, mut host) = host();
     for group in (2..).take(MOVES_MAX) {
         host.add_group(group, &[1], &[]);
-        lifecycle.handle_move(&mut host, GroupId(group), OTHER, oneshot::channel().0);
+        lifecycle.handle_move(
+            &mut host.parts.cx,
+            &mut host.parts.replicas,
+            GroupId(group),
+            OTHER,
+            oneshot::channel().0,
+        );
     }
     assert_eq!(lifecycle.departures().len(), MOVES_MAX);
-    let overloaded = Unavailable::Overloaded(host.overload(Limit::Moves));
+    let overloaded = Unavailable::Overloaded(host.cx.overload(Limit::Moves));
     assert_eq!(ask(&mut lifecycle, &mut host, OTHER.0).try_recv(), Ok(Err(overloaded.into())));
 }

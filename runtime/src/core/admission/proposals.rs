@@ -1,0 +1,62 @@
+//! Appends an admitted proposal to its replica.
+
+use super::fairness::take_share;
+use crate::core::context::Context;
+use crate::core::ids::Slot;
+use crate::core::liveness::replicas::{Replicas, Synced};
+use crate::core::transport::Links;
+use crate::mail::{Answer, Applied, Limit, NotProposed, ProposeError, Reply};
+use bytes::Bytes;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Instant, LogPosition};
+
+/// The reply channel of a proposal.
+pub(in crate::core) type ProposeReply = Reply<Result<Applied, ProposeError>>;
+
+/// Proposes a command. A witness rejects it, because it has no state machine that could produce a response.
+fn propose(replica: &mut Synced<'_>, data: Bytes) -> Result<LogPosition, raftyard_raft::ProposeError> {
+    if replica.is_witness && !planted(Bug::WitnessAnswers) {
+        return Err(raftyard_raft::ProposeError::NotLeader { leader: replica.other_leader() });
+    }
+    replica.raft_mut().propose(data)
+}
+
+/// Proposes a command for a group that has not used up its share of this turn.
+pub(in crate::core) fn take_proposal(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    links: &Links,
+    expires: Instant,
+    slot: Slot,
+    data: Bytes,
+    reply: ProposeReply,
+) {
+    let bytes = data.len();
+    let proposed = replicas.update(cx, links, slot, |replica, cx| match propose(replica, data) {
+        Ok(position) => {
+            replica.wait(position, expires, reply, &mut cx.outputs);
+            if let Some(tracer) = &mut cx.tracer {
+                tracer.note_proposed(&replica.raft);
+            }
+            Ok(())
+        }
+        Err(error) => Err((error, reply)),
+    });
+    match proposed {
+        Ok(()) => take_share(replicas, slot, bytes),
+        Err((error, reply)) => {
+            let why = not_proposed(cx, error);
+            cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why))));
+        }
+    }
+}
+
+fn not_proposed(cx: &Context, error: raftyard_raft::ProposeError) -> NotProposed {
+    match error {
+        raftyard_raft::ProposeError::NotLeader { leader } => {
+            NotProposed::NotLeader { leader: leader.map(|leader| leader.node) }
+        }
+        raftyard_raft::ProposeError::Transferring { .. } => NotProposed::Transferring,
+        raftyard_raft::ProposeError::Uncommitted => NotProposed::Overloaded(cx.overload(Limit::Uncommitted)),
+    }
+}

@@ -1,0 +1,97 @@
+//! Passes a message to its replica, and sends the messages that have waited for the log.
+
+use super::Host;
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Update;
+use crate::core::log::disk::evict_applied;
+use crate::core::log::durable::HeldMessage;
+use crate::core::transport::accepted::Speaker;
+use raftyard_raft::{Body, Entry, GroupId, Instant, Message, MessageError, NodeId};
+use raftyard_storage::wal::Wal;
+
+impl Host {
+    /// Passes a message to its replica.
+    #[inline]
+    pub(in crate::core) fn deliver_message(
+        &mut self,
+        now: Instant,
+        speaker: Speaker,
+        slot: Slot,
+        message: &Message<'_>,
+        entries: &mut [Entry],
+    ) {
+        let update = self.replicas.begin_update(&mut self.cx, &self.links, slot);
+        let has_work = self.take_message(now, speaker, &update, message, entries);
+        self.replicas.finish_update(&mut self.cx, &self.links, update, has_work);
+    }
+
+    /// Returns whether the replica has work to do now. Most acknowledgements change nothing,
+    /// because they either follow the quorum or do not complete one yet.
+    fn take_message(
+        &mut self,
+        now: Instant,
+        speaker: Speaker,
+        update: &Update,
+        message: &Message<'_>,
+        entries: &mut [Entry],
+    ) -> bool {
+        if !entries.is_empty() && !takes_entries(&mut self.cx, &self.replicas, &self.log.wal) {
+            return false;
+        }
+        let (slot, raft) = (update.slot(), self.replicas.raft_mut(update));
+        if let Some(tracer) = &self.cx.tracer {
+            tracer.note_message(raft, speaker.from.node, &message.with_entries(entries));
+        }
+        if let Err(error) = raft.handle_message_taking(now, speaker.from, message, entries) {
+            self.cx.counters.messages_refused += 1;
+            log_rejected(&mut self.cx, now, speaker.from.node, message.group, error);
+            return false;
+        }
+        let group = &self.replicas[slot];
+        let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
+        if group.is_witness {
+            self.liveness().answer_as_witness(speaker, &message.with_entries(entries));
+        }
+        self.learn_from(speaker, message.group);
+        if quiet {
+            evict_applied(&mut self.replicas, slot);
+            self.replicas.count_log_bytes(slot);
+        }
+        !quiet
+    }
+
+    pub(in crate::core) fn send_held(&mut self, slot: Slot, held: HeldMessage) {
+        if !self.links.send(held.node, self.replicas[slot].identity, &held.message()) {
+            self.replicas[slot].raft.handle_unreachable(held.to);
+        }
+    }
+}
+
+/// Some errors cannot occur within one history of a group, and an operator has to see them.
+#[cold]
+fn log_rejected(cx: &mut Context, now: Instant, node: NodeId, group: GroupId, error: MessageError) {
+    let is_fork = matches!(error, MessageError::ContradictsCommitted { .. } | MessageError::SecondLeader { .. });
+    if is_fork && cx.complaints.is_new(now, &format!("group {group} has forked on node {node}")) {
+        tracing::error!(
+            %node, %group, %error,
+            "another replica's log contradicts this replica's log. This can happen if the membership was forced on \
+             more than one node. In that case, the logs cannot be merged, so keep one of the replicas and remove \
+             the others"
+        );
+    } else {
+        tracing::debug!(%node, %group, %error, "message rejected");
+    }
+}
+
+/// Whether this core has capacity for the entries of an append. A rejected append gets no response, so the
+/// leader's window stays full and its own limit then rejects proposals. An entry is never rejected for its size, because the
+/// log creates a longer segment if necessary.
+fn takes_entries(cx: &mut Context, replicas: &Groups, wal: &Wal) -> bool {
+    if wal.is_full() || replicas.log_bytes > cx.config.follower_log_bytes_max() {
+        cx.counters.appends_refused += 1;
+        return false;
+    }
+    true
+}

@@ -1,0 +1,83 @@
+//! Lends each component the parts of the host that the component may use.
+
+use super::Host;
+use crate::core::admission::AdmissionView;
+use crate::core::apply::{ApplyView, ApplyWatch};
+use crate::core::consistency::CheckView;
+use crate::core::identity::IdentityView;
+use crate::core::leadership::HandoverView;
+use crate::core::leadership::campaigns::CampaignView;
+use crate::core::lifecycle::LifecycleView;
+use crate::core::liveness::Liveness;
+use crate::core::requests::Requests;
+use crate::core::snapshot::SnapshotView;
+use crate::core::status::StatusView;
+
+impl Host {
+    #[inline]
+    pub(in crate::core) fn liveness(&mut self) -> Liveness<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        let is_stalled = log.is_stalled(cx);
+        replicas.liveness(cx, links, log.wal.released(), is_stalled)
+    }
+
+    #[inline]
+    pub(in crate::core) fn requests(&mut self) -> Requests<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        Requests { cx, replicas, wal: &log.wal, links }
+    }
+
+    #[inline]
+    pub(in crate::core) fn handover_view(&mut self) -> HandoverView<'_> {
+        let Host { cx, replicas, links, watch, .. } = self;
+        HandoverView { cx, replicas, links, watch }
+    }
+
+    #[inline]
+    pub(in crate::core) fn admission_view(&mut self) -> AdmissionView<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        AdmissionView { cx, replicas, wal: &log.wal, links }
+    }
+
+    #[inline]
+    pub(in crate::core) fn watch_and_view(&mut self) -> (&mut ApplyWatch, ApplyView<'_>) {
+        let Host { cx, replicas, links, watch, .. } = self;
+        (watch, ApplyView { cx, replicas, links })
+    }
+
+    #[inline]
+    pub(in crate::core) fn check_view(&mut self) -> CheckView<'_> {
+        let Host { cx, replicas, links, .. } = self;
+        CheckView { cx, replicas, links }
+    }
+
+    #[inline]
+    pub(in crate::core) fn identity_view(&mut self) -> IdentityView<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        IdentityView { cx, replicas, wal: &mut log.wal, links }
+    }
+
+    #[inline]
+    pub(in crate::core) fn campaign_view(&mut self) -> CampaignView<'_> {
+        let Host { cx, replicas, links, watch, log, .. } = self;
+        CampaignView { is_stalled: log.is_stalled(cx), cx, replicas, links, watch }
+    }
+
+    #[inline]
+    pub(in crate::core) fn status_view(&mut self) -> StatusView<'_> {
+        let Host { cx, replicas, links, watch, .. } = self;
+        StatusView { cx, replicas, links, watch }
+    }
+
+    #[inline]
+    pub(in crate::core) fn lifecycle_view(&mut self) -> LifecycleView<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        LifecycleView { cx, replicas, log, links }
+    }
+
+    #[inline]
+    pub(in crate::core) fn snapshot_view(&mut self) -> SnapshotView<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        SnapshotView { cx, replicas, wal: &mut log.wal, durable: &mut log.durable, meter: &log.meter, links }
+    }
+}

@@ -1,0 +1,270 @@
+//! Every change to a replica's Raft state goes through [`Replicas::update`]. Before the change, pending coalesced heartbeats are applied to the
+//! replica. After the change, its coalescing is revalidated, the core's totals are updated, the replica is queued for polling and
+//! for the next heartbeats, and its next timeout is scheduled.
+//!
+//! The other functions are for changes that need only some of these steps. Each one documents why.
+
+mod peers;
+
+use super::{Heartbeats, Liveness};
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::group::life::{Life, MoveStep};
+use crate::core::group::protocol::ProtocolKey;
+use crate::core::group::reads::Reads;
+use crate::core::group::replica::Replica;
+use crate::core::ids::Slot;
+use crate::core::transport::Links;
+use crate::mail::Unknown;
+use raftyard_raft::{NodeId, Raft, Receipt, Role};
+use raftyard_storage::wal::BatchSeq;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+/// The replicas of a core, with the heartbeats that have not been applied to them yet. It dereferences to the table, through
+/// which code can read a replica's Raft state and change its other state.
+pub(in crate::core) struct Replicas {
+    table: Groups,
+    pub(super) heartbeats: Heartbeats,
+}
+
+/// A replica to which all pending heartbeats have been applied.
+pub(in crate::core) struct Synced<'a> {
+    replica: &'a mut Replica,
+    key: ProtocolKey,
+}
+
+/// Proves that the pending heartbeats have been applied to one replica. Pass it to [`Replicas::finish_update`] afterwards.
+#[must_use]
+pub(in crate::core) struct Update {
+    slot: Slot,
+    /// Whether the heartbeats have changed the replica.
+    synced: bool,
+}
+
+impl Replicas {
+    pub(in crate::core) fn new(capacity: usize, boot: u64) -> Replicas {
+        let (table, key) = Groups::with_capacity(capacity);
+        Replicas { table, heartbeats: Heartbeats::new(boot, key) }
+    }
+
+    /// The handler that exchanges heartbeats. `released` and `is_stalled` describe the log at this moment.
+    #[inline]
+    pub(in crate::core) fn liveness<'a>(
+        &'a mut self,
+        cx: &'a mut Context,
+        links: &'a mut Links,
+        released: BatchSeq,
+        is_stalled: bool,
+    ) -> Liveness<'a> {
+        Liveness { heartbeats: &mut self.heartbeats, replicas: &mut self.table, cx, links, released, is_stalled }
+    }
+}
+
+/// The result of an update. A replica that did not change does not need to be polled.
+pub(in crate::core) trait Outcome {
+    /// Whether the replica changed.
+    fn changed(&self) -> bool;
+}
+
+impl Outcome for () {
+    fn changed(&self) -> bool {
+        true
+    }
+}
+
+impl Outcome for bool {
+    fn changed(&self) -> bool {
+        *self
+    }
+}
+
+impl<T, E> Outcome for Result<T, E> {
+    fn changed(&self) -> bool {
+        self.is_ok()
+    }
+}
+
+impl Replicas {
+    /// Applies the pending heartbeats to a replica, changes the replica, and queues it for polling.
+    #[inline]
+    pub(in crate::core) fn update<T: Outcome>(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        slot: Slot,
+        change: impl FnOnce(&mut Synced<'_>, &mut Context) -> T,
+    ) -> T {
+        let update = self.begin_update(cx, links, slot);
+        let outcome = change(&mut Synced { replica: &mut self.table[slot], key: self.heartbeats.key }, cx);
+        self.finish_update(cx, links, update, outcome.changed());
+        outcome
+    }
+
+    /// The first half of [`update`](Replicas::update), for a change that involves other state of the core too.
+    #[inline]
+    pub(in crate::core) fn begin_update(&mut self, cx: &mut Context, links: &Links, slot: Slot) -> Update {
+        let synced = self.table[slot].coalescing.told != self.heartbeats.news
+            && self.heartbeats.apply_heartbeats(cx, &mut self.table, links, slot);
+        if synced {
+            self.heartbeats.revalidate(cx, &mut self.table, links, slot);
+        }
+        Update { slot, synced }
+    }
+
+    /// The Raft state of the replica that is being updated.
+    #[inline]
+    pub(in crate::core) fn raft_mut(&mut self, update: &Update) -> &mut Raft {
+        self.table[update.slot].raft.unlock(self.heartbeats.key)
+    }
+
+    /// The second half of [`update`](Replicas::update).
+    #[inline]
+    pub(in crate::core) fn finish_update(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        Update { slot, synced }: Update,
+        changed: bool,
+    ) {
+        if synced || changed {
+            self.table.count_log_bytes(slot);
+            self.table.count_waiting(slot);
+            self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
+            // Requests that wait for the replica may time out before it is polled.
+            if let Some(at) = self.table[slot].next_expiry() {
+                self.table.deadlines.schedule(slot, at);
+            }
+        }
+    }
+
+    /// Finishes the update for an expired deadline. The replica was removed from the deadline queue, so its next deadline is
+    /// scheduled here.
+    pub(in crate::core) fn finish_deadline(&mut self, cx: &mut Context, links: &Links, update: Update) {
+        self.table.schedule(update.slot);
+        self.finish_update(cx, links, update, true);
+    }
+
+    /// Reports that a replica's write is durable. Durability does not depend on peers, so heartbeats need not be synced first.
+    /// Most receipts have no effect, because the rest of the quorum has already committed the entries or will commit them later.
+    pub(in crate::core) fn update_durable(&mut self, cx: &mut Context, links: &Links, slot: Slot, receipt: Receipt) {
+        let replica = &mut self.table[slot];
+        replica.raft.handle_persisted(receipt);
+        if replica.has_output() {
+            self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
+        }
+    }
+
+    /// Called when `node` is reachable again, so that a leader immediately sends its replicas the entries that they lack. This
+    /// runs for every group. Heartbeats need not be synced, because the call gives a replica no information about its peers'
+    /// progress.
+    pub(in crate::core) fn update_reachable(&mut self, cx: &mut Context, links: &Links, slot: Slot, node: NodeId) {
+        let replica = &mut self.table[slot];
+        for peer in replica.replicas_on(node) {
+            replica.raft.unlock(self.heartbeats.key).handle_reachable(peer);
+        }
+        if replica.raft.role() == Role::Leader {
+            replica.forget_witness(node);
+            self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
+        }
+    }
+
+    /// Called when `node` becomes unreachable, so messages to its replicas may be lost. The sessions with the node have already
+    /// ended, and their heartbeats were synced then.
+    pub(in crate::core) fn update_unreachable(&mut self, node: NodeId) {
+        for replica in self.table.iter_mut() {
+            for peer in replica.replicas_on(node) {
+                replica.raft.handle_unreachable(peer);
+            }
+        }
+    }
+
+    /// Polls a replica again in the next turn, because it has more work than one poll may do.
+    pub(in crate::core) fn poll_again(&mut self, cx: &mut Context, links: &Links, slot: Slot) {
+        self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
+    }
+
+    /// Updates the core's totals after a replica was polled, and schedules the replica's next deadline.
+    pub(in crate::core) fn end_poll(&mut self, cx: &Context, slot: Slot) {
+        self.table.count_log_bytes(slot);
+        self.table.count_waiting(slot);
+        self.table.schedule(slot);
+        let replica = &self.table[slot];
+        if replica.coalescing.follows && replica.raft.is_waiting() {
+            self.heartbeats.enlist(cx, &mut self.table, slot);
+        }
+    }
+
+    /// Stops a replica, fails all requests that wait for it, and releases it from coalescing. The callers that wait to read its
+    /// log are not failed here.
+    pub(in crate::core) fn stop(&mut self, cx: &mut Context, links: &Links, slot: Slot, life: Life, why: Unknown) {
+        let replica = &mut self.table[slot];
+        replica.life = life;
+        replica.give_up(why, &mut cx.outputs);
+        let (group, id, members) = (replica.raft.group(), replica.raft.replica(), replica.raft.configuration());
+        if why == Unknown::GroupRemoved {
+            let members = Arc::clone(members);
+            self.table.removed.remember(group, id, members);
+        }
+        self.table.count_waiting(slot);
+        self.heartbeats.revalidate(cx, &mut self.table, links, slot);
+        self.table.report_failure(cx, slot);
+    }
+
+    /// Pauses a replica while it moves to another core. Heartbeats are synced first, so that the replica keeps their
+    /// confirmations.
+    pub(in crate::core) fn pause(&mut self, cx: &mut Context, links: &Links, slot: Slot, step: MoveStep) {
+        self.heartbeats.sync_heartbeats(cx, &mut self.table, links, slot);
+        self.table[slot].life = Life::Moving(step);
+        self.heartbeats.revalidate(cx, &mut self.table, links, slot);
+    }
+}
+
+impl Deref for Replicas {
+    type Target = Groups;
+
+    #[inline]
+    fn deref(&self) -> &Groups {
+        &self.table
+    }
+}
+
+impl DerefMut for Replicas {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Groups {
+        &mut self.table
+    }
+}
+
+impl Synced<'_> {
+    #[inline]
+    pub(in crate::core) fn raft_mut(&mut self) -> &mut Raft {
+        self.replica.raft.unlock(self.key)
+    }
+
+    pub(in crate::core) fn raft_and_reads(&mut self) -> (&mut Raft, &mut Reads) {
+        (self.replica.raft.unlock(self.key), &mut self.replica.reads)
+    }
+}
+
+impl Deref for Synced<'_> {
+    type Target = Replica;
+
+    #[inline]
+    fn deref(&self) -> &Replica {
+        self.replica
+    }
+}
+
+impl DerefMut for Synced<'_> {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut Replica {
+        self.replica
+    }
+}
+
+impl Update {
+    pub(in crate::core) const fn slot(&self) -> Slot {
+        self.slot
+    }
+}

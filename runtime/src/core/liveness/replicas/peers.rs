@@ -1,0 +1,61 @@
+//! A leader's view of its peers, including the heartbeats that have not been applied to the leader yet.
+
+use super::Replicas;
+use crate::core::context::Context;
+use crate::core::ids::{CoreId, Slot};
+use crate::core::liveness::heartbeats::Session;
+use crate::core::transport::Links;
+use crate::group::PeerStatus;
+use crate::wire::Reluctance;
+use raftyard_raft::NodeId;
+
+impl Replicas {
+    /// The heartbeat sessions with other cores.
+    pub(in crate::core) fn sessions(&self) -> &[Session] {
+        &self.heartbeats.sessions
+    }
+
+    /// The session with one core of a node.
+    pub(in crate::core) fn session_with_core(&self, node: NodeId, core: CoreId) -> Option<&Session> {
+        self.heartbeats.find(node, core).map(|place| &self.heartbeats.sessions[place])
+    }
+
+    /// The session with the core of a node that hosts a group.
+    pub(in crate::core) fn session_for(&self, links: &Links, node: NodeId, slot: Slot) -> Option<&Session> {
+        self.heartbeats.session_with(&self.table, links, node, slot).map(|place| &self.heartbeats.sessions[place])
+    }
+
+    /// The status of a group's other members, as far as its leader knows it.
+    pub(in crate::core) fn peers_of(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<PeerStatus> {
+        let held = &self.table[slot];
+        let peers = held.raft.peers().map(|peer| {
+            // A new leader has received nothing yet from some members. It counts their silence from its election,
+            // because it does not know of contacts before that.
+            let since = if held.led.since.0 == 0 { cx.now } else { held.led.since };
+            // Coalesced heartbeats are applied to an idle replica lazily, so the session's last contact counts too.
+            let last_contact =
+                peer.acked.max(self.heartbeats.heard_by_heartbeats(&self.table, links, slot, peer.member));
+            let silent_for = cx.now.since(since.max(last_contact));
+            PeerStatus {
+                replica: peer.member.replica,
+                node: peer.member.node,
+                match_index: peer.matched,
+                down_for: (silent_for > cx.settings.election_timeout_max).then_some(silent_for),
+                reachable: links.reaches(peer.member.node, held.raft.group()),
+                pending: peer.needs_snapshot,
+            }
+        });
+        peers.collect()
+    }
+
+    /// The other members of a group that respond to its leader and need no snapshot, each with its core's reluctance to lead.
+    pub(in crate::core) fn live_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<(PeerStatus, Reluctance)> {
+        let live = self.peers_of(cx, links, slot).into_iter().filter_map(|peer| {
+            let session = self.session_for(links, peer.node, slot)?;
+            let is_heard = !session.lasts_for(cx.now, &cx.settings).is_zero();
+            let answers = is_heard && peer.is_healthy();
+            answers.then(|| (peer, session.reluctance(cx.now)))
+        });
+        live.collect()
+    }
+}

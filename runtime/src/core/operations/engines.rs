@@ -1,0 +1,34 @@
+//! Resumes and closes the engines of replicas.
+
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
+use crate::core::transport::Links;
+
+/// Lets an engine take new work again after it was quiesced for a move.
+pub(in crate::core) fn resume_engine(cx: &mut Context, replicas: &mut Replicas, links: &Links, slot: Slot) {
+    if replicas[slot].engine.as_mut().is_some_and(|engine| engine.resume()) {
+        replicas.poll_again(cx, links, slot);
+    }
+}
+
+/// Closes the engine of a replica, if it has one.
+fn close_engine(cx: &Context, replicas: &Groups, slot: Slot) {
+    if let Some(engine) = &replicas[slot].engine {
+        cx.jobs.close_engine(replicas[slot].raft.group(), engine.cell.clone());
+    }
+}
+
+/// Closes all engines, because the core stops.
+pub(in crate::core) fn close_engines(cx: &Context, replicas: &Groups) {
+    replicas.slots().for_each(|slot| close_engine(cx, replicas, slot));
+}
+
+/// Closes the engines that were opened after [`Self::close_engines`]. No job may be running, because the core would
+/// have to wait for its engine.
+pub(in crate::core) fn close_remaining_engines(cx: &Context, replicas: &Groups) {
+    let is_open = |&slot: &Slot| replicas[slot].engine.as_ref().is_some_and(|held| held.cell.open().is_some());
+    let open: Vec<Slot> = replicas.slots().filter(is_open).collect();
+    open.into_iter().for_each(|slot| close_engine(cx, replicas, slot));
+}

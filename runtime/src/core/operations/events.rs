@@ -1,0 +1,52 @@
+//! Reports changes of a group as events. The driver passes the events to subscribers.
+
+use super::removal::notify_former_members;
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::group::replica::Told;
+use crate::core::ids::Slot;
+use crate::core::transport::Links;
+use crate::event::Event;
+use raftyard_raft::LogIndex;
+use std::sync::Arc;
+
+/// Reports leader and membership changes that a group's state machine has learned of since `before`.
+#[inline]
+pub(in crate::core) fn report_news(cx: &mut Context, replicas: &Groups, links: &mut Links, slot: Slot, before: Told) {
+    if replicas[slot].notified_leader() != before.leader {
+        report_leader(cx, replicas, slot);
+    }
+    report_members(cx, replicas, links, slot, before.applied);
+}
+
+#[cold]
+fn report_leader(cx: &mut Context, replicas: &Groups, slot: Slot) {
+    let held = &replicas[slot];
+    let (leader, term) = held.notified_leader();
+    cx.report(Event::LeaderChanged { group: held.raft.group(), leader, term });
+}
+
+/// Reports the members of a group if they were applied after `before`.
+#[inline]
+pub(in crate::core) fn report_members(
+    cx: &mut Context,
+    replicas: &Groups,
+    links: &mut Links,
+    slot: Slot,
+    before: LogIndex,
+) {
+    if replicas[slot].raft.configuration_index() > before {
+        report_new_members(cx, replicas, links, slot, before);
+    }
+}
+
+#[cold]
+fn report_new_members(cx: &mut Context, replicas: &Groups, links: &mut Links, slot: Slot, before: LogIndex) {
+    let raft = &replicas[slot].raft;
+    let (configuration, index) = raft.committed_configuration();
+    if index > before && index <= replicas[slot].applied_index() && !configuration.is_joint() {
+        let (group, configuration) = (raft.group(), Arc::clone(configuration));
+        cx.report(Event::MembersChanged { group, configuration, index });
+        notify_former_members(replicas, links, slot, index);
+    }
+}

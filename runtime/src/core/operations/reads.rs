@@ -1,0 +1,49 @@
+//! Rejects follower reads that would otherwise wait for a snapshot.
+
+use super::removal::{notify_if_removed, send_for};
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::group::replica::Replica;
+use crate::core::ids::Slot;
+use crate::core::transport::Links;
+use crate::mail::ReadError;
+use raftyard_raft::{Body, Member, Message, Raft, ReplicaId};
+
+/// Whether this replica leads, and the peer cannot catch up without a snapshot.
+pub(in crate::core) fn needs_snapshot(raft: &Raft, peer: ReplicaId) -> bool {
+    raft.peers().any(|known| known.member.replica == peer && known.needs_snapshot)
+}
+
+/// Replies at once to a follower's read request if the follower could not serve the read, because it was removed or
+/// waits for a snapshot. Returns whether the request is settled.
+pub(in crate::core) fn reject_hopeless_read(
+    replicas: &Groups,
+    links: &mut Links,
+    slot: Slot,
+    from: Member,
+    id: u64,
+) -> bool {
+    let raft = &replicas[slot].raft;
+    if needs_snapshot(raft, from.replica) {
+        send_for(replicas, links, slot, from, raft.term(), Body::ReadAnswer { id, index: None });
+        return true;
+    }
+    notify_if_removed(replicas, links, slot, from);
+    false
+}
+
+/// Redirects the waiting reads to the leader when it announces a snapshot that the replica needs.
+pub(in crate::core) fn reject_reads_before_snapshot(
+    cx: &mut Context,
+    replicas: &mut Groups,
+    slot: Slot,
+    snapshot: &Message<'_>,
+) {
+    let Replica { raft, reads, .. } = &mut replicas[slot];
+    let Body::Snapshot { last, .. } = snapshot.body else { return };
+    if snapshot.term == raft.term() && last.index > raft.last().index {
+        let leader = raft.leader().map(|leader| leader.node);
+        reads.reject(ReadError::NotLeader { leader }, &mut cx.outputs);
+        replicas.count_waiting(slot);
+    }
+}

@@ -1,0 +1,45 @@
+//! Takes snapshots from state machines, and limits how many engines produce a snapshot at a time.
+
+use crate::core::context::Context;
+use crate::core::group::Groups;
+use crate::core::group::replica::Snapshot;
+use crate::core::ids::Slot;
+use crate::core::machine::MachineFailed;
+use raftyard_raft::{Base, Instant};
+
+/// Takes a snapshot of a group's state machine. See [`Replica::snapshot`](super::group::replica::Replica::snapshot). At most
+/// `snapshots_max` engines produce a snapshot at a time, because each snapshot may be a full copy of an engine's data.
+pub(super) fn snapshot_of(
+    cx: &Context,
+    replicas: &mut Groups,
+    slot: Slot,
+    base: Base,
+) -> Result<Snapshot, MachineFailed> {
+    let asked = replicas.snapshots.contains(&slot);
+    if replicas[slot].engine.is_some() && !asked && replicas.snapshots.len() >= cx.config.snapshots_max {
+        return Ok(Snapshot::Later { begins: false });
+    }
+    let snapshot = replicas[slot].snapshot(base)?;
+    match &snapshot {
+        Snapshot::Later { begins: true } => replicas.snapshots.push(slot),
+        Snapshot::Later { .. } | Snapshot::OnCore(..) => {}
+        Snapshot::None | Snapshot::OfEngine(..) => replicas.snapshots.retain(|of| *of != slot),
+    }
+    Ok(snapshot)
+}
+
+/// Drops engine snapshots that their requesters did not collect in time, and the snapshot requests of stopped replicas.
+pub(in crate::core) fn drop_forgotten_snapshots(cx: &Context, replicas: &mut Groups, now: Instant) {
+    let timeout = cx.config.snapshot_timeout;
+
+    for slot in std::mem::take(&mut replicas.snapshots) {
+        let held = &mut replicas[slot];
+        let (runs, group) = (held.runs(), held.raft.group());
+        let Some(engine) = &mut held.engine else { continue };
+        if runs && engine.keeps_snapshot(now, timeout) {
+            replicas.snapshots.push(slot);
+        } else if let Some(source) = engine.drop_snapshot() {
+            cx.jobs.discard(group, source);
+        }
+    }
+}
