@@ -6,9 +6,8 @@
 
 mod backup;
 mod config;
-mod creation;
-mod deadline;
-mod ending;
+mod cores;
+mod create_groups;
 pub mod errors;
 pub mod fs;
 mod group;
@@ -18,9 +17,10 @@ mod node;
 pub mod offline;
 mod options;
 mod pending;
-mod placement;
 mod preflight;
+mod propose_within;
 mod session_client;
+mod shutdown;
 mod startup;
 mod statuses;
 #[cfg(feature = "executor")]
@@ -34,8 +34,8 @@ pub use backup::{
     BackupError, BackupGroups, BackupGroupsError, Export, Import, export_checksum, export_state, exported_groups,
 };
 pub use config::{ConfigError, Durability, NodeConfig};
-pub use creation::{CreateGroups, CreateGroupsError};
-pub use deadline::ProposeWithin;
+pub use cores::default_core_of;
+pub use create_groups::{CreateGroups, CreateGroupsError};
 pub use group::{
     Campaign, ChangeMembership, ChangeMembershipIf, Compact, CreateGroup, Entries, FirstIndex, ForceMembership,
     GroupHandle, LastPosition, Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
@@ -44,8 +44,8 @@ pub use log_reader::CommittedEntries;
 pub use node::{Node, Shutdown};
 pub use options::NodeOptions;
 pub use pending::Pending;
-pub use placement::default_core_of;
 pub use preflight::PreflightError;
+pub use propose_within::ProposeWithin;
 pub use session_client::{SessionClient, SessionPropose, SessionProposeError};
 pub use startup::OpenError;
 pub use statuses::Statuses;

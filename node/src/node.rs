@@ -1,12 +1,12 @@
 //! A running node: the calls that manage its groups, and its shutdown.
 
 use crate::config::NodeConfig;
-use crate::creation::CreateGroups;
-use crate::ending::{self, Ending};
+use crate::create_groups::CreateGroups;
 use crate::group::{self, CreateGroup, GroupHandle, MoveGroup, RemoveGroup};
 use crate::options::NodeOptions;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
+use crate::shutdown::{self, Ending};
 use crate::startup::{self, OpenError, Started};
 use crate::statuses::Statuses;
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
@@ -544,10 +544,10 @@ impl Drop for Node {
             })
         };
         let ending = self.begin_to_end();
-        if !ending::must_not_block() {
+        if !shutdown::must_not_block() {
             log(ending.wait());
         } else if let Some(thread) = ending.in_background(log) {
-            ending::add_dropped(thread);
+            shutdown::add_dropped(thread);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The pending reply to a request that was sent to a core. It is a future for any executor, and a thread can also block
 //! on it.
 
-use crate::ending::note_awaits;
+use crate::shutdown::note_awaits;
 use oneshot::RecvTimeoutError;
 use raftyard_runtime::mail::{Mail, Overload, Reply};
 use raftyard_runtime::mailbox::{Mailbox, SendError};

@@ -1,7 +1,7 @@
 //! A client that proposes the commands of a session and retries them safely.
 
-use crate::ending::note_awaits;
 use crate::pending::block_on_polled;
+use crate::shutdown::note_awaits;
 use crate::{
     Applied, Bytes, GroupHandle, NodeConfig, NodeId, NotProposed, ProposeError, Session, SessionError, Unknown,
 };

@@ -1,9 +1,9 @@
 //! The startup of a node: it checks the host and the data directory, and then opens and starts the cores.
 
 use crate::config::{ConfigError, NodeConfig};
-use crate::ending;
 use crate::options::NodeOptions;
 use crate::preflight::{self, DataDirLock, PreflightError};
+use crate::shutdown;
 use crate::wal_dirs::WalDirs;
 use raftyard_raft::NodeId;
 use raftyard_runtime::core::port::CoreId;
@@ -109,7 +109,7 @@ pub(crate) fn start(
     config.validate()?;
     options.validate()?;
     options.check_tls(config)?;
-    ending::wait_for_dropped();
+    shutdown::wait_for_dropped();
     // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores
     // is the setting that the user must change.
     let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
@@ -141,7 +141,7 @@ pub(crate) fn start(
     let lost = match open_cores(&mut starting, config, logs, &start, cpus.as_deref(), options, machines) {
         Ok(lost) => lost,
         Err(error) => {
-            ending::abandon(starting, lock);
+            shutdown::abandon(starting, lock);
             return Err(error);
         }
     };

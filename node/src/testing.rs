@@ -82,7 +82,7 @@ impl TestCluster {
     /// ```
     pub fn open(&self, node: NodeId, machines: impl StateMachineFactory + 'static) -> Node {
         assert!((1..=self.nodes).contains(&node.0), "the cluster has nodes 1 to {}", self.nodes);
-        crate::ending::wait_for_dropped();
+        crate::shutdown::wait_for_dropped();
         let defaults = CoreConfig::default();
         let mut raft = defaults.raft.clone();
         (raft.election_timeout_min, raft.election_timeout_max) =

@@ -1,9 +1,9 @@
 //! Exports a running group to a file, and creates new groups from such files.
 
+mod directory;
 mod file;
-mod many;
 
-pub use many::{BackupGroups, BackupGroupsError, exported_groups};
+pub use directory::{BackupGroups, BackupGroupsError, exported_groups};
 
 use crate::pending::{Pending, Unheard, ask};
 use crate::{
