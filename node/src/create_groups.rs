@@ -1,6 +1,7 @@
 //! The creation of many groups with a single call.
 
-use crate::pending::{Pending, ask};
+use crate::delivery::ask;
+use crate::pending::Pending;
 use raftyard_raft::GroupId;
 use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::mail::{CreateGroupError, Mail, NotCreated};

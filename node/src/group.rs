@@ -1,76 +1,24 @@
 //! The handle of a group.
 
+use crate::delivery::ask;
 use crate::log_reader::CommittedEntries;
-use crate::pending::{Pending, Unheard, ask};
-use bytes::Bytes;
-use raftyard_raft::{GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId};
-use raftyard_runtime::apply::ApplyStatus;
-use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::cores::Cores;
-use raftyard_runtime::group::{GroupConfig, GroupStatus, Joining, LogEntry};
-use raftyard_runtime::identity::HistoryPin;
-use raftyard_runtime::mail::{
-    Applied, CampaignError, ChangeError, ChangeIfError, Changed, CompactError, CreateGroupError, EntriesError,
-    ForceError, GroupLocation, Mail, MoveError, NotChanged, NotProposed, Overload, ProposeError, ReadAnswer, ReadError,
-    ReadMode, RemoveError, RestartError, TransferError, Unavailable, Unknown,
+use crate::pending::Pending;
+use crate::requests::{
+    Campaign, ChangeMembership, ChangeMembershipIf, Compact, Entries, FirstIndex, ForceMembership, LastPosition,
+    Locate, Propose, Read, Restart, Status, Transfer,
 };
-use raftyard_runtime::mailbox::Mailbox;
+use bytes::Bytes;
+use raftyard_raft::{GroupId, LogIndex, Member, MemberChange, NodeId};
+use raftyard_runtime::apply::ApplyStatus;
+use raftyard_runtime::cores::Cores;
+use raftyard_runtime::identity::HistoryPin;
+use raftyard_runtime::mail::{Mail, ReadMode, Unavailable};
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Pause between two queries for the leader. Much shorter than an election.
 const LOOK_AGAIN: Duration = Duration::from_millis(5);
-
-/// The result of [`GroupHandle::propose`].
-pub type Propose = Pending<Result<Applied, ProposeError>>;
-
-/// The result of [`GroupHandle::entries`].
-pub type Entries = Pending<Result<Vec<LogEntry>, EntriesError>>;
-
-/// The result of [`GroupHandle::first_index`].
-pub type FirstIndex = Pending<Result<LogIndex, Unavailable>>;
-/// The result of [`GroupHandle::last_position`].
-pub type LastPosition = Pending<Result<LogPosition, Unavailable>>;
-
-/// The result of [`GroupHandle::read`] and [`GroupHandle::read_stale`].
-pub type Read = Pending<Result<ReadAnswer, ReadError>>;
-
-/// The result of [`GroupHandle::transfer_leadership`].
-pub type Transfer = Pending<Result<(), TransferError>>;
-
-/// The result of [`GroupHandle::change_membership`].
-pub type ChangeMembership = Pending<Result<Changed, ChangeError>>;
-
-/// The result of [`GroupHandle::change_membership_if`].
-pub type ChangeMembershipIf = Pending<Result<Changed, ChangeIfError>>;
-
-/// The result of [`GroupHandle::campaign`].
-pub type Campaign = Pending<Result<(), CampaignError>>;
-
-/// The result of [`GroupHandle::force_membership`].
-pub type ForceMembership = Pending<Result<Changed, ForceError>>;
-
-/// The result of [`GroupHandle::compact`].
-pub type Compact = Pending<Result<(), CompactError>>;
-
-/// The result of [`GroupHandle::restart`].
-pub type Restart = Pending<Result<(), RestartError>>;
-
-/// The result of [`GroupHandle::status`].
-pub type Status = Pending<Result<GroupStatus, Unavailable>>;
-
-/// The result of [`GroupHandle::locate`].
-pub type Locate = Pending<Result<GroupLocation, Unavailable>>;
-
-/// The result of [`Node::remove_group`](crate::Node::remove_group).
-pub type RemoveGroup = Pending<Result<(), RemoveError>>;
-
-/// The result of [`Node::move_group`](crate::Node::move_group).
-pub type MoveGroup = Pending<Result<(), MoveError>>;
-
-/// The result of [`Node::create_group`](crate::Node::create_group) and [`Node::join_group`](crate::Node::join_group).
-pub type CreateGroup = Pending<Result<(), CreateGroupError>>;
 
 /// A handle to this node's replica of a group. Get one from [`Node::group`](crate::Node::group).
 ///
@@ -118,13 +66,13 @@ impl GroupHandle {
     /// proposal. The result resolves when this node has applied the command. By then, the command is durable on a
     /// majority.
     ///
-    /// Only the leader accepts proposals. Any other node returns [`NotProposed::NotLeader`], which names the leader if
+    /// Only the leader accepts proposals. Any other node returns [`NotProposed::NotLeader`](crate::NotProposed::NotLeader), which names the leader if
     /// it is known.
     ///
     /// # Errors
-    /// - [`ProposeError::NotProposed`] means that this proposal will never be applied, so you can safely propose the
+    /// - [`ProposeError::NotProposed`](crate::ProposeError::NotProposed) means that this proposal will never be applied, so you can safely propose the
     ///   command again.
-    /// - [`ProposeError::Unknown`] means that the command may have been applied, or may be applied later. Proposing it
+    /// - [`ProposeError::Unknown`](crate::ProposeError::Unknown) means that the command may have been applied, or may be applied later. Proposing it
     ///   again can apply it twice. Use a [`SessionClient`](crate::SessionClient) to retry safely.
     ///
     /// # Examples
@@ -227,8 +175,8 @@ impl GroupHandle {
     ///
     /// # Errors
     /// The read fails if the replica may be too stale and cannot get a confirmation. It fails with
-    /// [`ReadError::NotLeader`] if no leader is known. If the leader does not reply, the read fails with
-    /// [`ReadError::LeaderChanged`], or with [`ReadError::TimedOut`] after `proposal_timeout`.
+    /// [`ReadError::NotLeader`](crate::ReadError::NotLeader) if no leader is known. If the leader does not reply, the read fails with
+    /// [`ReadError::LeaderChanged`](crate::ReadError::LeaderChanged), or with [`ReadError::TimedOut`](crate::ReadError::TimedOut) after `proposal_timeout`.
     ///
     /// # Examples
     ///
@@ -296,10 +244,10 @@ impl GroupHandle {
     ///
     /// You can call this on any member, because all members have the same entries at the same indexes. A reader does
     /// not delay log compaction. If the reader's next entry has already been compacted, the reader gets
-    /// [`EntriesError::Compacted`]. It must then resynchronise from a snapshot or from a query of the state machine.
+    /// [`EntriesError::Compacted`](crate::EntriesError::Compacted). It must then resynchronise from a snapshot or from a query of the state machine.
     ///
     /// Restoring a group from a backup starts a new log, so positions from before the restore become invalid. A reader
-    /// that was already returning entries before the restore fails with [`EntriesError::Compacted`]. A new reader gets
+    /// that was already returning entries before the restore fails with [`EntriesError::Compacted`](crate::EntriesError::Compacted). A new reader gets
     /// the same error if `first` is beyond the next entry to be committed. However, once the new log has grown past a
     /// position that you stored before the restore, Raftyard cannot detect that the position is invalid. You must
     /// therefore **discard stored positions when you restore a group**.
@@ -401,7 +349,7 @@ impl GroupHandle {
     /// This is a compare-and-swap. Use it when your change is correct only for the membership that you last read. The
     /// leader checks the index and proposes the change in one atomic step.
     ///
-    /// Take `expected` from [`GroupStatus::configuration_index`], [`Changed::index`] or
+    /// Take `expected` from [`GroupStatus::configuration_index`](crate::GroupStatus::configuration_index), [`Changed::index`](crate::Changed::index) or
     /// [`StateMachine::apply_membership`](crate::StateMachine::apply_membership). The initial configuration has index
     /// zero. If you take the index from a status, first check that `commit_index` is at least `configuration_index`.
     /// Otherwise the configuration is uncommitted, and a different leader could write another configuration at the same
@@ -489,7 +437,7 @@ impl GroupHandle {
     }
 
     /// Restarts this node's replica after its state machine has panicked or returned an error
-    /// ([`GroupStatus::failure`]).
+    /// ([`GroupStatus::failure`](crate::GroupStatus::failure)).
     ///
     /// The old state machine is dropped and a new state machine is opened. The replica reads its local log and replays
     /// the commands that the new state machine lacks. It then receives newer commands from the leader. The result
@@ -502,7 +450,7 @@ impl GroupHandle {
     ///
     /// A voter discards its log only if the other members can elect or keep a leader without its vote. It therefore
     /// first waits for evidence that they can. The voter waits for up to six times `election_timeout_max`. Without such
-    /// evidence, the voter keeps its log and the call fails with [`RestartError::NotOpened`]. `GroupStatus::failure`
+    /// evidence, the voter keeps its log and the call fails with [`RestartError::NotOpened`](crate::RestartError::NotOpened). `GroupStatus::failure`
     /// then explains how to recover.
     pub fn restart(&self) -> Restart {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Restart { group: self.group, reply })
@@ -543,150 +491,5 @@ impl GroupHandle {
     /// ```
     pub fn status(&self) -> Status {
         ask(self.cores.mailbox_of(self.group), |reply| Mail::Status { group: self.group, reply })
-    }
-}
-
-/// Sends a request to create a group to the group's core.
-pub(crate) fn create(mailbox: &Mailbox, config: GroupConfig) -> CreateGroup {
-    ask(mailbox, |reply| Mail::CreateGroup { config, reply })
-}
-
-/// Sends a request to remove a group to the group's core.
-pub(crate) fn remove(mailbox: &Mailbox, group: GroupId, anyway: bool) -> RemoveGroup {
-    ask(mailbox, |reply| Mail::RemoveGroup { group, anyway, reply })
-}
-
-/// Sends a request to move a group to the group's current core.
-pub(crate) fn move_to(mailbox: &Mailbox, group: GroupId, to: CoreId) -> MoveGroup {
-    ask(mailbox, |reply| Mail::MoveGroup { group, to, reply })
-}
-
-/// Sends a request to join an existing group to the group's core.
-pub(crate) fn join(mailbox: &Mailbox, joining: Joining) -> CreateGroup {
-    ask(mailbox, |reply| Mail::JoinGroup { joining, reply })
-}
-
-impl Unheard for ProposeError {
-    const CLOSED: ProposeError = ProposeError::NotProposed(NotProposed::ShuttingDown);
-    const LOST: ProposeError = ProposeError::Unknown(Unknown::Stopped);
-
-    fn full(overload: Overload) -> ProposeError {
-        ProposeError::NotProposed(NotProposed::Overloaded(overload))
-    }
-}
-
-impl Unheard for Unavailable {
-    const CLOSED: Unavailable = Unavailable::Stopped;
-    const LOST: Unavailable = Unavailable::Stopped;
-
-    fn full(overload: Overload) -> Unavailable {
-        Unavailable::Overloaded(overload)
-    }
-}
-
-impl Unheard for EntriesError {
-    const CLOSED: EntriesError = EntriesError::Unavailable(Unavailable::CLOSED);
-    const LOST: EntriesError = EntriesError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> EntriesError {
-        EntriesError::Unavailable(Unavailable::full(overload))
-    }
-}
-
-impl Unheard for ReadError {
-    const CLOSED: ReadError = ReadError::Unavailable(Unavailable::CLOSED);
-    const LOST: ReadError = ReadError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> ReadError {
-        ReadError::Unavailable(Unavailable::full(overload))
-    }
-}
-
-impl Unheard for ChangeError {
-    const CLOSED: ChangeError = ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::ShuttingDown));
-    const LOST: ChangeError = ChangeError::Unknown(Unknown::Stopped);
-
-    fn full(overload: Overload) -> ChangeError {
-        ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::Overloaded(overload)))
-    }
-}
-
-impl Unheard for ChangeIfError {
-    const CLOSED: ChangeIfError = ChangeIfError::Change(ChangeError::CLOSED);
-    const LOST: ChangeIfError = ChangeIfError::Change(ChangeError::LOST);
-
-    fn full(overload: Overload) -> ChangeIfError {
-        ChangeIfError::Change(ChangeError::full(overload))
-    }
-}
-
-impl Unheard for ForceError {
-    const CLOSED: ForceError = ForceError::Unavailable(Unavailable::CLOSED);
-    const LOST: ForceError = ForceError::Unknown(Unknown::Stopped);
-
-    fn full(overload: Overload) -> ForceError {
-        ForceError::Unavailable(Unavailable::full(overload))
-    }
-}
-
-impl Unheard for TransferError {
-    const CLOSED: TransferError = TransferError::Unavailable(Unavailable::CLOSED);
-    const LOST: TransferError = TransferError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> TransferError {
-        TransferError::Unavailable(Unavailable::full(overload))
-    }
-}
-
-impl Unheard for CampaignError {
-    const CLOSED: CampaignError = CampaignError::Unavailable(Unavailable::CLOSED);
-    const LOST: CampaignError = CampaignError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> CampaignError {
-        CampaignError::Unavailable(Unavailable::full(overload))
-    }
-}
-
-impl Unheard for CompactError {
-    const CLOSED: CompactError = CompactError::Unavailable(Unavailable::CLOSED);
-    const LOST: CompactError = CompactError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> CompactError {
-        CompactError::Unavailable(Unavailable::full(overload))
-    }
-}
-
-impl Unheard for RestartError {
-    const CLOSED: RestartError = RestartError::Unavailable(Unavailable::CLOSED);
-    const LOST: RestartError = RestartError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> RestartError {
-        RestartError::Unavailable(Unavailable::full(overload))
-    }
-}
-
-impl Unheard for MoveError {
-    fn full(overload: Overload) -> MoveError {
-        MoveError::Unavailable(Unavailable::full(overload))
-    }
-    const CLOSED: MoveError = MoveError::Unavailable(Unavailable::CLOSED);
-    const LOST: MoveError = MoveError::Unavailable(Unavailable::LOST);
-}
-
-impl Unheard for RemoveError {
-    const CLOSED: RemoveError = RemoveError::Unavailable(Unavailable::CLOSED);
-    const LOST: RemoveError = RemoveError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> RemoveError {
-        RemoveError::Unavailable(Unavailable::full(overload))
-    }
-}
-
-impl Unheard for CreateGroupError {
-    const CLOSED: CreateGroupError = CreateGroupError::Stopped;
-    const LOST: CreateGroupError = CreateGroupError::Stopped;
-
-    fn full(_: Overload) -> CreateGroupError {
-        CreateGroupError::Overloaded
     }
 }

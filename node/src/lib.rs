@@ -8,6 +8,7 @@ mod backup;
 mod config;
 mod cores;
 mod create_groups;
+mod delivery;
 pub mod errors;
 pub mod fs;
 mod group;
@@ -19,6 +20,7 @@ mod options;
 mod pending;
 mod preflight;
 mod propose_within;
+mod requests;
 mod session_client;
 mod shutdown;
 mod startup;
@@ -36,16 +38,17 @@ pub use backup::{
 pub use config::{ConfigError, Durability, NodeConfig};
 pub use cores::default_core_of;
 pub use create_groups::{CreateGroups, CreateGroupsError};
-pub use group::{
-    Campaign, ChangeMembership, ChangeMembershipIf, Compact, CreateGroup, Entries, FirstIndex, ForceMembership,
-    GroupHandle, LastPosition, Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
-};
+pub use group::GroupHandle;
 pub use log_reader::CommittedEntries;
 pub use node::{Node, Shutdown};
 pub use options::NodeOptions;
 pub use pending::Pending;
 pub use preflight::PreflightError;
 pub use propose_within::ProposeWithin;
+pub use requests::{
+    Campaign, ChangeMembership, ChangeMembershipIf, Compact, CreateGroup, Entries, FirstIndex, ForceMembership,
+    LastPosition, Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
+};
 pub use session_client::{SessionClient, SessionPropose, SessionProposeError};
 pub use startup::OpenError;
 pub use statuses::Statuses;

@@ -1,6 +1,7 @@
 //! A stream of a group's committed entries, for change data capture.
 
-use crate::group::{Entries, GroupHandle};
+use crate::group::GroupHandle;
+use crate::requests::Entries;
 use raftyard_raft::LogIndex;
 use raftyard_runtime::group::LogEntry;
 use raftyard_runtime::identity::HistoryPin;

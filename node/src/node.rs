@@ -2,10 +2,12 @@
 
 use crate::config::NodeConfig;
 use crate::create_groups::CreateGroups;
-use crate::group::{self, CreateGroup, GroupHandle, MoveGroup, RemoveGroup};
+use crate::delivery::ask;
+use crate::group::GroupHandle;
 use crate::options::NodeOptions;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
+use crate::requests::{CreateGroup, MoveGroup, RemoveGroup};
 use crate::shutdown::{self, Ending};
 use crate::startup::{self, OpenError, Started};
 use crate::statuses::Statuses;
@@ -192,7 +194,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn create_group(&self, config: GroupConfig) -> CreateGroup {
-        group::create(self.all.mailbox_of(config.group), config)
+        ask(self.all.mailbox_of(config.group), |reply| Mail::CreateGroup { config, reply })
     }
 
     /// Creates this node's replicas of many groups. The result resolves when every group has been created or rejected.
@@ -239,7 +241,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn join_group(&self, group: GroupId, replica: ReplicaId) -> CreateGroup {
-        group::join(self.all.mailbox_of(group), Joining { group, replica })
+        ask(self.all.mailbox_of(group), |reply| Mail::JoinGroup { joining: Joining { group, replica }, reply })
     }
 
     /// Permanently removes this node's replica of a group. The result resolves when the removal is durable.
@@ -274,7 +276,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn remove_group(&self, group: GroupId) -> RemoveGroup {
-        group::remove(self.all.mailbox_of(group), group, false)
+        ask(self.all.mailbox_of(group), |reply| Mail::RemoveGroup { group, anyway: false, reply })
     }
 
     /// Removes this node's replica like [`remove_group`](Node::remove_group), even if it is still a member.
@@ -283,7 +285,7 @@ impl Node {
     /// all its nodes. Also use it after you have called [`force_membership`](GroupHandle::force_membership) on another
     /// node.
     pub fn remove_group_anyway(&self, group: GroupId) -> RemoveGroup {
-        group::remove(self.all.mailbox_of(group), group, true)
+        ask(self.all.mailbox_of(group), |reply| Mail::RemoveGroup { group, anyway: true, reply })
     }
 
     /// Returns the core that hosts a group on this node. If this node has no replica of the group, returns the core
@@ -320,7 +322,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn move_group(&self, group: GroupId, core: CoreId) -> MoveGroup {
-        group::move_to(self.all.mailbox_of(group), group, core)
+        ask(self.all.mailbox_of(group), |reply| Mail::MoveGroup { group, to: core, reply })
     }
 
     /// Returns a handle to a group. This does not check that the group exists on this node. If the group does not exist

@@ -3,8 +3,6 @@
 
 use crate::shutdown::note_awaits;
 use oneshot::RecvTimeoutError;
-use raftyard_runtime::mail::{Mail, Overload, Reply};
-use raftyard_runtime::mailbox::{Mailbox, SendError};
 use std::fmt;
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -32,35 +30,6 @@ enum State<T> {
     Sent(oneshot::Receiver<T>),
     Polled(oneshot::AsyncReceiver<T>),
     Done,
-}
-
-/// The values with which a request's error type reports that the core did not accept the request or did not reply.
-pub(crate) trait Unheard: Sized {
-    /// The core had stopped before the request was sent.
-    const CLOSED: Self;
-    /// The core accepted the request, but stopped without replying.
-    const LOST: Self;
-
-    /// The mailbox is full.
-    fn full(overload: Overload) -> Self;
-}
-
-/// Sends a request. A delivery failure is reported through the request's own error type.
-pub(crate) fn ask<T, E: Unheard>(
-    mailbox: &Mailbox,
-    mail: impl FnOnce(Reply<Result<T, E>>) -> Mail,
-) -> Pending<Result<T, E>> {
-    if let Some(overload) = mailbox.refuses() {
-        // Checking first makes rejections cheap for the senders during a flood, and free for the core.
-        return Pending { state: State::Refused(Err(E::full(overload))), lost: || Err(E::LOST) };
-    }
-    let (reply, answer) = oneshot::channel();
-    let state = match mailbox.send(mail(reply)) {
-        Ok(()) => State::Sent(answer),
-        Err(SendError::Full(_, overload)) => State::Refused(Err(E::full(overload))),
-        Err(SendError::Closed(_)) => State::Refused(Err(E::CLOSED)),
-    };
-    Pending { state, lost: || Err(E::LOST) }
 }
 
 impl<T> Pending<T> {

@@ -1,6 +1,7 @@
 //! Combines the replies from all cores of a node.
 
-use crate::pending::{Pending, ask};
+use crate::delivery::ask;
+use crate::pending::Pending;
 use crate::{CoreId, GroupId};
 use raftyard_runtime::cores::{Cores, MovedGroups};
 use raftyard_runtime::group::GroupStatus;

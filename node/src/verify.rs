@@ -1,7 +1,8 @@
 //! The consistency check of a group.
 
-use crate::pending::{Pending, Unheard, ask};
-use crate::{ConsistencyReport, GroupHandle, Overload, Unavailable, VerifyError};
+use crate::delivery::ask;
+use crate::pending::Pending;
+use crate::{ConsistencyReport, GroupHandle, VerifyError};
 use raftyard_runtime::mail::Mail;
 use std::time::Duration;
 
@@ -56,14 +57,5 @@ impl GroupHandle {
     pub fn verify(&self, timeout: Duration) -> Verify {
         let group = self.id();
         ask(self.cores().mailbox_of(group), |reply| Mail::Verify { group, timeout, reply })
-    }
-}
-
-impl Unheard for VerifyError {
-    const CLOSED: VerifyError = VerifyError::Unavailable(Unavailable::CLOSED);
-    const LOST: VerifyError = VerifyError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> VerifyError {
-        VerifyError::Unavailable(Unavailable::full(overload))
     }
 }

@@ -5,7 +5,8 @@ mod file;
 
 pub use directory::{BackupGroups, BackupGroupsError, exported_groups};
 
-use crate::pending::{Pending, Unheard, ask};
+use crate::delivery::ask;
+use crate::pending::Pending;
 use crate::{
     Base, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupId, LogIndex, LogPosition, Node, NodeId,
     RestoreError, SnapshotSource, Term,
@@ -14,7 +15,7 @@ use file::Pieces;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::identity::GroupIdentity;
-use raftyard_runtime::mail::{Exported, ImportStep, Mail, Overload, Reply, SnapshotError, Unavailable};
+use raftyard_runtime::mail::{Exported, ImportStep, Mail, Reply, SnapshotError, Unavailable};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,15 +59,6 @@ pub enum BackupError {
     /// The replica could not provide the snapshot, or could not install it.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-}
-
-impl Unheard for SnapshotError {
-    const CLOSED: SnapshotError = SnapshotError::Unavailable(Unavailable::CLOSED);
-    const LOST: SnapshotError = SnapshotError::Unavailable(Unavailable::LOST);
-
-    fn full(overload: Overload) -> SnapshotError {
-        SnapshotError::Unavailable(Unavailable::full(overload))
-    }
 }
 
 impl GroupHandle {

@@ -1,0 +1,119 @@
+//! Sends a request to a core's mailbox, and reports a failed delivery through the request's own error type.
+
+use crate::pending::Pending;
+use raftyard_runtime::consistency::VerifyError;
+use raftyard_runtime::mail::{
+    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, Mail,
+    MoveError, NotChanged, NotProposed, Overload, ProposeError, ReadError, RemoveError, Reply, RestartError,
+    SnapshotError, TransferError, Unavailable, Unknown,
+};
+use raftyard_runtime::mailbox::{Mailbox, SendError};
+
+/// Sends a request, and returns its pending result.
+pub(crate) fn ask<T, E: Unheard>(
+    mailbox: &Mailbox,
+    request: impl FnOnce(Reply<Result<T, E>>) -> Mail,
+) -> Pending<Result<T, E>> {
+    if let Some(overload) = mailbox.refuses() {
+        // Checking first makes rejections cheap for the senders during a flood, and free for the core.
+        return Pending::ready(Err(E::full(overload)));
+    }
+    let (reply, receiver) = oneshot::channel();
+    match mailbox.send(request(reply)) {
+        Ok(()) => Pending::sent(receiver, || Err(E::LOST)),
+        Err(SendError::Full(_, overload)) => Pending::ready(Err(E::full(overload))),
+        Err(SendError::Closed(_)) => Pending::ready(Err(E::CLOSED)),
+    }
+}
+
+/// The values with which a request's error type reports that the core did not accept the request or did not reply.
+pub(crate) trait Unheard: Sized {
+    /// The core had stopped before the request was sent.
+    const CLOSED: Self;
+    /// The core accepted the request, but stopped without replying.
+    const LOST: Self;
+
+    /// The mailbox is full.
+    fn full(overload: Overload) -> Self;
+}
+
+impl Unheard for ProposeError {
+    const CLOSED: ProposeError = ProposeError::NotProposed(NotProposed::ShuttingDown);
+    const LOST: ProposeError = ProposeError::Unknown(Unknown::Stopped);
+
+    fn full(overload: Overload) -> ProposeError {
+        ProposeError::NotProposed(NotProposed::Overloaded(overload))
+    }
+}
+
+impl Unheard for Unavailable {
+    const CLOSED: Unavailable = Unavailable::Stopped;
+    const LOST: Unavailable = Unavailable::Stopped;
+
+    fn full(overload: Overload) -> Unavailable {
+        Unavailable::Overloaded(overload)
+    }
+}
+
+impl Unheard for ChangeError {
+    const CLOSED: ChangeError = ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::ShuttingDown));
+    const LOST: ChangeError = ChangeError::Unknown(Unknown::Stopped);
+
+    fn full(overload: Overload) -> ChangeError {
+        ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::Overloaded(overload)))
+    }
+}
+
+impl Unheard for ChangeIfError {
+    const CLOSED: ChangeIfError = ChangeIfError::Change(ChangeError::CLOSED);
+    const LOST: ChangeIfError = ChangeIfError::Change(ChangeError::LOST);
+
+    fn full(overload: Overload) -> ChangeIfError {
+        ChangeIfError::Change(ChangeError::full(overload))
+    }
+}
+
+impl Unheard for ForceError {
+    const CLOSED: ForceError = ForceError::Unavailable(Unavailable::CLOSED);
+    const LOST: ForceError = ForceError::Unknown(Unknown::Stopped);
+
+    fn full(overload: Overload) -> ForceError {
+        ForceError::Unavailable(Unavailable::full(overload))
+    }
+}
+
+impl Unheard for CreateGroupError {
+    const CLOSED: CreateGroupError = CreateGroupError::Stopped;
+    const LOST: CreateGroupError = CreateGroupError::Stopped;
+
+    fn full(_: Overload) -> CreateGroupError {
+        CreateGroupError::Overloaded
+    }
+}
+
+/// Implements [`Unheard`] for errors that report every failed delivery through their `Unavailable` variant.
+macro_rules! report_as_unavailable {
+    ($($error:ident),* $(,)?) => {$(
+        impl Unheard for $error {
+            const CLOSED: $error = $error::Unavailable(Unavailable::CLOSED);
+            const LOST: $error = $error::Unavailable(Unavailable::LOST);
+
+            fn full(overload: Overload) -> $error {
+                $error::Unavailable(Unavailable::full(overload))
+            }
+        }
+    )*};
+}
+
+report_as_unavailable!(
+    CampaignError,
+    CompactError,
+    EntriesError,
+    MoveError,
+    ReadError,
+    RemoveError,
+    RestartError,
+    SnapshotError,
+    TransferError,
+    VerifyError
+);

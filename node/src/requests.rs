@@ -1,0 +1,59 @@
+//! The results of the requests to a node or a group.
+
+use crate::pending::Pending;
+use crate::{
+    Applied, CampaignError, ChangeError, ChangeIfError, Changed, CompactError, CreateGroupError, EntriesError,
+    ForceError, GroupLocation, GroupStatus, LogEntry, LogIndex, LogPosition, MoveError, ProposeError, ReadAnswer,
+    ReadError, RemoveError, RestartError, TransferError, Unavailable,
+};
+
+/// The result of [`GroupHandle::propose`](crate::GroupHandle::propose).
+pub type Propose = Pending<Result<Applied, ProposeError>>;
+
+/// The result of [`GroupHandle::entries`](crate::GroupHandle::entries).
+pub type Entries = Pending<Result<Vec<LogEntry>, EntriesError>>;
+
+/// The result of [`GroupHandle::first_index`](crate::GroupHandle::first_index).
+pub type FirstIndex = Pending<Result<LogIndex, Unavailable>>;
+
+/// The result of [`GroupHandle::last_position`](crate::GroupHandle::last_position).
+pub type LastPosition = Pending<Result<LogPosition, Unavailable>>;
+
+/// The result of [`GroupHandle::read`](crate::GroupHandle::read) and [`GroupHandle::read_stale`](crate::GroupHandle::read_stale).
+pub type Read = Pending<Result<ReadAnswer, ReadError>>;
+
+/// The result of [`GroupHandle::transfer_leadership`](crate::GroupHandle::transfer_leadership).
+pub type Transfer = Pending<Result<(), TransferError>>;
+
+/// The result of [`GroupHandle::change_membership`](crate::GroupHandle::change_membership).
+pub type ChangeMembership = Pending<Result<Changed, ChangeError>>;
+
+/// The result of [`GroupHandle::change_membership_if`](crate::GroupHandle::change_membership_if).
+pub type ChangeMembershipIf = Pending<Result<Changed, ChangeIfError>>;
+
+/// The result of [`GroupHandle::campaign`](crate::GroupHandle::campaign).
+pub type Campaign = Pending<Result<(), CampaignError>>;
+
+/// The result of [`GroupHandle::force_membership`](crate::GroupHandle::force_membership).
+pub type ForceMembership = Pending<Result<Changed, ForceError>>;
+
+/// The result of [`GroupHandle::compact`](crate::GroupHandle::compact).
+pub type Compact = Pending<Result<(), CompactError>>;
+
+/// The result of [`GroupHandle::restart`](crate::GroupHandle::restart).
+pub type Restart = Pending<Result<(), RestartError>>;
+
+/// The result of [`GroupHandle::status`](crate::GroupHandle::status).
+pub type Status = Pending<Result<GroupStatus, Unavailable>>;
+
+/// The result of [`GroupHandle::locate`](crate::GroupHandle::locate).
+pub type Locate = Pending<Result<GroupLocation, Unavailable>>;
+
+/// The result of [`Node::remove_group`](crate::Node::remove_group).
+pub type RemoveGroup = Pending<Result<(), RemoveError>>;
+
+/// The result of [`Node::move_group`](crate::Node::move_group).
+pub type MoveGroup = Pending<Result<(), MoveError>>;
+
+/// The result of [`Node::create_group`](crate::Node::create_group) and [`Node::join_group`](crate::Node::join_group).
+pub type CreateGroup = Pending<Result<(), CreateGroupError>>;
