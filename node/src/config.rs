@@ -348,8 +348,8 @@ impl NodeConfig {
             ("proposals_max", self.proposals_max, Self::PROPOSALS_MAX),
             ("reads_max", self.reads_max, Self::READS_MAX),
             ("snapshots_max", self.snapshots_max, Self::SNAPSHOTS_MAX),
-            ("retain_bytes", clamped(self.retain_bytes), clamped(Self::RETAIN_MAX)),
-            ("retain_entries", clamped(self.retain_entries), clamped(Self::RETAIN_MAX)),
+            ("retain_bytes", saturating_usize(self.retain_bytes), saturating_usize(Self::RETAIN_MAX)),
+            ("retain_entries", saturating_usize(self.retain_entries), saturating_usize(Self::RETAIN_MAX)),
             ("log_bytes_max", self.log_bytes_max, Self::LOG_BYTES_MAX),
             ("uncommitted_bytes_max", self.uncommitted_bytes_max, Self::LOG_BYTES_MAX),
             ("send_buffer_bytes_max", self.send_buffer_bytes_max, Self::SEND_BUFFER_BYTES_MAX),
@@ -365,13 +365,13 @@ impl NodeConfig {
             }
         }
         self.wal(CoreId(0), false).check()?;
-        for (field, bytes, beside) in [
+        for (field, bytes, overhead) in [
             ("log_bytes_max", self.log_bytes_max, 0),
             ("uncommitted_bytes_max", self.uncommitted_bytes_max, 0),
             // A message that does not fit into the empty buffer would be dropped every time.
             ("send_buffer_bytes_max", self.send_buffer_bytes_max, Self::SEND_OVERHEAD_BYTES),
         ] {
-            let needed = self.entry_bytes_max + beside;
+            let needed = self.entry_bytes_max + overhead;
             if bytes < needed {
                 return Err(ConfigError::BelowEntry { field, bytes, needed, entry_bytes_max: self.entry_bytes_max });
             }
@@ -397,7 +397,7 @@ impl NodeConfig {
         if self.cores == 0 || self.cores > Self::CORES_MAX {
             return Err(ConfigError::Cores(self.cores));
         }
-        if self.listen.port() == 0 && (self.cores > 1 || self.others().next().is_some()) {
+        if self.listen.port() == 0 && (self.cores > 1 || self.other_nodes().next().is_some()) {
             return Err(ConfigError::PortZero(self.listen));
         }
         if address_of_core(self.listen, CoreId(self.cores - 1)).is_none() {
@@ -407,7 +407,7 @@ impl NodeConfig {
     }
 
     /// The other nodes.
-    pub(crate) fn others(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn other_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.peers.keys().copied().filter(|&node| node != self.node)
     }
 
@@ -445,7 +445,7 @@ impl NodeConfig {
             boot,
             start: starts.last,
             names: starts.names,
-            peers: self.others().collect(),
+            peers: self.other_nodes().collect(),
             raft: self.raft(defaults.raft.clone()),
             heartbeat_interval: self.heartbeat_interval,
             proposal_timeout: self.proposal_timeout,
@@ -489,7 +489,7 @@ impl NodeConfig {
     }
 }
 
-pub(crate) fn clamped(value: u64) -> usize {
+pub(crate) fn saturating_usize(value: u64) -> usize {
     usize::try_from(value).unwrap_or(usize::MAX)
 }
 
@@ -497,45 +497,57 @@ pub(crate) fn clamped(value: u64) -> usize {
 mod tests {
     use super::*;
 
-    fn good() -> NodeConfig {
+    fn valid_config() -> NodeConfig {
         NodeConfig { node: NodeId(1), data_dir: "data".into(), ..NodeConfig::default() }
     }
 
     #[test]
     fn the_defaults_are_valid() {
-        good().validate().expect("valid");
-        good().with_segment_bytes(256 << 10).validate().expect("small segments are valid");
+        valid_config().validate().expect("valid");
+        valid_config().with_segment_bytes(256 << 10).validate().expect("small segments are valid");
     }
 
     #[test]
     fn writes_are_durable_unless_durability_is_disabled() {
         let mode = |config: NodeConfig| config.wal(CoreId(0), false).mode;
-        assert_eq!(mode(good()), WriteMode::Adaptive);
-        assert_eq!(mode(NodeConfig { durability: Durability::None, ..good() }), WriteMode::Volatile);
+        assert_eq!(mode(valid_config()), WriteMode::Adaptive);
+        assert_eq!(mode(NodeConfig { durability: Durability::None, ..valid_config() }), WriteMode::Volatile);
     }
 
     #[test]
     fn an_error_names_the_field_and_the_value() {
         let cases: [(NodeConfig, &str); 19] = [
-            (NodeConfig { node: NodeId(0), ..good() }, "node = 0"),
-            (NodeConfig { data_dir: PathBuf::new(), ..good() }, "data_dir"),
-            (NodeConfig { cores: 0, ..good() }, "cores = 0"),
-            (NodeConfig { cores: 2, listen: "127.0.0.1:65535".parse().expect("valid"), ..good() }, "listen = 127"),
-            (NodeConfig { cores: 2, ..good() }, "port 0"),
-            (NodeConfig { mailbox_max: 0, ..good() }, "mailbox_max = 0"),
-            (NodeConfig { mailbox_max: usize::MAX, ..good() }, "mailbox_max = 18446744073709551615: must be from 1 to"),
-            (NodeConfig { log_bytes_max: usize::MAX, ..good() }, "log_bytes_max = 18446744073709551615"),
-            (NodeConfig { proposal_timeout: Duration::MAX, ..good() }, "proposal_timeout = 18446744073709551615"),
-            (NodeConfig { connect_timeout: Duration::ZERO, ..good() }, "connect_timeout = 0ns"),
-            (NodeConfig { send_buffer_bytes_max: good().entry_bytes_max, ..good() }, "send_buffer_bytes_max = 8388608"),
-            (NodeConfig { uncommitted_bytes_max: 5, ..good() }, "uncommitted_bytes_max = 5"),
-            (NodeConfig { heartbeat_interval: Duration::from_secs(9), ..good() }, "heartbeat_interval = 9s"),
-            (NodeConfig { reads_max: 0, ..good() }, "reads_max = 0"),
-            (NodeConfig { clock_drift_max_ppm: 500_000, ..good() }, "clock_drift_max_ppm"),
-            (NodeConfig { retain_bytes: 0, ..good() }, "retain_bytes = 0"),
-            (NodeConfig { snapshots_max: 0, ..good() }, "snapshots_max = 0"),
-            (NodeConfig { snapshot_timeout: Duration::ZERO, ..good() }, "snapshot_timeout = 0ns"),
-            (NodeConfig { segment_bytes: 5000, ..good() }, "segment_bytes = 5000"),
+            (NodeConfig { node: NodeId(0), ..valid_config() }, "node = 0"),
+            (NodeConfig { data_dir: PathBuf::new(), ..valid_config() }, "data_dir"),
+            (NodeConfig { cores: 0, ..valid_config() }, "cores = 0"),
+            (
+                NodeConfig { cores: 2, listen: "127.0.0.1:65535".parse().expect("valid"), ..valid_config() },
+                "listen = 127",
+            ),
+            (NodeConfig { cores: 2, ..valid_config() }, "port 0"),
+            (NodeConfig { mailbox_max: 0, ..valid_config() }, "mailbox_max = 0"),
+            (
+                NodeConfig { mailbox_max: usize::MAX, ..valid_config() },
+                "mailbox_max = 18446744073709551615: must be from 1 to",
+            ),
+            (NodeConfig { log_bytes_max: usize::MAX, ..valid_config() }, "log_bytes_max = 18446744073709551615"),
+            (
+                NodeConfig { proposal_timeout: Duration::MAX, ..valid_config() },
+                "proposal_timeout = 18446744073709551615",
+            ),
+            (NodeConfig { connect_timeout: Duration::ZERO, ..valid_config() }, "connect_timeout = 0ns"),
+            (
+                NodeConfig { send_buffer_bytes_max: valid_config().entry_bytes_max, ..valid_config() },
+                "send_buffer_bytes_max = 8388608",
+            ),
+            (NodeConfig { uncommitted_bytes_max: 5, ..valid_config() }, "uncommitted_bytes_max = 5"),
+            (NodeConfig { heartbeat_interval: Duration::from_secs(9), ..valid_config() }, "heartbeat_interval = 9s"),
+            (NodeConfig { reads_max: 0, ..valid_config() }, "reads_max = 0"),
+            (NodeConfig { clock_drift_max_ppm: 500_000, ..valid_config() }, "clock_drift_max_ppm"),
+            (NodeConfig { retain_bytes: 0, ..valid_config() }, "retain_bytes = 0"),
+            (NodeConfig { snapshots_max: 0, ..valid_config() }, "snapshots_max = 0"),
+            (NodeConfig { snapshot_timeout: Duration::ZERO, ..valid_config() }, "snapshot_timeout = 0ns"),
+            (NodeConfig { segment_bytes: 5000, ..valid_config() }, "segment_bytes = 5000"),
         ];
         for (config, words) in cases {
             let error = config.validate().expect_err(words).to_string();
@@ -570,7 +582,7 @@ mod tests {
         ];
         for (field, set) in set {
             for value in [0, u64::MAX] {
-                let mut config = good();
+                let mut config = valid_config();
                 set(&mut config, value);
                 match config.validate() {
                     Ok(()) => assert!(field == "cluster" || (field == "node" && value > 0), "{field} = {value}"),
@@ -584,7 +596,7 @@ mod tests {
     fn the_largest_append_fits_the_smallest_send_buffer() {
         for entry_bytes_max in [1, 5000, 60 << 10] {
             let send_buffer_bytes_max = entry_bytes_max + NodeConfig::SEND_OVERHEAD_BYTES;
-            let config = NodeConfig { entry_bytes_max, send_buffer_bytes_max, ..good() };
+            let config = NodeConfig { entry_bytes_max, send_buffer_bytes_max, ..valid_config() };
             config.validate().expect("the smallest that is allowed");
             let core = config.core(CoreConfig::default(), CoreId(0), StoreId(1), 1, &Incarnations::default());
             let largest = core.raft.append_bytes_max.max(entry_bytes_max) + NodeConfig::SEND_OVERHEAD_BYTES;

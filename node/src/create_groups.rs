@@ -1,6 +1,6 @@
 //! The creation of many groups with a single call.
 
-use crate::delivery::ask;
+use crate::delivery::send_request;
 use crate::pending::Pending;
 use raftyard_raft::GroupId;
 use raftyard_runtime::group::GroupConfig;
@@ -16,35 +16,35 @@ use std::task::{Context, Poll};
 #[derive(Debug)]
 pub struct CreateGroups {
     /// One request for each core that has not replied yet.
-    parts: Vec<CoreCall>,
+    parts: Vec<CoreRequest>,
     refused: Vec<NotCreated>,
 }
 
 /// The groups that one core was asked to create.
 #[derive(Debug)]
-struct CoreCall {
+struct CoreRequest {
     groups: Vec<GroupId>,
-    answer: Pending<Result<Vec<NotCreated>, CreateGroupError>>,
+    reply: Pending<Result<Vec<NotCreated>, CreateGroupError>>,
 }
 
 /// Some groups were not created. All other groups in the request were created.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} groups were not created{}", refused.len(), first(refused))]
+#[error("{} groups were not created{}", refused.len(), describe_first(refused))]
 pub struct CreateGroupsError {
     /// The groups that were not created, each with its error.
     pub refused: Vec<NotCreated>,
 }
 
-fn first(refused: &[NotCreated]) -> String {
+fn describe_first(refused: &[NotCreated]) -> String {
     refused.first().map(|first| format!("; the first is group {}: {}", first.group, first.error)).unwrap_or_default()
 }
 
 impl CreateGroups {
     /// Sends each core its groups, in one message.
-    pub(crate) fn begin<'a>(parts: impl Iterator<Item = (&'a Mailbox, Vec<GroupConfig>)>) -> CreateGroups {
-        let parts = parts.filter(|(_, configs)| !configs.is_empty()).map(|(mailbox, configs)| CoreCall {
+    pub(crate) fn send<'a>(parts: impl Iterator<Item = (&'a Mailbox, Vec<GroupConfig>)>) -> CreateGroups {
+        let parts = parts.filter(|(_, configs)| !configs.is_empty()).map(|(mailbox, configs)| CoreRequest {
             groups: configs.iter().map(|config| config.group).collect(),
-            answer: ask(mailbox, |reply| Mail::CreateGroups { configs, reply }),
+            reply: send_request(mailbox, |reply| Mail::CreateGroups { configs, reply }),
         });
         CreateGroups { parts: parts.collect(), refused: Vec::new() }
     }
@@ -55,8 +55,8 @@ impl CreateGroups {
     /// # Errors
     /// Returns an error that lists the groups that were not created.
     pub fn wait(mut self) -> Result<(), CreateGroupsError> {
-        for CoreCall { groups, answer } in self.parts.drain(..) {
-            self.refused.extend(refused(&groups, answer.wait()));
+        for CoreRequest { groups, reply } in self.parts.drain(..) {
+            self.refused.extend(rejected_groups(&groups, reply.wait()));
         }
         outcome(self.refused)
     }
@@ -67,10 +67,10 @@ impl Future for CreateGroups {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let CreateGroups { parts, refused: all } = self.get_mut();
-        parts.retain_mut(|part| match Pin::new(&mut part.answer).poll(context) {
+        parts.retain_mut(|part| match Pin::new(&mut part.reply).poll(context) {
             Poll::Pending => true,
-            Poll::Ready(answer) => {
-                all.extend(refused(&part.groups, answer));
+            Poll::Ready(reply) => {
+                all.extend(rejected_groups(&part.groups, reply));
                 false
             }
         });
@@ -79,8 +79,8 @@ impl Future for CreateGroups {
 }
 
 /// If a core did not process the request, it has created none of its groups.
-fn refused(groups: &[GroupId], answer: Result<Vec<NotCreated>, CreateGroupError>) -> Vec<NotCreated> {
-    answer.unwrap_or_else(|error| groups.iter().map(|&group| NotCreated { group, error }).collect())
+fn rejected_groups(groups: &[GroupId], reply: Result<Vec<NotCreated>, CreateGroupError>) -> Vec<NotCreated> {
+    reply.unwrap_or_else(|error| groups.iter().map(|&group| NotCreated { group, error }).collect())
 }
 
 fn outcome(refused: Vec<NotCreated>) -> Result<(), CreateGroupsError> {

@@ -10,7 +10,7 @@ use raftyard_runtime::mail::{
 use raftyard_runtime::mailbox::{Mailbox, SendError};
 
 /// Sends a request, and returns its pending result.
-pub(crate) fn ask<T, E: Unheard>(
+pub(crate) fn send_request<T, E: DeliveryError>(
     mailbox: &Mailbox,
     request: impl FnOnce(Reply<Result<T, E>>) -> Mail,
 ) -> Pending<Result<T, E>> {
@@ -27,7 +27,7 @@ pub(crate) fn ask<T, E: Unheard>(
 }
 
 /// The values with which a request's error type reports that the core did not accept the request or did not reply.
-pub(crate) trait Unheard: Sized {
+pub(crate) trait DeliveryError: Sized {
     /// The core had stopped before the request was sent.
     const CLOSED: Self;
     /// The core accepted the request, but stopped without replying.
@@ -37,7 +37,7 @@ pub(crate) trait Unheard: Sized {
     fn full(overload: Overload) -> Self;
 }
 
-impl Unheard for ProposeError {
+impl DeliveryError for ProposeError {
     const CLOSED: ProposeError = ProposeError::NotProposed(NotProposed::ShuttingDown);
     const LOST: ProposeError = ProposeError::Unknown(Unknown::Stopped);
 
@@ -46,7 +46,7 @@ impl Unheard for ProposeError {
     }
 }
 
-impl Unheard for Unavailable {
+impl DeliveryError for Unavailable {
     const CLOSED: Unavailable = Unavailable::Stopped;
     const LOST: Unavailable = Unavailable::Stopped;
 
@@ -55,7 +55,7 @@ impl Unheard for Unavailable {
     }
 }
 
-impl Unheard for ChangeError {
+impl DeliveryError for ChangeError {
     const CLOSED: ChangeError = ChangeError::NotChanged(NotChanged::NotProposed(NotProposed::ShuttingDown));
     const LOST: ChangeError = ChangeError::Unknown(Unknown::Stopped);
 
@@ -64,7 +64,7 @@ impl Unheard for ChangeError {
     }
 }
 
-impl Unheard for ChangeIfError {
+impl DeliveryError for ChangeIfError {
     const CLOSED: ChangeIfError = ChangeIfError::Change(ChangeError::CLOSED);
     const LOST: ChangeIfError = ChangeIfError::Change(ChangeError::LOST);
 
@@ -73,7 +73,7 @@ impl Unheard for ChangeIfError {
     }
 }
 
-impl Unheard for ForceError {
+impl DeliveryError for ForceError {
     const CLOSED: ForceError = ForceError::Unavailable(Unavailable::CLOSED);
     const LOST: ForceError = ForceError::Unknown(Unknown::Stopped);
 
@@ -82,7 +82,7 @@ impl Unheard for ForceError {
     }
 }
 
-impl Unheard for CreateGroupError {
+impl DeliveryError for CreateGroupError {
     const CLOSED: CreateGroupError = CreateGroupError::Stopped;
     const LOST: CreateGroupError = CreateGroupError::Stopped;
 
@@ -91,10 +91,10 @@ impl Unheard for CreateGroupError {
     }
 }
 
-/// Implements [`Unheard`] for errors that report every failed delivery through their `Unavailable` variant.
+/// Implements [`DeliveryError`] for errors that report every failed delivery through their `Unavailable` variant.
 macro_rules! report_as_unavailable {
     ($($error:ident),* $(,)?) => {$(
-        impl Unheard for $error {
+        impl DeliveryError for $error {
             const CLOSED: $error = $error::Unavailable(Unavailable::CLOSED);
             const LOST: $error = $error::Unavailable(Unavailable::LOST);
 

@@ -1,6 +1,6 @@
 //! The handle of a group.
 
-use crate::delivery::ask;
+use crate::delivery::send_request;
 use crate::log_reader::CommittedEntries;
 use crate::pending::Pending;
 use crate::requests::{
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Pause between two queries for the leader. Much shorter than an election.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A handle to this node's replica of a group. Get one from [`Node::group`](crate::Node::group).
 ///
@@ -90,7 +90,11 @@ impl GroupHandle {
     /// }
     /// ```
     pub fn propose(&self, command: impl Into<Bytes>) -> Propose {
-        ask(self.cores.mailbox_of(self.group), |reply| Mail::Propose { group: self.group, data: command.into(), reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Propose {
+            group: self.group,
+            data: command.into(),
+            reply,
+        })
     }
 
     /// Blocks this thread until this node knows the group's leader, and returns the leader's node id. Returns `None` if
@@ -119,13 +123,13 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn wait_for_leader(&self, within: Duration) -> Result<Option<NodeId>, Unavailable> {
-        let began = Instant::now();
+        let started = Instant::now();
         loop {
             let leader = self.status().wait()?.leader;
-            if leader.is_some() || began.elapsed() >= within {
+            if leader.is_some() || started.elapsed() >= within {
                 return Ok(leader);
             }
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(LEADER_POLL_INTERVAL);
         }
     }
 
@@ -153,8 +157,8 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn read(&self, mode: ReadMode, query: impl Into<Bytes>) -> Read {
-        let mail = |reply| Mail::Read { group: self.group, mode, query: query.into(), reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::Read { group: self.group, mode, query: query.into(), reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Reads from this node's replica with bounded staleness. The replica may have any role.
@@ -190,8 +194,8 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn read_stale(&self, staleness_max: Duration, query: impl Into<Bytes>) -> Read {
-        let mail = |reply| Mail::ReadStale { group: self.group, staleness_max, query: query.into(), reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::ReadStale { group: self.group, staleness_max, query: query.into(), reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Reads the committed entries in `range` from this node's log. Only entries that this node has applied are
@@ -224,20 +228,20 @@ impl GroupHandle {
             Bound::Excluded(after) => after.previous(),
             Bound::Unbounded => LogIndex(u64::MAX),
         };
-        let mail = |reply| Mail::Entries { group: self.group, first, last, bytes_max, wait: false, reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::Entries { group: self.group, first, last, bytes_max, wait: false, reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Returns the index at which this node's log starts. All earlier entries have been compacted. If the log is empty,
     /// this is the index of its next entry. The call does not read from disk.
     pub fn first_index(&self) -> FirstIndex {
-        ask(self.cores.mailbox_of(self.group), |reply| Mail::FirstIndex { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Mail::FirstIndex { group: self.group, reply })
     }
 
     /// Returns the term and index of the last entry in this node's log, which may be uncommitted. The call does not
     /// read from disk.
     pub fn last_position(&self) -> LastPosition {
-        ask(self.cores.mailbox_of(self.group), |reply| Mail::LastPosition { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Mail::LastPosition { group: self.group, reply })
     }
 
     /// Streams every committed entry from index `first`, as this node applies it. Use this for change data capture.
@@ -271,8 +275,8 @@ impl GroupHandle {
 
     /// Requests the entries starting at `first`. The result resolves as soon as at least one entry is available.
     pub(crate) fn next_entries(&self, first: LogIndex, bytes_max: usize, pin: HistoryPin) -> Entries {
-        let mail = |reply| Mail::Follow { group: self.group, first, bytes_max, pin, reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::Follow { group: self.group, first, bytes_max, pin, reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Transfers leadership to the voter on node `to`. The result resolves when the transfer has completed or failed.
@@ -310,8 +314,8 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn transfer_leadership(&self, to: NodeId) -> Transfer {
-        let mail = |reply| Mail::TransferLeadership { group: self.group, to, reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::TransferLeadership { group: self.group, to, reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Changes the group's membership atomically: either all `changes` take effect or none does. Call this on the
@@ -339,8 +343,8 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn change_membership(&self, changes: Vec<MemberChange>, context: impl Into<Bytes>) -> ChangeMembership {
-        let mail = |reply| Mail::ChangeMembership { group: self.group, changes, context: context.into(), reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::ChangeMembership { group: self.group, changes, context: context.into(), reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Changes the membership like [`change_membership`](GroupHandle::change_membership), but only if the group's
@@ -379,16 +383,16 @@ impl GroupHandle {
         context: impl Into<Bytes>,
     ) -> ChangeMembershipIf {
         let (group, context) = (self.group, context.into());
-        let mail = |reply| Mail::ChangeMembershipIf { group, expected, changes, context, reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::ChangeMembershipIf { group, expected, changes, context, reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Makes this node's replica start an election now. The result resolves when the election has started.
     ///
     /// This does not depose a leader that is in contact with a majority.
     pub fn campaign(&self) -> Campaign {
-        let mail = |reply| Mail::Campaign { group: self.group, reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::Campaign { group: self.group, reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Recovers a group that has **permanently lost its majority**. This can lose acknowledged commands.
@@ -407,8 +411,8 @@ impl GroupHandle {
     ///    with a state machine. Promote that member afterwards.
     /// 4. Add new members.
     pub fn force_membership(&self, learners: Vec<Member>) -> ForceMembership {
-        let mail = |reply| Mail::ForceMembership { group: self.group, learners, reply };
-        ask(self.cores.mailbox_of(self.group), mail)
+        let request = |reply| Mail::ForceMembership { group: self.group, learners, reply };
+        send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Compacts this node's log by durably discarding the entries up to and including `index`.
@@ -433,7 +437,7 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn compact(&self, index: LogIndex) -> Compact {
-        ask(self.cores.mailbox_of(self.group), |reply| Mail::Compact { group: self.group, index, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Compact { group: self.group, index, reply })
     }
 
     /// Restarts this node's replica after its state machine has panicked or returned an error
@@ -453,7 +457,7 @@ impl GroupHandle {
     /// evidence, the voter keeps its log and the call fails with [`RestartError::NotOpened`](crate::RestartError::NotOpened). `GroupStatus::failure`
     /// then explains how to recover.
     pub fn restart(&self) -> Restart {
-        ask(self.cores.mailbox_of(self.group), |reply| Mail::Restart { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Restart { group: self.group, reply })
     }
 
     /// Reports which core hosts the group on this node. If this node's replica was removed, the result lists
@@ -461,7 +465,7 @@ impl GroupHandle {
     ///
     /// If a request fails with [`Unavailable::NoSuchGroup`], use this method to find the next node to try.
     pub fn locate(&self) -> Locate {
-        ask(self.cores.mailbox_of(self.group), |reply| Mail::Locate { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Locate { group: self.group, reply })
     }
 
     /// Reports how far the group's replicas have applied its log, and whether their state machines keep up.
@@ -473,7 +477,7 @@ impl GroupHandle {
     /// Returns an error if the group does not run on this node, or if too many calls to this method are in progress on
     /// the group's core.
     pub fn apply_status(&self) -> Pending<Result<ApplyStatus, Unavailable>> {
-        ask(self.cores.mailbox_of(self.group), |reply| Mail::ApplyStatus { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Mail::ApplyStatus { group: self.group, reply })
     }
 
     /// Returns the status of this node's replica.
@@ -490,6 +494,6 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn status(&self) -> Status {
-        ask(self.cores.mailbox_of(self.group), |reply| Mail::Status { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Status { group: self.group, reply })
     }
 }

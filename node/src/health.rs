@@ -52,7 +52,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn health(&self) -> HealthQuery {
-        HealthQuery(Statuses::begin(self.mailboxes(), |reply| Mail::Health { reply }))
+        HealthQuery(Statuses::query(self.mailboxes(), |reply| Mail::Health { reply }))
     }
 }
 
@@ -62,7 +62,7 @@ impl HealthQuery {
     /// # Errors
     /// Returns an error if a core has stopped or is overloaded.
     pub fn wait(self) -> Result<Health, Unavailable> {
-        self.0.wait().map(sum_up)
+        self.0.wait().map(summarize)
     }
 }
 
@@ -70,11 +70,11 @@ impl Future for HealthQuery {
     type Output = Result<Health, Unavailable>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map_ok(sum_up)
+        Pin::new(&mut self.0).poll(context).map_ok(summarize)
     }
 }
 
-fn sum_up(cores: Vec<CoreHealth>) -> Health {
+fn summarize(cores: Vec<CoreHealth>) -> Health {
     let mut health = Health { cores, ..Health::default() };
     health.cores.sort_by_key(|core| core.load.core);
     for core in &health.cores {
@@ -83,8 +83,8 @@ fn sum_up(cores: Vec<CoreHealth>) -> Health {
         health.unhealthy.extend(&core.unhealthy);
         for peer in &core.peers {
             match health.peers.binary_search_by_key(&peer.node, |known| known.node) {
-                Ok(place) => {
-                    let sum = &mut health.peers[place];
+                Ok(index) => {
+                    let sum = &mut health.peers[index];
                     sum.connected |= peer.connected;
                     sum.replicas += peer.replicas;
                     sum.replicas_down += peer.replicas_down;
@@ -92,7 +92,7 @@ fn sum_up(cores: Vec<CoreHealth>) -> Health {
                     sum.replicas_stalled += peer.replicas_stalled;
                     sum.apply_lag_entries_max = sum.apply_lag_entries_max.max(peer.apply_lag_entries_max);
                 }
-                Err(place) => health.peers.insert(place, *peer),
+                Err(index) => health.peers.insert(index, *peer),
             }
         }
     }

@@ -46,13 +46,13 @@ impl CommittedEntries {
     pub async fn next(&mut self) -> Result<LogEntry, EntriesError> {
         while self.read.is_empty() {
             let CommittedEntries { group, next, request, pin, .. } = self;
-            let answer = poll_fn(|context| {
+            let reply = poll_fn(|context| {
                 let request = request.get_or_insert_with(|| group.next_entries(*next, BYTES_MAX, pin.clone()));
                 Pin::new(request).poll(context)
             });
-            let answer = answer.await;
+            let reply = reply.await;
             self.request = None;
-            self.read.extend(answer?);
+            self.read.extend(reply?);
         }
         Ok(self.take())
     }

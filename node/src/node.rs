@@ -2,13 +2,13 @@
 
 use crate::config::NodeConfig;
 use crate::create_groups::CreateGroups;
-use crate::delivery::ask;
+use crate::delivery::send_request;
 use crate::group::GroupHandle;
 use crate::options::NodeOptions;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
 use crate::requests::{CreateGroup, MoveGroup, RemoveGroup};
-use crate::shutdown::{self, Ending};
+use crate::shutdown::{self, StoppingNode};
 use crate::startup::{self, OpenError, Started};
 use crate::statuses::Statuses;
 use raftyard_raft::{GroupId, NodeId, ReplicaId};
@@ -56,7 +56,8 @@ const LOG_TARGET: &str = "raftyard::node";
 #[derive(Debug)]
 pub struct Node {
     cores: Vec<CoreRunning>,
-    all: Arc<Cores>,
+    /// Finds the mailbox of each group's core.
+    router: Arc<Cores>,
     node: NodeId,
     /// Held until every core has stopped. It is `None` if the node has no data directory.
     lock: Option<DataDirLock>,
@@ -146,17 +147,17 @@ impl Node {
         machines: impl StateMachineFactory + 'static,
     ) -> Result<Node, OpenError> {
         let close_timeout = machines.apply_threads().map(|_| options.engine_close_timeout);
-        let Started { cores, all, lock } = startup::start(&config, &options, Arc::new(machines))?;
-        Ok(Node { cores, all, node: config.node, lock: Some(lock), close_timeout })
+        let Started { cores, router, lock } = startup::start(&config, &options, Arc::new(machines))?;
+        Ok(Node { cores, router, node: config.node, lock: Some(lock), close_timeout })
     }
 
     /// Creates an in-memory node for tests.
-    pub(crate) fn in_memory(node: NodeId, core: CoreRunning, all: Arc<Cores>) -> Node {
-        Node { cores: vec![core], all, node, lock: None, close_timeout: None }
+    pub(crate) fn in_memory(node: NodeId, core: CoreRunning, router: Arc<Cores>) -> Node {
+        Node { cores: vec![core], router, node, lock: None, close_timeout: None }
     }
 
-    pub(crate) const fn all(&self) -> &Arc<Cores> {
-        &self.all
+    pub(crate) const fn router(&self) -> &Arc<Cores> {
+        &self.router
     }
 
     /// Returns this node's id.
@@ -194,7 +195,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn create_group(&self, config: GroupConfig) -> CreateGroup {
-        ask(self.all.mailbox_of(config.group), |reply| Mail::CreateGroup { config, reply })
+        send_request(self.router.mailbox_of(config.group), |reply| Mail::CreateGroup { config, reply })
     }
 
     /// Creates this node's replicas of many groups. The result resolves when every group has been created or rejected.
@@ -216,9 +217,9 @@ impl Node {
     pub fn create_groups(&self, configs: Vec<GroupConfig>) -> CreateGroups {
         let mut by_core = vec![Vec::new(); self.cores.len()];
         for config in configs {
-            by_core[usize::from(self.all.core_of(config.group).0)].push(config);
+            by_core[usize::from(self.router.core_of(config.group).0)].push(config);
         }
-        CreateGroups::begin(self.cores.iter().map(|core| &*core.mailbox).zip(by_core))
+        CreateGroups::send(self.cores.iter().map(|core| &*core.mailbox).zip(by_core))
     }
 
     /// Creates this node's replica of a group that already exists on other nodes. The result resolves when the creation
@@ -241,7 +242,10 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn join_group(&self, group: GroupId, replica: ReplicaId) -> CreateGroup {
-        ask(self.all.mailbox_of(group), |reply| Mail::JoinGroup { joining: Joining { group, replica }, reply })
+        send_request(self.router.mailbox_of(group), |reply| Mail::JoinGroup {
+            joining: Joining { group, replica },
+            reply,
+        })
     }
 
     /// Permanently removes this node's replica of a group. The result resolves when the removal is durable.
@@ -276,7 +280,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn remove_group(&self, group: GroupId) -> RemoveGroup {
-        ask(self.all.mailbox_of(group), |reply| Mail::RemoveGroup { group, anyway: false, reply })
+        send_request(self.router.mailbox_of(group), |reply| Mail::RemoveGroup { group, anyway: false, reply })
     }
 
     /// Removes this node's replica like [`remove_group`](Node::remove_group), even if it is still a member.
@@ -285,14 +289,14 @@ impl Node {
     /// all its nodes. Also use it after you have called [`force_membership`](GroupHandle::force_membership) on another
     /// node.
     pub fn remove_group_anyway(&self, group: GroupId) -> RemoveGroup {
-        ask(self.all.mailbox_of(group), |reply| Mail::RemoveGroup { group, anyway: true, reply })
+        send_request(self.router.mailbox_of(group), |reply| Mail::RemoveGroup { group, anyway: true, reply })
     }
 
     /// Returns the core that hosts a group on this node. If this node has no replica of the group, returns the core
     /// that would host a new replica.
     #[must_use]
     pub fn core_of(&self, group: GroupId) -> CoreId {
-        self.all.core_of(group)
+        self.router.core_of(group)
     }
 
     /// Moves this node's replica of a group to another core of this node. The result resolves when the replica runs on
@@ -322,7 +326,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn move_group(&self, group: GroupId, core: CoreId) -> MoveGroup {
-        ask(self.all.mailbox_of(group), |reply| Mail::MoveGroup { group, to: core, reply })
+        send_request(self.router.mailbox_of(group), |reply| Mail::MoveGroup { group, to: core, reply })
     }
 
     /// Returns a handle to a group. This does not check that the group exists on this node. If the group does not exist
@@ -341,7 +345,7 @@ impl Node {
     /// ```
     #[must_use]
     pub fn group(&self, group: GroupId) -> GroupHandle {
-        GroupHandle::new(group, Arc::clone(&self.all))
+        GroupHandle::new(group, Arc::clone(&self.router))
     }
 
     /// Returns whether any core has stopped. This node no longer serves the groups of a stopped core. Call
@@ -367,7 +371,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn statuses(&self) -> Statuses {
-        self.ask_for_statuses(Only::Everybody)
+        self.query_statuses(Only::Everybody)
     }
 
     /// Returns the status of the groups on this node that need attention. The list is empty on a healthy node.
@@ -381,7 +385,7 @@ impl Node {
     /// - Its state machine is [stalled](crate::ApplyState::Stalled) on this node. If this node is the leader, a stalled
     ///   state machine on another member also counts. See [`GroupHandle::apply_status`].
     pub fn unhealthy_groups(&self) -> Statuses {
-        self.ask_for_statuses(Only::Unhealthy)
+        self.query_statuses(Only::Unhealthy)
     }
 
     /// The former name of [`unhealthy_groups`](Node::unhealthy_groups).
@@ -393,7 +397,7 @@ impl Node {
 
     /// Returns each core's pending work and its busiest groups.
     pub fn load(&self) -> Statuses<CoreStatus> {
-        Statuses::begin(self.mailboxes(), |reply| Mail::Load { reply })
+        Statuses::query(self.mailboxes(), |reply| Mail::Load { reply })
     }
 
     /// Limits the snapshot bandwidth of this node, to leave network and disk capacity for reads and writes.
@@ -438,10 +442,10 @@ impl Node {
         self.notify_cores(|| Mail::Retire { node });
     }
 
-    fn notify_cores(&self, mail: impl Fn() -> Mail) {
+    fn notify_cores(&self, build_request: impl Fn() -> Mail) {
         for mailbox in self.mailboxes() {
             // A core that has stopped does not need the notification.
-            drop(mailbox.post(mail()));
+            drop(mailbox.post(build_request()));
         }
     }
 
@@ -470,11 +474,11 @@ impl Node {
     /// ```
     #[must_use]
     pub fn events(&self) -> Events {
-        self.all.events().subscribe()
+        self.router.events().subscribe()
     }
 
-    fn ask_for_statuses(&self, only: Only) -> Statuses {
-        Statuses::of_groups(self.all(), only)
+    fn query_statuses(&self, only: Only) -> Statuses {
+        Statuses::of_groups(self.router(), only)
     }
 
     pub(crate) fn mailboxes(&self) -> impl Iterator<Item = &Mailbox> {
@@ -510,7 +514,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn shutdown(mut self) -> Result<(), CoreLost> {
-        self.begin_to_end().wait()
+        self.stop_cores().wait()
     }
 
     /// Shuts the node down like [`shutdown`](Node::shutdown), but without blocking. Use this on an async executor.
@@ -518,17 +522,17 @@ impl Node {
     /// When the result resolves to `Ok`, the node has stopped and another node can use its data directory and ports. The
     /// shutdown completes even if you drop the result.
     pub fn begin_shutdown(mut self) -> Shutdown {
-        let (reply, answer) = oneshot::channel();
-        self.begin_to_end().in_background(move |ended| drop(reply.send(ended)));
-        Pending::sent(answer, || Err(CoreLost::ThreadPanicked))
+        let (reply, receiver) = oneshot::channel();
+        self.stop_cores().wait_in_background(move |result| drop(reply.send(result)));
+        Pending::sent(receiver, || Err(CoreLost::ThreadPanicked))
     }
 
     /// Asks all cores to stop before waiting for any core, so that they shut down in parallel.
-    fn begin_to_end(&mut self) -> Ending {
+    fn stop_cores(&mut self) -> StoppingNode {
         self.cores.iter().for_each(CoreRunning::shut_down);
-        Ending {
+        StoppingNode {
             cores: std::mem::take(&mut self.cores),
-            all: Arc::clone(&self.all),
+            router: Arc::clone(&self.router),
             _lock: self.lock.take(),
             timeout: self.close_timeout,
         }
@@ -540,16 +544,16 @@ impl Drop for Node {
         if self.cores.is_empty() {
             return;
         }
-        let log = |ended: Result<(), CoreLost>| {
-            ended.unwrap_or_else(|lost| {
+        let log = |result: Result<(), CoreLost>| {
+            result.unwrap_or_else(|lost| {
                 tracing::error!(target: LOG_TARGET, "{lost}");
             })
         };
-        let ending = self.begin_to_end();
+        let stopping = self.stop_cores();
         if !shutdown::must_not_block() {
-            log(ending.wait());
-        } else if let Some(thread) = ending.in_background(log) {
-            shutdown::add_dropped(thread);
+            log(stopping.wait());
+        } else if let Some(thread) = stopping.wait_in_background(log) {
+            shutdown::register_background_shutdown(thread);
         }
     }
 }

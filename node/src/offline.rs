@@ -92,9 +92,9 @@ impl StoppedNode {
                     DiskLoss::Amnesia => Some(LogPosition { index: LogIndex(u64::MAX), term: Term(u64::MAX) }),
                 };
                 // Startup does not read the oldest entries, so it does not restrict a replica for losing them.
-                let is_unnoticed =
+                let is_undetected =
                     |finding: &Finding| finding.lost.contains(&group) && !finding.limited.contains(&group);
-                replicas.push(if findings.iter().any(is_unnoticed) {
+                replicas.push(if findings.iter().any(is_undetected) {
                     let lost_up_to = lost_up_to.into_iter().chain([last]).max_by_key(|lost| (lost.term, lost.index));
                     StoredReplica { group, last_intact: LogPosition::default(), lost_up_to }
                 } else {

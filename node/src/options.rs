@@ -1,6 +1,6 @@
 //! Settings of a node beyond its [`NodeConfig`].
 
-use crate::config::{check_ranges, clamped};
+use crate::config::{check_ranges, saturating_usize};
 use crate::wal_dirs::WalDirs;
 use crate::{ConfigError, NodeConfig, PreflightError, Resolver, StartError, Trace};
 use raftyard_raft::Settings;
@@ -137,7 +137,7 @@ impl NodeOptions {
             ("inflight_bytes_max", self.inflight_bytes_max, NodeConfig::SEND_BUFFER_BYTES_MAX),
             ("apply_bytes_max", self.apply_bytes_max, NodeConfig::LOG_BYTES_MAX),
             ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
-            ("retain_bytes_per_core", self.retain_bytes_per_core.map_or(1, clamped), usize::MAX),
+            ("retain_bytes_per_core", self.retain_bytes_per_core.map_or(1, saturating_usize), usize::MAX),
         ])
     }
 
@@ -238,7 +238,7 @@ mod tests {
         let core = config.core(options.shared(), CoreId(0), StoreId(1), 1, &Incarnations::default());
         assert_eq!((core.raft.append_bytes_max, core.raft.inflight_appends_max, core.apply_bytes_max), (3, 5, 7));
         assert_eq!(core.raft.inflight_bytes_max, config.send_buffer_bytes_max - NodeConfig::SEND_OVERHEAD_BYTES);
-        let refused = NodeOptions { inflight_appends_max: 0, ..options }.validate().expect_err("nothing would be sent");
-        assert_eq!(refused.to_string(), "inflight_appends_max = 0: must be from 1 to 65536");
+        let error = NodeOptions { inflight_appends_max: 0, ..options }.validate().expect_err("nothing would be sent");
+        assert_eq!(error.to_string(), "inflight_appends_max = 0: must be from 1 to 65536");
     }
 }

@@ -1,7 +1,7 @@
 //! The pending reply to a request that was sent to a core. It is a future for any executor, and a thread can also block
 //! on it.
 
-use crate::shutdown::note_awaits;
+use crate::shutdown::{record_await, record_blocking_wait};
 use oneshot::RecvTimeoutError;
 use std::fmt;
 use std::future::{Future, IntoFuture};
@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 /// The panic message for a second attempt to take the result.
-const TAKEN: &str = "the answer was taken already";
+const ALREADY_TAKEN: &str = "the result was already taken";
 
 /// The result of a request that has already been sent.
 ///
@@ -24,8 +24,8 @@ pub struct Pending<T> {
 }
 
 enum State<T> {
-    /// The mailbox rejected the request.
-    Refused(T),
+    /// The result is already known, for example because the mailbox rejected the request.
+    Ready(T),
     /// The request was sent and the future has not been polled yet, so `wait` can still block on the channel.
     Sent(oneshot::Receiver<T>),
     Polled(oneshot::AsyncReceiver<T>),
@@ -37,16 +37,16 @@ impl<T> Pending<T> {
     ///
     /// This constructor exists for `raftyard-beacon`, and is not part of the stable API.
     #[doc(hidden)]
-    pub fn sent(answer: oneshot::Receiver<T>, lost: fn() -> T) -> Pending<T> {
-        Pending { state: State::Sent(answer), lost }
+    pub fn sent(receiver: oneshot::Receiver<T>, lost: fn() -> T) -> Pending<T> {
+        Pending { state: State::Sent(receiver), lost }
     }
 
     /// Wraps a result that is already available.
     ///
     /// This constructor exists for `raftyard-beacon`, and is not part of the stable API.
     #[doc(hidden)]
-    pub fn ready(answer: T) -> Pending<T> {
-        Pending { state: State::Refused(answer), lost: || unreachable!("the result is known") }
+    pub fn ready(result: T) -> Pending<T> {
+        Pending { state: State::Ready(result), lost: || unreachable!("the result is known") }
     }
 
     /// Blocks this thread until the result arrives. Do not call this on an async executor or on a core's thread.
@@ -54,12 +54,12 @@ impl<T> Pending<T> {
     /// # Panics
     /// Panics if this future has already returned its result from `poll`.
     pub fn wait(self) -> T {
-        note_awaits(false);
+        record_blocking_wait();
         let received = match self.state {
-            State::Refused(answer) => return answer,
-            State::Sent(answer) => answer.recv(),
-            State::Polled(mut answer) => block_on_polled(&mut answer, None).expect("there is no deadline"),
-            State::Done => panic!("{TAKEN}"),
+            State::Ready(result) => return result,
+            State::Sent(receiver) => receiver.recv(),
+            State::Polled(mut receiver) => block_on_polled(&mut receiver, None).expect("there is no deadline"),
+            State::Done => panic!("{ALREADY_TAKEN}"),
         };
         received.unwrap_or_else(|_| (self.lost)())
     }
@@ -73,19 +73,19 @@ impl<T> Pending<T> {
     /// # Panics
     /// Panics if this future has already returned its result from `poll`.
     pub fn wait_timeout(self, timeout: Duration) -> Result<T, Pending<T>> {
-        note_awaits(false);
+        record_blocking_wait();
         let Pending { state, lost } = self;
         let received = match state {
-            State::Refused(answer) => return Ok(answer),
-            State::Sent(answer) => match answer.recv_timeout(timeout) {
-                Err(RecvTimeoutError::Timeout) => return Err(Pending { state: State::Sent(answer), lost }),
+            State::Ready(result) => return Ok(result),
+            State::Sent(receiver) => match receiver.recv_timeout(timeout) {
+                Err(RecvTimeoutError::Timeout) => return Err(Pending { state: State::Sent(receiver), lost }),
                 received => received.ok(),
             },
-            State::Polled(mut answer) => match block_on_polled(&mut answer, Instant::now().checked_add(timeout)) {
-                None => return Err(Pending { state: State::Polled(answer), lost }),
+            State::Polled(mut receiver) => match block_on_polled(&mut receiver, Instant::now().checked_add(timeout)) {
+                None => return Err(Pending { state: State::Polled(receiver), lost }),
                 Some(received) => received.ok(),
             },
-            State::Done => panic!("{TAKEN}"),
+            State::Done => panic!("{ALREADY_TAKEN}"),
         };
         Ok(received.unwrap_or_else(lost))
     }
@@ -93,7 +93,7 @@ impl<T> Pending<T> {
 
 /// Polls a future to completion with a waker that unparks this thread. This is needed because a channel that was polled
 /// has registered a waker, and no longer supports a blocking receive. Returns `None` if the deadline passes first.
-pub(crate) fn block_on_polled<F: Future + Unpin>(answer: &mut F, until: Option<Instant>) -> Option<F::Output> {
+pub(crate) fn block_on_polled<F: Future + Unpin>(future: &mut F, deadline: Option<Instant>) -> Option<F::Output> {
     struct Unpark(std::thread::Thread);
     impl std::task::Wake for Unpark {
         fn wake(self: std::sync::Arc<Self>) {
@@ -103,12 +103,12 @@ pub(crate) fn block_on_polled<F: Future + Unpin>(answer: &mut F, until: Option<I
     let waker = std::sync::Arc::new(Unpark(std::thread::current())).into();
     let mut context = Context::from_waker(&waker);
     loop {
-        if let Poll::Ready(received) = Pin::new(&mut *answer).poll(&mut context) {
+        if let Poll::Ready(received) = Pin::new(&mut *future).poll(&mut context) {
             return Some(received);
         }
-        match until.map(|until| until.saturating_duration_since(Instant::now())) {
+        match deadline.map(|deadline| deadline.saturating_duration_since(Instant::now())) {
             Some(Duration::ZERO) => return None,
-            Some(left) => std::thread::park_timeout(left),
+            Some(remaining) => std::thread::park_timeout(remaining),
             None => std::thread::park(),
         }
     }
@@ -123,18 +123,18 @@ impl<T> Future for Pending<T> {
     /// # Panics
     /// Panics if it is polled again after it has returned the result.
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        note_awaits(true);
+        record_await();
         let this = self.get_mut();
-        let mut answer = match std::mem::replace(&mut this.state, State::Done) {
-            State::Refused(answer) => return Poll::Ready(answer),
-            State::Sent(answer) => answer.into_future(),
-            State::Polled(answer) => answer,
+        let mut receiver = match std::mem::replace(&mut this.state, State::Done) {
+            State::Ready(result) => return Poll::Ready(result),
+            State::Sent(receiver) => receiver.into_future(),
+            State::Polled(receiver) => receiver,
             State::Done => panic!("polled after it was ready"),
         };
-        match Pin::new(&mut answer).poll(context) {
+        match Pin::new(&mut receiver).poll(context) {
             Poll::Ready(received) => Poll::Ready(received.unwrap_or_else(|_| (this.lost)())),
             Poll::Pending => {
-                this.state = State::Polled(answer);
+                this.state = State::Polled(receiver);
                 Poll::Pending
             }
         }
@@ -144,7 +144,7 @@ impl<T> Future for Pending<T> {
 impl<T> fmt::Debug for Pending<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = match self.state {
-            State::Refused(_) => "refused",
+            State::Ready(_) => "ready",
             State::Sent(_) | State::Polled(_) => "sent",
             State::Done => "done",
         };

@@ -120,8 +120,8 @@ impl DataDirLock {
 
 /// Checks the limits that the kernel sets for this process.
 pub(crate) fn check_system(cores: u16) -> Result<(), PreflightError> {
-    allow_locked_memory(cores)?;
-    allow_descriptors(cores)?;
+    raise_memlock_limit(cores)?;
+    raise_descriptor_limit(cores)?;
     let read = |name| std::fs::read_to_string(format!("/proc/sys/kernel/{name}")).unwrap_or_default();
     if let Some(version) = hanging_kernel(&format!("{} {}", read("osrelease"), read("version"))) {
         tracing::warn!(
@@ -140,7 +140,7 @@ fn hanging_kernel(uname: &str) -> Option<&str> {
 
 /// Raises the limit for locked memory to the hard limit, because the rings of the user's other processes also count
 /// against it.
-fn allow_locked_memory(cores: u16) -> Result<(), PreflightError> {
+fn raise_memlock_limit(cores: u16) -> Result<(), PreflightError> {
     let maximum = getrlimit(Resource::Memlock).maximum;
     // If a sandbox forbids this, the current limit may still be sufficient.
     let _ = setrlimit(Resource::Memlock, Rlimit { current: maximum, maximum });
@@ -159,15 +159,15 @@ pub(crate) fn descriptors_needed(cores: u16) -> u64 {
 
 /// Raises the limit for open files to the maximum that the node needs. Otherwise a flood of connections could leave no
 /// descriptor for the log's next segment.
-fn allow_descriptors(cores: u16) -> Result<(), PreflightError> {
+fn raise_descriptor_limit(cores: u16) -> Result<(), PreflightError> {
     let needed = descriptors_needed(cores);
     let limit = getrlimit(Resource::Nofile);
     if limit.current.is_none_or(|current| current >= needed) {
         return Ok(());
     }
     let raised = Rlimit { current: Some(needed), maximum: limit.maximum };
-    let refused = PreflightError::Descriptors { limit: limit.maximum.unwrap_or(u64::MAX), needed };
-    setrlimit(Resource::Nofile, raised).map_err(|_| refused)
+    let rejected = PreflightError::Descriptors { limit: limit.maximum.unwrap_or(u64::MAX), needed };
+    setrlimit(Resource::Nofile, raised).map_err(|_| rejected)
 }
 
 /// Checks that each core can have a dedicated CPU, and returns these CPUs.
@@ -180,9 +180,9 @@ pub(crate) fn cpus(cores: u16) -> Result<Vec<usize>, PreflightError> {
 }
 
 /// Creates the data directory if it is missing, checks that it is suitable for a log, and locks it for this process.
-pub(crate) fn take_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
+pub(crate) fn prepare_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
     let lock = lock_data_dir(path)?;
-    let checked = |path: &Path| device::check_log_directory(path).map_err(|error| refused(path, error));
+    let checked = |path: &Path| device::check_log_directory(path).map_err(|error| directory_error(path, error));
     checked(path)?;
     // Each log may be on a separate disk, through a mount or a symbolic link.
     let logs = wal_dirs::logs(path).map_err(|error| PreflightError::DataDir { path: path.to_owned(), error })?;
@@ -190,7 +190,7 @@ pub(crate) fn take_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> 
     Ok(lock)
 }
 
-fn refused(path: &Path, error: DirectoryError) -> PreflightError {
+fn directory_error(path: &Path, error: DirectoryError) -> PreflightError {
     let path = path.to_owned();
     match error {
         DirectoryError::InMemory { filesystem } => PreflightError::InMemory { path, filesystem },
@@ -210,7 +210,7 @@ fn refused(path: &Path, error: DirectoryError) -> PreflightError {
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, PreflightError> {
     let failed = |error: io::Error| PreflightError::DataDir { path: path.to_owned(), error };
     create_dir_durably(path).map_err(failed)?;
-    device::check_durable(path).map_err(|error| refused(path, error))?;
+    device::check_durable(path).map_err(|error| directory_error(path, error))?;
     let lock = lock(path)?;
     if let Some(doubt) = device::durability_warning(path) {
         tracing::warn!(target: LOG_TARGET, "data_dir = {}: {doubt}", path.display());
@@ -242,17 +242,17 @@ mod tests {
     }
 
     #[test]
-    fn make_durably_creates_parents_and_accepts_existing_directories() {
+    fn create_dir_durably_creates_parents_and_accepts_existing_directories() {
         let root = std::env::temp_dir().join(format!("raftyard-preflight-{}", std::process::id()));
-        let made: Vec<bool> = ["a/b/c", "a/b/c", "d/../e", "d/e/.", "a/b/c/."]
+        let created: Vec<bool> = ["a/b/c", "a/b/c", "d/../e", "d/e/.", "a/b/c/."]
             .iter()
             .map(|path| create_dir_durably(&root.join(path)).is_ok() && root.join(path).is_dir())
             .collect();
         std::fs::write(root.join("file"), b"").expect("the directory was made");
-        let refused =
+        let rejected =
             [create_dir_durably(&root.join("file")).is_err(), create_dir_durably(&root.join("file/a")).is_err()];
         std::fs::remove_dir_all(&root).expect("the directory was made");
-        assert_eq!((made, refused), (vec![true; 5], [true; 2]));
+        assert_eq!((created, rejected), (vec![true; 5], [true; 2]));
         assert!(create_dir_durably(".".as_ref()).is_ok() && create_dir_durably("/".as_ref()).is_ok());
     }
 }

@@ -13,7 +13,7 @@ const TIMED_OUT: ProposeError = ProposeError::Unknown(Unknown::TimedOut);
 #[must_use = "the result reports whether the request succeeded"]
 #[derive(Debug)]
 pub struct ProposeWithin {
-    answer: Propose,
+    reply: Propose,
     deadline: Instant,
     /// Created when the future is first polled before the reply has arrived.
     timer: Option<Delay>,
@@ -40,7 +40,7 @@ impl GroupHandle {
     /// ```
     pub fn propose_within(&self, timeout: Duration, command: impl Into<Bytes>) -> ProposeWithin {
         let deadline = Instant::now() + timeout.min(NodeConfig::DURATION_MAX);
-        ProposeWithin { answer: self.propose(command), deadline, timer: None }
+        ProposeWithin { reply: self.propose(command), deadline, timer: None }
     }
 }
 
@@ -51,7 +51,7 @@ impl ProposeWithin {
     /// # Errors
     /// Returns an error if the command was rejected or its outcome is unknown.
     pub fn wait(self) -> Result<Applied, ProposeError> {
-        self.answer.wait_timeout(self.deadline.saturating_duration_since(Instant::now())).unwrap_or(Err(TIMED_OUT))
+        self.reply.wait_timeout(self.deadline.saturating_duration_since(Instant::now())).unwrap_or(Err(TIMED_OUT))
     }
 }
 
@@ -59,9 +59,9 @@ impl Future for ProposeWithin {
     type Output = Result<Applied, ProposeError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let ProposeWithin { answer, deadline, timer } = self.get_mut();
-        if let Poll::Ready(answer) = Pin::new(answer).poll(context) {
-            return Poll::Ready(answer);
+        let ProposeWithin { reply, deadline, timer } = self.get_mut();
+        if let Poll::Ready(reply) = Pin::new(reply).poll(context) {
+            return Poll::Ready(reply);
         }
         let timer = timer.get_or_insert_with(|| Delay::new(deadline.saturating_duration_since(Instant::now())));
         Pin::new(timer).poll(context).map(|()| Err(TIMED_OUT))

@@ -1,7 +1,7 @@
 //! A client that proposes the commands of a session and retries them safely.
 
 use crate::pending::block_on_polled;
-use crate::shutdown::note_awaits;
+use crate::shutdown::record_blocking_wait;
 use crate::{
     Applied, Bytes, GroupHandle, NodeConfig, NodeId, NotProposed, ProposeError, Session, SessionError, Unknown,
 };
@@ -229,7 +229,7 @@ impl SessionClient {
             self.next = (self.next + 1) % self.replicas.len();
             round.push(error);
             if round.len() == self.replicas.len() {
-                if is_hopeless(&round) {
+                if is_permanent_failure(&round) {
                     return failed;
                 }
                 Delay::new(round.drain(..).map(retry_after).fold(pause, Duration::max).min(remaining())).await;
@@ -247,7 +247,7 @@ fn deadline_after(timeout: Duration) -> Instant {
 }
 
 /// Whether the errors from one attempt on each replica show that none of these replicas will accept the command.
-fn is_hopeless(round: &[ProposeError]) -> bool {
+fn is_permanent_failure(round: &[ProposeError]) -> bool {
     use NotProposed::{GroupFailed, NoSuchGroup, ShuttingDown, WalFailed};
     let is_stopped = |error: &ProposeError| {
         matches!(error, ProposeError::NotProposed(GroupFailed | NoSuchGroup | ShuttingDown | WalFailed))
@@ -295,7 +295,7 @@ impl SessionPropose<'_> {
     /// The [`SessionProposeError`] states whether the command may have been applied.
     pub fn wait(mut self) -> Result<Applied, SessionProposeError> {
         let outcome = block_on_polled(&mut self, None).expect("a wait without a time limit returns a result");
-        note_awaits(false);
+        record_blocking_wait();
         outcome
     }
 }

@@ -14,28 +14,28 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 /// A node whose cores were asked to stop. Dropping it waits for them.
-pub(crate) struct Ending {
+pub(crate) struct StoppingNode {
     pub(crate) cores: Vec<CoreRunning>,
-    pub(crate) all: Arc<Cores>,
+    pub(crate) router: Arc<Cores>,
     /// Held until every core has stopped, so that no other node opens an engine that is still in use.
     pub(crate) _lock: Option<DataDirLock>,
     /// Maximum time to wait, if the node has engines.
     pub(crate) timeout: Option<Duration>,
 }
 
-impl Ending {
+impl StoppingNode {
     /// Blocks until the node has stopped and its directory is free, or until the timeout expires.
     pub(crate) fn wait(mut self) -> Result<(), CoreLost> {
         let current = Arc::new(AtomicU16::new(0));
         let Some(timeout) = self.timeout else { return self.join(&current) };
-        let ((sender, receiver), all, shared) = (mpsc::channel(), Arc::clone(&self.all), Arc::clone(&current));
+        let ((sender, receiver), router, shared) = (mpsc::channel(), Arc::clone(&self.router), Arc::clone(&current));
         spawn(move || {
             let result = self.join(&shared);
             drop(self);
             drop(sender.send(result));
         });
         receiver.recv_timeout(timeout).unwrap_or_else(|error| {
-            all.events().end();
+            router.events().end();
             if error == RecvTimeoutError::Disconnected {
                 return Err(CoreLost::ThreadPanicked);
             }
@@ -48,12 +48,12 @@ impl Ending {
         })
     }
 
-    /// Waits on a new thread. If no thread can be started, the calling thread waits and `then` is dropped.
-    pub(crate) fn in_background(
+    /// Waits on a new thread. If no thread can be started, the calling thread waits and `on_stopped` is dropped.
+    pub(crate) fn wait_in_background(
         self,
-        then: impl FnOnce(Result<(), CoreLost>) + Send + 'static,
+        on_stopped: impl FnOnce(Result<(), CoreLost>) + Send + 'static,
     ) -> Option<JoinHandle<()>> {
-        spawn(move || then(self.wait()))
+        spawn(move || on_stopped(self.wait()))
     }
 
     /// Waits for the cores in order, and stores the number of the core that it is waiting for in `current`.
@@ -67,10 +67,10 @@ impl Ending {
     }
 }
 
-impl Drop for Ending {
+impl Drop for StoppingNode {
     fn drop(&mut self) {
         drop(self.join(&AtomicU16::new(0)));
-        self.all.events().end();
+        self.router.events().end();
     }
 }
 
@@ -94,12 +94,18 @@ thread_local! {
     static AWAITS: Cell<bool> = const { Cell::new(false) };
 }
 
-static ENDING: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());
+static BACKGROUND_SHUTDOWNS: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());
 
-/// Records whether this thread awaits a reply or blocks on it.
+/// Records that this thread awaits a reply.
 #[inline]
-pub(crate) fn note_awaits(awaits: bool) {
-    AWAITS.set(awaits);
+pub(crate) fn record_await() {
+    AWAITS.set(true);
+}
+
+/// Records that this thread blocks on a reply.
+#[inline]
+pub(crate) fn record_blocking_wait() {
+    AWAITS.set(false);
 }
 
 /// Whether this thread appears to belong to an async executor. Rust has no API for that, so this is a heuristic based
@@ -111,18 +117,18 @@ pub(crate) fn must_not_block() -> bool {
 }
 
 /// Registers the thread on which a dropped node shuts down.
-pub(crate) fn add_dropped(ending: JoinHandle<()>) {
-    let mut all = ENDING.lock().unwrap_or_else(PoisonError::into_inner);
-    all.retain(|thread| !thread.is_finished());
-    all.push(ending);
+pub(crate) fn register_background_shutdown(thread: JoinHandle<()>) {
+    let mut threads = BACKGROUND_SHUTDOWNS.lock().unwrap_or_else(PoisonError::into_inner);
+    threads.retain(|earlier| !earlier.is_finished());
+    threads.push(thread);
 }
 
 /// Blocks until all previously dropped nodes have stopped.
-pub(crate) fn wait_for_dropped() {
+pub(crate) fn wait_for_background_shutdowns() {
     // A caller that finds the list empty must not continue while another caller still waits for the threads that it
     // took from the list.
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
-    let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
-    let all = std::mem::take(&mut *ENDING.lock().unwrap_or_else(PoisonError::into_inner));
-    all.into_iter().for_each(|thread| drop(thread.join()));
+    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
+    let threads = std::mem::take(&mut *BACKGROUND_SHUTDOWNS.lock().unwrap_or_else(PoisonError::into_inner));
+    threads.into_iter().for_each(|thread| drop(thread.join()));
 }

@@ -97,7 +97,7 @@ pub enum OpenError {
 /// The parts of a node that is serving.
 pub(crate) struct Started {
     pub(crate) cores: Vec<CoreRunning>,
-    pub(crate) all: Arc<Cores>,
+    pub(crate) router: Arc<Cores>,
     pub(crate) lock: DataDirLock,
 }
 
@@ -109,12 +109,12 @@ pub(crate) fn start(
     config.validate()?;
     options.validate()?;
     options.check_tls(config)?;
-    shutdown::wait_for_dropped();
+    shutdown::wait_for_background_shutdowns();
     // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores
     // is the setting that the user must change.
     let cpus = if config.pin { Some(preflight::cpus(config.cores)?) } else { None };
     preflight::check_system(config.cores)?;
-    let mut lock = preflight::take_data_dir(&config.data_dir)?;
+    let mut lock = preflight::prepare_data_dir(&config.data_dir)?;
     let wal_dirs = WalDirs::check(&config.data_dir, &options.wal_dirs)?;
     let path = config.data_dir.clone();
     let mut disk = UringDisk::open(path.clone(), MANIFEST_RING_ENTRIES)
@@ -124,14 +124,14 @@ pub(crate) fn start(
     wal_dirs.create(config.cores, found.as_ref().map_or(&[], |manifest| &manifest.wals), random()? as u64)?;
     wal_dirs.lock(&mut lock)?;
     wal_dirs.stamp()?;
-    let found = found.map(|manifest| settle(&mut disk, manifest, config)).transpose()?;
+    let found = found.map(|manifest| redistribute_if_needed(&mut disk, manifest, config)).transpose()?;
     wal_dirs.remove_unused(config.cores)?;
     let starts = Incarnations::load(&mut disk).map_err(|error| OpenError::Starts { path: path.clone(), error })?;
     let found = match found {
-        Some(manifest) if starts.outdated => Some(forget_replicas(&manifest, config)?),
+        Some(manifest) if starts.outdated => Some(discard_replicas(&manifest, config)?),
         found => found,
     };
-    let start = begin_start(&mut disk, starts, &path)?;
+    let start = record_startup(&mut disk, starts, &path)?;
     let store = match &found {
         Some(manifest) => manifest.store,
         None => StoreId(random()?),
@@ -165,12 +165,12 @@ pub(crate) fn start(
             return Err(OpenError::Manifest { path, error });
         }
     }
-    let (cores, all) = serve_cores(starting, forgetful)?;
+    let (cores, router) = serve_cores(starting, forgetful)?;
     tracing::info!(
         target: LOG_TARGET,
         node = %config.node, address = %cores[0].address, cores = cores.len(), "the node is serving"
     );
-    Ok(Started { cores, all, lock })
+    Ok(Started { cores, router, lock })
 }
 
 /// The manifest is read and written with one operation at a time.
@@ -188,7 +188,11 @@ fn check_manifest(manifest: &Manifest, config: &NodeConfig) -> Result<(), OpenEr
 }
 
 /// Redistributes the groups if the directory was last used with another number of cores.
-fn settle(disk: &mut UringDisk, manifest: Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
+fn redistribute_if_needed(
+    disk: &mut UringDisk,
+    manifest: Manifest,
+    config: &NodeConfig,
+) -> Result<Manifest, OpenError> {
     let (path, cores) = (config.data_dir.clone(), config.cores);
     let failed = |error| OpenError::Redistribute { path: path.clone(), cores, error };
     if manifest.wals.len() == usize::from(cores) && !manifest.unsettled {
@@ -205,14 +209,14 @@ fn settle(disk: &mut UringDisk, manifest: Manifest, config: &NodeConfig) -> Resu
 }
 
 /// Gives this startup a random name, and appends the name to the record of earlier startups.
-fn begin_start(disk: &mut UringDisk, starts: Incarnations, path: &Path) -> Result<(u64, Incarnations), OpenError> {
+fn record_startup(disk: &mut UringDisk, starts: Incarnations, path: &Path) -> Result<(u64, Incarnations), OpenError> {
     let boot = random()? as u64;
-    let begun = starts.add_startup(disk, boot).map_err(|error| OpenError::Starts { path: path.to_owned(), error })?;
-    Ok((boot, begun))
+    let updated = starts.add_startup(disk, boot).map_err(|error| OpenError::Starts { path: path.to_owned(), error })?;
+    Ok((boot, updated))
 }
 
 /// Discards the replicas of a data directory that is an older copy.
-fn forget_replicas(manifest: &Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
+fn discard_replicas(manifest: &Manifest, config: &NodeConfig) -> Result<Manifest, OpenError> {
     tracing::warn!(
         target: LOG_TARGET,
         data_dir = %config.data_dir.display(),
@@ -255,8 +259,8 @@ fn open_cores(
     let shared = options.shared();
     for number in 0..config.cores {
         let core = CoreId(number);
-        let others = Arc::clone(resolver);
-        let directory = Directory(Some(Arc::new(move |node| others.address(node, CoreId(0)).is_some())));
+        let peers = Arc::clone(resolver);
+        let directory = Directory(Some(Arc::new(move |node| peers.address(node, CoreId(0)).is_some())));
         let core_start = CoreStart {
             config: CoreConfig { directory, ..config.core(shared.clone(), core, store, *boot, starts) },
             wal: config.wal(core, initialised),
@@ -277,18 +281,18 @@ fn open_cores(
 
 /// Lets all cores serve. On an error, all cores are shut down.
 fn serve_cores(starting: Vec<CoreStarting>, forgetful: bool) -> Result<(Vec<CoreRunning>, Arc<Cores>), OpenError> {
-    let all = driver::cores(&starting);
+    let router = driver::cores(&starting);
     let mut serving = Vec::with_capacity(starting.len());
     let mut failed = None;
     for core in starting {
-        match core.serve(forgetful, &all) {
+        match core.serve(forgetful, &router) {
             Ok(core) => serving.push(core),
             Err(error) => {
                 failed.get_or_insert(error);
             }
         }
     }
-    let Some(error) = failed else { return Ok((serving, all)) };
+    let Some(error) = failed else { return Ok((serving, router)) };
     serving.iter().for_each(CoreRunning::shut_down);
     for core in serving {
         if let Err(lost) = core.join() {

@@ -1,6 +1,6 @@
 //! Combines the replies from all cores of a node.
 
-use crate::delivery::ask;
+use crate::delivery::send_request;
 use crate::pending::Pending;
 use crate::{CoreId, GroupId};
 use raftyard_runtime::cores::{Cores, MovedGroups};
@@ -19,13 +19,13 @@ use std::task::{Context, Poll};
 #[derive(Debug)]
 pub struct Statuses<T = GroupStatus> {
     /// One request for each core that has not replied yet.
-    parts: Vec<Part<T>>,
-    found: Vec<T>,
+    parts: Vec<CoreResult<T>>,
+    results: Vec<T>,
     recheck: Option<Recheck<T>>,
 }
 
-type Part<T> = Pending<Result<Vec<T>, Unavailable>>;
-type PartReply<T> = Reply<Result<Vec<T>, Unavailable>>;
+type CoreResult<T> = Pending<Result<Vec<T>, Unavailable>>;
+type CoreReply<T> = Reply<Result<Vec<T>, Unavailable>>;
 
 /// Corrects the result of a query for the groups that moved between cores during the query.
 #[derive(Debug)]
@@ -34,18 +34,19 @@ struct Recheck<T> {
     moved: Arc<MovedGroups>,
     only: Only,
     group_of: fn(&T) -> GroupId,
-    mail: fn(GroupId, Only, PartReply<T>) -> Mail,
+    build_request: fn(GroupId, Only, CoreReply<T>) -> Mail,
 }
 
 impl<T> Recheck<T> {
-    /// Removes the moved groups from `found`, and asks for each of them again. A request for a single group is
+    /// Removes the moved groups from `results`, and asks for each of them again. A request for a single group is
     /// forwarded if that group moves again.
-    fn ask_again(self, found: &mut Vec<T>) -> Vec<Part<T>> {
+    fn query_moved_groups(self, results: &mut Vec<T>) -> Vec<CoreResult<T>> {
         let moved = self.moved.take();
         let Some(cores) = self.cores.upgrade().filter(|_| !moved.is_empty()) else { return Vec::new() };
-        found.retain(|status| !moved.contains(&(self.group_of)(status)));
-        let ask_for = |group| ask(cores.mailbox_of(group), |reply| (self.mail)(group, self.only, reply));
-        moved.into_iter().map(ask_for).collect()
+        results.retain(|status| !moved.contains(&(self.group_of)(status)));
+        let query_group =
+            |group| send_request(cores.mailbox_of(group), |reply| (self.build_request)(group, self.only, reply));
+        moved.into_iter().map(query_group).collect()
     }
 }
 
@@ -57,20 +58,20 @@ impl Statuses {
             moved: cores.watch_moves(),
             only,
             group_of: |status: &GroupStatus| status.group,
-            mail: |group, only, reply| Mail::StatusQueryOf { group, only, reply },
+            build_request: |group, only, reply| Mail::StatusQueryOf { group, only, reply },
         };
         let mailboxes = (0..cores.count()).map(|core| cores.mailbox(CoreId(core)));
-        Statuses { recheck: Some(recheck), ..Statuses::begin(mailboxes, |reply| Mail::StatusQuery { only, reply }) }
+        Statuses { recheck: Some(recheck), ..Statuses::query(mailboxes, |reply| Mail::StatusQuery { only, reply }) }
     }
 }
 
 impl<T> Statuses<T> {
-    pub(crate) fn begin<'a>(
+    pub(crate) fn query<'a>(
         cores: impl Iterator<Item = &'a Mailbox>,
-        mail: impl Fn(Reply<Result<Vec<T>, Unavailable>>) -> Mail,
+        build_request: impl Fn(Reply<Result<Vec<T>, Unavailable>>) -> Mail,
     ) -> Statuses<T> {
-        let parts = cores.map(|mailbox| ask(mailbox, &mail));
-        Statuses { parts: parts.collect(), found: Vec::new(), recheck: None }
+        let parts = cores.map(|mailbox| send_request(mailbox, &build_request));
+        Statuses { parts: parts.collect(), results: Vec::new(), recheck: None }
     }
 
     /// Blocks this thread until every core has replied. Do not call this on an async executor or on a core's thread.
@@ -79,10 +80,10 @@ impl<T> Statuses<T> {
     /// Returns an error if any core is unavailable.
     pub fn wait(mut self) -> Result<Vec<T>, Unavailable> {
         for part in self.parts.drain(..) {
-            add(&mut self.found, part.wait()?);
+            add(&mut self.results, part.wait()?);
         }
-        let Some(recheck) = self.recheck.take() else { return Ok(self.found) };
-        self.parts = recheck.ask_again(&mut self.found);
+        let Some(recheck) = self.recheck.take() else { return Ok(self.results) };
+        self.parts = recheck.query_moved_groups(&mut self.results);
         self.wait()
     }
 }
@@ -92,12 +93,12 @@ impl<T: Unpin> Future for Statuses<T> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
-        let Statuses { parts, found, recheck } = this;
+        let Statuses { parts, results, recheck } = this;
         let mut failed = None;
         parts.retain_mut(|part| match Pin::new(part).poll(context) {
             Poll::Pending => true,
             Poll::Ready(Ok(groups)) => {
-                add(found, groups);
+                add(results, groups);
                 false
             }
             Poll::Ready(Err(error)) => {
@@ -112,10 +113,10 @@ impl<T: Unpin> Future for Statuses<T> {
             }
             None if parts.is_empty() => match recheck.take() {
                 Some(recheck) => {
-                    *parts = recheck.ask_again(found);
+                    *parts = recheck.query_moved_groups(results);
                     Pin::new(this).poll(context)
                 }
-                None => Poll::Ready(Ok(std::mem::take(found))),
+                None => Poll::Ready(Ok(std::mem::take(results))),
             },
             None => Poll::Pending,
         }
@@ -123,10 +124,10 @@ impl<T: Unpin> Future for Statuses<T> {
 }
 
 /// The first core's reply is moved instead of copied, because it is often the only reply.
-fn add<T>(found: &mut Vec<T>, part: Vec<T>) {
-    if found.is_empty() {
-        *found = part;
+fn add<T>(results: &mut Vec<T>, part: Vec<T>) {
+    if results.is_empty() {
+        *results = part;
     } else {
-        found.extend(part);
+        results.extend(part);
     }
 }

@@ -45,13 +45,13 @@ impl Node {
     where
         F: Future<Output: Send> + 'static,
     {
-        let (reply, answer) = oneshot::channel();
+        let (reply, receiver) = oneshot::channel();
         let begin = move || {
             let task = task();
             Box::pin(async move { drop(reply.send(Ok(task.await))) }) as std::pin::Pin<Box<dyn Future<Output = ()>>>
         };
         // If the core has stopped, this drops the reply.
-        drop(self.all().mailbox(core).post(Mail::Spawn(Task(Box::new(begin)))));
-        Pending::sent(answer, || Err(TaskLost))
+        drop(self.router().mailbox(core).post(Mail::Spawn(Task(Box::new(begin)))));
+        Pending::sent(receiver, || Err(TaskLost))
     }
 }

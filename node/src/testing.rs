@@ -82,7 +82,7 @@ impl TestCluster {
     /// ```
     pub fn open(&self, node: NodeId, machines: impl StateMachineFactory + 'static) -> Node {
         assert!((1..=self.nodes).contains(&node.0), "the cluster has nodes 1 to {}", self.nodes);
-        crate::shutdown::wait_for_dropped();
+        crate::shutdown::wait_for_background_shutdowns();
         let defaults = CoreConfig::default();
         let mut raft = defaults.raft.clone();
         (raft.election_timeout_min, raft.election_timeout_max) =
@@ -98,11 +98,11 @@ impl TestCluster {
             ..defaults
         };
         let wal = |initialised| WalConfig { initialised, ..WalConfig::new(WalId(0)).with_segment_bytes(1 << 20) };
-        let (core, all) = self
+        let (core, router) = self
             .network
             .start(config, wal, Arc::new(machines))
             .expect("cannot open the node with these state machines");
-        Node::in_memory(node, core, all)
+        Node::in_memory(node, core, router)
     }
 
     /// Returns a group configuration in which every node is a voter. Pass it to [`Node::create_group`] on each node.

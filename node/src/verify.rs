@@ -1,6 +1,6 @@
 //! The consistency check of a group.
 
-use crate::delivery::ask;
+use crate::delivery::send_request;
 use crate::pending::Pending;
 use crate::{ConsistencyReport, GroupHandle, VerifyError};
 use raftyard_runtime::mail::Mail;
@@ -56,6 +56,6 @@ impl GroupHandle {
     /// Returns an error if this node does not lead the group, or if the group cannot process requests.
     pub fn verify(&self, timeout: Duration) -> Verify {
         let group = self.id();
-        ask(self.cores().mailbox_of(group), |reply| Mail::Verify { group, timeout, reply })
+        send_request(self.cores().mailbox_of(group), |reply| Mail::Verify { group, timeout, reply })
     }
 }

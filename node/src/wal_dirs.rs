@@ -85,8 +85,8 @@ impl<'a> WalDirs<'a> {
                     dir.display()
                 );
             }
-            if let Some(doubt) = device::durability_warning(dir) {
-                tracing::warn!(target: LOG_TARGET, "wal_dirs: {}: {doubt}", dir.display());
+            if let Some(warning) = device::durability_warning(dir) {
+                tracing::warn!(target: LOG_TARGET, "wal_dirs: {}: {warning}", dir.display());
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Exports and imports many groups through a directory that has one file per group.
 
-use super::file::failed;
-use super::{BackupError, export, import, on_a_thread, when_free};
+use super::file::file_error;
+use super::{BackupError, export, import, retry_while_busy, run_on_thread};
 use crate::fs::create_dir_durably;
 use crate::{GroupConfig, GroupId, Node, Pending};
 use std::path::{Path, PathBuf};
@@ -18,11 +18,11 @@ pub enum BackupGroupsError {
     #[error(transparent)]
     NotBegun(#[from] BackupError),
     /// These groups failed. The operation succeeded for all other groups.
-    #[error("{} of the groups failed{}", .0.len(), first(.0))]
+    #[error("{} of the groups failed{}", .0.len(), describe_first(.0))]
     Failed(Vec<(GroupId, BackupError)>),
 }
 
-fn first(failed: &[(GroupId, BackupError)]) -> String {
+fn describe_first(failed: &[(GroupId, BackupError)]) -> String {
     failed.first().map(|(group, error)| format!("; the first is group {group}: {error}")).unwrap_or_default()
 }
 
@@ -38,10 +38,10 @@ impl Node {
     /// If the operation fails for one group, it continues with the other groups. [`BackupGroupsError::Failed`] lists
     /// the groups that failed.
     pub fn export_groups(&self, groups: Vec<GroupId>, directory: impl Into<PathBuf>) -> BackupGroups {
-        let (cores, directory) = (Arc::clone(self.all()), directory.into());
-        on_a_thread(move || {
-            create_dir_durably(&directory).map_err(failed(&directory))?;
-            let export = |group| when_free(|| export(group, &cores, &file_of(&directory, group))).map(drop);
+        let (cores, directory) = (Arc::clone(self.router()), directory.into());
+        run_on_thread(move || {
+            create_dir_durably(&directory).map_err(file_error(&directory))?;
+            let export = |group| retry_while_busy(|| export(group, &cores, &group_file(&directory, group))).map(drop);
             outcome(groups.into_iter().map(|group| (group, export(group))))
         })
     }
@@ -56,10 +56,11 @@ impl Node {
     /// If the operation fails for one group, it continues with the other groups. [`BackupGroupsError::Failed`] lists
     /// the groups that failed.
     pub fn import_groups(&self, configs: Vec<GroupConfig>, directory: impl Into<PathBuf>) -> BackupGroups {
-        let (node, cores, directory) = (self.id(), Arc::clone(self.all()), directory.into());
-        on_a_thread(move || {
-            directory.read_dir().map_err(failed(&directory))?;
-            let import = |config: &GroupConfig| import(node, &cores, config, &file_of(&directory, config.group), None);
+        let (node, cores, directory) = (self.id(), Arc::clone(self.router()), directory.into());
+        run_on_thread(move || {
+            directory.read_dir().map_err(file_error(&directory))?;
+            let import =
+                |config: &GroupConfig| import(node, &cores, config, &group_file(&directory, config.group), None);
             outcome(configs.iter().map(|config| (config.group, import(config))))
         })
     }
@@ -71,16 +72,16 @@ impl Node {
 /// Fails if the directory cannot be read.
 pub fn exported_groups(directory: impl AsRef<Path>) -> Result<Vec<GroupId>, BackupError> {
     let (directory, mut groups) = (directory.as_ref(), Vec::new());
-    for entry in directory.read_dir().map_err(failed(directory))? {
-        let path = entry.map_err(failed(directory))?.path();
+    for entry in directory.read_dir().map_err(file_error(directory))? {
+        let path = entry.map_err(file_error(directory))?.path();
         let id = path.file_stem().and_then(|stem| stem.to_str()?.strip_prefix("group-")?.parse().ok());
-        groups.extend(id.map(GroupId).filter(|group| file_of(directory, *group) == path));
+        groups.extend(id.map(GroupId).filter(|group| group_file(directory, *group) == path));
     }
     groups.sort_unstable();
     Ok(groups)
 }
 
-fn file_of(directory: &Path, group: GroupId) -> PathBuf {
+fn group_file(directory: &Path, group: GroupId) -> PathBuf {
     directory.join(format!("group-{group}.state"))
 }
 

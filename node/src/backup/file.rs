@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 /// The first bytes of the file. The position of the last included entry follows.
 const MAGIC: &[u8; 16] = b"raftyard state 1";
-const HEAD_BYTES: usize = 32;
+const HEADER_BYTES: usize = 32;
 /// Bytes that are read and sent at a time.
-pub(super) const PIECE_BYTES: usize = 64 << 10;
+pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
 /// Adds the path to an error.
-pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> BackupError {
+pub(super) fn file_error(path: &Path) -> impl Fn(io::Error) -> BackupError {
     move |error| BackupError::File { path: path.to_owned(), error }
 }
 
@@ -25,88 +25,94 @@ pub(super) fn write(
     position: LogPosition,
     mut next: impl FnMut() -> Result<Option<Bytes>, BackupError>,
 ) -> Result<(), BackupError> {
-    let (unfinished, file) = begin_file(path).map_err(failed(path))?;
-    let mut out = Summed::new(BufWriter::new(file));
+    let (partial, file) = create_partial_file(path).map_err(file_error(path))?;
+    let mut out = Checksummed::new(BufWriter::new(file));
     let mut copy = || {
-        let head = [&MAGIC[..], &position.index.0.to_le_bytes(), &position.term.0.to_le_bytes()].concat();
-        out.write(&head).map_err(failed(path))?;
+        let header = [&MAGIC[..], &position.index.0.to_le_bytes(), &position.term.0.to_le_bytes()].concat();
+        out.write(&header).map_err(file_error(path))?;
         while let Some(bytes) = next()? {
-            for piece in bytes.chunks(PIECE_BYTES) {
-                out.write(&(piece.len() as u32).to_le_bytes()).and_then(|()| out.write(piece)).map_err(failed(path))?;
+            for chunk in bytes.chunks(CHUNK_BYTES) {
+                out.write(&(chunk.len() as u32).to_le_bytes())
+                    .and_then(|()| out.write(chunk))
+                    .map_err(file_error(path))?;
             }
         }
-        end_file(&mut out, &unfinished, path).map_err(failed(path))
+        finish_file(&mut out, &partial, path).map_err(file_error(path))
     };
-    copy().inspect_err(|_| drop(std::fs::remove_file(&unfinished)))
+    copy().inspect_err(|_| drop(std::fs::remove_file(&partial)))
 }
 
 /// Creates the temporary file for `path`. Its name is unique, because other exports may write to the same path.
-fn begin_file(path: &Path) -> io::Result<(PathBuf, File)> {
+fn create_partial_file(path: &Path) -> io::Result<(PathBuf, File)> {
     // A path without a file name cannot take an extension, so the loop would never end.
     path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
     let mut number = 1;
     loop {
-        let unfinished = path.with_added_extension(format!("{number}.part"));
-        match private_file().create_new(true).open(&unfinished) {
+        let partial = path.with_added_extension(format!("{number}.part"));
+        match private_file().create_new(true).open(&partial) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
-            created => return Ok((unfinished, created?)),
+            created => return Ok((partial, created?)),
         }
     }
 }
 
-fn end_file(out: &mut Summed<BufWriter<File>>, unfinished: &Path, path: &Path) -> io::Result<()> {
+fn finish_file(out: &mut Checksummed<BufWriter<File>>, partial: &Path, path: &Path) -> io::Result<()> {
     out.write(&0u32.to_le_bytes())?;
     out.write(&out.sum.to_le_bytes())?;
     out.inner.flush()?;
     out.inner.get_ref().sync_all()?;
-    std::fs::rename(unfinished, path)?;
+    std::fs::rename(partial, path)?;
     sync_parent(path)
 }
 
 /// Verifies a whole file, and returns its position and its checksum.
 pub(super) fn check(path: &Path) -> Result<(LogPosition, u32), BackupError> {
-    let mut pieces = Pieces::open(path)?;
-    while pieces.next()?.is_some() {}
-    Ok((pieces.position, pieces.checksum))
+    let mut reader = ChunkReader::open(path)?;
+    while reader.next()?.is_some() {}
+    Ok((reader.position, reader.checksum))
 }
 
 /// Reads the chunks of an exported file.
-pub(super) struct Pieces<'a> {
+pub(super) struct ChunkReader<'a> {
     path: &'a Path,
-    file: Summed<BufReader<File>>,
+    file: Checksummed<BufReader<File>>,
     pub(super) position: LogPosition,
     /// The checksum of the whole file, once its end has been read.
     pub(super) checksum: u32,
 }
 
-impl Pieces<'_> {
-    pub(super) fn open(path: &Path) -> Result<Pieces<'_>, BackupError> {
-        let file = File::open(path).map_err(failed(path))?;
-        let mut pieces =
-            Pieces { path, file: Summed::new(BufReader::new(file)), position: LogPosition::default(), checksum: 0 };
-        let head: [u8; HEAD_BYTES] = pieces.take()?;
-        let (magic, numbers) = head.split_at(MAGIC.len());
+impl ChunkReader<'_> {
+    pub(super) fn open(path: &Path) -> Result<ChunkReader<'_>, BackupError> {
+        let file = File::open(path).map_err(file_error(path))?;
+        let mut reader = ChunkReader {
+            path,
+            file: Checksummed::new(BufReader::new(file)),
+            position: LogPosition::default(),
+            checksum: 0,
+        };
+        let header: [u8; HEADER_BYTES] = reader.take()?;
+        let (magic, numbers) = header.split_at(MAGIC.len());
         let number = |at: usize| u64::from_le_bytes(numbers[at..at + 8].try_into().expect("8 bytes"));
-        pieces.position = LogPosition { index: LogIndex(number(0)), term: Term(number(8)) };
-        if magic != MAGIC || pieces.position.index.0 == 0 || pieces.position.term.0 == 0 {
-            return Err(pieces.damaged());
+        reader.position = LogPosition { index: LogIndex(number(0)), term: Term(number(8)) };
+        if magic != MAGIC || reader.position.index.0 == 0 || reader.position.term.0 == 0 {
+            return Err(reader.corrupt());
         }
-        Ok(pieces)
+        Ok(reader)
     }
 
     /// Returns the next chunk, or `None` at the end of a file whose checksum matches.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
         let len = u32::from_le_bytes(self.take()?) as usize;
-        if len > PIECE_BYTES {
-            return Err(self.damaged());
+        if len > CHUNK_BYTES {
+            return Err(self.corrupt());
         }
         if len > 0 {
-            let mut piece = vec![0; len];
-            self.read(&mut piece)?;
-            return Ok(Some(piece.into()));
+            let mut chunk = vec![0; len];
+            self.read(&mut chunk)?;
+            return Ok(Some(chunk.into()));
         }
         self.checksum = self.file.sum;
-        if u32::from_le_bytes(self.take()?) == self.checksum { Ok(None) } else { Err(self.damaged()) }
+        if u32::from_le_bytes(self.take()?) == self.checksum { Ok(None) } else { Err(self.corrupt()) }
     }
 
     fn take<const N: usize>(&mut self) -> Result<[u8; N], BackupError> {
@@ -117,36 +123,36 @@ impl Pieces<'_> {
 
     fn read(&mut self, bytes: &mut [u8]) -> Result<(), BackupError> {
         self.file.read(bytes).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => self.damaged(),
+            io::ErrorKind::UnexpectedEof => self.corrupt(),
             _ => BackupError::File { path: self.path.to_owned(), error },
         })
     }
 
-    fn damaged(&self) -> BackupError {
+    fn corrupt(&self) -> BackupError {
         BackupError::Damaged { path: self.path.to_owned() }
     }
 }
 
 /// A file, and the checksum of the bytes that were read or written so far.
-struct Summed<F> {
+struct Checksummed<F> {
     inner: F,
     sum: u32,
 }
 
-impl<F> Summed<F> {
-    const fn new(inner: F) -> Summed<F> {
-        Summed { inner, sum: 0 }
+impl<F> Checksummed<F> {
+    const fn new(inner: F) -> Checksummed<F> {
+        Checksummed { inner, sum: 0 }
     }
 }
 
-impl<F: Write> Summed<F> {
+impl<F: Write> Checksummed<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.sum = crc32c::crc32c_append(self.sum, bytes);
         self.inner.write_all(bytes)
     }
 }
 
-impl<F: Read> Summed<F> {
+impl<F: Read> Checksummed<F> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<()> {
         self.inner.read_exact(bytes)?;
         self.sum = crc32c::crc32c_append(self.sum, bytes);

@@ -5,13 +5,13 @@ mod file;
 
 pub use directory::{BackupGroups, BackupGroupsError, exported_groups};
 
-use crate::delivery::ask;
+use crate::delivery::send_request;
 use crate::pending::Pending;
 use crate::{
     Base, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupId, LogIndex, LogPosition, Node, NodeId,
     RestoreError, SnapshotSource, Term,
 };
-use file::Pieces;
+use file::ChunkReader;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::identity::GroupIdentity;
@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 const LOG_TARGET: &str = "raftyard::backup";
 
 /// How long an export or import retries while its core is busy, and the pause between two attempts.
-const BUSY_MAX: Duration = Duration::from_secs(30);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 const BUSY_PAUSE: Duration = Duration::from_millis(10);
 /// How long a failed export keeps reading in order to release its snapshot.
-const DISCARD_MAX: Duration = Duration::from_secs(1);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of [`GroupHandle::export`]: the position of the last entry that the file includes.
 pub type Export = Pending<Result<LogPosition, BackupError>>;
@@ -104,7 +104,7 @@ impl GroupHandle {
     /// ```
     pub fn export(&self, path: impl Into<PathBuf>) -> Export {
         let (id, cores, path) = (self.id(), Arc::clone(self.cores()), path.into());
-        on_a_thread(move || export(id, &cores, &path))
+        run_on_thread(move || export(id, &cores, &path))
     }
 }
 
@@ -128,7 +128,7 @@ impl Node {
     ///
     /// See [`GroupHandle::export`] for an example.
     pub fn import_group(&self, config: GroupConfig, path: impl Into<PathBuf>) -> Import {
-        self.begin_import(config, path.into(), None)
+        self.start_import(config, path.into(), None)
     }
 
     /// Like [`import_group`](Node::import_group), but accepts only the file with this [checksum](export_checksum).
@@ -140,12 +140,12 @@ impl Node {
     /// If the file has a different checksum, the import fails with a [`BackupError::File`] of the kind
     /// [`InvalidData`](io::ErrorKind::InvalidData). No replica is created in that case.
     pub fn import_group_checked(&self, config: GroupConfig, path: impl Into<PathBuf>, checksum: u32) -> Import {
-        self.begin_import(config, path.into(), Some(checksum))
+        self.start_import(config, path.into(), Some(checksum))
     }
 
-    fn begin_import(&self, config: GroupConfig, path: PathBuf, expected: Option<u32>) -> Import {
-        let (node, cores) = (self.id(), Arc::clone(self.all()));
-        on_a_thread(move || import(node, &cores, &config, &path, expected))
+    fn start_import(&self, config: GroupConfig, path: PathBuf, expected: Option<u32>) -> Import {
+        let (node, cores) = (self.id(), Arc::clone(self.router()));
+        run_on_thread(move || import(node, &cores, &config, &path, expected))
     }
 }
 
@@ -172,25 +172,25 @@ pub fn export_state(source: &mut dyn SnapshotSource, path: impl AsRef<Path>) -> 
     let path = path.as_ref();
     // The group's log starts after this position, so every later member needs the state as a snapshot.
     let position = LogPosition { index: LogIndex(1), term: Term(1) };
-    file::write(path, position, || source.next(file::PIECE_BYTES).map_err(file::failed(path)))
+    file::write(path, position, || source.next(file::CHUNK_BYTES).map_err(file::file_error(path)))
 }
 
 /// Runs blocking work on a new thread.
-fn on_a_thread<T: Send + 'static, E: From<BackupError> + Send + 'static>(
+fn run_on_thread<T: Send + 'static, E: From<BackupError> + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Pending<Result<T, E>> {
-    let (reply, answer) = oneshot::channel();
+    let (reply, receiver) = oneshot::channel();
     let thread = std::thread::Builder::new().name("raftyard-backup".to_owned());
     // If no thread can be spawned, the reply is dropped and the caller gets `Interrupted`.
     let _ = thread.spawn(move || drop(reply.send(work())));
-    Pending::sent(answer, || Err(BackupError::from(SnapshotError::Interrupted).into()))
+    Pending::sent(receiver, || Err(BackupError::from(SnapshotError::Interrupted).into()))
 }
 
 fn export(group: GroupId, cores: &Cores, path: &Path) -> Result<LogPosition, BackupError> {
     match export_once(group, cores, path, 0) {
         // The group may have moved to another core, and a snapshot cannot follow it. Moves wait for the second attempt.
         Err(BackupError::Snapshot(SnapshotError::Interrupted)) => {
-            when_free(|| export_once(group, cores, path, Exported::RESTART))
+            retry_while_busy(|| export_once(group, cores, path, Exported::RESTART))
         }
         result => result,
     }
@@ -206,8 +206,8 @@ fn export_once(group: GroupId, cores: &Cores, path: &Path, start: u64) -> Result
     });
     if let Err(BackupError::File { .. }) = written {
         // The core keeps the snapshot and its slot until it is read to its end, or for `snapshot_timeout`.
-        let began = Instant::now();
-        while began.elapsed() < DISCARD_MAX && next(number).is_ok_and(|exported| exported.piece.is_some()) {}
+        let started = Instant::now();
+        while started.elapsed() < DISCARD_TIMEOUT && next(number).is_ok_and(|exported| exported.piece.is_some()) {}
     }
     written.map(|()| position)
 }
@@ -228,12 +228,12 @@ fn import(
     // Check the whole file before anything is created.
     let (position, checksum) = file::check(path)?;
     let identity = GroupIdentity::imported(&configuration, position, checksum);
-    check_same(path, checksum, expected.unwrap_or(checksum))?;
+    check_checksum(path, checksum, expected.unwrap_or(checksum))?;
     tracing::info!(target: LOG_TARGET, %node, %group, ?path, checksum, "importing a group");
     let join = || {
-        ask(cores.mailbox_of(group), |reply| Mail::CheckMembers { config: config.clone(), reply }).wait()?;
+        send_request(cores.mailbox_of(group), |reply| Mail::CheckMembers { config: config.clone(), reply }).wait()?;
         let joining = Joining { group, replica };
-        ask(cores.mailbox_of(group), |reply| Mail::JoinToImport { joining, identity, reply }).wait()
+        send_request(cores.mailbox_of(group), |reply| Mail::JoinToImport { joining, identity, reply }).wait()
     };
     let is_new = match retry(join, |error| *error == CreateGroupError::Overloaded) {
         Ok(()) => true,
@@ -244,23 +244,23 @@ fn import(
         }
         Err(error) => return Err(error.into()),
     };
-    match when_free(|| read(group, cores, configuration.clone(), path, checksum)) {
+    match retry_while_busy(|| send_state(group, cores, configuration.clone(), path, checksum)) {
         // The other members finished first, and their leader has already sent the state.
         Err(BackupError::Snapshot(SnapshotError::HasState)) if is_new => Ok(()),
         result => result,
     }
 }
 
-fn check_same(path: &Path, found: u32, expected: u32) -> Result<(), BackupError> {
+fn check_checksum(path: &Path, found: u32, expected: u32) -> Result<(), BackupError> {
     if found == expected {
         return Ok(());
     }
     let problem = format!("its checksum is {found}, not {expected}; give all members copies of the same file");
-    Err(file::failed(path)(io::Error::new(io::ErrorKind::InvalidData, problem)))
+    Err(file::file_error(path)(io::Error::new(io::ErrorKind::InvalidData, problem)))
 }
 
 /// Retries while the core has no free snapshot slot.
-fn when_free<T>(attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, BackupError> {
+fn retry_while_busy<T>(attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, BackupError> {
     retry(attempt, |error| matches!(error, BackupError::Snapshot(SnapshotError::Busy)))
 }
 
@@ -268,23 +268,23 @@ fn when_free<T>(attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, Ba
 fn request<T>(
     cores: &Cores,
     group: GroupId,
-    mail: impl Fn(Reply<Result<T, SnapshotError>>) -> Mail,
+    build_request: impl Fn(Reply<Result<T, SnapshotError>>) -> Mail,
 ) -> Result<T, SnapshotError> {
-    let attempt = || ask(cores.mailbox_of(group), &mail).wait();
+    let attempt = || send_request(cores.mailbox_of(group), &build_request).wait();
     retry(attempt, |error| matches!(error, SnapshotError::Unavailable(Unavailable::Overloaded(_))))
 }
 
 fn retry<T, E>(mut attempt: impl FnMut() -> Result<T, E>, is_busy: impl Fn(&E) -> bool) -> Result<T, E> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         match attempt() {
-            Err(error) if is_busy(&error) && began.elapsed() < BUSY_MAX => std::thread::sleep(BUSY_PAUSE),
+            Err(error) if is_busy(&error) && started.elapsed() < BUSY_TIMEOUT => std::thread::sleep(BUSY_PAUSE),
             result => return result,
         }
     }
 }
 
-fn read(
+fn send_state(
     group: GroupId,
     cores: &Cores,
     configuration: Configuration,
@@ -292,20 +292,20 @@ fn read(
     checksum: u32,
 ) -> Result<(), BackupError> {
     static ATTEMPTS: AtomicU64 = AtomicU64::new(0);
-    let mut pieces = Pieces::open(path)?;
+    let mut reader = ChunkReader::open(path)?;
     let number = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
     let step =
         |step: ImportStep| request(cores, group, |reply| Mail::Import { group, number, step: step.clone(), reply });
-    let configuration_index = pieces.position.index;
-    let base = Base { position: pieces.position, configuration: Arc::new(configuration), configuration_index };
+    let configuration_index = reader.position.index;
+    let base = Base { position: reader.position, configuration: Arc::new(configuration), configuration_index };
     if step(ImportStep::Begin(base))? {
         return Ok(());
     }
-    while let Some(piece) = pieces.next()? {
+    while let Some(piece) = reader.next()? {
         step(ImportStep::Piece(piece))?;
     }
     // A new export may have replaced the file since it was checked.
-    check_same(path, pieces.checksum, checksum)?;
+    check_checksum(path, reader.checksum, checksum)?;
     step(ImportStep::End)?;
     Ok(())
 }
