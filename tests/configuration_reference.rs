@@ -125,6 +125,7 @@ fn the_documented_defaults_are_the_actual_defaults() {
     let mut options = defaults!(NodeOptions:
         append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max trace
         engine_stall_timeout engine_open_timeout engine_close_timeout busy_poll wal_dirs retain_bytes_per_core
+        wal_index_bytes_max
     );
     options.insert("resolver", format!("{:?}", NodeOptions::default().resolver.map(drop)));
     #[cfg(feature = "tls")]
@@ -171,6 +172,9 @@ fn accepts(setting: &str, value: u64) -> bool {
     );
     if setting == "retain_bytes_per_core" {
         options.retain_bytes_per_core = Some(value);
+    }
+    if setting == "wal_index_bytes_max" {
+        options.wal_index_bytes_max = Some(value);
     }
     if setting == "engine_stall_timeout" {
         options.engine_stall_timeout = Some(Duration::from_nanos(value));

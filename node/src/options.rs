@@ -13,6 +13,9 @@ use std::time::Duration;
 
 const LOG_TARGET: &str = "raftyard::options";
 
+/// The limit that applies if [`NodeOptions::wal_index_bytes_max`] is `None` and the retention was not raised.
+const WAL_INDEX_BYTES_DEFAULT: u64 = 512 << 20;
+
 /// Advanced settings for [`Node::open_with_options`](crate::Node::open_with_options). Most programs do not need them.
 ///
 /// The nodes of a cluster may use different values. Later versions may add fields, so start from
@@ -49,6 +52,16 @@ pub struct NodeOptions {
     ///
     /// Set this limit if a core hosts many busy groups. `None` means no limit. Default: None.
     pub retain_bytes_per_core: Option<u64>,
+    /// Maximum size of each core's in-memory index of its write-ahead log, which takes about 32 bytes per record. Above
+    /// half of this limit, the core compacts its oldest entries. At the limit, the core also stops keeping entries for
+    /// lagging members, which then need a snapshot. The limit does not apply to a group whose retention is set in
+    /// [`GroupOptions`](crate::GroupOptions). The index can also exceed the limit if entries cannot be compacted, for
+    /// example because a state machine returns no snapshot.
+    ///
+    /// `None` means 512 MiB. However, if you raise [`NodeConfig::retain_bytes`] or [`NodeConfig::retain_entries`] above
+    /// its default, `None` means no limit, so that the node retains the entries that you asked for. `Some(u64::MAX)`
+    /// disables the limit. Default: None.
+    pub wal_index_bytes_max: Option<u64>,
     /// How long pending work, such as a committed command, may wait for a group's state machine before the replica
     /// counts as [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica whose
     /// state machine keeps up. Under load, a command waits for three [`Engine`](crate::Engine) calls: two earlier calls
@@ -99,6 +112,7 @@ impl Default for NodeOptions {
             apply_bytes_max: core.apply_bytes_max,
             snapshot_transfers_max: usize::MAX,
             retain_bytes_per_core: None,
+            wal_index_bytes_max: None,
             engine_stall_timeout: None,
             engine_open_timeout: Duration::from_secs(600),
             engine_close_timeout: Duration::from_secs(60),
@@ -138,6 +152,7 @@ impl NodeOptions {
             ("apply_bytes_max", self.apply_bytes_max, NodeConfig::LOG_BYTES_MAX),
             ("snapshot_transfers_max", self.snapshot_transfers_max, usize::MAX),
             ("retain_bytes_per_core", self.retain_bytes_per_core.map_or(1, saturating_usize), usize::MAX),
+            ("wal_index_bytes_max", self.wal_index_bytes_max.map_or(1, saturating_usize), usize::MAX),
         ])
     }
 
@@ -174,9 +189,10 @@ impl NodeOptions {
     }
 
     /// Returns the options for each core's driver.
-    pub(crate) fn driver(&self) -> CoreOptions {
+    pub(crate) fn driver(&self, config: &NodeConfig) -> CoreOptions {
         let mut options = CoreOptions::default();
         options.retain_bytes_per_core = self.retain_bytes_per_core;
+        options.wal_index_bytes_max = self.wal_index_limit(config);
         options.engine_stall_timeout = self.engine_stall_timeout;
         options.engine_open_timeout = Some(self.engine_open_timeout);
         options.busy_poll = self.busy_poll;
@@ -184,6 +200,19 @@ impl NodeOptions {
         #[cfg(feature = "tls")]
         options.tls.clone_from(&self.tls);
         options
+    }
+
+    /// Returns the effective limit for the index of each core's log, or `None` if there is no limit.
+    fn wal_index_limit(&self, config: &NodeConfig) -> Option<u64> {
+        let defaults = NodeConfig::default();
+        let is_retention_raised =
+            config.retain_bytes > defaults.retain_bytes || config.retain_entries > defaults.retain_entries;
+        match self.wal_index_bytes_max {
+            Some(u64::MAX) => None,
+            Some(bytes) => Some(bytes),
+            None if is_retention_raised => None,
+            None => Some(WAL_INDEX_BYTES_DEFAULT),
+        }
     }
 
     /// Returns the settings that all cores of a node share in addition to their [`NodeConfig`].
@@ -208,6 +237,7 @@ impl fmt::Debug for NodeOptions {
             .field("apply_bytes_max", &self.apply_bytes_max)
             .field("snapshot_transfers_max", &self.snapshot_transfers_max)
             .field("retain_bytes_per_core", &self.retain_bytes_per_core)
+            .field("wal_index_bytes_max", &self.wal_index_bytes_max)
             .field("engine_stall_timeout", &self.engine_stall_timeout)
             .field("engine_open_timeout", &self.engine_open_timeout)
             .field("engine_close_timeout", &self.engine_close_timeout)
@@ -240,5 +270,41 @@ mod tests {
         assert_eq!(core.raft.inflight_bytes_max, config.send_buffer_bytes_max - NodeConfig::SEND_OVERHEAD_BYTES);
         let error = NodeOptions { inflight_appends_max: 0, ..options }.validate().expect_err("nothing would be sent");
         assert_eq!(error.to_string(), "inflight_appends_max = 0: must be from 1 to 65536");
+    }
+
+    fn index_limit(wal_index_bytes_max: Option<u64>, config: &NodeConfig) -> Option<u64> {
+        NodeOptions { wal_index_bytes_max, ..NodeOptions::default() }.driver(config).wal_index_bytes_max
+    }
+
+    #[test]
+    fn default_index_limit_is_512_mib_unless_retention_is_raised() {
+        let NodeConfig { retain_bytes: bytes, retain_entries: entries, .. } = NodeConfig::default();
+        for (retain_bytes, retain_entries, expected) in [
+            (bytes, entries, Some(512 << 20)),
+            (bytes - 1, entries - 1, Some(512 << 20)),
+            (bytes + 1, entries, None),
+            (bytes, entries + 1, None),
+            (bytes + 1, entries - 1, None),
+        ] {
+            let config = NodeConfig { retain_bytes, retain_entries, ..NodeConfig::default() };
+            assert_eq!(index_limit(None, &config), expected, "{retain_bytes} bytes, {retain_entries} entries");
+        }
+    }
+
+    #[test]
+    fn explicit_index_limit_applies_regardless_of_retention() {
+        for config in [NodeConfig::default(), NodeConfig { retain_bytes: 1 << 30, ..NodeConfig::default() }] {
+            assert_eq!(index_limit(Some(1), &config), Some(1));
+            assert_eq!(index_limit(Some(1 << 40), &config), Some(1 << 40));
+            assert_eq!(index_limit(Some(u64::MAX), &config), None);
+        }
+    }
+
+    #[test]
+    fn index_limit_must_be_at_least_one() {
+        let validate = |bytes| NodeOptions { wal_index_bytes_max: Some(bytes), ..NodeOptions::default() }.validate();
+        assert_eq!((validate(1), validate(u64::MAX)), (Ok(()), Ok(())));
+        let error = validate(0).expect_err("0 is out of range").to_string();
+        assert!(error.starts_with("wal_index_bytes_max = 0"), "{error}");
     }
 }

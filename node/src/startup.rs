@@ -274,7 +274,7 @@ fn open_cores(
             connect_timeout: config.connect_timeout,
             seed: random()? as u64,
         };
-        starting.push(driver::start_with(core_start, options.driver())?);
+        starting.push(driver::start_with(core_start, options.driver(config))?);
     }
     Ok(driver::opened(starting)?)
 }
