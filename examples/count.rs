@@ -1,7 +1,8 @@
 //! A single node with one Raft group. The group's state machine counts the commands that it applies.
 
-use raftyard::{Commands, Configuration, CreateGroupError, GroupConfig, GroupId, Member};
-use raftyard::{Node, NodeConfig, NodeId, ReplicaId, Responses, StateMachine};
+use raftyard::errors::CreateGroupError;
+use raftyard::{Commands, Configuration, GroupConfig, GroupId, Member};
+use raftyard::{Node, NodeId, ReplicaId, Responses, StateMachine};
 use std::time::Duration;
 
 struct Count(u64);
@@ -16,13 +17,12 @@ impl StateMachine for Count {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let config = NodeConfig { node: NodeId(1), data_dir: "data".into(), ..NodeConfig::default() };
-    let node = Node::open(config, |_group| Count(0))?;
+    let node = Node::builder(NodeId(1), "data").open(|_group| Count(0))?;
 
     let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }])?;
     let config = GroupConfig { group: GroupId(1), configuration, preferred_leader: None };
     match node.create_group(config).wait() {
-        // On later runs, `Node::open` has already recovered the group from the data directory.
+        // On later runs, `open` has already recovered the group from the data directory.
         Ok(()) | Err(CreateGroupError::Exists(_)) => {}
         Err(error) => return Err(error.into()),
     }

@@ -1,8 +1,10 @@
 //! Named counters in redb, replicated on three nodes. A command is the name of the counter to increment.
 
-use raftyard::{ApplyThreads, Base, Bytes, Command, Commands, Engine, EngineSink, Responses, SnapshotSource};
-use raftyard::{Configuration, CreateGroupError, GroupConfig, GroupId, LogIndex, LogPosition, Member, Term};
-use raftyard::{Node, NodeConfig, NodeId, ReadMode, ReplicaId};
+use raftyard::entries::{LogIndex, LogPosition, Term};
+use raftyard::errors::CreateGroupError;
+use raftyard::machine::{Base, Command, Engine, EngineSink, SnapshotSource};
+use raftyard::{Bytes, Commands, Configuration, GroupConfig, GroupId, Member};
+use raftyard::{Node, NodeId, ReadMode, ReplicaId, Responses};
 use redb::{Database, ReadableDatabase, ReadableTable, Table, TableDefinition};
 use std::io::{self, BufReader, Seek, Write};
 use std::{collections::BTreeMap, error::Error, fs::File, sync::Arc, time::Duration};
@@ -139,10 +141,10 @@ fn main() -> Result<(), BoxError> {
     // In production, each node is a separate process on a separate host.
     let mut nodes = Vec::new();
     for (&node, &listen) in &peers {
-        let data_dir = format!("{DIRECTORY}/log-{node}").into();
-        let config = NodeConfig { node, data_dir, listen, peers: peers.clone(), pin: false, ..NodeConfig::default() };
+        let data_dir = format!("{DIRECTORY}/log-{node}");
+        let builder = Node::builder(node, data_dir).listen(listen).peers(peers.clone()).pin(false);
         let open_engine = move |group| try_io(|| Counters::open(&format!("{DIRECTORY}/{node}-{group}.redb")));
-        let node = Node::open(config, ApplyThreads::new(2, open_engine))?;
+        let node = builder.apply_threads(2).open_engines(open_engine)?;
         match node.create_group(GroupConfig { group, configuration: members.clone(), preferred_leader: None }).wait() {
             Ok(()) | Err(CreateGroupError::Exists(_)) => nodes.push(node),
             Err(error) => return Err(error.into()),

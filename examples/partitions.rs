@@ -7,10 +7,8 @@
 mod engine;
 
 use engine::{Partition, open_store};
-use raftyard::{
-    ApplyThreads, Configuration, CreateGroupError, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, NotProposed,
-    ProposeError, ReadError, ReadMode, ReplicaId,
-};
+use raftyard::errors::{CreateGroupError, NotProposed, ProposeError, ReadError};
+use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
@@ -61,9 +59,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         let data_dir = std::path::PathBuf::from(format!("data/node-{node}"));
         std::fs::create_dir_all(&data_dir)?;
         let store = open_store(format!("data/node-{node}.redb").as_ref())?;
-        let config = NodeConfig { node, data_dir, listen, peers: peers.clone(), pin: false, ..NodeConfig::default() };
+        let builder = Node::builder(node, data_dir).listen(listen).peers(peers.clone()).pin(false);
         let partitions = move |group: GroupId| Partition::open(&store, group.0).map_err(io::Error::other);
-        nodes.push(Node::open(config, ApplyThreads::new(APPLY_THREADS, partitions))?);
+        nodes.push(builder.apply_threads(APPLY_THREADS).open_engines(partitions)?);
     }
     let members = peers.keys().map(|&node| Member { replica: ReplicaId(node.0), node }).collect();
     let configuration = Configuration::new(members)?;

@@ -7,10 +7,9 @@
 //! curl 127.0.0.1:8002/color
 //! ```
 
-use raftyard::{
-    Bytes, Commands, Configuration, CreateGroupError, GroupConfig, GroupHandle, GroupId, Member, Node, NodeConfig,
-    NodeId, NotProposed, ProposeError, ReadMode, ReplicaId, Responses, StateMachine,
-};
+use raftyard::errors::{CreateGroupError, NotProposed, ProposeError};
+use raftyard::{Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeId, ReadMode};
+use raftyard::{ReplicaId, Responses, StateMachine};
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -100,10 +99,9 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let peers =
         (1..=3_u16).map(|peer| (NodeId(peer.into()), SocketAddr::from((Ipv4Addr::LOCALHOST, port + 10 + peer))));
     let (id, listen) = (NodeId(node.into()), (Ipv4Addr::LOCALHOST, port + 10 + node).into());
-    let data_dir = format!("data/service-{node}").into();
-    let config = NodeConfig { node: id, listen, peers: peers.collect(), data_dir, ..NodeConfig::default() };
-    // `Node::open` blocks until the log is recovered. That is harmless here, because no other task is running yet.
-    let node = Node::open(config, |_group| Values::default())?;
+    let builder = Node::builder(id, format!("data/service-{node}")).listen(listen).peers(peers);
+    // `open` blocks until the log is recovered. That is harmless here, because no other task is running yet.
+    let node = builder.open(|_group| Values::default())?;
 
     let members = [1, 2, 3].map(|member| Member { replica: ReplicaId(member), node: NodeId(member) });
     let configuration = Configuration::new(members.to_vec())?;

@@ -2,7 +2,7 @@
 //! includes the write-ahead log and the network transport.
 //!
 //! - A [`Node`] is one process of a cluster. It runs one thread per core. Each core has its own write-ahead log and
-//!   sockets, and each group lives on one core.
+//!   sockets, and each group lives on one core. [`Node::builder`] configures and starts a node.
 //! - A [`GroupHandle`] proposes commands and reads state, from any thread or async executor.
 //! - Your [`StateMachine`] applies a group's commands on every replica, after they are durable on a majority. If your
 //!   state machine blocks on I/O, implement [`Engine`] instead.
@@ -14,7 +14,7 @@
 //! # Examples
 //!
 //! This example replicates a counter in a group with one member. It uses an in-memory node so that it runs anywhere.
-//! See [`Node::open`] for a node with a data directory.
+//! See [`NodeBuilder`] for a node with a data directory.
 //!
 //! ```
 //! use raftyard::testing::TestCluster;
@@ -48,6 +48,19 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! # Where to find things
+//!
+//! The crate root has the names that almost every program needs. The modules have the rest:
+//!
+//! | Task | Modules |
+//! |---|---|
+//! | Configure a node | [`settings`], [`cores`] |
+//! | Write an engine, or support snapshots | [`machine`], [`entries`], [`fs`] |
+//! | Send requests and handle their results | [`requests`], [`errors`], [`sessions`] |
+//! | Monitor a node | [`health`], [`status`], [`floor`] |
+//! | Back up and recover data | [`backup`], [`offline`] |
+//! | Test a program | [`testing`] |
+//!
 //! # Cargo features
 //!
 //! | Feature | Enables |
@@ -68,7 +81,21 @@ mod guide;
 #[cfg(feature = "beacon")]
 #[doc(inline)]
 pub use raftyard_beacon as beacon;
+#[cfg(feature = "executor")]
+#[doc(no_inline)]
+pub use raftyard_node::glommio;
 #[doc(inline)]
+pub use raftyard_node::{
+    Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeBuilder, NodeId, Pending,
+    ReadMode, ReplicaId, Responses, StateMachine,
+};
+#[doc(inline)]
+pub use raftyard_node::{
+    backup, cores, entries, errors, floor, fs, health, machine, offline, requests, sessions, settings, status, testing,
+};
+
+// Earlier releases exported every name from the root. Those paths keep working, but are not documented here.
+#[doc(hidden)]
 pub use raftyard_node::*;
 
 /// Compiles the README's example with the documentation tests.

@@ -3,9 +3,9 @@
 #[path = "store.rs"]
 mod store;
 
-use raftyard::{
-    Base, Bytes, Command, Commands, Engine, EngineSink, LogIndex, LogPosition, Responses, SnapshotSource, Term,
-};
+use raftyard::entries::{LogIndex, LogPosition, Term};
+use raftyard::machine::{Base, Command, Engine, EngineSink, SnapshotSource};
+use raftyard::{Bytes, Commands, Responses};
 use redb::{OwnedRange, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};

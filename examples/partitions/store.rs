@@ -3,7 +3,9 @@
 //! Raftyard's log already stores every command durably, so the partitions write without fsync. A background thread
 //! fsyncs the database periodically, which makes the writes of all partitions durable at once.
 
-use raftyard::{Base, Configuration, LogPosition};
+use raftyard::Configuration;
+use raftyard::entries::LogPosition;
+use raftyard::machine::Base;
 use redb::{Database, Durability, WriteTransaction};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

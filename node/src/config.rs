@@ -13,7 +13,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The configuration of a node.
+/// The basic settings of a node, as plain data.
+///
+/// Most programs use the [`NodeBuilder`](crate::NodeBuilder) instead, which has a method for each of these fields. To
+/// start a node from this type, pass it to [`NodeBuilder::from_settings`](crate::NodeBuilder::from_settings).
 ///
 /// You must set [`node`](NodeConfig::node) and [`data_dir`](NodeConfig::data_dir). In a cluster, also set
 /// [`listen`](NodeConfig::listen) and [`peers`](NodeConfig::peers). Every other field has a usable default.
@@ -24,7 +27,8 @@ use std::time::Duration;
 /// # Examples
 ///
 /// ```
-/// use raftyard::{NodeConfig, NodeId};
+/// use raftyard::settings::NodeConfig;
+/// use raftyard::NodeId;
 ///
 /// let config = NodeConfig {
 ///     node: NodeId(1),
@@ -325,7 +329,7 @@ impl NodeConfig {
         self
     }
 
-    /// Returns the maximum number of file descriptors that this node needs. [`Node::open`](crate::Node::open) raises
+    /// Returns the maximum number of file descriptors that this node needs. Opening the node raises
     /// the process's limit (`ulimit -n`) to this number. If your program opens additional files, set a higher limit
     /// yourself.
     #[must_use]
@@ -333,7 +337,7 @@ impl NodeConfig {
         descriptors_needed(self.cores)
     }
 
-    /// Checks that every setting is within its range. [`Node::open`](crate::Node::open) also calls this.
+    /// Checks that every setting is within its range. Opening a node also checks this.
     ///
     /// # Errors
     /// Returns the first invalid setting, with its name and the allowed range.

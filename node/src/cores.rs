@@ -1,6 +1,13 @@
-//! The default assignment of groups to cores.
+//! The cores of a node. A core is a thread with its own write-ahead log and sockets, and each group lives on one core.
+//!
+//! [`Node::core_of`](crate::Node::core_of) returns a group's core, and [`Node::move_group`](crate::Node::move_group)
+//! changes it.
 
-use crate::{CoreId, GroupId};
+use crate::GroupId;
+
+#[cfg(feature = "executor")]
+pub use raftyard_runtime::block_on;
+pub use raftyard_runtime::core::port::CoreId;
 
 /// Returns the core that hosts `group` on any node with `cores` cores, unless the group was moved.
 ///
@@ -10,7 +17,8 @@ use crate::{CoreId, GroupId};
 /// # Examples
 ///
 /// ```
-/// use raftyard::{CoreId, GroupId, default_core_of};
+/// use raftyard::cores::{CoreId, default_core_of};
+/// use raftyard::GroupId;
 ///
 /// assert_eq!(default_core_of(GroupId(7), 1), CoreId(0));
 /// assert!(default_core_of(GroupId(7), 4).0 < 4);

@@ -1,5 +1,29 @@
-//! Error types that appear inside other errors, for programs that need to inspect the cause.
+//! The error types of the library.
+//!
+//! Each operation has its own error type, such as [`OpenError`], [`ProposeError`] or [`ReadError`]. The other types
+//! appear inside those errors, for programs that need to inspect the cause.
 
+pub use crate::backup::{BackupError, BackupGroupsError};
+pub use crate::config::ConfigError;
+pub use crate::create_groups::CreateGroupsError;
+pub use crate::preflight::PreflightError;
+pub use crate::session_client::SessionProposeError;
+pub use crate::startup::OpenError;
+#[cfg(feature = "executor")]
+pub use crate::tasks::TaskLost;
+pub use raftyard_raft::{ConfigurationError, DecodeError, RestoreError};
+pub use raftyard_runtime::consistency::VerifyError;
+#[cfg(feature = "tls")]
+pub use raftyard_runtime::driver::tls::CertificateError;
+pub use raftyard_runtime::driver::{CoreLost, StartError};
+pub use raftyard_runtime::mail::{
+    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, Limit,
+    MoveError, NotChanged, NotCreated, NotProposed, Overload, ProposeError, ReadError, RemoveError, RestartError,
+    SnapshotError, TransferError, Unavailable, Unknown,
+};
+pub use raftyard_runtime::session::SessionError;
+
+// The causes that come from the protocol, the core and the log.
 pub use raftyard_raft::{CampaignError as NoCampaign, ForceError as NotForced, SettingsError};
 pub use raftyard_runtime::core::{MachineError, OpenError as OpenCoreError};
 pub use raftyard_storage::device::ProbeError;

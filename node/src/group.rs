@@ -28,7 +28,8 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// # Examples
 ///
 /// ```
-/// use raftyard::{Bytes, GroupHandle, ProposeError};
+/// use raftyard::errors::ProposeError;
+/// use raftyard::{Bytes, GroupHandle};
 ///
 /// async fn write(group: &GroupHandle, command: &'static str) -> Result<Bytes, ProposeError> {
 ///     Ok(group.propose(command).await?.response)

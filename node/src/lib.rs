@@ -4,88 +4,97 @@
 //! Applications depend on the `raftyard` crate, which re-exports everything in this crate and has the introduction.
 #![forbid(unsafe_code)]
 
-mod backup;
-mod config;
-mod cores;
-mod create_groups;
-mod delivery;
+pub mod backup;
+pub mod cores;
+pub mod entries;
 pub mod errors;
 pub mod fs;
-mod group;
 pub mod health;
+pub mod machine;
+pub mod offline;
+pub mod requests;
+pub mod sessions;
+pub mod settings;
+pub mod status;
+pub mod testing;
+
+mod builder;
+mod config;
+mod create_groups;
+mod delivery;
+mod group;
 mod log_reader;
 mod node;
-pub mod offline;
 mod options;
 mod pending;
 mod preflight;
 mod propose_within;
-mod requests;
 mod session_client;
 mod shutdown;
 mod startup;
 mod statuses;
 #[cfg(feature = "executor")]
 mod tasks;
-pub mod testing;
 mod verify;
 mod wal_dirs;
 mod wal_stamps;
 
-pub use backup::{
-    BackupError, BackupGroups, BackupGroupsError, Export, Import, export_checksum, export_state, exported_groups,
-};
-pub use config::{ConfigError, Durability, NodeConfig};
-pub use cores::default_core_of;
-pub use create_groups::{CreateGroups, CreateGroupsError};
-pub use group::GroupHandle;
-pub use log_reader::CommittedEntries;
-pub use node::{Node, Shutdown};
-pub use options::NodeOptions;
-pub use pending::Pending;
-pub use preflight::PreflightError;
-pub use propose_within::ProposeWithin;
-pub use requests::{
-    Campaign, ChangeMembership, ChangeMembershipIf, Compact, CreateGroup, Entries, FirstIndex, ForceMembership,
-    LastPosition, Locate, MoveGroup, Propose, Read, RemoveGroup, Restart, Status, Transfer,
-};
-pub use session_client::{SessionClient, SessionPropose, SessionProposeError};
-pub use startup::OpenError;
-pub use statuses::Statuses;
-#[cfg(feature = "executor")]
-pub use tasks::TaskLost;
-pub use verify::Verify;
+#[cfg(test)]
+mod released_paths;
 
+// The names that almost every program needs. The `raftyard` crate lists these names and the public modules again.
+pub use builder::NodeBuilder;
 pub use bytes::Bytes;
 #[cfg(feature = "executor")]
 pub use glommio;
-pub use raftyard_raft::{
-    Base, Configuration, ConfigurationError, DecodeError, GroupId, LogIndex, LogPosition, Member, MemberChange, NodeId,
-    ReplicaId, RestoreError, Term,
+pub use group::GroupHandle;
+pub use node::Node;
+pub use pending::Pending;
+pub use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
+pub use raftyard_runtime::driver::floor;
+pub use raftyard_runtime::group::{Commands, GroupConfig, Responses, StateMachine};
+pub use raftyard_runtime::mail::ReadMode;
+
+// Earlier releases exported these names from the root. They keep working, but are documented only in their modules.
+#[doc(hidden)]
+pub use crate::{
+    backup::{BackupGroups, Export, Import, export_checksum, export_state, exported_groups},
+    cores::{CoreId, default_core_of},
+    entries::{CommittedEntries, EntryContent, LogEntry, LogIndex, LogPosition, Term},
+    errors::{
+        BackupError, BackupGroupsError, CampaignError, ChangeError, ChangeIfError, CompactError, ConfigError,
+        ConfigurationError, CoreLost, CreateGroupError, CreateGroupsError, DecodeError, EntriesError, ForceError,
+        Limit, MoveError, NotChanged, NotCreated, NotProposed, OpenError, Overload, PreflightError, ProposeError,
+        ReadError, RemoveError, RestartError, RestoreError, SessionError, SessionProposeError, SnapshotError,
+        StartError, TransferError, Unavailable, Unknown, VerifyError,
+    },
+    machine::{
+        ApplyThreads, Base, Checksum, Command, Engine, EngineFactory, EngineSink, SnapshotSink, SnapshotSource,
+        StateMachineFactory, WithOptions,
+    },
+    requests::{
+        Applied, Campaign, ChangeMembership, ChangeMembershipIf, Changed, Compact, CreateGroup, CreateGroups, Entries,
+        FirstIndex, ForceMembership, GroupLocation, LastPosition, Locate, MemberChange, MoveGroup, Propose,
+        ProposeWithin, Read, ReadAnswer, RemoveGroup, Restart, Shutdown, Status, Statuses, Transfer, Verify,
+    },
+    sessions::{Session, SessionClient, SessionPropose, Sessions},
+    settings::{Durability, GroupOptions, NodeConfig, NodeOptions, Resolver, WriteMode},
+    status::{
+        ApplyState, ApplyStatus, ChecksumOutcome, ConsistencyReport, CoreStatus, Event, Events, Failure, GroupLoad,
+        GroupStatus, PeerApplyStatus, PeerStatus, ReplicaChecksum, RoleName, Trace, TraceEvent, TracePoint,
+    },
 };
-pub use raftyard_runtime::apply::{ApplyState, ApplyStatus, PeerApplyStatus};
+
 #[cfg(feature = "executor")]
-pub use raftyard_runtime::block_on;
-pub use raftyard_runtime::consistency::{Checksum, ChecksumOutcome, ConsistencyReport, ReplicaChecksum, VerifyError};
-pub use raftyard_runtime::core::port::CoreId;
+#[doc(hidden)]
+pub use crate::{cores::block_on, errors::TaskLost};
+
 #[cfg(feature = "tls")]
-pub use raftyard_runtime::driver::tls::{CertificateError, NodeTls, TlsMode};
-pub use raftyard_runtime::driver::{CoreLost, Resolver, StartError, floor};
-pub use raftyard_runtime::engine::{ApplyThreads, Engine, EngineFactory, EngineSink};
-pub use raftyard_runtime::event::Event;
-pub use raftyard_runtime::group::{
-    Command, Commands, CoreStatus, EntryContent, Failure, GroupConfig, GroupLoad, GroupOptions, GroupStatus, LogEntry,
-    PeerStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine, StateMachineFactory, WithOptions,
+#[doc(hidden)]
+pub use crate::{
+    errors::CertificateError,
+    settings::{NodeTls, TlsMode},
 };
-pub use raftyard_runtime::mail::{
-    Applied, CampaignError, ChangeError, ChangeIfError, Changed, CompactError, CreateGroupError, EntriesError,
-    ForceError, GroupLocation, Limit, MoveError, NotChanged, NotCreated, NotProposed, Overload, ProposeError,
-    ReadAnswer, ReadError, ReadMode, RemoveError, RestartError, SnapshotError, TransferError, Unavailable, Unknown,
-};
-pub use raftyard_runtime::session::{Session, SessionError, Sessions};
-pub use raftyard_runtime::subscription::Events;
-pub use raftyard_runtime::trace::{Trace, TraceEvent, TracePoint};
-pub use raftyard_storage::io::WriteMode;
 
 /// The former name of [`Statuses`].
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! A running node: the calls that manage its groups, and its shutdown.
 
+use crate::builder::NodeBuilder;
 use crate::config::NodeConfig;
 use crate::create_groups::CreateGroups;
 use crate::delivery::send_request;
@@ -20,6 +21,7 @@ use raftyard_runtime::mail::{Mail, Only};
 use raftyard_runtime::mailbox::Mailbox;
 use raftyard_runtime::subscription::Events;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +34,7 @@ const LOG_TARGET: &str = "raftyard::node";
 /// node has stopped.
 ///
 /// Dropping a node also shuts it down, and normally blocks until the shutdown is complete. On an async executor's
-/// thread, the shutdown runs in the background instead, and the next [`Node::open`] in this process waits for it.
+/// thread, the shutdown runs in the background instead, and the next node that this process opens waits for it.
 /// A thread counts as an executor's thread if tokio started it. It also counts if it used `.await` the last time that
 /// it waited for a Raftyard result. If the process exits before the shutdown completes, the effect is the same as a
 /// crash: no acknowledged command is lost.
@@ -43,7 +45,7 @@ const LOG_TARGET: &str = "raftyard::node";
 /// # use raftyard::*;
 /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
 /// # let (cluster, node) = example::node();
-/// // `node` comes from `Node::open`, or from `TestCluster::open` in a test.
+/// // `node` comes from `Node::builder`, or from `TestCluster::open` in a test.
 /// let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: node.id() }])?;
 /// node.create_group(GroupConfig { group: GroupId(7), configuration, preferred_leader: None }).wait()?;
 ///
@@ -69,85 +71,60 @@ pub struct Node {
 pub type Shutdown = Pending<Result<(), CoreLost>>;
 
 impl Node {
-    /// Starts a node, and blocks until it is serving.
+    /// Returns a builder that configures and starts a node.
     ///
-    /// The node first checks the configuration, the host and the data directory. It then recovers its groups from the
-    /// directory, and calls `machines` to open the state machine of each group.
-    ///
-    /// The node starts even if an individual group fails. A group fails if its state machine cannot be opened. It also
-    /// fails if the state machine has lost commands that the log no longer contains. The other groups keep running. See
-    /// [`GroupStatus::failure`](crate::GroupStatus::failure) and [`GroupHandle::restart`].
-    ///
-    /// # Errors
-    /// Returns an error if the node could not start. A failed attempt does not damage the node's data, and it normally
-    /// leaves nothing running. However, if an engine takes longer than [`NodeOptions::engine_open_timeout`] to open,
-    /// the call that opens the engine keeps running in the background. The data directory stays locked until that call
-    /// returns.
+    /// `node` must be unique in the cluster, and must not be 0. `data_dir` is the directory for the node's write-ahead
+    /// logs, which the node creates if it is missing. Its filesystem must support direct I/O, and must not be an
+    /// in-memory filesystem such as tmpfs.
     ///
     /// # Examples
     ///
-    /// ```
+    /// ```no_run
     /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
     /// # use example::Counter;
-    /// use raftyard::{GroupId, Node, NodeConfig, NodeId};
+    /// use raftyard::{Node, NodeId};
     ///
-    /// # let directory = tempfile::tempdir()?;
-    /// # let data_dir = directory.path().join("data");
-    /// let config = NodeConfig { node: NodeId(1), data_dir, ..NodeConfig::default() };
-    /// # let config = NodeConfig { pin: false, ..config }.with_segment_bytes(1 << 20);
-    /// let node = Node::open(config, |_: GroupId| Counter::default())?;
+    /// let node = Node::builder(NodeId(1), "/var/lib/example").open(|_group| Counter::default())?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn open(config: NodeConfig, machines: impl StateMachineFactory + 'static) -> Result<Node, OpenError> {
-        Node::open_with_options(config, NodeOptions::default(), machines)
+    pub fn builder(node: NodeId, data_dir: impl Into<PathBuf>) -> NodeBuilder {
+        NodeBuilder::new(node, data_dir.into())
     }
 
-    /// Starts a node like [`open`](Node::open), but asks `resolver` for a peer's address on every connection attempt.
-    /// This lets you add nodes to a running cluster.
-    ///
-    /// At startup, this node connects to the nodes in [`NodeConfig::peers`]. It uses only the ids from that map, and
-    /// gets the addresses from the resolver. This node also accepts connections from any other node that the resolver
-    /// knows. It connects to such a node as soon as both nodes host a replica of the same group.
-    ///
-    /// If a peer is unreachable and no longer shares a group with this node, this node forgets the peer after 5 to 10
-    /// times `election_timeout_max`. However, this node never forgets a node in `peers` that has yet to respond for the
-    /// first time since startup.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`open`](Node::open).
+    /// An earlier form of [`NodeBuilder::open`].
+    #[doc(hidden)]
+    pub fn open(config: NodeConfig, machines: impl StateMachineFactory + 'static) -> Result<Node, OpenError> {
+        NodeBuilder::from_settings(config, NodeOptions::default()).open(machines)
+    }
+
+    /// An earlier form of [`NodeBuilder::resolver`] and [`NodeBuilder::open`].
+    #[doc(hidden)]
     pub fn open_with(
         config: NodeConfig,
         resolver: Arc<dyn Resolver>,
         machines: impl StateMachineFactory + 'static,
     ) -> Result<Node, OpenError> {
-        Node::open_with_options(config, NodeOptions { resolver: Some(resolver), ..NodeOptions::default() }, machines)
+        NodeBuilder::from_settings(config, NodeOptions::default()).resolver(resolver).open(machines)
     }
 
-    /// Starts a node like [`open`](Node::open), with additional settings.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`open`](Node::open).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
-    /// # use example::Counter;
-    /// # let (_directory, config) = example::config(1);
-    /// let mut options = NodeOptions::default();
-    /// options.snapshot_transfers_max = 2;
-    /// let node = Node::open_with_options(config, options, |_: GroupId| Counter::default())?;
-    /// # node.shutdown()?;
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
+    /// An earlier form of [`NodeBuilder::from_settings`] and [`NodeBuilder::open`].
+    #[doc(hidden)]
     pub fn open_with_options(
         config: NodeConfig,
         options: NodeOptions,
         machines: impl StateMachineFactory + 'static,
     ) -> Result<Node, OpenError> {
+        NodeBuilder::from_settings(config, options).open(machines)
+    }
+
+    /// Starts a node on this host's disks and network. The caller must have validated the settings.
+    pub(crate) fn start(
+        config: &NodeConfig,
+        options: &NodeOptions,
+        machines: Arc<dyn StateMachineFactory>,
+    ) -> Result<Node, OpenError> {
         let close_timeout = machines.apply_threads().map(|_| options.engine_close_timeout);
-        let Started { cores, router, lock } = startup::start(&config, &options, Arc::new(machines))?;
+        let Started { cores, router, lock } = startup::start(config, options, machines)?;
         Ok(Node { cores, router, node: config.node, lock: Some(lock), close_timeout })
     }
 
@@ -316,7 +293,7 @@ impl Node {
     /// # use raftyard::*;
     /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
     /// # let (_directory, config) = example::config(2);
-    /// # let node = Node::open(config, |_: GroupId| example::Counter::default())?;
+    /// # let node = NodeBuilder::from_settings(config, Default::default()).open(|_| example::Counter::default())?;
     /// # node.create_group(testing::TestCluster::new(1).group_of_all(GroupId(1))).wait()?;
     /// // This node has two cores.
     /// let other = CoreId(1 - node.core_of(GroupId(1)).0);

@@ -16,7 +16,10 @@ const LOG_TARGET: &str = "raftyard::options";
 /// The limit that applies if [`NodeOptions::wal_index_bytes_max`] is `None` and the retention was not raised.
 const WAL_INDEX_BYTES_DEFAULT: u64 = 512 << 20;
 
-/// Advanced settings for [`Node::open_with_options`](crate::Node::open_with_options). Most programs do not need them.
+/// The advanced settings of a node, as plain data.
+///
+/// Most programs use the [`NodeBuilder`](crate::NodeBuilder) instead, which has a method for each of these fields. To
+/// start a node from this type, pass it to [`NodeBuilder::from_settings`](crate::NodeBuilder::from_settings).
 ///
 /// The nodes of a cluster may use different values. Later versions may add fields, so start from
 /// [`NodeOptions::default`] and assign the fields that you need.
@@ -24,7 +27,7 @@ const WAL_INDEX_BYTES_DEFAULT: u64 = 512 << 20;
 #[non_exhaustive]
 pub struct NodeOptions {
     /// Looks up the addresses of other nodes, replacing the addresses in [`NodeConfig::peers`]. See
-    /// [`Node::open_with`](crate::Node::open_with). Default: None.
+    /// [`NodeBuilder::resolver`](crate::NodeBuilder::resolver). Default: None.
     pub resolver: Option<Arc<dyn Resolver>>,
     /// Maximum total size of the entries in one append message to a follower. An entry that exceeds this limit is sent
     /// in a message by itself. The value must not exceed [`NodeOptions::APPEND_BYTES_MAX`]. The node lowers the value
@@ -75,7 +78,7 @@ pub struct NodeOptions {
     /// The node also limits how long it waits for an engine when it creates, restarts or removes a group. It waits for
     /// `engine_stall_timeout` or for twice [`NodeConfig::proposal_timeout`], whichever is longer.
     pub engine_stall_timeout: Option<Duration>,
-    /// Maximum time that [`Node::open`](crate::Node::open) waits for the [`Engine`](crate::Engine) of one group. If an
+    /// Maximum time that startup waits for the [`Engine`](crate::Engine) of one group. If an
     /// engine takes longer, the node does not start, and the error names the group. Default: 10 min.
     pub engine_open_timeout: Duration,
     /// Maximum time that a shutdown waits for the node's [engines](crate::Engine) to finish their calls and to close. If

@@ -202,7 +202,7 @@ fn directory_error(path: &Path, error: DirectoryError) -> PreflightError {
 
 /// Creates a directory if it is missing, checks that it is on a disk, and locks it for this process.
 ///
-/// [`Node::open`](crate::Node::open) takes this lock itself, so do not lock the data directory of a node before you
+/// A node takes this lock itself, so do not lock the data directory of a node before you
 /// open the node.
 ///
 /// # Errors

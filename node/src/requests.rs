@@ -1,11 +1,23 @@
-//! The results of the requests to a node or a group.
+//! The arguments and results of the requests to a [`Node`](crate::Node) or a [`GroupHandle`](crate::GroupHandle).
+//!
+//! Most requests return an alias of [`Pending`]. You need these names only to store a result that has not resolved yet.
+//! The error types are in [`errors`](crate::errors).
 
-use crate::pending::Pending;
-use crate::{
-    Applied, CampaignError, ChangeError, ChangeIfError, Changed, CompactError, CreateGroupError, EntriesError,
-    ForceError, GroupLocation, GroupStatus, LogEntry, LogIndex, LogPosition, MoveError, ProposeError, ReadAnswer,
-    ReadError, RemoveError, RestartError, TransferError, Unavailable,
+use crate::entries::{LogEntry, LogIndex, LogPosition};
+use crate::errors::{
+    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, MoveError,
+    ProposeError, ReadError, RemoveError, RestartError, TransferError, Unavailable,
 };
+use crate::pending::Pending;
+use crate::status::GroupStatus;
+
+pub use crate::create_groups::CreateGroups;
+pub use crate::node::Shutdown;
+pub use crate::propose_within::ProposeWithin;
+pub use crate::statuses::Statuses;
+pub use crate::verify::Verify;
+pub use raftyard_raft::MemberChange;
+pub use raftyard_runtime::mail::{Applied, Changed, GroupLocation, ReadAnswer};
 
 /// The result of [`GroupHandle::propose`](crate::GroupHandle::propose).
 pub type Propose = Pending<Result<Applied, ProposeError>>;

@@ -33,8 +33,9 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// # Examples
 ///
 /// ```
+/// use raftyard::sessions::{SessionClient, Sessions};
 /// use raftyard::testing::TestCluster;
-/// use raftyard::{Commands, GroupId, NodeId, Responses, SessionClient, Sessions, StateMachine};
+/// use raftyard::{Commands, GroupId, NodeId, Responses, StateMachine};
 /// use std::time::Duration;
 ///
 /// struct Counter {

@@ -101,13 +101,12 @@ pub(crate) struct Started {
     pub(crate) lock: DataDirLock,
 }
 
+/// Starts a node. The caller must have validated the settings.
 pub(crate) fn start(
     config: &NodeConfig,
     options: &NodeOptions,
     machines: Arc<dyn StateMachineFactory>,
 ) -> Result<Started, OpenError> {
-    config.validate()?;
-    options.validate()?;
     options.check_tls(config)?;
     shutdown::wait_for_background_shutdowns();
     // Check the CPUs before the limit for locked memory. Too many cores also exceed that limit, but the number of cores

@@ -4,11 +4,15 @@
 //! network connections are simulated in memory. The nodes therefore start within milliseconds and do not need io_uring
 //! or a particular filesystem. Many tests can run in parallel. See [`TestCluster`] for an example.
 
-use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReplicaId, StateMachineFactory};
-use raftyard_runtime::CoreConfig;
+use crate::cores::CoreId;
+use crate::errors::{OpenError, StartError};
+use crate::machine::StateMachineFactory;
+use crate::settings::{NodeConfig, NodeOptions};
+use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_runtime::driver::memory::Network;
-use raftyard_storage::io::WalId;
-use raftyard_storage::wal::{StoreId, WalConfig};
+use raftyard_storage::incarnations::Incarnations;
+use raftyard_storage::wal::StoreId;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -46,15 +50,14 @@ use std::time::Duration;
 #[derive(Debug)]
 pub struct TestCluster {
     nodes: u64,
-    network: Network,
-    starts: AtomicU64,
+    simulation: Simulation,
 }
 
 impl TestCluster {
     /// Creates a cluster with the node ids 1 to `nodes`. No node runs until you [open](TestCluster::open) it.
     #[must_use]
     pub fn new(nodes: u64) -> TestCluster {
-        TestCluster { nodes, network: Network::default(), starts: AtomicU64::new(0) }
+        TestCluster { nodes, simulation: Simulation::default() }
     }
 
     /// Starts a node. If the node has run before, it recovers its groups from its simulated disk.
@@ -81,28 +84,48 @@ impl TestCluster {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn open(&self, node: NodeId, machines: impl StateMachineFactory + 'static) -> Node {
+        self.builder(node).open(machines).expect("cannot open the node with these state machines")
+    }
+
+    /// Returns a builder for a node of this cluster. Use it instead of [`open`](TestCluster::open) to change settings, to
+    /// set group options, or to open engines. The builder starts with the cluster's timeouts and limits.
+    ///
+    /// An in-memory node has one core, and no files or sockets. It ignores these settings:
+    ///
+    /// - `cores`, `pin`, `busy_poll`, `mailbox_max` and `mailbox_bytes_max`
+    /// - `listen`, the addresses in `peers`, `resolver`, `tls`, `connect_timeout` and `wal_dirs`
+    /// - `retain_bytes_per_core`, `wal_index_bytes_max` and `trace`
+    /// - `engine_stall_timeout`, `engine_open_timeout` and `engine_close_timeout`
+    ///
+    /// # Panics
+    /// Panics if the node is not part of the cluster. Opening the node panics if it is already running.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use example::Counter;
+    /// use raftyard::testing::TestCluster;
+    /// use raftyard::NodeId;
+    ///
+    /// let cluster = TestCluster::new(1);
+    /// // A short log makes the test exercise snapshots.
+    /// let node = cluster.builder(NodeId(1)).retain_entries(10).open(|_| Counter::default())?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn builder(&self, node: NodeId) -> NodeBuilder {
         assert!((1..=self.nodes).contains(&node.0), "the cluster has nodes 1 to {}", self.nodes);
-        crate::shutdown::wait_for_background_shutdowns();
-        let defaults = CoreConfig::default();
-        let mut raft = defaults.raft.clone();
-        (raft.election_timeout_min, raft.election_timeout_max) =
-            (Duration::from_millis(200), Duration::from_millis(400));
-        let config = CoreConfig {
-            node,
-            store: StoreId(u128::from(node.0)),
-            boot: self.starts.fetch_add(1, Ordering::Relaxed) + 1,
-            peers: (1..=self.nodes).map(NodeId).filter(|other| *other != node).collect(),
-            raft,
-            heartbeat_interval: Duration::from_millis(40),
-            entry_bytes_max: 64 << 10,
-            ..defaults
-        };
-        let wal = |initialised| WalConfig { initialised, ..WalConfig::new(WalId(0)).with_segment_bytes(1 << 20) };
-        let (core, router) = self
-            .network
-            .start(config, wal, Arc::new(machines))
-            .expect("cannot open the node with these state machines");
-        Node::in_memory(node, core, router)
+        // The directory and the address are never used, but they must pass validation.
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        Node::builder(node, "in-memory")
+            .listen(address)
+            .peers((1..=self.nodes).map(|peer| (NodeId(peer), address)))
+            .election_timeout_min(Duration::from_millis(200))
+            .election_timeout_max(Duration::from_millis(400))
+            .heartbeat_interval(Duration::from_millis(40))
+            .segment_bytes(1 << 20)
+            .entry_bytes_max(64 << 10)
+            .simulated(self.simulation.clone())
     }
 
     /// Returns a group configuration in which every node is a voter. Pass it to [`Node::create_group`] on each node.
@@ -138,7 +161,7 @@ impl TestCluster {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn lose_power(&self, node: Node) {
-        self.network.lose_power(node.id());
+        self.simulation.network.lose_power(node.id());
         drop(node.shutdown());
     }
 
@@ -165,6 +188,33 @@ impl TestCluster {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn cut_off(&self, node: NodeId, cut_off: bool) {
-        self.network.cut_off(node, cut_off);
+        self.simulation.network.cut_off(node, cut_off);
+    }
+}
+
+/// The simulated disks and network that the nodes of a [`TestCluster`] share.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Simulation {
+    network: Network,
+    /// The number of startups of all nodes, which gives each startup a unique id.
+    startups: Arc<AtomicU64>,
+}
+
+impl Simulation {
+    /// Starts an in-memory node. The caller must have validated the settings.
+    pub(crate) fn start(
+        &self,
+        config: &NodeConfig,
+        options: &NodeOptions,
+        machines: Arc<dyn StateMachineFactory>,
+    ) -> Result<Node, OpenError> {
+        crate::shutdown::wait_for_background_shutdowns();
+        let config = NodeConfig { cores: 1, ..config.clone() };
+        let (node, boot) = (config.node, self.startups.fetch_add(1, Ordering::Relaxed) + 1);
+        let core =
+            config.core(options.shared(), CoreId(0), StoreId(u128::from(node.0)), boot, &Incarnations::default());
+        let wal = move |initialised| config.wal(CoreId(0), initialised);
+        let (core, router) = self.network.start(core, wal, machines).map_err(StartError::Core)?;
+        Ok(Node::in_memory(node, core, router))
     }
 }

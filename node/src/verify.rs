@@ -23,7 +23,9 @@ impl GroupHandle {
     /// # Examples
     ///
     /// ```
-    /// use raftyard::{Checksum, Commands, GroupId, NodeId, Responses, StateMachine, testing::TestCluster};
+    /// use raftyard::machine::Checksum;
+    /// use raftyard::testing::TestCluster;
+    /// use raftyard::{Commands, GroupId, NodeId, Responses, StateMachine};
     /// use std::time::Duration;
     ///
     /// struct Counter(u64);

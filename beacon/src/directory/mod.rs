@@ -23,7 +23,7 @@ const LOG_TARGET: &str = "raftyard::beacon::directory";
 /// Interval at which the directory checks for changes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// An address resolver for [`Node::open_with`](raftyard_node::Node::open_with).
+/// An address resolver for [`NodeBuilder::resolver`](raftyard_node::NodeBuilder::resolver).
 ///
 /// It either takes node addresses from a fixed list, or discovers them through a beacon. Host names are resolved in the
 /// background while the node runs.

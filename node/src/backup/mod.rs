@@ -1,4 +1,7 @@
 //! Exports a running group to a file, and creates new groups from such files.
+//!
+//! [`GroupHandle::export`] and [`Node::import_group`] handle one group. [`Node::export_groups`] and
+//! [`Node::import_groups`] handle many groups, with one file per group in a directory.
 
 mod directory;
 mod file;

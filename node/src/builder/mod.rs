@@ -1,0 +1,240 @@
+//! The builder that configures and starts a node.
+
+use crate::config::{ConfigError, NodeConfig};
+use crate::machine::{ApplyThreads, EngineFactory, StateMachineFactory};
+use crate::options::NodeOptions;
+use crate::settings::GroupOptions;
+use crate::startup::OpenError;
+use crate::testing::Simulation;
+use crate::{GroupId, Node, NodeId, StateMachine};
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+const APPLY_THREADS_DEFAULT: usize = 4;
+
+type AdjustOptions = Arc<dyn Fn(GroupId, &mut GroupOptions) + Send + Sync>;
+
+/// Configures and starts a [`Node`]. Get one from [`Node::builder`].
+///
+/// Every setting has a method with the same name, and a usable default. In a cluster, set at least
+/// [`listen`](NodeBuilder::listen) and [`peers`](NodeBuilder::peers). Then start the node with
+/// [`open`](NodeBuilder::open) if your groups have state machines, or with [`open_engines`](NodeBuilder::open_engines) if
+/// they have engines.
+///
+/// You can set the settings in any order, because they are validated only when the node opens. `docs/configuration.md`
+/// lists the range of each setting. That page also states which settings can change at a restart, and which must match
+/// between nodes.
+///
+/// # Examples
+///
+/// ```no_run
+/// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+/// # use example::Counter;
+/// use raftyard::{Node, NodeId};
+///
+/// let node = Node::builder(NodeId(1), "/var/lib/example")
+///     .listen("10.0.0.1:7000".parse()?)
+///     .peer(NodeId(2), "10.0.0.2:7000".parse()?)
+///     .peer(NodeId(3), "10.0.0.3:7000".parse()?)
+///     .cores(4)
+///     .retain_bytes_per_core(256 << 20)
+///     .open(|_group| Counter::default())?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+#[must_use = "a builder does nothing until you open the node"]
+pub struct NodeBuilder {
+    config: NodeConfig,
+    options: NodeOptions,
+    apply_threads: usize,
+    group_options: Option<AdjustOptions>,
+    /// Whether the program chose these limits. If it did not, they follow `segment_bytes`.
+    has_batch_bytes_max: bool,
+    has_entry_bytes_max: bool,
+    /// Replaces the disk and the network if the builder comes from a `TestCluster`.
+    simulation: Option<Simulation>,
+}
+
+/// # Opening the node
+impl NodeBuilder {
+    /// Starts the node, and blocks until it is serving.
+    ///
+    /// The node first checks the settings, the host and the data directory. It then recovers its groups from the
+    /// directory, and calls `machines` to open the [`StateMachine`] of each group.
+    ///
+    /// The node starts even if an individual group fails. A group fails if its state machine cannot be opened. It also
+    /// fails if the state machine has lost commands that the log no longer contains. The other groups keep running. See
+    /// [`GroupStatus::failure`](crate::status::GroupStatus::failure) and
+    /// [`GroupHandle::restart`](crate::GroupHandle::restart).
+    ///
+    /// # Errors
+    /// Returns an error if the node could not start. [`OpenError::Config`] names the first invalid setting. A failed
+    /// attempt does not damage the node's data, and it leaves nothing running.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use example::Counter;
+    /// use raftyard::{Node, NodeId};
+    ///
+    /// # let directory = tempfile::tempdir()?;
+    /// # let data_dir = directory.path().join("data");
+    /// let node = Node::builder(NodeId(1), data_dir).pin(false).segment_bytes(1 << 20).open(|_| Counter::default())?;
+    /// node.shutdown()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn open(mut self, machines: impl StateMachineFactory + 'static) -> Result<Node, OpenError> {
+        let machines: Arc<dyn StateMachineFactory> = match self.group_options.take() {
+            Some(adjust) => Arc::new(AdjustedFactory { machines, adjust }),
+            None => Arc::new(machines),
+        };
+        self.validate()?;
+        match &self.simulation {
+            Some(simulation) => simulation.start(&self.config, &self.options, machines),
+            None => Node::start(&self.config, &self.options, machines),
+        }
+    }
+
+    /// Starts the node like [`open`](NodeBuilder::open), but with an [`Engine`](crate::machine::Engine) for each group.
+    /// The engines may block, because they run on the [`apply_threads`](NodeBuilder::apply_threads).
+    ///
+    /// # Errors
+    /// Returns the same errors as [`open`](NodeBuilder::open). It also fails if an engine takes longer than
+    /// [`engine_open_timeout`](NodeBuilder::engine_open_timeout) to open. The call that opens the engine then keeps
+    /// running in the background, and the data directory stays locked until that call returns.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use raftyard::errors::OpenError;
+    /// use raftyard::machine::EngineFactory;
+    /// use raftyard::{Node, NodeId};
+    ///
+    /// fn start(engines: impl EngineFactory + 'static) -> Result<Node, OpenError> {
+    ///     Node::builder(NodeId(1), "/var/lib/example").apply_threads(8).open_engines(engines)
+    /// }
+    /// ```
+    pub fn open_engines(self, engines: impl EngineFactory + 'static) -> Result<Node, OpenError> {
+        let threads = ApplyThreads::new(self.apply_threads, engines);
+        self.open(threads)
+    }
+
+    /// Starts the node like [`open_engines`](NodeBuilder::open_engines), but runs each engine on its group's core. This
+    /// is intended for thread-per-core engines with async I/O.
+    ///
+    /// Such an engine must wait for futures with [`block_on`](crate::cores::block_on), and must not block in any other
+    /// way. See [`ApplyThreads::on_cores`] for details.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`open_engines`](NodeBuilder::open_engines).
+    #[cfg(feature = "executor")]
+    pub fn open_async_engines(self, engines: impl EngineFactory + 'static) -> Result<Node, OpenError> {
+        self.open(ApplyThreads::on_cores(engines))
+    }
+
+    /// Checks that every setting is within its range, without starting the node or accessing the disk.
+    ///
+    /// # Errors
+    /// Returns the first invalid setting, with its name and the allowed range.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use raftyard::{Node, NodeId};
+    ///
+    /// let error = Node::builder(NodeId(1), "data").cores(0).validate().unwrap_err();
+    /// assert_eq!(error.to_string(), "cores = 0: must be from 1 to 1024");
+    /// ```
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        self.config.validate()?;
+        self.options.validate()
+    }
+}
+
+// This module comes after the block above, so that the documentation lists the ways to open a node first.
+mod setters;
+#[cfg(test)]
+mod tests;
+
+/// # Settings as data
+impl NodeBuilder {
+    /// Creates a builder from settings that the program has computed or loaded. The builder's methods can then change
+    /// individual values.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use raftyard::settings::{NodeConfig, NodeOptions};
+    /// use raftyard::{NodeBuilder, NodeId};
+    ///
+    /// let loaded = NodeConfig { node: NodeId(1), data_dir: "data".into(), ..NodeConfig::default() };
+    /// let builder = NodeBuilder::from_settings(loaded, NodeOptions::default()).leases(true);
+    /// assert!(builder.config().leases);
+    /// ```
+    pub fn from_settings(config: NodeConfig, options: NodeOptions) -> NodeBuilder {
+        let defaults = NodeConfig::default();
+        NodeBuilder {
+            has_batch_bytes_max: config.batch_bytes_max != defaults.batch_bytes_max,
+            has_entry_bytes_max: config.entry_bytes_max != defaults.entry_bytes_max,
+            config,
+            options,
+            apply_threads: APPLY_THREADS_DEFAULT,
+            group_options: None,
+            simulation: None,
+        }
+    }
+
+    /// Returns the current values of the basic settings.
+    #[must_use]
+    pub fn config(&self) -> &NodeConfig {
+        &self.config
+    }
+
+    /// Returns the current values of the advanced settings.
+    #[must_use]
+    pub fn options(&self) -> &NodeOptions {
+        &self.options
+    }
+
+    pub(crate) fn new(node: NodeId, data_dir: PathBuf) -> NodeBuilder {
+        NodeBuilder::from_settings(NodeConfig { node, data_dir, ..NodeConfig::default() }, NodeOptions::default())
+    }
+
+    pub(crate) fn simulated(self, simulation: Simulation) -> NodeBuilder {
+        NodeBuilder { simulation: Some(simulation), ..self }
+    }
+}
+
+impl fmt::Debug for NodeBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeBuilder")
+            .field("config", &self.config)
+            .field("options", &self.options)
+            .field("apply_threads", &self.apply_threads)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Applies [`NodeBuilder::group_options`] to the options of a factory.
+struct AdjustedFactory<M> {
+    machines: M,
+    adjust: AdjustOptions,
+}
+
+impl<M: StateMachineFactory> StateMachineFactory for AdjustedFactory<M> {
+    fn open(&self, group: GroupId) -> Box<dyn StateMachine> {
+        self.machines.open(group)
+    }
+
+    fn options(&self, group: GroupId) -> GroupOptions {
+        let mut options = self.machines.options(group);
+        (self.adjust)(group, &mut options);
+        options
+    }
+
+    fn apply_threads(&self) -> Option<&ApplyThreads> {
+        self.machines.apply_threads()
+    }
+}

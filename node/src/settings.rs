@@ -1,0 +1,13 @@
+//! The types of a node's settings.
+//!
+//! Set every setting with the [`NodeBuilder`](crate::NodeBuilder). The builder stores the values in a [`NodeConfig`] and
+//! a [`NodeOptions`], whose fields document each setting in detail. A program needs those two types only if it handles
+//! settings as data, for example to load them from a file.
+
+pub use crate::config::{Durability, NodeConfig};
+pub use crate::options::NodeOptions;
+pub use raftyard_runtime::driver::Resolver;
+#[cfg(feature = "tls")]
+pub use raftyard_runtime::driver::tls::{NodeTls, TlsMode};
+pub use raftyard_runtime::group::GroupOptions;
+pub use raftyard_storage::io::WriteMode;
