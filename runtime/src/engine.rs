@@ -82,8 +82,9 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 /// # let directory = temporary.path().to_owned();
 /// # let new = FileCounter::open(directory.join("1"))?;
 /// # assert_eq!(new.durable()?.map(|base| base.position.index), Some(LogIndex(0)));
-/// // Pass this value to `Node::open`.
-/// let engines = ApplyThreads::new(4, move |group: GroupId| FileCounter::open(directory.join(group.0.to_string())));
+/// // Pass this closure to `NodeBuilder::open_engines`.
+/// let engines = move |group: GroupId| FileCounter::open(directory.join(group.0.to_string()));
+/// # let _ = ApplyThreads::new(4, engines);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 pub trait Engine: Send {
@@ -308,7 +309,7 @@ where
     }
 }
 
-/// The thread pool that runs a node's engines. Pass it to `Node::open` instead of a state machine factory.
+/// The thread pool that runs a node's engines. `NodeBuilder::open_engines` creates it for you.
 pub struct ApplyThreads {
     engines: Arc<dyn EngineFactory>,
     threads: Threads,

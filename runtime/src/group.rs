@@ -520,7 +520,8 @@ pub trait StateMachineFactory: Send + Sync {
     }
 }
 
-/// The settings of one group on this node. Return them from [`StateMachineFactory::options`].
+/// The settings of one group on this node. Set them with `NodeBuilder::group_options`, or return them from
+/// [`StateMachineFactory::options`].
 ///
 /// Later versions may add fields, so start from [`GroupOptions::default`] and assign the fields that you need.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

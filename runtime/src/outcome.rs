@@ -200,7 +200,7 @@ pub enum NotChanged {
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
     /// A new member is on a node whose address this node does not know. Add that node to `NodeConfig::peers` and
-    /// restart this node. To add nodes without a restart, open the node with a resolver (`Node::open_with`).
+    /// restart this node. To add nodes without a restart, open the node with a resolver (`NodeBuilder::resolver`).
     #[error(
         "node {0} is not among this node's peers; add the missing node to the setting `peers` and restart this node, \
          or make the resolver return the missing node's address"
@@ -524,7 +524,7 @@ pub enum CreateGroupError {
         node: NodeId,
     },
     /// A member is on a node whose address this node does not know. Add that node to `NodeConfig::peers` and restart
-    /// this node. To add nodes without a restart, open the node with a resolver (`Node::open_with`).
+    /// this node. To add nodes without a restart, open the node with a resolver (`NodeBuilder::resolver`).
     #[error(
         "group {group} has a member on node {node}, which is not among this node's peers; add the missing node to the \
          setting `peers` and restart this node, or make the resolver return the missing node's address"

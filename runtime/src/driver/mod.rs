@@ -241,7 +241,7 @@ pub enum CoreLost {
     #[error("a core's thread panicked")]
     ThreadPanicked,
     /// The data directory is an older copy, for example from a restored VM snapshot. A peer remembers a startup of this
-    /// node, but the directory has no record of that startup. Restart this node by calling `Node::open` again. The
+    /// node, but the directory has no record of that startup. Restart this node by opening it again. The
     /// other nodes then re-replicate this node's groups.
     #[error("core {}: data_dir is an older copy of this node's data; restart this node so that the other nodes \
          re-replicate its groups", core.0)]
