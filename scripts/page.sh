@@ -11,6 +11,6 @@ CHROMIUM=${CHROMIUM:-$(command -v chromium)} || { echo "install chromium, or set
 mkdir -p "$out"
 [[ -d $out/node_modules ]] || npm install --silent --no-audit --prefix "$out" playwright-core@1.64.1
 
-cargo test --profile dev --locked --test serve --no-run
+cargo build --locked --bin raftyard
 PAGE_FILE=$out/large.html cargo test --profile dev --locked -p raftyard-server --lib a_hundred_thousand_groups -- --ignored --nocapture
 NODE_PATH=$out/node_modules node scripts/page.cjs "$CHROMIUM" target/debug/raftyard "$out"

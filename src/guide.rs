@@ -1,4 +1,5 @@
-//! Compiles the code blocks of the library guide as doctests. `tests/docs_links.rs` checks that no page is missing here.
+//! Compiles the code blocks of the library guide as doctests. `tests/integration/docs/links.rs` checks that no page is
+//! missing here.
 
 #[doc = include_str!("../docs/library/backups.md")]
 struct Backups;

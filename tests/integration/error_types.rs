@@ -14,7 +14,7 @@ macro_rules! errors {
     };
 }
 
-errors!(OF_THE_LIBRARY:
+errors!(LIBRARY_ERRORS:
     raftyard::BackupError,
     raftyard::BackupGroupsError,
     raftyard::CampaignError,
@@ -66,12 +66,12 @@ errors!(OF_THE_LIBRARY:
 );
 
 #[cfg(feature = "tls")]
-errors!(OF_TLS: raftyard::CertificateError);
+errors!(TLS_ERRORS: raftyard::CertificateError);
 #[cfg(not(feature = "tls"))]
-const OF_TLS: &[&str] = &["raftyard::CertificateError"];
+const TLS_ERRORS: &[&str] = &["raftyard::CertificateError"];
 
 #[cfg(feature = "beacon")]
-errors!(OF_THE_BEACON:
+errors!(BEACON_ERRORS:
     raftyard::beacon::AddressError,
     raftyard::beacon::BeaconConfigError,
     raftyard::beacon::BeaconLost,
@@ -90,10 +90,10 @@ errors!(OF_THE_BEACON:
 /// Fails if a newly exported error type is missing from the list.
 #[test]
 fn every_error_of_the_library_is_checked() {
-    let exported = include_str!("../node/src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
+    let exported = include_str!("../../node/src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
     for error in exported.filter(|word| word.ends_with("Error") && *word != "Error") {
         assert!(
-            [OF_THE_LIBRARY, OF_TLS].concat().contains(&&*format!("raftyard::{error}")),
+            [LIBRARY_ERRORS, TLS_ERRORS].concat().contains(&&*format!("raftyard::{error}")),
             "{error} is not on the list"
         );
     }
@@ -102,9 +102,9 @@ fn every_error_of_the_library_is_checked() {
 #[cfg(feature = "beacon")]
 #[test]
 fn every_error_of_the_beacon_is_checked() {
-    let exported = include_str!("../beacon/src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
+    let exported = include_str!("../../beacon/src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
     for error in exported.filter(|word| word.ends_with("Error") && *word != "Error") {
-        assert!(OF_THE_BEACON.contains(&&*format!("raftyard::beacon::{error}")), "{error} is not on the list");
+        assert!(BEACON_ERRORS.contains(&&*format!("raftyard::beacon::{error}")), "{error} is not on the list");
     }
 }
 
@@ -119,6 +119,6 @@ fn open_error_propagates_as_a_boxed_error() {
     fn start() -> Result<Node, Box<dyn Error + Send + Sync>> {
         Ok(Node::open(NodeConfig::default(), |_: GroupId| Nothing)?)
     }
-    let error = start().expect_err("a node has an id").to_string();
+    let error = start().expect_err("the node id is missing").to_string();
     assert!(error.contains("node = 0"), "{error}");
 }

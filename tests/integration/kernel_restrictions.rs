@@ -1,26 +1,27 @@
 //! When the kernel restricts `raftyard bench` or `raftyard wal probe`, the command must print one clear line and exit with a
-//! non-zero code, instead of panicking in the executor. A node's own startup checks are tested in `refused/`.
+//! non-zero code, instead of panicking in the executor. A node's own startup checks are tested in `node/tests`.
 
+use crate::program::raftyard;
+use crate::scratch_dir;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
 
-/// Runs a small benchmark in a process that is restricted by `restrict`, and returns its one-line error.
-fn complaint(restrict: fn() -> std::io::Result<()>) -> String {
-    complaint_of(&["bench", "--groups", "1", "--duration", "1s"], restrict)
-}
+const SMALL_BENCH: &str = "bench --groups 1 --duration 1s";
 
-/// Like `complaint`, for any command.
-fn complaint_of(arguments: &[&str], restrict: fn() -> std::io::Result<()>) -> String {
-    let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory takes a directory");
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
-    command.current_dir(scratch.path()).args(arguments);
+/// Runs a command in a process that is restricted by `restrict`, and returns its one-line error.
+fn error_line(arguments: &str, restrict: fn() -> std::io::Result<()>) -> String {
+    let scratch = scratch_dir();
+    let mut command = raftyard(&scratch, arguments);
     // SAFETY: the restrictions below only make system calls, which is allowed between fork and exec.
     unsafe { command.pre_exec(restrict) };
     let output = command.output().expect("the program starts");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "it must refuse: {stderr}");
+    assert_eq!(output.status.code(), Some(1), "the command must fail: {stderr}");
     assert_eq!(stderr.lines().count(), 1, "one line: {stderr}");
-    assert_eq!(std::fs::read_dir(scratch.path()).expect("there").count(), 0, "it leaves nothing behind");
+    assert_eq!(
+        std::fs::read_dir(scratch.path()).expect("the path exists").count(),
+        0,
+        "the command must leave no files"
+    );
     stderr
 }
 
@@ -29,7 +30,7 @@ fn checked(result: libc::c_int) -> std::io::Result<()> {
 }
 
 /// Sets the process's locked-memory limit to zero.
-fn lock_nothing() -> std::io::Result<()> {
+fn forbid_locked_memory() -> std::io::Result<()> {
     let limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
     // SAFETY: the limit outlives the call.
     checked(unsafe { libc::setrlimit(libc::RLIMIT_MEMLOCK, &limit) })
@@ -57,18 +58,18 @@ fn block_io_uring() -> std::io::Result<()> {
 
 #[test]
 fn bench_reports_that_io_uring_is_blocked() {
-    let line = complaint(block_io_uring);
+    let line = error_line(SMALL_BENCH, block_io_uring);
     assert!(line.contains("io_uring is blocked"), "{line}");
 }
 
 #[test]
 fn wal_probe_reports_that_io_uring_is_blocked() {
-    let line = complaint_of(&["wal", "probe", "--seconds", "2"], block_io_uring);
+    let line = error_line("wal probe --seconds 2", block_io_uring);
     assert!(line.starts_with("raftyard wal probe: io_uring is blocked"), "{line}");
 }
 
 #[test]
 fn bench_reports_a_low_locked_memory_limit() {
-    let line = complaint(lock_nothing);
+    let line = error_line(SMALL_BENCH, forbid_locked_memory);
     assert!(line.contains("ulimit -l"), "{line}");
 }

@@ -1,28 +1,21 @@
 //! End-to-end tests of `raftyard bench`: short runs, cleanup and invalid arguments.
 
+mod mock_target;
 #[cfg(feature = "serve")]
-#[path = "../../tools/bench/src/ports.rs"]
-mod ports;
-#[cfg(feature = "serve")]
-mod served;
-mod target;
+mod server_target;
 
+use crate::program::{interrupt, raftyard};
+use crate::scratch_dir;
 use serde_json::Value;
 use std::ffi::OsStr;
 use std::io::BufRead;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::Duration;
-
-/// Creates a scratch directory under `target`, because the system's temporary directory is often not on a real disk.
-fn scratch() -> tempfile::TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory takes a directory")
-}
 
 fn bench(directory: &Path, flags: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
-    command.current_dir(directory).arg("bench").args(flags).stdin(Stdio::null());
+    let mut command = raftyard(directory, "bench");
+    command.args(flags);
     command
 }
 
@@ -31,7 +24,7 @@ fn run(directory: &Path, flags: &[&str]) -> Output {
 }
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(directory).expect("it is there");
+    let entries = std::fs::read_dir(directory).expect("the path exists");
     entries.map(|entry| entry.expect("readable").path()).collect()
 }
 
@@ -39,7 +32,7 @@ const SHORT: [&str; 8] = ["--groups", "8", "--concurrency", "8", "--duration", "
 
 #[test]
 fn a_short_run_is_verified_reported_and_cleaned_up() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let json = scratch.path().join("report.json");
     let flags = [&SHORT[..], &["--json", "report.json", "--seed", "7"]].concat();
     let output = run(scratch.path(), &flags);
@@ -65,7 +58,7 @@ fn a_short_run_is_verified_reported_and_cleaned_up() {
 
 #[test]
 fn closed_stdout_does_not_fail_the_run() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let flags = [&SHORT[..], &["--json", "report.json", "--data-dir", "a/b/c"]].concat();
     let mut child = bench(scratch.path(), &flags)
         .stdout(Stdio::piped())
@@ -74,37 +67,37 @@ fn closed_stdout_does_not_fail_the_run() {
         .expect("the program starts");
     // Close the pipe before the table is printed, and possibly before the first line.
     drop(child.stdout.take());
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("the process exits");
     assert!(output.status.success(), "{}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
-    assert_eq!(entries(scratch.path()), [scratch.path().join("report.json")], "made parents are gone, too");
+    assert_eq!(entries(scratch.path()), [scratch.path().join("report.json")], "the created parents are removed too");
     let json = std::fs::read(scratch.path().join("report.json")).expect("written");
-    serde_json::from_slice::<Value>(&json).expect("whole");
+    serde_json::from_slice::<Value>(&json).expect("the report is complete");
 }
 
 #[test]
 fn run_with_several_cores_and_no_durability_is_verified() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let flags = [&SHORT[..], &["--cores-per-node", "2", "--durability", "none", "--data-dir", "data"]].concat();
     let output = run(scratch.path(), &flags);
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
-    assert!(stdout.contains("NONE"), "it reports that nothing was durable: {stdout}");
+    assert!(stdout.contains("NONE"), "the report must state that nothing was durable: {stdout}");
     assert_eq!(entries(scratch.path()), Vec::<PathBuf>::new());
 }
 
 #[test]
 fn invalid_arguments_print_one_line_and_modify_no_files() {
-    let scratch = scratch();
-    let precious = scratch.path().join("full/precious");
+    let scratch = scratch_dir();
+    let existing = scratch.path().join("full/existing");
     std::fs::create_dir(scratch.path().join("full")).expect("mkdir");
-    std::fs::write(&precious, b"data").expect("write");
-    for (flags, words, code) in [
+    std::fs::write(&existing, b"data").expect("write");
+    for (flags, expected, code) in [
         (&["--data-dir", "full"][..], "not empty", 1),
         (&["--value-bytes", "7"], "--value-bytes", 2),
         (&["--duration", "forever"], "--duration", 2),
         (&["--value-bytes-max", "9"], "--value-bytes-max", 2),
         (&["--html", "missing/page.html"], "--html", 1),
-        (&["--hgrm", "full/precious"], "--hgrm", 1),
+        (&["--hgrm", "full/existing"], "--hgrm", 1),
         (&["--no-such-flag"], "--no-such-flag", 2),
         (&["--json", "missing/report.json"], "--json", 1),
         (&["--data-dir", "/dev/shm/raftyard-bench-test"], "memory", 1),
@@ -113,29 +106,19 @@ fn invalid_arguments_print_one_line_and_modify_no_files() {
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{flags:?}: {stderr}");
         assert_eq!(stderr.lines().count(), 1, "{flags:?}: {stderr}");
-        assert!(stderr.contains(words), "{flags:?}: {stderr}");
+        assert!(stderr.contains(expected), "{flags:?}: {stderr}");
     }
-    assert_eq!(std::fs::read(&precious).expect("still there"), b"data");
+    assert_eq!(std::fs::read(&existing).expect("the path exists"), b"data");
     assert_eq!(entries(scratch.path()).len(), 1);
     assert!(!Path::new("/dev/shm/raftyard-bench-test").exists());
 }
 
 #[test]
 fn an_interrupted_run_cleans_up() {
-    let scratch = scratch();
-    let mut child = bench(scratch.path(), &["--groups", "8", "--duration", "60m"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program starts");
+    let scratch = scratch_dir();
     // Interrupt as soon as the data directory exists. The run may be measuring the baseline, creating groups or applying load.
-    while entries(scratch.path()).is_empty() {
-        assert_eq!(child.try_wait().expect("a child"), None, "it exited unexpectedly");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    let pid = rustix::process::Pid::from_child(&child);
-    rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("it runs");
-    let output = child.wait_with_output().expect("it ends");
+    let mut command = bench(scratch.path(), &["--groups", "8", "--duration", "60m"]);
+    let output = interrupt(&mut command, |_| !entries(scratch.path()).is_empty());
     assert_eq!(output.status.code(), Some(130), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(entries(scratch.path()), Vec::<PathBuf>::new());
 }
@@ -154,7 +137,7 @@ fn number(report: &Value, path: &str) -> f64 {
 
 #[test]
 fn open_loop_reports_stages_that_add_up_and_hardware_baselines() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let report = report_of(scratch.path(), "--groups 8 --rate 500 --reads 30 --stages --hgrm h --html a.html");
     assert_eq!(number(&report, "/open_loop/offered"), 200.0);
     assert_eq!(number(&report, "/verified/stale_reads"), 0.0);
@@ -186,7 +169,7 @@ fn open_loop_reports_stages_that_add_up_and_hardware_baselines() {
 
 #[test]
 fn long_run_compacts_its_logs_and_compares_the_last_period_with_the_first() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let flags = "--long --groups 2 --duration 1s --warmup 200ms --retain-bytes 1 --json a.json --html a.html";
     let output = run(scratch.path(), &flags.split(' ').collect::<Vec<_>>());
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
@@ -206,7 +189,7 @@ fn long_run_compacts_its_logs_and_compares_the_last_period_with_the_first() {
 
 #[test]
 fn sweep_ends_at_half_the_knee_and_comparison_requires_similar_baselines() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let mut report =
         report_of(scratch.path(), "--groups 1 --nodes 1 --concurrency 1 --sweep 100,2000000 --step-duration 100ms");
     assert!(number(&report, "/sweep/steps/1/unfinished") > 0.0 && report["sweep"]["saturated"] == true);
@@ -214,7 +197,8 @@ fn sweep_ends_at_half_the_knee_and_comparison_requires_similar_baselines() {
 
     report["floor"]["raw"]["durable_write_us"]["p50"] = 1e9.into();
     std::fs::write(scratch.path().join("b.json"), report.to_string()).expect("written");
-    let table = String::from_utf8(run(scratch.path(), &["report", "a.json", "a.json", "b.json"]).stdout).expect("text");
+    let table = String::from_utf8(run(scratch.path(), &["report", "a.json", "a.json", "b.json"]).stdout)
+        .expect("the text is UTF-8");
     assert!(table.contains("B / A") && !table.contains("C / A") && table.contains("C is not compared"), "{table}");
 
     std::fs::write(scratch.path().join("b.json"), "{}").expect("written");
@@ -225,9 +209,9 @@ fn sweep_ends_at_half_the_knee_and_comparison_requires_similar_baselines() {
 }
 
 /// Asserts that the run fails with `code` and a one-line error, and returns that line.
-fn refusal(flags: &str, code: i32) -> String {
+fn error_line(flags: &str, code: i32) -> String {
     let flags = format!("--duration 400ms --warmup 0s {flags}");
-    let output = run(scratch().path(), &flags.split(' ').collect::<Vec<_>>());
+    let output = run(scratch_dir().path(), &flags.split(' ').collect::<Vec<_>>());
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!((output.status.code(), stderr.lines().count()), (Some(code), 1), "{flags}: {stderr}");
     stderr
@@ -236,22 +220,22 @@ fn refusal(flags: &str, code: i32) -> String {
 #[test]
 fn invalid_number_error_states_the_allowed_range() {
     for flags in ["--rate x", "--rate -5", "--rate 0", "--sweep 10,1k", "--stages all", "--seed 1.5", "--reads 5%"] {
-        let line = refusal(flags, 2);
+        let line = error_line(flags, 2);
         assert!(line.contains("must be a whole number from"), "{line}");
     }
 }
 
 #[test]
 fn flags_that_would_be_ignored_are_rejected() {
-    assert!(refusal("--groups 1 --popularity uniform --zipf-exponent 2", 2).contains("--zipf-exponent"));
-    assert!(refusal("--long --target 127.0.0.1:1", 2).contains("--long"));
-    assert!(refusal("--groups 1 --password-file p", 2).contains("--target"));
-    assert!(refusal("--groups 1 --nodes 1 --reads 50 --read-mode follower", 2).contains("--nodes"));
+    assert!(error_line("--groups 1 --popularity uniform --zipf-exponent 2", 2).contains("--zipf-exponent"));
+    assert!(error_line("--long --target 127.0.0.1:1", 2).contains("--long"));
+    assert!(error_line("--groups 1 --password-file p", 2).contains("--target"));
+    assert!(error_line("--groups 1 --nodes 1 --reads 50 --read-mode follower", 2).contains("--nodes"));
 }
 
 #[test]
 fn a_file_name_need_not_be_utf8() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let output =
         bench(scratch.path(), &SHORT).args(["--nodes", "1", "--json"]).arg(OsStr::from_bytes(b"\xff")).output();
     assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
@@ -260,7 +244,7 @@ fn a_file_name_need_not_be_utf8() {
 /// HdrHistogram's plotter reads the percentiles from the first file only, and matches the other files by row number.
 #[test]
 fn all_histograms_have_their_percentiles_in_the_same_rows() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     report_of(scratch.path(), "--groups 1 --nodes 1 --rate 500 --stages --hgrm h");
     for path in entries(&scratch.path().join("h")) {
         let text = std::fs::read_to_string(&path).expect("written");
@@ -271,7 +255,7 @@ fn all_histograms_have_their_percentiles_in_the_same_rows() {
 
 #[test]
 fn failed_run_removes_histograms_of_an_earlier_run() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let old = scratch.path().join("stage-apply.hgrm");
     std::fs::write(&old, "old").expect("written");
     assert_eq!(run(scratch.path(), &["--hgrm", ".", "--data-dir", "."]).status.code(), Some(1));
@@ -280,17 +264,18 @@ fn failed_run_removes_histograms_of_an_earlier_run() {
 
 #[test]
 fn missing_measurements_are_not_reported_as_zero() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let mut report = report_of(scratch.path(), "--groups 1 --nodes 1 --rate 100 --stages 4000000000");
     assert!(report["stages"].is_null());
     report["acknowledged"] = 0.into();
     std::fs::write(scratch.path().join("b.json"), report.to_string()).expect("written");
-    let table = String::from_utf8(run(scratch.path(), &["report", "a.json", "b.json"]).stdout).expect("text");
+    let table =
+        String::from_utf8(run(scratch.path(), &["report", "a.json", "b.json"]).stdout).expect("the text is UTF-8");
     assert!(!table.contains("B / A") && table.contains("no operation was acknowledged in B"), "{table}");
 }
 
 #[cfg(feature = "serve")]
 #[test]
 fn run_with_tls_is_verified() {
-    assert_eq!(report_of(scratch().path(), "--groups 8 --tls")["config"]["tls"], true);
+    assert_eq!(report_of(scratch_dir().path(), "--groups 8 --tls")["config"]["tls"], true);
 }

@@ -4,11 +4,11 @@ use raftyard::{GroupOptions, NodeConfig, NodeId, NodeOptions};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-const PAGE: &str = include_str!("../docs/configuration.md");
+const PAGE: &str = include_str!("../../../docs/configuration.md");
 const SOURCES: [(&str, &str); 3] = [
-    ("NodeConfig", include_str!("../node/src/config.rs")),
-    ("NodeOptions", include_str!("../node/src/options.rs")),
-    ("GroupOptions", include_str!("../runtime/src/group.rs")),
+    ("NodeConfig", include_str!("../../../node/src/config.rs")),
+    ("NodeOptions", include_str!("../../../node/src/options.rs")),
+    ("GroupOptions", include_str!("../../../runtime/src/group.rs")),
 ];
 
 /// A row of the page.

@@ -1,17 +1,17 @@
 //! Runs the library's examples on a new directory, and again on their own data after an exit or a kill.
 
-#[path = "../tools/bench/src/ports.rs"]
-mod ports;
-
+use crate::scratch_dir;
+use raftyard_testkit::processes::{ProcessCluster, Signal};
+use raftyard_testkit::{eventually, free_port_ranges};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 /// Cargo builds the examples together with the tests, except when a single test target is selected.
 fn example(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("this program");
+    let test = std::env::current_exe().expect("the test binary has a path");
     let example = test.ancestors().nth(2).expect("a target folder").join("examples").join(name);
     assert!(example.is_file(), "build it first: cargo build --profile test --example {name}");
     example
@@ -19,7 +19,7 @@ fn example(name: &str) -> PathBuf {
 
 /// Runs an example and returns its standard output.
 fn run(command: &mut Command, dir: &Path) -> String {
-    let output = command.current_dir(dir).output().expect("it starts");
+    let output = command.current_dir(dir).output().expect("the program starts");
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{stdout}{}", String::from_utf8_lossy(&output.stderr));
     stdout
@@ -27,7 +27,7 @@ fn run(command: &mut Command, dir: &Path) -> String {
 
 #[test]
 fn count_example_resumes_on_its_second_run() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
+    let dir = scratch_dir();
     for printed in ["1 so far\n", "2 so far\n"] {
         assert_eq!(run(&mut Command::new(example("count")), dir.path()), printed);
     }
@@ -35,18 +35,18 @@ fn count_example_resumes_on_its_second_run() {
 
 #[test]
 fn partitions_example_recovers_after_kills() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
+    let dir = scratch_dir();
     let engine = || {
         let mut engine = Command::new(example("partitions"));
         engine.arg("40");
         engine
     };
     assert_eq!(run(&mut engine(), dir.path()), "run 1: verified 40 of 40 partitions\n");
-    for lived in [50, 300, 700, 1_500] {
-        let mut killed = engine().current_dir(dir.path()).stdout(Stdio::null()).spawn().expect("it starts");
-        std::thread::sleep(Duration::from_millis(lived));
-        killed.kill().expect("it can be killed");
-        killed.wait().expect("it ends");
+    for lifetime_ms in [50, 300, 700, 1_500] {
+        let mut killed = engine().current_dir(dir.path()).stdout(Stdio::null()).spawn().expect("the program starts");
+        std::thread::sleep(Duration::from_millis(lifetime_ms));
+        killed.kill().expect("the process is a child");
+        killed.wait().expect("the process exits");
     }
     let stdout = run(&mut engine(), dir.path());
     assert!(stdout.ends_with(": verified 40 of 40 partitions\n"), "{stdout}");
@@ -56,89 +56,66 @@ fn partitions_example_recovers_after_kills() {
 }
 
 /// Returns a base port for which the ports at +1 to +3 and +11 to +13 are free.
-fn free_ports() -> u16 {
-    ports::free_runs(1, 14).expect("free ports")[0].port()
+fn free_base_port() -> u16 {
+    free_port_ranges(1, 14)[0].port()
 }
 
 #[test]
 fn durable_example_counts_each_run_once_even_if_a_database_is_lost() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
+    let dir = scratch_dir();
     for count in 1..=3 {
-        let stdout = run(Command::new(example("durable")).arg(free_ports().to_string()), dir.path());
+        let stdout = run(Command::new(example("durable")).arg(free_base_port().to_string()), dir.path());
         assert_eq!(stdout, format!("node 1: {count}\nnode 2: {count}\nnode 3: {count}\n"));
-        std::fs::remove_file(dir.path().join("counters/2-1.redb")).expect("it is there");
-    }
-}
-
-/// A node of the service example. It is killed when the test ends.
-struct Service(Child);
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        std::fs::remove_file(dir.path().join("counters/2-1.redb")).expect("the path exists");
     }
 }
 
 /// Sends a request, follows redirects, and returns the body of the `200 OK` response.
-fn ask(port: u16, request: &str) -> String {
-    let started = Instant::now();
-    let mut stream = loop {
-        match TcpStream::connect((Ipv4Addr::LOCALHOST, port)) {
-            Ok(stream) => break stream,
-            Err(error) if started.elapsed() > Duration::from_secs(60) => panic!("port {port}: {error}"),
-            Err(_) => std::thread::sleep(Duration::from_millis(10)),
-        }
-    };
-    write!(stream, "{request} HTTP/1.1\r\n\r\n").expect("it reads");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("it answers");
-    if let Some((_, there)) = answer.split_once("Location: http://127.0.0.1:") {
-        let (port, _) = there.split_once('/').expect("a port and a path");
-        return ask(port.parse().expect("a port"), request);
+fn http_request(port: u16, request: &str) -> String {
+    let mut stream = eventually("the port is open", || TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok());
+    write!(stream, "{request} HTTP/1.1\r\n\r\n").expect("the request is sent");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("the response is read");
+    if let Some((_, location)) = response.split_once("Location: http://127.0.0.1:") {
+        let (port, _) = location.split_once('/').expect("a port and a path");
+        return http_request(port.parse().expect("a port"), request);
     }
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n"), "{request}: {answer}");
-    answer.split_once("\r\n\r\n").expect("a head and a body").1.to_owned()
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{request}: {response}");
+    response.split_once("\r\n\r\n").expect("a head and a body").1.to_owned()
 }
 
 #[test]
 fn service_example_serves_on_every_node_and_exits_on_sigint() {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
-    let port = free_ports();
-    let start = |node: u16| {
-        let mut service = Command::new(example("service"));
-        service.args([node, port].map(|number| number.to_string())).current_dir(dir.path());
-        Service(service.spawn().expect("it starts"))
-    };
+    let (mut nodes, port) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_base_port());
     for (before, color) in [("", "red"), ("red", "blue")] {
-        let mut nodes = [1, 2, 3].map(start);
-        assert_eq!(ask(port + 1, "GET /color"), before);
         for node in 1..=3 {
-            assert_eq!(ask(port + node, &format!("PUT /color/{color}-{node}")), "");
+            let mut service = Command::new(example("service"));
+            service.args([node.to_string(), port.to_string()]);
+            nodes.spawn(node, service);
+        }
+        assert_eq!(http_request(port + 1, "GET /color"), before);
+        for node in 1..=3 {
+            assert_eq!(http_request(port + node, &format!("PUT /color/{color}-{node}")), "");
             for other in 1..=3 {
-                assert_eq!(ask(port + other, "GET /color"), format!("{color}-{node}"));
+                assert_eq!(http_request(port + other, "GET /color"), format!("{color}-{node}"));
             }
         }
-        ask(port + 2, &format!("PUT /color/{color}"));
-        for node in &nodes {
-            let pid = rustix::process::Pid::from_child(&node.0);
-            rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("it runs");
-        }
-        for node in &mut nodes {
-            assert!(node.0.wait().expect("a child").success());
-        }
+        http_request(port + 2, &format!("PUT /color/{color}"));
+        (1..=3).for_each(|node| nodes.signal(node, Signal::INT));
+        (1..=3).for_each(|node| assert!(nodes.wait_for_exit(node).success()));
     }
 }
 
 #[test]
 fn readme_shows_the_example_word_for_word() {
-    let (readme, example) = (include_str!("../README.md"), include_str!("../examples/count.rs"));
+    let (readme, example) = (include_str!("../../../README.md"), include_str!("../../../examples/count.rs"));
     assert!(readme.contains(&format!("```rust,no_run\n{example}```\n")), "README.md and examples/count.rs differ");
 }
 
 #[test]
 fn tutorial_shows_the_example_word_for_word() {
-    let (tutorial, example) = (include_str!("../docs/library/tutorial.md"), include_str!("../examples/durable.rs"));
+    let (tutorial, example) =
+        (include_str!("../../../docs/library/tutorial.md"), include_str!("../../../examples/durable.rs"));
     let listing = format!("```rust,no_run\n{example}```\n");
     assert!(tutorial.contains(&listing), "docs/library/tutorial.md and examples/durable.rs differ");
 }

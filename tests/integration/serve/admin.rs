@@ -1,21 +1,22 @@
 //! The monitoring interfaces of a node: the admin port, the log, `raftyard status`, and supervisor notifications.
 
-mod node;
+mod external_tools;
 mod passwords;
 mod permissions;
-mod process;
+mod supervision;
 mod terminal;
-mod tools;
 
-use crate::cluster::{Cluster, ask, eventually, free_ports};
-use node::{Single, get, metric, status};
+use crate::serve::harness::http::{get, metric, status};
+use crate::serve::harness::{Cluster, SingleNode, exchange, run};
+use raftyard_testkit::processes::Signal;
+use raftyard_testkit::{free_address, free_addresses, wait_until};
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 
-/// Three nodes that don't run yet, and their admin ports.
+/// Prepares three nodes with admin ports, but does not start them. Returns the cluster and the admin addresses.
 fn cluster() -> (Cluster, Vec<SocketAddr>) {
-    let (mut cluster, admins) = (Cluster::new(), free_ports(3));
+    let (mut cluster, admins) = (Cluster::new(), free_addresses(3));
     for (flags, admin) in cluster.flags.iter_mut().zip(&admins) {
         flags.push(format!("--admin={admin}"));
     }
@@ -27,28 +28,31 @@ fn the_loss_and_recovery_of_a_peer_and_of_the_majority_are_reported() {
     let (mut cluster, admins) = cluster();
     let admin = admins[0];
     let probes = || (get(admin, "/livez").0, get(admin, "/readyz").0);
-    let logged = |cluster: &Cluster, text| eventually(text, || cluster.log(0).contains(text));
     cluster.start_all();
-    eventually("all is well", || probes() == (200, 200) && metric(admin, r#"raftyard_peer_up{peer="3"}"#) == Some(1.0));
+    wait_until("the node is healthy", || {
+        probes() == (200, 200) && metric(admin, r#"raftyard_peer_up{peer="3"}"#) == Some(1.0)
+    });
 
     // A stopped process keeps its connections open.
-    cluster.signal(2, "STOP");
-    logged(&cluster, "node 3 is down");
-    eventually("its replicas are down", || metric(admin, r#"raftyard_replicas_down{peer="3"}"#) > Some(0.0));
-    eventually("it is down", || metric(admin, r#"raftyard_peer_up{peer="3"}"#) == Some(0.0));
-    eventually("two nodes serve", || probes() == (200, 200));
+    cluster.signal(2, Signal::STOP);
+    cluster.wait_for_log(0, "node 3 is down");
+    wait_until("the peer's replicas are down", || metric(admin, r#"raftyard_replicas_down{peer="3"}"#) > Some(0.0));
+    wait_until("the peer is down", || metric(admin, r#"raftyard_peer_up{peer="3"}"#) == Some(0.0));
+    wait_until("two nodes serve", || probes() == (200, 200));
 
     cluster.kill(1);
-    logged(&cluster, "no majority of voters is up in 16 groups");
-    eventually("it says why it is not ready", || get(admin, "/readyz").1.starts_with("not ready: no majority"));
+    cluster.wait_for_log(0, "no majority of voters is up in 16 groups");
+    wait_until("the node reports why it is not ready", || {
+        get(admin, "/readyz").1.starts_with("not ready: no majority")
+    });
     assert_eq!(probes(), (200, 503));
     assert_eq!(metric(admin, "raftyard_groups_without_majority"), Some(16.0));
 
-    cluster.signal(2, "CONT");
-    cluster.spawn(1);
-    logged(&cluster, "node 3 is back");
-    logged(&cluster, "every group has a majority again");
-    eventually("it is ready again", || probes() == (200, 200));
+    cluster.signal(2, Signal::CONT);
+    cluster.start_node(1);
+    cluster.wait_for_log(0, "node 3 is back");
+    cluster.wait_for_log(0, "every group has a majority again");
+    wait_until("the node is ready again", || probes() == (200, 200));
 }
 
 #[test]
@@ -59,13 +63,13 @@ fn a_restarted_node_shows_its_peers_as_up_as_soon_as_it_is_ready() {
             ["--heartbeat-interval-ms=100", "--election-timeout-min-ms=1000", "--election-timeout-max-ms=2000"];
         flags.extend(timing.map(String::from));
     }
-    (0..3).for_each(|place| cluster.spawn(place));
-    cluster.wait_until_served();
+    (0..3).for_each(|index| cluster.start_node(index));
+    cluster.wait_until_serving();
     let mut restarts_without_alarm = || {
-        cluster.end(0);
-        cluster.spawn(0);
+        cluster.shut_down(0);
+        cluster.start_node(0);
         let mut first = Value::Null;
-        eventually("the node is ready", || {
+        wait_until("the node is ready", || {
             first = status(admins[0]);
             first["ready"] == true
         });
@@ -78,27 +82,29 @@ fn a_restarted_node_shows_its_peers_as_up_as_soon_as_it_is_ready() {
 #[test]
 fn a_node_that_waits_for_its_peers_is_live_but_not_ready() {
     let (mut cluster, admins) = cluster();
-    cluster.spawn(0);
-    eventually("it says what is wrong", || status(admins[0])["problems"][0].is_object());
+    cluster.start_node(0);
+    wait_until("the node reports a problem", || status(admins[0])["problems"][0].is_object());
     let codes = ["/", "/metrics", "/livez", "/readyz"].map(|path| get(admins[0], path).0);
     assert_eq!(codes, [200, 200, 200, 503]);
-    let (code, _, complaint) = node::run(&["status", &admins[0].to_string()]);
-    assert_eq!((code, &*complaint), (Some(1), "raftyard status: the node is not ready\n"));
+    let (code, _, stderr) = run(&["status", &admins[0].to_string()]);
+    assert_eq!((code, &*stderr), (Some(1), "raftyard status: the node is not ready\n"));
 }
 
 #[test]
 fn alerts_dashboard_and_manual_name_the_metrics_that_exist() {
-    const ALERTS: &str = include_str!("../../examples/monitoring/alerts.yml");
-    const DASHBOARD: &str = include_str!("../../examples/monitoring/dashboard.json");
-    const MANUAL: &str = include_str!("../../docs/monitoring.md");
+    const ALERTS: &str = include_str!("../../../examples/monitoring/alerts.yml");
+    const DASHBOARD: &str = include_str!("../../../examples/monitoring/dashboard.json");
+    const MANUAL: &str = include_str!("../../../docs/monitoring.md");
     let (mut cluster, admins) = cluster();
     cluster.start_all();
-    eventually("the cores have answered", || status(admins[0])["cores"][0].is_object());
+    wait_until("the cores have reported their status", || status(admins[0])["cores"][0].is_object());
     let metrics = get(admins[0], "/metrics").1;
     serde_json::from_str::<Value>(DASHBOARD).expect("JSON");
 
     for used in [ALERTS, &DASHBOARD.replace('\\', "")].iter().flat_map(|file| file.split("raftyard_").skip(1)) {
-        let (name, rest) = used.split_at(used.find(|letter| !matches!(letter, 'a'..='z' | '_')).expect("an end"));
+        let (name, rest) = used.split_at(
+            used.find(|letter| !matches!(letter, 'a'..='z' | '_')).expect("the name is followed by more text"),
+        );
         let name = format!("raftyard_{name}");
         let series: String = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(&name)).collect();
         assert!(!series.is_empty(), "there is no {name}");
@@ -116,43 +122,43 @@ fn alerts_dashboard_and_manual_name_the_metrics_that_exist() {
 }
 
 #[test]
-fn a_scraper_that_accepts_open_metrics_gets_them() {
-    let node = Single::start("groups = 2");
+fn open_metrics_format_is_served_on_request() {
+    let node = SingleNode::start_with_settings("groups = 2");
     let request = b"GET /metrics HTTP/1.1\r\nAccept: application/openmetrics-text;version=1.0.0,*/*;q=0.1\r\n\r\n";
-    let reply = ask(TcpStream::connect(node.admin).expect("it listens"), request);
+    let reply = exchange(TcpStream::connect(node.admin).expect("the port is open"), request);
     assert!(reply.contains("# TYPE raftyard_requests counter\n") && reply.ends_with("# EOF\n"), "{reply}");
     assert!(!get(node.admin, "/metrics").1.contains("# EOF"));
 }
 
 #[test]
 fn an_expiring_certificate_is_reported_until_it_is_renewed() {
-    let mut node = Single::new();
-    let (certs, own) = (node.home.path().join("certs"), node.home.path().join("own"));
+    let mut node = SingleNode::new();
+    let (certs, own) = (node.dir().join("certs"), node.dir().join("own"));
     let issue = |days| {
-        assert_eq!(node::run(&["certs", "--nodes=1", "--days", days, "--dir", &certs.to_string_lossy()]).0, Some(0));
+        assert_eq!(run(&["certs", "--nodes=1", "--days", days, "--dir", &certs.to_string_lossy()]).0, Some(0));
         drop(std::fs::remove_dir_all(&own));
         std::fs::rename(certs.join("node-1"), &own).expect("a new certificate");
     };
     issue("1");
     node.spawn(node.command(&node.with_admin("groups = 2\ntls_dir = 'own'")));
-    node.wait_for_line("WARN the node certificate expires in");
+    node.wait_for_log("WARN the node certificate expires in");
     let expiry = || metric(node.admin, r#"raftyard_certificate_expiry_timestamp_seconds{certificate="node"}"#);
     let problems = || metric(node.admin, r#"raftyard_problems{kind="certificate_expiring"}"#);
     let before = expiry().expect("the metric exists");
     assert_eq!(problems(), Some(1.0));
 
     issue("31");
-    node.signal(rustix::process::Signal::HUP);
-    eventually("the problem is resolved", || problems() == Some(0.0));
+    node.signal(Signal::HUP);
+    wait_until("the problem is resolved", || problems() == Some(0.0));
     assert!(expiry() >= Some(before + 30.0 * 86_400.0));
 }
 
 #[test]
 fn requests_are_counted_and_the_number_of_series_does_not_depend_on_groups() {
     let lines = [2, 200].map(|groups| {
-        let node = Single::start(&format!("groups = {groups}\ncores = 2"));
-        eventually("both cores are counted", || status(node.admin)["groups"]["led"].as_u64() >= Some(groups));
-        assert_eq!(node.ask("SET a 1\r\nSET a 2\r\nGET a\r\n"), "+OK\r\n+OK\r\n$1\r\n2\r\n");
+        let node = SingleNode::start_with_settings(&format!("groups = {groups}\ncores = 2"));
+        wait_until("both cores are counted", || status(node.admin)["groups"]["led"].as_u64() >= Some(groups));
+        assert_eq!(node.request("SET a 1\r\nSET a 2\r\nGET a\r\n"), "+OK\r\n+OK\r\n$1\r\n2\r\n");
         assert_eq!(metric(node.admin, r#"raftyard_requests_total{kind="write",outcome="ok"}"#), Some(2.0));
         assert_eq!(metric(node.admin, r#"raftyard_request_duration_seconds_count{kind="read"}"#), Some(1.0));
         assert!(metric(node.admin, r#"raftyard_wal_write_duration_seconds_sum{core="0"}"#) > Some(0.0));
@@ -163,15 +169,15 @@ fn requests_are_counted_and_the_number_of_series_does_not_depend_on_groups() {
 
 #[test]
 fn invalid_requests_and_idle_connections_do_not_block_probes() {
-    let node = Single::start("");
-    let connect = || TcpStream::connect(node.admin).expect("it listens");
+    let node = SingleNode::start_with_settings("");
+    let connect = || TcpStream::connect(node.admin).expect("the port is open");
     let _idle: Vec<_> = (0..100).map(|_| connect()).collect();
-    assert!(ask(connect(), b"POST /readyz HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 405"));
-    assert!(ask(connect(), b"*1\r\n$4\r\nPING\r\n").starts_with("HTTP/1.1 400"));
+    assert!(exchange(connect(), b"POST /readyz HTTP/1.1\r\n\r\n").starts_with("HTTP/1.1 405"));
+    assert!(exchange(connect(), b"*1\r\n$4\r\nPING\r\n").starts_with("HTTP/1.1 400"));
     assert_eq!((get(node.admin, "/nothing").0, get(node.admin, "/livez?verbose").0), (404, 200));
 }
 
-/// Reserves a port that `free_ports` does not manage. While the socket is open, the kernel does not give the port to an
+/// Reserves a port that `free_address` does not manage. While the socket is open, the kernel does not give the port to an
 /// outgoing connection, and no other test can reserve it. A node can still listen on it.
 fn reserve(port: u16) -> Option<(SocketAddr, Socket)> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
@@ -184,26 +190,26 @@ fn reserve(port: u16) -> Option<(SocketAddr, Socket)> {
 #[test]
 fn the_default_admin_port_is_on_loopback_and_never_prevents_startup() {
     let start = |clients, replication: SocketAddr, logged: &str| {
-        let mut node = Single::new();
-        (node.clients, node.replication) = (clients, replication.port());
+        let mut node = SingleNode::new();
+        (node.address, node.replication) = (clients, replication.port());
         node.spawn(node.command(""));
-        node.wait_for_line(logged);
-        eventually("it serves", || node.ask("SET a 1\r\n") == "+OK\r\n");
+        node.wait_for_log(logged);
+        wait_until("the node accepts writes", || node.request("SET a 1\r\n") == "+OK\r\n");
     };
     let with_default_port = |clients: SocketAddr| Some((clients, reserve(clients.port() + 20_000)?));
-    let (clients, (admin, _reserved)) = (0..100).find_map(|_| with_default_port(free_ports(1)[0])).expect("free ports");
+    let (clients, (admin, _reserved)) = (0..100).find_map(|_| with_default_port(free_address())).expect("free ports");
     let taken = TcpListener::bind(admin).expect("a reserved port");
-    start(clients, free_ports(1)[0], "Address already in use");
+    start(clients, free_address(), "Address already in use");
     drop(taken);
-    start(clients, free_ports(1)[0], &format!("http://{admin}"));
+    start(clients, free_address(), &format!("http://{admin}"));
     start(clients, admin, "the cluster already uses port");
     let (high, _reserved) = (61_000..u16::MAX).find_map(reserve).expect("a free port");
-    start(high, free_ports(1)[0], "the client port + 20000 is not a valid port");
+    start(high, free_address(), "the client port + 20000 is not a valid port");
 }
 
 #[test]
-fn an_admin_port_that_was_asked_for_must_be_free() {
-    let mut node = Single::new();
+fn an_explicitly_configured_admin_port_must_be_free() {
+    let mut node = SingleNode::new();
     let _taken = TcpListener::bind(node.admin).expect("a free port");
     node.spawn(node.command(&node.with_admin("")));
     assert_eq!(node.exit_code(), Some(1));

@@ -1,4 +1,4 @@
-// Imitates a busy host for descheduled.rs. A thread that has created an io_uring loses the CPU once, when its submission
+// Imitates a busy host for executor_startup.rs. A thread that has created an io_uring loses the CPU once, when its submission
 // number DESCHEDULE_AT returns.
 #define _GNU_SOURCE
 #include <dlfcn.h>

@@ -1,9 +1,10 @@
 //! Kills nodes with SIGKILL while clients write. Acknowledged writes must survive, and the clients' history must be
 //! linearizable.
 
-use crate::cluster::{Cluster, client, eventually, try_client};
-use crate::judged;
-use crate::linear::History;
+use super::recording_client::record_operations;
+use crate::serve::harness::{Cluster, cluster_client};
+use raftyard_testkit::linearizability::History;
+use raftyard_testkit::wait_until;
 use redis::Commands;
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -12,14 +13,14 @@ use std::time::Duration;
 
 const WRITERS: usize = 4;
 /// The number of clients whose history is checked.
-const JUDGED: u64 = 6;
-/// Between a kill and the next step.
+const RECORDING_CLIENTS: u64 = 6;
+/// The time between a kill and the next step.
 const PAUSE: Duration = Duration::from_millis(800);
 
 /// Writes new keys until `stop` is set, and also updates the writer's last-write key each time. Returns the number of
 /// acknowledged writes.
 fn write(nodes: &[SocketAddr], writer: usize, stop: &AtomicBool) -> u64 {
-    let mut client = client(nodes);
+    let mut client = cluster_client(nodes).expect("the nodes know their leaders");
     let mut number = 0;
     while !stop.load(Ordering::Relaxed) {
         // The client retries automatically after retryable errors. It is safe to apply these writes twice.
@@ -52,24 +53,24 @@ fn acknowledged_writes_survive_a_killed_leader() {
                 scope.spawn(move || write(&nodes, writer, stop))
             })
             .collect();
-        for number in 0..JUDGED {
+        for number in 0..RECORDING_CLIENTS {
             let (nodes, stop, history) = (nodes.clone(), &stop, &history);
-            scope.spawn(move || judged::client(&nodes, number, history, stop));
+            scope.spawn(move || record_operations(&nodes, number, history, stop));
         }
-        for place in [0, 1] {
+        for index in [0, 1] {
             std::thread::sleep(PAUSE);
-            cluster.kill(place);
+            cluster.kill(index);
             std::thread::sleep(PAUSE);
-            cluster.spawn(place);
-            cluster.wait_until_served();
+            cluster.start_node(index);
+            cluster.wait_until_serving();
         }
         stop.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().expect("a writer")).collect::<Vec<_>>()
     });
-    cluster.wait_until_even();
+    cluster.wait_until_balanced();
     let history = history.into_inner().expect("no client panicked");
-    println!("judged: {} operations", history.ended());
-    assert!(history.ended() > 0);
+    println!("checked: {} operations", history.completed());
+    assert!(history.completed() > 0);
     history.check().unwrap_or_else(|violation| panic!("{violation}"));
     println!("acknowledged by writer: {written:?}");
     let mut client = cluster.client();
@@ -81,13 +82,13 @@ fn acknowledged_writes_survive_a_killed_leader() {
     }
     (0..20).for_each(|number| client.set(format!("kept-{number}"), number).expect("all nodes serve"));
     // After a graceful shutdown, the other nodes do not have to wait for an election timeout.
-    let log = cluster.end(2);
+    let log = cluster.shut_down(2);
     assert!(
         log.contains("shutting down: transferred the leadership of ") && !log.contains("leadership of 0 "),
         "{log}"
     );
-    eventually("the others serve its keys", || {
-        let client = try_client(&cluster.addresses[..2]);
+    wait_until("the other nodes serve the stopped node's keys", || {
+        let client = cluster_client(&cluster.addresses[..2]);
         client.is_ok_and(|mut client| (0..20).all(|number| client.get(format!("kept-{number}")) == Ok(Some(number))))
     });
 }
@@ -101,21 +102,21 @@ fn a_node_with_an_older_copy_of_its_directory_serves_again() {
     let mut client = cluster.client();
     // An election can leave the outcome of a write unknown. These writes are idempotent, so they can be repeated.
     let mut write = |value: &str| {
-        (0..KEYS).for_each(|key| eventually("a majority serves", || client.set::<_, _, ()>(key, value).is_ok()))
+        (0..KEYS).for_each(|key| wait_until("a majority serves", || client.set::<_, _, ()>(key, value).is_ok()))
     };
     write("old");
-    cluster.end(2);
+    cluster.shut_down(2);
     cluster.copy_directory(2, false);
-    cluster.spawn(2);
-    cluster.wait_until_served();
+    cluster.start_node(2);
+    cluster.wait_until_serving();
     write("new");
     cluster.kill(2);
     cluster.copy_directory(2, true);
-    cluster.spawn(2);
-    eventually("it hears that its directory is an older copy", || cluster.log(2).contains("is an older copy"));
-    cluster.wait_until_served();
+    cluster.start_node(2);
+    wait_until("the node learns that its directory is an older copy", || cluster.log(2).contains("is an older copy"));
+    cluster.wait_until_serving();
     // A node can lead only if it is a voter and has all writes.
-    cluster.wait_until_even();
+    cluster.wait_until_balanced();
     let mut client = cluster.client();
     (0..KEYS).for_each(|key| assert_eq!(client.get(key), Ok("new".to_owned()), "key {key}"));
 }

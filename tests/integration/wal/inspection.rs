@@ -1,7 +1,7 @@
 //! End-to-end tests of `raftyard wal` on the directories of stopped and running nodes, and on corrupt and invalid directories.
 
-mod refused;
-
+use crate::program::PROGRAM;
+use crate::scratch_dir;
 use raftyard::{
     Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, StateMachine,
 };
@@ -15,25 +15,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 use tempfile::TempDir;
 
-struct Nothing;
+struct NoopMachine;
 
-impl StateMachine for Nothing {
+impl StateMachine for NoopMachine {
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) {
         commands.for_each(|_| responses.push(Vec::new().into()));
     }
 }
 
-fn temp_dir() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem")
-}
-
 fn open(dir: &Path) -> Node {
     let config = NodeConfig { node: NodeId(1), data_dir: dir.to_owned(), pin: false, ..NodeConfig::default() };
-    Node::open(config.with_segment_bytes(256 << 10), |_: GroupId| Nothing).expect("the node starts")
+    Node::open(config.with_segment_bytes(256 << 10), |_: GroupId| NoopMachine).expect("the node starts")
 }
 
 fn create(node: &Node, group: u64) {
-    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("one");
+    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }])
+        .expect("the configuration is valid");
     let config = GroupConfig { group: GroupId(group), configuration, preferred_leader: Some(NodeId(1)) };
     node.create_group(config).wait().expect("created");
 }
@@ -47,7 +44,7 @@ fn propose(node: &Node, group: u64, command: &str) {
 
 /// Returns the directory of a stopped node that has three groups with ten interleaved commands each.
 fn data_dir() -> TempDir {
-    let dir = temp_dir();
+    let dir = scratch_dir();
     let node = open(dir.path());
     (1..=3).for_each(|group| create(&node, group));
     for number in 0..10 {
@@ -57,24 +54,24 @@ fn data_dir() -> TempDir {
     dir
 }
 
-fn wal(arguments: &[&str], dir: &Path) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
+pub(super) fn wal(arguments: &[&str], dir: &Path) -> Output {
+    let mut command = Command::new(PROGRAM);
     command.arg("wal").args(arguments).arg(dir).stdin(Stdio::null());
     command.output().expect("the program starts")
 }
 
 /// Asserts that the command succeeded with an empty stderr, and returns its stdout.
-fn succeeded(output: &Output) -> String {
+pub(super) fn succeeded(output: &Output) -> String {
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success() && stderr.is_empty(), "{}\n{stdout}\n{stderr}", output.status);
     stdout.into_owned()
 }
 
-fn json(output: &Output) -> Value {
+pub(super) fn json(output: &Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
 }
 
-fn number(value: &Value, pointer: &str) -> u64 {
+pub(super) fn number(value: &Value, pointer: &str) -> u64 {
     value.pointer(pointer).and_then(Value::as_u64).unwrap_or_else(|| panic!("{pointer} in {value:#}"))
 }
 
@@ -86,7 +83,7 @@ fn files(dir: &Path) -> BTreeSet<PathBuf> {
 
 /// Returns the contents and modification time of every file. The node must be stopped, because it creates and deletes files.
 fn content(dir: &Path) -> BTreeMap<PathBuf, (Vec<u8>, SystemTime)> {
-    let changed = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).expect("it is there");
+    let changed = |path: &Path| path.metadata().and_then(|metadata| metadata.modified()).expect("the path exists");
     let read = |path: PathBuf| {
         let content = (std::fs::read(&path).expect("readable"), changed(&path));
         (path, content)
@@ -99,9 +96,10 @@ fn wal_commands_read_a_stopped_node_without_modifying_it() {
     let dir = data_dir();
     let before = content(dir.path());
     let text = succeeded(&wal(&["inspect", "--groups"], dir.path()));
-    for words in ["node 1 of cluster 1", "wal-0", "segment-0000000000000001.wal", "in use", "restricted groups", "none"]
+    for expected in
+        ["node 1 of cluster 1", "wal-0", "segment-0000000000000001.wal", "in use", "restricted groups", "none"]
     {
-        assert!(text.contains(words), "{words} in\n{text}");
+        assert!(text.contains(expected), "{expected} in\n{text}");
     }
     assert!(!text.contains("a node is running") && !text.contains("DAMAGED") && !text.contains("CORRUPT"), "{text}");
     let found = json(&wal(&["inspect", "--json", "--groups"], dir.path()));
@@ -113,10 +111,10 @@ fn wal_commands_read_a_stopped_node_without_modifying_it() {
     assert!(succeeded(&wal(&["verify"], dir.path())).contains("wal-0: intact"));
     let verified = json(&wal(&["verify", "--json", "--wal"], &dir.path().join("wal-0")));
     assert_eq!((verified.pointer("/whole"), number(&verified, "/logs/0/entries")), (Some(&Value::Bool(true)), 33));
-    assert_eq!(verified.pointer("/manifest"), Some(&Value::Null), "the log alone was asked for");
+    assert_eq!(verified.pointer("/manifest"), Some(&Value::Null), "only the log was requested");
 
     let all = succeeded(&wal(&["dump"], dir.path()));
-    let count = |words: &str| all.lines().filter(|line| line.contains(words)).count();
+    let count = |expected: &str| all.lines().filter(|line| line.contains(expected)).count();
     assert_eq!((count("creation"), count("batch sequence")), (3, number(&found, "/logs/0/last") as usize), "{all}");
     let one = succeeded(&wal(&["dump", "--group", "2", "--entries=12", "--json", "--from-seq", "3"], dir.path()));
     let lines: Vec<Value> = one.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
@@ -129,9 +127,9 @@ fn wal_commands_read_a_stopped_node_without_modifying_it() {
 }
 
 /// Stops the writer thread even if an assertion fails. Otherwise the thread scope would wait forever.
-struct Stopping<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Stopping<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -139,7 +137,7 @@ impl Drop for Stopping<'_> {
 
 #[test]
 fn wal_commands_work_while_the_node_is_running() {
-    let dir = temp_dir();
+    let dir = scratch_dir();
     let node = open(dir.path());
     (1..=3).for_each(|group| create(&node, group));
     let others = || files(dir.path()).into_iter().filter(|path| !path.to_string_lossy().contains("wal-0"));
@@ -155,7 +153,7 @@ fn wal_commands_work_while_the_node_is_running() {
                 }
             }
         });
-        let stopping = Stopping(&stop);
+        let stop_guard = StopOnDrop(&stop);
         for _ in 0..5 {
             let text = succeeded(&wal(&["inspect"], dir.path()));
             assert!(
@@ -170,28 +168,28 @@ fn wal_commands_work_while_the_node_is_running() {
                 dumped.lines().all(|line| serde_json::from_str::<Value>(line).is_ok_and(|line| line["kind"] != "gap"))
             );
         }
-        drop(stopping);
+        drop(stop_guard);
     });
-    assert_eq!(before, others().collect::<Vec<_>>(), "no file of the tools' own");
-    node.shutdown().expect("it served on");
+    assert_eq!(before, others().collect::<Vec<_>>(), "the commands must not create files");
+    node.shutdown().expect("the node kept running");
     assert!(!succeeded(&wal(&["inspect"], dir.path())).contains("a node is running"));
 }
 
 /// Returns the file below `dir` that contains `words`, and the offset of the match.
-fn place_of(words: &str, dir: &Path) -> (PathBuf, u64) {
-    let places = content(dir).into_iter().filter_map(|(file, (bytes, _))| {
-        let at = bytes.windows(words.len()).position(|window| window == words.as_bytes())?;
+fn find_in_files(expected: &str, dir: &Path) -> (PathBuf, u64) {
+    let matches = content(dir).into_iter().filter_map(|(file, (bytes, _))| {
+        let at = bytes.windows(expected.len()).position(|window| window == expected.as_bytes())?;
         Some((file, at as u64))
     });
-    places.min().expect("the command is in the log")
+    matches.min().expect("the command is in the log")
 }
 
 #[test]
 fn a_flipped_byte_is_found_with_its_batch_and_groups() {
     let dir = data_dir();
-    let (file, at) = place_of("group 2 command 4", dir.path());
-    let damaged = OpenOptions::new().write(true).open(&file).expect("a segment");
-    damaged.write_all_at(b"G", at).expect("written");
+    let (file, at) = find_in_files("group 2 command 4", dir.path());
+    let segment = OpenOptions::new().write(true).open(&file).expect("a segment");
+    segment.write_all_at(b"G", at).expect("written");
     let output = wal(&["verify", "--json"], dir.path());
     assert_eq!(output.status.code(), Some(4));
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -214,15 +212,15 @@ fn a_flipped_byte_is_found_with_its_batch_and_groups() {
     assert!(first == last && has(first - 1) && !has(first) && has(first + 1), "{dumped}");
     assert!(dumped.contains(&format!("gap offset {offset} bytes 4096")), "{dumped}");
     let text = String::from_utf8_lossy(&wal(&["verify"], dir.path()).stdout).into_owned();
-    for words in [
+    for expected in [
         &format!("{name} at byte {offset}: batch {first} was durable but is now corrupt or missing"),
         "groups that lost entries: 2;",
     ] {
-        assert!(text.contains(words), "{words} in\n{text}");
+        assert!(text.contains(expected), "{expected} in\n{text}");
     }
     let text = String::from_utf8_lossy(&wal(&["inspect"], dir.path()).stdout).into_owned();
     assert!(text.contains("restricted groups"), "{text}");
 
-    damaged.write_all_at(b"g", at).expect("written");
+    segment.write_all_at(b"g", at).expect("written");
     assert!(succeeded(&wal(&["verify"], dir.path())).contains("wal-0: intact"));
 }

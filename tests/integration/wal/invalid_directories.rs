@@ -1,12 +1,13 @@
 //! One-line errors of the `wal` commands, and logs in other format versions.
 
-use crate::{json, number, succeeded, temp_dir, wal};
+use super::inspection::{json, number, succeeded, wal};
+use crate::scratch_dir;
 use std::path::Path;
 
 const SEGMENT_BYTES: usize = 256 << 10;
 
 /// Asserts that the command fails with exit code 1 and a one-line error, and returns that line.
-fn complaint(arguments: &[&str], dir: &Path) -> String {
+fn error_line(arguments: &[&str], dir: &Path) -> String {
     let output = wal(arguments, dir);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!((output.status.code(), stderr.lines().count()), (Some(1), 1), "{output:?}");
@@ -21,9 +22,9 @@ fn golden(name: &str) -> Vec<u8> {
 
 /// A data directory with the golden manifest of a version and these segments in its first log.
 fn directory(manifest: &str, segments: &[(u64, Vec<u8>)]) -> tempfile::TempDir {
-    let dir = temp_dir();
+    let dir = scratch_dir();
     std::fs::write(dir.path().join("manifest"), golden(manifest)).expect("written");
-    std::fs::create_dir(dir.path().join("wal-0")).expect("made");
+    std::fs::create_dir(dir.path().join("wal-0")).expect("created");
     for (number, bytes) in segments {
         let mut bytes = bytes.clone();
         bytes.resize(SEGMENT_BYTES, 0);
@@ -35,18 +36,18 @@ fn directory(manifest: &str, segments: &[(u64, Vec<u8>)]) -> tempfile::TempDir {
 
 #[test]
 fn invalid_data_directory_is_rejected() {
-    let dir = temp_dir();
+    let dir = scratch_dir();
     for command in ["inspect", "verify", "dump"] {
-        let line = complaint(&[command], &dir.path().join("nowhere"));
+        let line = error_line(&[command], &dir.path().join("nowhere"));
         assert!(line.contains("nowhere: No such file or directory"), "{line}");
-        assert!(complaint(&[command], dir.path()).contains("no manifest"));
-        assert!(complaint(&[command, "--wal"], dir.path()).contains("must be named wal-<id>"));
+        assert!(error_line(&[command], dir.path()).contains("no manifest"));
+        assert!(error_line(&[command, "--wal"], dir.path()).contains("must be named wal-<id>"));
         std::fs::write(dir.path().join("file"), b"").expect("written");
-        assert!(complaint(&[command], &dir.path().join("file")).contains("not a directory"));
+        assert!(error_line(&[command], &dir.path().join("file")).contains("not a directory"));
     }
-    assert_eq!(std::fs::read_dir(dir.path()).expect("there").count(), 1, "nothing was made");
+    assert_eq!(std::fs::read_dir(dir.path()).expect("the path exists").count(), 1, "no file was created");
     std::fs::write(dir.path().join("manifest"), b"RYMANIFS, but not really").expect("written");
-    assert!(complaint(&["verify"], dir.path()).contains("manifest: the file is corrupt"));
+    assert!(error_line(&["verify"], dir.path()).contains("manifest: the file is corrupt"));
 }
 
 #[test]
@@ -54,15 +55,15 @@ fn missing_logs_and_segments_are_reported() {
     // The manifest names two logs.
     let dir = directory("v2-manifest.bin", &[(2, golden("v2-segment.bin"))]);
     for command in ["inspect", "verify"] {
-        assert!(complaint(&[command], dir.path()).contains("wal-257: list failed"));
+        assert!(error_line(&[command], dir.path()).contains("wal-257: list failed"));
     }
-    assert!(complaint(&["dump", "--segment", "2"], dir.path()).contains("has 2 logs"));
+    assert!(error_line(&["dump", "--segment", "2"], dir.path()).contains("has 2 logs"));
     let log = dir.path().join("wal-0");
     assert!(
-        complaint(&["dump", "--wal", "--segment", "3"], &log).contains("segment-0000000000000003.wal: open failed")
+        error_line(&["dump", "--wal", "--segment", "3"], &log).contains("segment-0000000000000003.wal: open failed")
     );
     // Add a log without segments, which a node that has served never leaves behind.
-    std::fs::create_dir(dir.path().join("wal-257")).expect("made");
+    std::fs::create_dir(dir.path().join("wal-257")).expect("created");
     let output = wal(&["verify", "--json"], dir.path());
     assert_eq!(output.status.code(), Some(4), "{output:?}");
     assert_eq!(json(&output)["logs"][1]["findings"][0]["what"], "refused");
@@ -107,7 +108,7 @@ fn future_format_version_is_not_reported_as_corruption() {
     }
     let dir = directory("v2-manifest.bin", &[(2, bytes)]);
     for command in ["inspect", "verify", "dump"] {
-        let line = complaint(&[command, "--wal"], &dir.path().join("wal-0"));
+        let line = error_line(&[command, "--wal"], &dir.path().join("wal-0"));
         assert!(line.contains("format version 3 was written by raftyard 0.1.0"), "{line}");
     }
 }

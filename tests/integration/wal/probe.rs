@@ -1,32 +1,22 @@
 //! End-to-end tests of `raftyard wal probe`: its output, its cleanup and invalid arguments.
 
+use crate::program::{interrupt, raftyard};
+use crate::scratch_dir;
 use serde_json::Value;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
-use std::time::Duration;
-
-/// Creates a scratch directory under `target`, because the system's temporary directory is often not on a real disk.
-fn scratch() -> tempfile::TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory takes a directory")
-}
-
-fn probe(directory: &Path, flags: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftyard"));
-    command.current_dir(directory).args(["wal", "probe"]).args(flags).stdin(Stdio::null());
-    command
-}
+use std::process::Output;
 
 fn run(directory: &Path, flags: &[&str]) -> Output {
-    probe(directory, flags).output().expect("the program starts")
+    raftyard(directory, "wal probe").args(flags).output().expect("the program starts")
 }
 
 fn is_empty(directory: &Path) -> bool {
-    std::fs::read_dir(directory).expect("it is there").next().is_none()
+    std::fs::read_dir(directory).expect("the path exists").next().is_none()
 }
 
 #[test]
 fn probe_measures_every_combination_and_recommends_settings() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let output = run(scratch.path(), &["--seconds", "2", "--json"]);
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
@@ -50,20 +40,20 @@ fn probe_measures_every_combination_and_recommends_settings() {
 
 #[test]
 fn the_table_names_the_settings() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     let output = run(scratch.path(), &["--seconds", "2", "--dir", "."]);
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{}\n{stdout}", output.status);
-    for words in ["256 KiB LinkedSync depth 4", "writes/s", "write_mode = ", "wal_depth = ", "durability = Sync"] {
-        assert!(stdout.contains(words), "{words} in\n{stdout}");
+    for expected in ["256 KiB LinkedSync depth 4", "writes/s", "write_mode = ", "wal_depth = ", "durability = Sync"] {
+        assert!(stdout.contains(expected), "{expected} in\n{stdout}");
     }
 }
 
 #[test]
 fn invalid_arguments_print_one_line_and_modify_no_files() {
-    let scratch = scratch();
+    let scratch = scratch_dir();
     std::fs::write(scratch.path().join("file"), b"data").expect("write");
-    for (flags, words, code) in [
+    for (flags, expected, code) in [
         (&["--dir", "missing"][..], "--dir missing: ", 1),
         (&["--dir", "file"], "--dir file: ", 1),
         (&["--dir", "/dev/shm"], "--dir /dev/shm: the directory is in memory (tmpfs)", 1),
@@ -73,42 +63,28 @@ fn invalid_arguments_print_one_line_and_modify_no_files() {
         (&["--seconds", "soon"], "--seconds", 2),
         (&["--no-such-flag"], "--no-such-flag", 2),
     ] {
-        if words.contains("tmpfs") && !Path::new("/dev/shm").exists() {
-            eprintln!("skipped: /dev/shm is not here");
+        if expected.contains("tmpfs") && !Path::new("/dev/shm").exists() {
+            raftyard_testkit::skip("/dev/shm does not exist");
             continue;
         }
         let output = run(scratch.path(), flags);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{flags:?}: {stderr}");
         assert_eq!(stderr.lines().count(), 1, "{flags:?}: {stderr}");
-        assert!(stderr.contains(words), "{flags:?}: {stderr}");
+        assert!(stderr.contains(expected), "{flags:?}: {stderr}");
     }
-    assert_eq!(std::fs::read_dir(scratch.path()).expect("there").count(), 1);
+    assert_eq!(std::fs::read_dir(scratch.path()).expect("the path exists").count(), 1);
 }
 
 #[test]
-fn an_interrupted_run_leaves_nothing() {
-    let scratch = scratch();
-    let mut child = probe(scratch.path(), &["--seconds", "3600"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program starts");
+fn an_interrupted_run_leaves_no_files() {
+    let scratch = scratch_dir();
     // Wait until the probe has opened and unlinked its file.
-    let descriptors = format!("/proc/{}/fd", child.id());
-    let has_file = || {
-        let links = std::fs::read_dir(&descriptors).into_iter().flatten().flatten();
-        links
-            .filter_map(|link| std::fs::read_link(link.path()).ok())
-            .any(|to| to.to_string_lossy().ends_with(" (deleted)"))
-    };
-    while !has_file() {
-        assert_eq!(child.try_wait().expect("a child"), None, "it exited unexpectedly");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    let pid = rustix::process::Pid::from_child(&child);
-    rustix::process::kill_process(pid, rustix::process::Signal::INT).expect("it runs");
-    let output = child.wait_with_output().expect("it ends");
+    let output = interrupt(&mut raftyard(&scratch, "wal probe --seconds 3600"), |pid| {
+        let links = std::fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        let mut targets = links.filter_map(|link| std::fs::read_link(link.path()).ok());
+        targets.any(|target| target.to_string_lossy().ends_with(" (deleted)"))
+    });
     assert_eq!(output.status.code(), Some(130), "{}", String::from_utf8_lossy(&output.stderr));
     assert!(is_empty(scratch.path()));
 }

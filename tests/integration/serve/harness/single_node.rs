@@ -1,123 +1,118 @@
-//! A single-node cluster with a configuration file, and helpers for requests to an admin port.
+//! A cluster that consists of one node.
 
-use crate::cluster::{ask, eventually, free_ports, raftyard};
-use crate::ports::free_runs;
-use rustix::process::{Pid, Signal, kill_process};
-use serde_json::Value;
-use std::fs::{self, File};
+use super::send_to;
+use crate::program::raftyard;
+use raftyard_testkit::processes::{ProcessCluster, Signal};
+use raftyard_testkit::{TIMEOUT, free_address, free_port_ranges, wait_until};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
-use tempfile::TempDir;
+use std::path::Path;
+use std::process::Command;
 
-pub(super) const PROGRAM: &str = env!("CARGO_BIN_EXE_raftyard");
+/// The client password of tests that set a password with [`SingleNode::start_with_flags`].
+pub(crate) const PASSWORD: &str = "secret";
 
-pub(super) struct Single {
-    pub(super) home: TempDir,
-    pub(super) clients: SocketAddr,
-    pub(super) replication: u16,
-    pub(super) admin: SocketAddr,
-    child: Option<Child>,
+pub(crate) struct SingleNode {
+    /// The client address.
+    pub(crate) address: SocketAddr,
+    /// The first of two replication ports.
+    pub(crate) replication: u16,
+    pub(crate) admin: SocketAddr,
+    processes: ProcessCluster,
 }
 
-impl Single {
-    /// Starts it with an admin port, and waits until it is ready.
-    pub(super) fn start(settings: &str) -> Single {
-        let mut node = Single::new();
+impl SingleNode {
+    /// Allocates a directory and ports, but starts no process.
+    pub(crate) fn new() -> SingleNode {
+        let replication = free_port_ranges(1, 2)[0].port();
+        SingleNode { address: free_address(), replication, admin: free_address(), processes: ProcessCluster::new() }
+    }
+
+    /// Starts a node with an admin port and a configuration file, and waits until the node is ready.
+    pub(crate) fn start_with_settings(settings: &str) -> SingleNode {
+        let mut node = SingleNode::new();
         node.spawn(node.command(&node.with_admin(settings)));
-        node.wait_for_line("INFO ready");
+        node.wait_for_log("INFO ready");
         node
     }
 
-    pub(super) fn new() -> Single {
-        let (home, ports) = (tempfile::tempdir().expect("a directory"), free_ports(2));
-        let replication = free_runs(1, 2).expect("ports for two cores")[0].port();
-        Single { home, clients: ports[0], replication, admin: ports[1], child: None }
+    /// Starts a node with two groups and no admin port, and waits until the key `k` has been set to 1.
+    pub(crate) fn start_with_flags(flags: &[&str]) -> SingleNode {
+        let mut node = SingleNode::new();
+        let line = format!("serve --address {}@{} --groups 2 --admin off", node.address, node.replication);
+        let mut command = raftyard(node.dir(), &line);
+        command.args(flags).env("RAFTYARD_LOG", "error");
+        node.processes.spawn(0, command);
+        let first_write = format!("AUTH {PASSWORD}\r\nSET k 1\r\n");
+        wait_until("the node accepts writes", || node.request(&first_write) == "+OK\r\n+OK\r\n");
+        node
     }
 
-    pub(super) fn with_admin(&self, settings: &str) -> String {
+    /// Adds the admin port to `settings`.
+    pub(crate) fn with_admin(&self, settings: &str) -> String {
         format!("admin = '{}'\n{settings}", self.admin)
     }
 
-    pub(super) fn write_settings(&self, settings: &str) {
-        let all = format!("address = '{}@{}'\nsegment_bytes = 1048576\n{settings}", self.clients, self.replication);
-        fs::write(self.home.path().join("node.toml"), all).expect("a file");
+    /// Writes the configuration file `node.toml`.
+    pub(crate) fn write_settings(&self, settings: &str) {
+        let all = format!("address = '{}@{}'\nsegment_bytes = 1048576\n{settings}", self.address, self.replication);
+        std::fs::write(self.dir().join("node.toml"), all).expect("written");
     }
 
-    pub(super) fn command(&self, settings: &str) -> Command {
+    /// Writes the configuration file, and returns a command that starts the node with that file.
+    pub(crate) fn command(&self, settings: &str) -> Command {
         self.write_settings(settings);
-        let mut command = raftyard(&self.home);
-        command.arg("--config=node.toml");
-        command
+        raftyard(self.dir(), "serve --config=node.toml")
     }
 
-    pub(super) fn spawn(&mut self, mut command: Command) {
-        let log = File::create(self.home.path().join("log")).expect("a file");
-        command.current_dir(self.home.path()).env_remove("RAFTYARD_LOG").stdin(Stdio::null());
-        command.stdout(log.try_clone().expect("a file")).stderr(log);
-        self.child = Some(command.spawn().expect("it starts"));
+    /// Starts `command` with an empty log, and without this process's log filter.
+    pub(crate) fn spawn(&mut self, mut command: Command) {
+        command.env_remove("RAFTYARD_LOG");
+        self.processes.clear_log(0);
+        self.processes.spawn(0, command);
     }
 
-    pub(super) fn ask(&self, requests: &str) -> String {
-        send(self.clients, requests)
+    pub(crate) fn kill(&mut self) {
+        self.processes.kill(0);
     }
 
-    pub(super) fn log(&self) -> String {
-        fs::read_to_string(self.home.path().join("log")).expect("a log")
+    pub(crate) fn restart(&mut self) {
+        self.processes.restart(0);
     }
 
-    pub(super) fn wait_for_line(&self, text: &str) {
-        eventually(text, || self.log().contains(text));
-    }
-
-    pub(super) fn pid(&self) -> Pid {
-        Pid::from_child(self.child.as_ref().expect("it was started"))
-    }
-
-    pub(super) fn signal(&self, signal: Signal) {
-        kill_process(self.pid(), signal).expect("it runs");
+    pub(crate) fn signal(&self, signal: Signal) {
+        self.processes.signal(0, signal);
     }
 
     /// Waits for the process to exit.
-    pub(super) fn exit_code(&mut self) -> Option<i32> {
-        let child = self.child.as_mut().expect("it was started");
-        eventually("it ends", || child.try_wait().expect("a child").is_some());
-        child.wait().expect("a child").code()
+    pub(crate) fn exit_code(&mut self) -> Option<i32> {
+        self.processes.wait_for_exit(0).code()
     }
-}
 
-impl Drop for Single {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            let _ = child.kill();
-            let _ = child.wait();
-            // Shown if the test fails.
-            println!("{}", self.log());
-        }
+    pub(crate) fn pid(&self) -> u32 {
+        self.processes.pid(0)
     }
-}
 
-/// Runs the program to completion. Returns its exit code, standard output and standard error.
-pub(super) fn run(arguments: &[&str]) -> (Option<i32>, String, String) {
-    let ended = Command::new(PROGRAM).args(arguments).output().expect("it starts");
-    let text = |bytes| String::from_utf8(bytes).expect("text");
-    (ended.status.code(), text(ended.stdout), text(ended.stderr))
-}
+    pub(crate) fn dir(&self) -> &Path {
+        self.processes.dir()
+    }
 
-/// Returns the status code and the body. The code is zero if there is no response.
-pub(super) fn get(admin: SocketAddr, path: &str) -> (u16, String) {
-    let answer = send(admin, &format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\n\r\n"));
-    let (head, body) = answer.split_once("\r\n\r\n").unwrap_or_default();
-    (head.split(' ').nth(1).map_or(0, |code| code.parse().expect("a number")), body.to_owned())
-}
+    pub(crate) fn log(&self) -> String {
+        self.processes.log(0)
+    }
 
-pub(super) fn status(admin: SocketAddr) -> Value {
-    serde_json::from_str(&get(admin, "/status.json").1).unwrap_or_default()
-}
+    #[track_caller]
+    pub(crate) fn wait_for_log(&self, text: &str) {
+        self.processes.wait_for_log(0, text);
+    }
 
-pub(super) fn metric(admin: SocketAddr, series: &str) -> Option<f64> {
-    get(admin, "/metrics").1.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
-}
+    pub(crate) fn connect(&self) -> TcpStream {
+        let socket = TcpStream::connect(self.address).expect("the port is open");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        socket
+    }
 
-fn send(to: SocketAddr, text: &str) -> String {
-    TcpStream::connect(to).map(|socket| ask(socket, text.as_bytes())).unwrap_or_default()
+    /// Sends `requests` on a new connection. Returns all replies, or an empty string if the connection fails.
+    pub(crate) fn request(&self, requests: &str) -> String {
+        send_to(self.address, requests)
+    }
 }
