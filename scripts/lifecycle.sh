@@ -4,12 +4,12 @@
 # kept clients waiting.
 # Needs root, iproute2 and Python. RAFTYARD and RAFTYARD_OLD name the two binaries. By default, the script builds this tree and
 # the first release.
-# Usage: scripts/life.sh [--minutes 60] [--seed 1] [--ballast-mb 30]
+# Usage: scripts/lifecycle.sh [--minutes 60] [--seed 1] [--ballast-mb 30]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 first_release=b7ac2c5
-work=$PWD/target/life
+work=$PWD/target/lifecycle
 mkdir -p "$work"
 
 if [[ -z ${RAFTYARD:-} ]]; then
@@ -25,5 +25,5 @@ fi
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check redis==8.2.1
 
 # The namespaces ensure that the network and all processes disappear when the script exits.
-exec unshare --net --pid --fork --kill-child --mount-proc "$work/venv/bin/python" -B tests/life/life.py \
+exec unshare --net --pid --fork --kill-child --mount-proc "$work/venv/bin/python" -B tests/lifecycle/rounds.py \
     --new "$RAFTYARD" --old "$RAFTYARD_OLD" --work "$work" "$@"

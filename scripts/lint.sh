@@ -10,7 +10,7 @@ tools=target/lint
 rivals=benches/rivals
 python_sources=("$rivals/runner" scripts/*.py tests/clients/*.py)
 # These import client libraries, and their types are checked separately.
-with_libraries=(tests/clients/drivers tests/life)
+with_libraries=(tests/clients/drivers tests/lifecycle)
 mapfile -t shell_scripts < <(find . -name target -prune -o -name node_modules -prune -o -name "*.sh" -print)
 
 step() {
@@ -38,7 +38,7 @@ step "$tools/bin/shellcheck" --external-sources .ci/run "${shell_scripts[@]}"
 step "$tools/bin/ruff" format --no-cache --config "$rivals/ruff.toml" --diff "${python_sources[@]}" "${with_libraries[@]}"
 step "$tools/bin/ruff" check --no-cache --config "$rivals/ruff.toml" "${python_sources[@]}" "${with_libraries[@]}"
 step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" "${python_sources[@]}"
-step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" tests/life
+step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" tests/lifecycle
 step "$tools/bin/mypy" --strict --no-site-packages --ignore-missing-imports --cache-dir "$tools/mypy-cache" tests/clients/drivers
 step python3 scripts/chart.py --check
 step cargo fmt --check --manifest-path "$rivals/openraft/Cargo.toml"

@@ -20,14 +20,14 @@ def run(command: str) -> None:
     subprocess.run(command.split(), check=True)
 
 
-def wait(what: str, holds: Callable[[], bool]) -> None:
+def wait(description: str, condition: Callable[[], bool]) -> None:
     end = time.monotonic() + WAIT_SECONDS_MAX
     while time.monotonic() < end:
         with suppress(OSError, redis.RedisError):
-            if holds():
+            if condition():
                 return
         time.sleep(0.1)
-    raise SystemExit(f"waited too long: {what}")
+    raise SystemExit(f"timed out while waiting for: {description}")
 
 
 def make_bridge() -> None:
@@ -35,12 +35,12 @@ def make_bridge() -> None:
     run("ip address add 10.77.0.254/24 dev yard")
 
 
-class Machine:
+class Host:
     """A host with an address and a disk. It runs one node at a time."""
 
     def __init__(self, number: int, home: Path) -> None:
-        self.host = f"10.77.0.{number}"
-        self.address = f"{self.host}:{PORT}"
+        self.ip = f"10.77.0.{number}"
+        self.address = f"{self.ip}:{PORT}"
         self.directory = home / f"disk-{number}"
         self.log = home / f"log-{number}"
         self.flags: list[str] = []
@@ -48,18 +48,18 @@ class Machine:
         wait("a namespace", lambda: not os.path.samefile(f"/proc/{holder}/ns/net", "/proc/self/ns/net"))
         self.enter = f"nsenter --net --target {holder}"
         run(f"ip link add name to{number} up master yard type veth peer name eth0 netns {holder}")
-        for command in ("link set lo up", "link set eth0 up", f"address add {self.host}/24 dev eth0"):
+        for command in ("link set lo up", "link set eth0 up", f"address add {self.ip}/24 dev eth0"):
             run(f"{self.enter} ip {command}")
 
     def start(self, program: Path) -> None:
         command = [*self.enter.split(), str(program), "serve", "--data-dir", str(self.directory), *self.flags]
-        environment = {**os.environ, "RAFTYARD_ADMIN": f"{self.host}:{ADMIN_PORT}"}
+        environment = {**os.environ, "RAFTYARD_ADMIN": f"{self.ip}:{ADMIN_PORT}"}
         with self.log.open("a") as log:
             self.process = subprocess.Popen(command, env=environment, stdout=log, stderr=log)
 
-    def wait_for_end(self) -> None:
+    def wait_for_exit(self) -> None:
         if code := self.process.wait(WAIT_SECONDS_MAX):
-            raise SystemExit(f"{self.address} ended with {code}: see {self.log}")
+            raise SystemExit(f"{self.address} exited with {code}: see {self.log}")
 
     def wipe(self) -> None:
         self.process.kill()
@@ -68,11 +68,11 @@ class Machine:
 
     def is_ready(self) -> bool:
         direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"http://{self.host}:{ADMIN_PORT}/readyz", timeout=5):
+        with direct.open(f"http://{self.ip}:{ADMIN_PORT}/readyz", timeout=5):
             return True
 
     def leads(self) -> bool:
         """The first release has no readiness probe, but a node leads groups only after it has caught up."""
-        with redis.Redis(self.host, PORT, protocol=2, socket_timeout=5) as client:
+        with redis.Redis(self.ip, PORT, protocol=2, socket_timeout=5) as client:
             info = client.info()
         return bool(info["groups_led"] and not info["groups_without_leader"])

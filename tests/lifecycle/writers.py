@@ -7,7 +7,7 @@ from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from machines import PORT
+from hosts import PORT
 from redis import RedisError
 from redis.backoff import NoBackoff
 from redis.cluster import ClusterNode, RedisCluster
@@ -23,7 +23,7 @@ logging.getLogger("redis").setLevel(logging.CRITICAL)
 
 
 @dataclass
-class Tally:
+class Stats:
     """Client statistics for one kind of step."""
 
     runs: int = 0
@@ -34,9 +34,9 @@ class Tally:
     errors_after_retries: int = 0
 
 
-def connect(hosts: list[str], retries: bool = False) -> RedisCluster:
+def connect(ips: list[str], retries: bool = False) -> RedisCluster:
     """Without `retries`, the client only follows redirects, so every error is visible."""
-    nodes = [ClusterNode(host, PORT) for host in hosts]  # type: ignore[no-untyped-call]
+    nodes = [ClusterNode(ip, PORT) for ip in ips]  # type: ignore[no-untyped-call]
     retry = None if retries else Retry(NoBackoff(), 0)
     return RedisCluster(startup_nodes=nodes, protocol=2, socket_timeout=10, retry=retry)
 
@@ -51,42 +51,42 @@ def value(name: str) -> bytes:
 
 
 class Writers:
-    def __init__(self, hosts: list[str]) -> None:
-        self.hosts = hosts
+    def __init__(self, ips: list[str]) -> None:
+        self.ips = ips
         self.acknowledged = [0] * WRITERS
-        self.tally = Tally()
+        self.stats = Stats()
         for writer in range(WRITERS):
             threading.Thread(target=self.write, args=(writer,), daemon=True).start()
 
     def write(self, writer: int) -> None:
         retries = writer == 0
-        client, began = connect(self.hosts, retries), time.monotonic()
+        client, start = connect(self.ips, retries), time.monotonic()
         while True:
             name = key(writer, self.acknowledged[writer])
             try:
                 client.set(name, value(name))
             except (RedisError, RedisClusterException) as error:
                 if retries:
-                    self.tally.errors_after_retries += 1
+                    self.stats.errors_after_retries += 1
                 else:
-                    self.tally.errors[type(error).__name__] += 1
+                    self.stats.errors[type(error).__name__] += 1
                 with suppress(RedisError, RedisClusterException):
-                    client = connect(self.hosts, retries)
+                    client = connect(self.ips, retries)
             else:
                 # Skip the retrying client, because its backoff is caused by the library and not by the cluster.
                 if not retries:
-                    self.tally.longest_wait = max(self.tally.longest_wait, time.monotonic() - began)
-                self.tally.writes += 1
+                    self.stats.longest_wait = max(self.stats.longest_wait, time.monotonic() - start)
+                self.stats.writes += 1
                 self.acknowledged[writer] += 1
-                began = time.monotonic() + PAUSE_SECONDS
+                start = time.monotonic() + PAUSE_SECONDS
             time.sleep(PAUSE_SECONDS)
 
 
-def verify(hosts: list[str], acknowledged: list[int]) -> None:
+def verify(ips: list[str], acknowledged: list[int]) -> None:
     names = sorted(key(writer, number) for writer, count in enumerate(acknowledged) for number in range(count))
-    client = RedisCluster(hosts[0], PORT, protocol=2)
-    for begin in range(0, len(names), BATCH):
-        batch = names[begin : begin + BATCH]
+    client = RedisCluster(ips[0], PORT, protocol=2)
+    for offset in range(0, len(names), BATCH):
+        batch = names[offset : offset + BATCH]
         for name, found in zip(batch, client.mget_nonatomic(batch), strict=True):
             if found != value(name):
                 raise SystemExit(f"{name} was acknowledged, and is {found!r}")
