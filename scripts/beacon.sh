@@ -15,14 +15,14 @@ seeds)
         --nocapture simulation::
     ;;
 kills)
-    RAFTYARD_BEACON_KILLS="${2:-120}" exec cargo test -p raftyard --test beacon --locked -- \
-        --exact --nocapture processes::confirmed_publications_survive_killed_processes
+    RAFTYARD_BEACON_KILLS="${2:-120}" exec cargo test -p raftyard --test integration --locked -- \
+        --exact --nocapture beacon::kills::confirmed_publications_survive_killed_processes
     ;;
 python)
     venv=target/beacon-python
     if ! python3 -c 'import ensurepip, venv' 2>/dev/null; then
-        echo "SKIPPED: the foreign members need python3 with its venv module, which is not here" >&2
-        exit 0
+        echo "the Python members need python3 with its venv module: install it" >&2
+        exit 2
     fi
     if ! "$venv/bin/python" -c 'import grpc, grpc_tools' 2>/dev/null; then
         python3 -m venv --clear "$venv"
@@ -31,7 +31,7 @@ python)
     if [[ -z "${2:-}" ]]; then
         cargo build -p raftyard --bin raftyard --locked
     fi
-    exec "$venv/bin/python" tests/beacon/python/foreign.py "${2:-target/debug/raftyard}"
+    exec "$venv/bin/python" tests/beacon_interop/python_members.py "${2:-target/debug/raftyard}"
     ;;
 *)
     sed -n '2,5s/^# //p' "$0" >&2

@@ -1,5 +1,7 @@
 #!/usr/bin/env bash
 # Runs all CI checks: formatting, lints, tests, documentation, and the supported feature and target combinations.
+# A check that needs a missing tool is skipped with a message. If CI is set, the script fails instead, unless the tool is
+# listed in RAFTYARD_CI_OPTIONAL.
 # Usage: scripts/ci.sh
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -15,21 +17,44 @@ step() {
     echo "== $((SECONDS - began)) s"
 }
 
+# Reports that a check cannot run because the given tool is missing.
+skip() {
+    if [[ -v CI && " ${RAFTYARD_CI_OPTIONAL:-} " != *" $1 "* ]]; then
+        echo "$1 is not installed, and CI must not skip checks" >&2
+        exit 1
+    fi
+    echo "== skipped the checks that need $1"
+}
+
+# Runs the ignored integration tests that match a filter. Fails if no test matches.
+run_ignored_tests() {
+    local output status=0
+    output=$(cargo test --workspace --locked --test integration -- --ignored "$1") || status=$?
+    echo "$output"
+    ((status == 0)) && grep -q '^test result: ok\. [1-9]' <<<"$output"
+}
+
 step cargo fmt --all --check
 step bash scripts/lint.sh
+# The check for advisories is not included, because it downloads a database. Run it with `cargo deny check advisories`.
+if command -v cargo-deny >/dev/null; then
+    step cargo deny --locked check licenses bans sources
+else
+    skip cargo-deny
+fi
 step cargo clippy --workspace --all-targets --locked -- -D warnings
 step cargo test --workspace --locked
 # Check the metrics and the example files with the tools that read them.
 for tool in promtool systemd-analyze; do
     if command -v "$tool" >/dev/null; then
-        step cargo test --workspace --locked --test serve -- --ignored "admin::tools::${tool/-/_}_"
+        step run_ignored_tests "serve::admin::external_tools::${tool/-/_}_"
     else
-        echo "== skipped the checks that need $tool"
+        skip "$tool"
     fi
 done
 # Run the core's tests again, with engines instead of state machines that run on the core.
 RAFTYARD_TEST_ENGINES=1 step cargo test -p raftyard-runtime --locked --test core -- --skip driver::
-# Test the beacon against Python members, using the binary that the tests built. Skipped with a message if Python is missing.
+# Test the beacon against Python members, using the binary that the tests built.
 step bash scripts/beacon.sh python target/debug/raftyard
 # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
 step bash scripts/bugs.sh 1,3,4,5 0..2000
@@ -49,12 +74,12 @@ step cargo check -p raftyard --bin raftyard --no-default-features --features bea
 step cargo check -p raftyard --lib --no-default-features --features tls --locked
 # The library as another program links it, without the command line's and the beacon's crates.
 step cargo check -p raftyard --lib --no-default-features --locked
-# The library must compile for other platforms.
+# The library must compile for other platforms. Install them with `rustup target add`.
 for target in x86_64-unknown-linux-musl aarch64-unknown-linux-gnu; do
     if [[ -d $(rustc --print sysroot)/lib/rustlib/$target ]]; then
         step cargo check -p raftyard --lib --no-default-features --locked --target "$target"
     else
-        echo "== skipped $target; install it with: rustup target add $target"
+        skip "$target"
     fi
 done
 tree=$(cargo tree -p raftyard --no-default-features --edges normal --prefix none --locked)
