@@ -48,11 +48,11 @@ pub(super) struct Context {
     /// Some of the received bytes have not been handed to the core yet; they follow in the next turn.
     pub(super) behind: bool,
     /// The smoothed latency from accepting a proposal to responding to it.
-    pub(super) answer_time: Smoothed,
+    pub(super) response_time: Smoothed,
     pub(super) counters: Counters,
     /// Recent reasons for closing connections, used to suppress repeated log messages.
-    pub(super) complaints: Repeats,
-    /// Recent handshake refusals. Separate from `complaints`, so that garbage from unknown hosts cannot crowd them out.
+    pub(super) close_reasons: Repeats,
+    /// Recent handshake refusals. Separate from `close_reasons`, so that garbage from unknown hosts cannot crowd them out.
     pub(super) refusals: Repeats,
     pub(super) outputs: VecDeque<Output>,
     pub(super) jobs: Jobs,
@@ -73,9 +73,9 @@ impl Context {
             failed_closing: false,
             now,
             behind: false,
-            answer_time: Smoothed::default(),
+            response_time: Smoothed::default(),
             counters: Counters::default(),
-            complaints: Repeats::default(),
+            close_reasons: Repeats::default(),
             refusals: Repeats::default(),
             outputs: VecDeque::new(),
             stall_timeout: None,
@@ -113,13 +113,13 @@ impl Context {
     /// The error for a limit that was reached. It suggests retrying after the current proposal latency, because by then the core
     /// will have processed about as much work as is queued now.
     pub(super) fn overload(&self, limit: Limit) -> Overload {
-        Overload { limit, retry_after: retry_after(self.answer_time.0) }
+        Overload { limit, retry_after: retry_after(self.response_time.0) }
     }
 
     /// Records the latency of completed proposals. `expires` is the deadline of the oldest of them.
-    pub(super) fn note_answered(&mut self, expires: Instant) {
+    pub(super) fn note_response_time(&mut self, expires: Instant) {
         let taken = Instant(expires.0.saturating_sub(self.config.proposal_timeout.as_nanos() as u64));
-        self.answer_time.add(self.now.since(taken));
+        self.response_time.add(self.now.since(taken));
     }
 
     pub(super) fn is_multiplexer(&self) -> bool {
@@ -127,7 +127,7 @@ impl Context {
     }
 
     /// Whether this core has stopped permanently. After its log fails, the first core still multiplexes for the other cores.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn has_stopped(&self) -> bool {
         match self.phase {
             Phase::Running | Phase::Stopping => false,
             Phase::Failed => self.failed_closing || !(self.is_multiplexer() && self.config.cores > 1),

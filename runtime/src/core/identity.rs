@@ -13,7 +13,7 @@
 //! the replica holds other data.
 
 use super::context::Context;
-use super::group::Groups;
+use super::group::ReplicaTable;
 use super::ids::Slot;
 use super::liveness::replicas::Replicas;
 use super::machine::MachineFailed;
@@ -65,31 +65,31 @@ impl Conflicts {
         (node, identity): (NodeId, GroupIdentity),
         message: &Message<'_>,
     ) -> bool {
-        let held = &view.replicas[slot];
+        let replica = &view.replicas[slot];
         let from_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. });
         let is_request =
             from_leader || matches!(message.body, Body::PreVote { .. } | Body::Vote { .. } | Body::TimeoutNow { .. });
         if !is_request {
             return true;
         }
-        let addressed = message.to == held.raft.replica();
-        let can_adopt = !held.identity.is_known() || held.has_no_history();
-        if addressed && can_adopt && held.runs() {
-            let must_adopt = from_leader && message.term >= held.raft.term();
+        let addressed = message.to == replica.raft.replica();
+        let can_adopt = !replica.identity.is_known() || replica.has_no_history();
+        if addressed && can_adopt && replica.runs() {
+            let must_adopt = from_leader && message.term >= replica.raft.term();
             // A replica from an earlier release already has entries, and can store the identity with a later message.
-            let can_wait = held.raft.last() != LogPosition::default();
+            let can_wait = replica.raft.last() != LogPosition::default();
             return !must_adopt || set_identity(view.replicas, view.wal, slot, identity, false) || can_wait;
         }
-        if !held.identity.conflicts_with(identity) {
+        if !replica.identity.conflicts_with(identity) {
             return true;
         }
         view.cx.counters.messages_refused += 1;
         // A message for an earlier replica on this node comes from the history that this replica has replaced.
-        if held.runs()
-            && message.to >= held.raft.replica()
+        if replica.runs()
+            && message.to >= replica.raft.replica()
             && let Some(cause) = self.note(view.cx, view.replicas, slot, node, message)
         {
-            stop_odd_replica(view.cx, view.replicas, view.links, slot, identity, &cause);
+            stop_outlier(view.cx, view.replicas, view.links, slot, identity, &cause);
         }
         false
     }
@@ -98,7 +98,7 @@ impl Conflicts {
     fn note(
         &mut self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         slot: Slot,
         node: NodeId,
         message: &Message<'_>,
@@ -145,7 +145,7 @@ impl Conflicts {
     }
 }
 
-fn stop_odd_replica(
+fn stop_outlier(
     cx: &mut Context,
     replicas: &mut Replicas,
     links: &mut Links,

@@ -3,7 +3,7 @@
 
 use super::ids::{CoreId, Slot};
 use super::machine::checksum::Progress;
-use super::machine::engine::{EngineCell, Fed};
+use super::machine::engine::{EngineCell, EngineResult};
 use super::machine::{MachineFailed, OpenedMachine};
 use raftyard_raft::{Base, GroupId};
 use raftyard_storage::wal::RecoveredGroup;
@@ -71,13 +71,13 @@ impl Done {
     /// The result for a job that was dropped because the core that should have run it is gone.
     #[cfg_attr(not(feature = "executor"), expect(dead_code, reason = "threads do whatever they are given"))]
     pub(crate) fn lost() -> Done {
-        Done(Box::new(Outcome::Stirred))
+        Done(Box::new(Outcome::Woken))
     }
 }
 
 pub(super) enum Outcome {
     /// An engine has processed a batch of work.
-    Fed { slot: Slot, engine: EngineCell, result: Result<Fed, MachineFailed> },
+    Applied { slot: Slot, engine: EngineCell, result: Result<EngineResult, MachineFailed> },
     /// An engine has installed a snapshot. On success, `result` is its durable position.
     Installed { slot: Slot, engine: EngineCell, result: Result<Option<Base>, MachineFailed> },
     /// An engine was opened, or failed to open.
@@ -87,7 +87,7 @@ pub(super) enum Outcome {
     /// An engine has worked on its checksum.
     Checksum(Progress),
     /// The job has no result. It only wakes the core, whose next turn checks the shared state.
-    Stirred,
+    Woken,
 }
 
 /// The jobs that the driver has yet to take from a core, and the number of unfinished jobs.
@@ -154,7 +154,7 @@ impl Jobs {
     pub(super) fn close_engine(&self, group: GroupId, cell: EngineCell) {
         self.give(Lane::of(group), move || {
             drop(cell.open().take());
-            Outcome::Stirred
+            Outcome::Woken
         });
     }
 
@@ -162,7 +162,7 @@ impl Jobs {
     pub(super) fn discard(&self, group: GroupId, what: impl Send + 'static) {
         self.give(Lane::of(group), move || {
             drop(what);
-            Outcome::Stirred
+            Outcome::Woken
         });
     }
 }

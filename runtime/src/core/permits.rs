@@ -79,9 +79,9 @@ mod tests {
     #[test]
     fn a_returned_permit_goes_to_the_core_that_has_waited_longest() {
         let (permits, mut first, mut second) = (Permits::new(1), None, None);
-        let held = permits.take_or_wait(&mut first);
-        assert!(held.is_some() && permits.take_or_wait(&mut second).is_none());
-        drop(held);
+        let replica = permits.take_or_wait(&mut first);
+        assert!(replica.is_some() && permits.take_or_wait(&mut second).is_none());
+        drop(replica);
         assert!(permits.take().is_none() && permits.take_or_wait(&mut first).is_none());
         assert!(permits.take_or_wait(&mut second).is_some());
         drop(first);

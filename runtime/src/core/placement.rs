@@ -23,8 +23,8 @@ pub fn core_of(group: GroupId, cores: u16) -> CoreId {
 pub fn preferred_leaders(group: GroupId, configuration: &Configuration) -> impl Iterator<Item = NodeId> {
     let mut nodes = [NodeId(0); Configuration::MEMBERS_MAX];
     let mut left = 0;
-    for (place, voter) in nodes.iter_mut().zip(configuration.voters()) {
-        *place = voter.node;
+    for (element, voter) in nodes.iter_mut().zip(configuration.voters()) {
+        *element = voter.node;
         left += 1;
     }
     // Sorted by node, so that replacing a lost replica on the same node does not change the order.

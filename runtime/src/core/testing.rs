@@ -4,15 +4,15 @@
 pub(super) mod machine;
 pub(super) mod network;
 
-use super::admission::proposals::{ProposeReply, take_proposal};
+use super::admission::proposals::{ProposeReply, append_proposal};
 use super::config::CoreConfig;
 use super::context::Context;
-use super::group::life::{Life, MoveStep};
 use super::group::replica::Replica;
+use super::group::state::{MoveStep, ReplicaState};
 use super::host::Host;
 use super::ids::Slot;
 use super::lifecycle::creation::restore_replica;
-use super::liveness::replicas::{Outcome, Synced};
+use super::liveness::replicas::{Synced, UpdateResult};
 use super::machine::{Contained, Machine, OpenedMachine};
 use super::port::Output;
 use crate::group::Responses;
@@ -95,7 +95,7 @@ impl TestHost {
     }
 
     /// A replica that is not in any slot or log.
-    pub(in crate::core) fn nobody(&self) -> Replica {
+    pub(in crate::core) fn detached_replica(&self) -> Replica {
         self.fresh_replica(GroupId(99), Configuration::joining())
     }
 
@@ -122,14 +122,14 @@ impl TestHost {
         for answer in [Body::PreVoteAnswer { granted: true }, Body::VoteAnswer { granted: true }] {
             self.settle(slot);
             for voter in members.voters().filter(|voter| voter.node != self.parts.cx.config.node).collect::<Vec<_>>() {
-                self.hear(slot, voter.node.0, 1, answer);
+                self.receive_message(slot, voter.node.0, 1, answer);
             }
         }
         self.settle(slot);
         assert_eq!(self.replicas[slot].raft.role(), Role::Leader);
     }
 
-    pub(in crate::core) fn update<T: Outcome>(
+    pub(in crate::core) fn update<T: UpdateResult>(
         &mut self,
         slot: Slot,
         change: impl FnOnce(&mut Synced<'_>, &mut Context) -> T,
@@ -137,12 +137,12 @@ impl TestHost {
         self.parts.replicas.update(&mut self.parts.cx, &self.parts.links, slot, change)
     }
 
-    pub(in crate::core) fn take_proposal(&mut self, expires: Instant, slot: Slot, data: Bytes, reply: ProposeReply) {
-        take_proposal(&mut self.parts.cx, &mut self.parts.replicas, &self.parts.links, expires, slot, data, reply);
+    pub(in crate::core) fn append_proposal(&mut self, expires: Instant, slot: Slot, data: Bytes, reply: ProposeReply) {
+        append_proposal(&mut self.parts.cx, &mut self.parts.replicas, &self.parts.links, expires, slot, data, reply);
     }
 
-    pub(in crate::core) fn stop(&mut self, slot: Slot, life: Life, why: Unknown) {
-        self.parts.replicas.stop(&mut self.parts.cx, &self.parts.links, slot, life, why);
+    pub(in crate::core) fn stop(&mut self, slot: Slot, state: ReplicaState, why: Unknown) {
+        self.parts.replicas.stop(&mut self.parts.cx, &self.parts.links, slot, state, why);
     }
 
     pub(in crate::core) fn pause(&mut self, slot: Slot, step: MoveStep) {
@@ -157,19 +157,19 @@ impl TestHost {
     }
 
     /// Delivers a message from the replica on `node` to the replica in `slot`.
-    pub(in crate::core) fn hear(&mut self, slot: Slot, node: u64, term: u64, body: Body<'_>) {
+    pub(in crate::core) fn receive_message(&mut self, slot: Slot, node: u64, term: u64, body: Body<'_>) {
         let raft = &self.replicas[slot].raft;
         let message =
             Message { group: raft.group(), from: ReplicaId(node), to: raft.replica(), term: Term(term), body };
         let sender = Sender { node: NodeId(node), keeps_promises: true };
-        let handled = self.update(slot, |held, cx| held.raft.handle_message(cx.now, sender, message));
+        let handled = self.update(slot, |replica, cx| replica.raft.handle_message(cx.now, sender, message));
         handled.expect("a message that a replica may send");
     }
 
     /// Ends the turn for one replica: makes its records durable, and applies its committed entries.
     pub(in crate::core) fn settle(&mut self, slot: Slot) {
         let Host { replicas, log, .. } = &mut self.parts;
-        replicas[slot].taken = 0;
+        replicas[slot].share_used = 0;
         let raft = &mut replicas[slot].raft;
         let (group, replica) = (raft.group(), raft.replica());
         if let Some(persist) = raft.poll_persist(usize::MAX) {

@@ -52,13 +52,13 @@ impl Accounts {
         if weight == 0 {
             return;
         }
-        let place = match self.groups.iter().position(|known| *known == group) {
-            Some(place) => place,
+        let index = match self.groups.iter().position(|known| *known == group) {
+            Some(index) => index,
             None => self.open(group),
         };
-        self.loads[place].bytes += bytes;
-        self.loads[place].apply_time += apply_time;
-        self.weights[place] += weight;
+        self.loads[index].bytes += bytes;
+        self.loads[index].apply_time += apply_time;
+        self.weights[index] += weight;
     }
 
     /// Opens an account. If all accounts are in use, the new group replaces the account with the lowest weight and inherits that
@@ -73,15 +73,15 @@ impl Accounts {
             return self.loads.len() - 1;
         }
         let least = self.weights.iter().copied().min().unwrap_or_default();
-        let place = self.weights.iter().position(|weight| *weight == least).unwrap_or_default();
-        (self.groups[place], self.loads[place]) = (group, load);
+        let index = self.weights.iter().position(|weight| *weight == least).unwrap_or_default();
+        (self.groups[index], self.loads[index]) = (group, load);
         self.filter |= filter_bit(group);
         self.replaced += 1;
         // The bits of replaced groups only cause needless scans, so they are cleared in bulk.
         if self.replaced.is_multiple_of(ACCOUNTS_MAX) {
             self.filter = self.groups.iter().fold(0, |filter, group| filter | filter_bit(*group));
         }
-        place
+        index
     }
 
     /// Starts a new window when the current window is over.

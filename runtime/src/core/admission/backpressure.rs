@@ -7,7 +7,7 @@
 
 use super::Admission;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 
 /// A group may use this many times the remaining capacity. A larger factor leaves less capacity for other groups when one group
@@ -15,14 +15,15 @@ use crate::core::ids::Slot;
 const SHARE: usize = 8;
 
 impl Admission {
-    pub(in crate::core) fn free_places(&self, cx: &Context, replicas: &Groups) -> usize {
+    pub(in crate::core) fn free_capacity(&self, cx: &Context, replicas: &ReplicaTable) -> usize {
         cx.config.proposals_max.saturating_sub(replicas.proposals + self.backlog.len())
     }
 
     /// Whether a group may have another proposal in flight.
-    pub(super) fn has_place_for(&self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
-        let held = &replicas[slot];
-        held.proposals() + self.backlog.of(held.raft.group()) < self.free_places(cx, replicas).saturating_mul(SHARE)
+    pub(super) fn has_capacity_for(&self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
+        let replica = &replicas[slot];
+        replica.proposals() + self.backlog.of(replica.raft.group())
+            < self.free_capacity(cx, replicas).saturating_mul(SHARE)
     }
 }
 
@@ -40,13 +41,13 @@ mod tests {
         let (admission, slots) = (Admission::default(), [1, 2].map(|group| host.lead_group(group, &[1, 2], &[])));
         let mut taken = [0; 2];
         for (slot, taken) in slots.into_iter().zip(&mut taken) {
-            while admission.has_place_for(&host.parts.cx, &host.parts.replicas, slot) {
-                host.take_proposal(Instant(u64::MAX), slot, Bytes::new(), oneshot::channel().0);
+            while admission.has_capacity_for(&host.parts.cx, &host.parts.replicas, slot) {
+                host.append_proposal(Instant(u64::MAX), slot, Bytes::new(), oneshot::channel().0);
                 *taken += 1;
             }
         }
         assert_eq!(taken, [80, 9]);
-        assert_eq!(admission.free_places(&host.parts.cx, &host.parts.replicas), 1);
+        assert_eq!(admission.free_capacity(&host.parts.cx, &host.parts.replicas), 1);
     }
 
     #[test]
@@ -57,7 +58,7 @@ mod tests {
         for _ in 0..100 {
             let taken = host.cx.now;
             host.pass(std::time::Duration::from_millis(300));
-            host.cx.note_answered(taken.after(timeout));
+            host.cx.note_response_time(taken.after(timeout));
         }
         assert!(host.cx.overload(Limit::Proposals).retry_after > brief.max(std::time::Duration::from_millis(100)));
     }

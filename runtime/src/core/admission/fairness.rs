@@ -11,10 +11,10 @@
 //! Waiting proposals count towards `proposals_max`, like proposals in flight. Their total size is limited by
 //! `uncommitted_bytes_max`.
 
-use super::proposals::{ProposeReply, take_proposal};
+use super::proposals::{ProposeReply, append_proposal};
 use super::{Admission, AdmissionView};
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::operations::limits::slot_for_proposal;
@@ -132,7 +132,7 @@ impl Admission {
                 view.cx.counters.proposals_deferred += 1;
                 self.backlog.push(group, Deferred { data, expires, reply });
             }
-            Ok((slot, false)) => take_proposal(view.cx, view.replicas, view.links, expires, slot, data, reply),
+            Ok((slot, false)) => append_proposal(view.cx, view.replicas, view.links, expires, slot, data, reply),
             Err(why) => view.cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why)))),
         }
     }
@@ -141,7 +141,7 @@ impl Admission {
     fn has_to_wait(
         &self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         slot: Slot,
         group: GroupId,
@@ -152,10 +152,10 @@ impl Admission {
             // A follower immediately redirects to the leader, however busy this core is.
             return Ok(false);
         }
-        if !self.has_place_for(cx, replicas, slot) {
+        if !self.has_capacity_for(cx, replicas, slot) {
             return Err(NotProposed::Overloaded(cx.overload(Limit::Proposals)));
         }
-        let waits = held || has_had_its_share(cx, replicas, wal, slot) || self.backlog.of(group) > 0;
+        let waits = held || has_used_share(cx, replicas, wal, slot) || self.backlog.of(group) > 0;
         if waits && self.backlog.bytes + bytes > cx.settings.uncommitted_bytes_max {
             return Err(NotProposed::Overloaded(cx.overload(Limit::Uncommitted)));
         }
@@ -170,7 +170,7 @@ impl Admission {
     }
 
     /// Called when the log has started a new batch. The groups that waited for it get a new share.
-    pub(in crate::core) fn go_on_recording(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) {
+    pub(in crate::core) fn resume_recording(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) {
         for slot in std::mem::take(&mut self.backlog.over_share) {
             if replicas[slot].runs() {
                 replicas.poll_again(cx, links, slot);
@@ -197,7 +197,7 @@ impl Admission {
     }
 
     /// Stops holding the groups that have a leader again, or that have been held for too long.
-    fn release_held(&mut self, cx: &Context, replicas: &Groups) {
+    fn release_held(&mut self, cx: &Context, replicas: &ReplicaTable) {
         for (group, until) in std::mem::take(&mut self.backlog.held) {
             // A leader that aborted a transfer may campaign in a new term. Hold the group until that election is decided.
             let renews = |slot: &Slot| {
@@ -222,7 +222,7 @@ impl Admission {
             // If the group is gone or has failed, all of its proposals are taken and refused.
             let serves = |slot: &Slot| view.cx.phase == Phase::Running && view.replicas[*slot].runs();
             let slot = view.replicas.index.get(&group).copied().filter(serves);
-            let has_room = slot.is_none_or(|slot| !has_had_its_share(view.cx, view.replicas, view.wal, slot));
+            let has_room = slot.is_none_or(|slot| !has_used_share(view.cx, view.replicas, view.wal, slot));
             let Some(next) = self.backlog.pop_if(group, |next| has_room || next.expires <= now) else {
                 return served;
             };
@@ -234,7 +234,7 @@ impl Admission {
             };
             match slot {
                 Ok(slot) => {
-                    take_proposal(view.cx, view.replicas, view.links, next.expires, slot, next.data, next.reply)
+                    append_proposal(view.cx, view.replicas, view.links, next.expires, slot, next.data, next.reply)
                 }
                 Err(why) => view.cx.answer(Answer::Propose(next.reply, Err(ProposeError::NotProposed(why)))),
             }
@@ -243,12 +243,12 @@ impl Admission {
     }
 }
 
-fn has_had_its_share(cx: &Context, replicas: &Groups, wal: &Wal, slot: Slot) -> bool {
-    usize::from(replicas[slot].taken) >= share_of(cx, replicas, wal, slot)
+fn has_used_share(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> bool {
+    usize::from(replicas[slot].share_used) >= share_of(cx, replicas, wal, slot)
 }
 
 /// The units that a group may use of one turn, and of one batch.
-fn share_of(cx: &Context, replicas: &Groups, wal: &Wal, slot: Slot) -> usize {
+fn share_of(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usize {
     let (last, since) = replicas.recorded;
     let alone = last == slot && wal.active_batch().0 > since.0 + ALONE_AFTER;
     usize::from(cx.config.turn_share) * if alone { ALONE_TIMES } else { 1 }
@@ -256,15 +256,15 @@ fn share_of(cx: &Context, replicas: &Groups, wal: &Wal, slot: Slot) -> usize {
 
 /// How many more bytes of a group's entries the current batch may take. A single entry may exceed this, whatever
 /// its size.
-pub(in crate::core) fn room_in_batch(cx: &Context, replicas: &Groups, wal: &Wal, slot: Slot) -> usize {
+pub(in crate::core) fn free_bytes_in_batch(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usize {
     let taken = replicas[slot].bytes_in(wal.active_batch());
     (share_of(cx, replicas, wal, slot) * UNIT_BYTES).saturating_sub(taken)
 }
 
 /// Charges a proposal to its group's share of the turn.
-pub(super) fn take_share(replicas: &mut Groups, slot: Slot, bytes: usize) {
+pub(super) fn charge_share(replicas: &mut ReplicaTable, slot: Slot, bytes: usize) {
     let units = u16::try_from(1 + bytes / UNIT_BYTES).unwrap_or(u16::MAX);
-    let taken = &mut replicas[slot].taken;
+    let taken = &mut replicas[slot].share_used;
     *taken = taken.saturating_add(units);
 }
 
@@ -382,7 +382,7 @@ mod tests {
         admission.serve_backlog(&mut host.admission_view());
         host.deliver();
         assert!(is_awaited(&answer), "the new leader is not known yet");
-        host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+        host.receive_message(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
         admission.serve_backlog(&mut host.admission_view());
         host.deliver();
         let leader = Some(NodeId(2));

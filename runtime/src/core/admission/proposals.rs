@@ -1,6 +1,6 @@
 //! Appends an admitted proposal to its replica.
 
-use super::fairness::take_share;
+use super::fairness::charge_share;
 use crate::core::context::Context;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::{Replicas, Synced};
@@ -22,7 +22,7 @@ fn propose(replica: &mut Synced<'_>, data: Bytes) -> Result<LogPosition, raftyar
 }
 
 /// Proposes a command for a group that has not used up its share of this turn.
-pub(in crate::core) fn take_proposal(
+pub(in crate::core) fn append_proposal(
     cx: &mut Context,
     replicas: &mut Replicas,
     links: &Links,
@@ -43,7 +43,7 @@ pub(in crate::core) fn take_proposal(
         Err(error) => Err((error, reply)),
     });
     match proposed {
-        Ok(()) => take_share(replicas, slot, bytes),
+        Ok(()) => charge_share(replicas, slot, bytes),
         Err((error, reply)) => {
             let why = not_proposed(cx, error);
             cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why))));

@@ -15,28 +15,28 @@ const GRACE_MAX: u32 = 4;
 
 /// The work that was outstanding for a state machine at one moment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Mark {
+pub(super) struct PendingWork {
     /// The last entry that could be applied.
     index: LogIndex,
     /// The number of jobs that the engine had been given.
     jobs: u64,
 }
 
-impl Mark {
-    pub(super) fn of(replica: &Replica) -> Mark {
+impl PendingWork {
+    pub(super) fn of(replica: &Replica) -> PendingWork {
         let index = replica.raft.commit().min(replica.raft.durable());
-        Mark { index, jobs: replica.engine.as_ref().map_or(0, |engine| engine.jobs_given()) }
+        PendingWork { index, jobs: replica.engine.as_ref().map_or(0, |engine| engine.jobs_given()) }
     }
 
     /// This mark, extended by the next job that the engine is given.
-    pub(super) const fn with_next_job(self) -> Mark {
-        Mark { jobs: self.jobs + 1, ..self }
+    pub(super) const fn with_next_job(self) -> PendingWork {
+        PendingWork { jobs: self.jobs + 1, ..self }
     }
 
     /// This mark, reduced to the entries up to `index` and to `jobs` more jobs than the engine has completed.
-    pub(super) fn reduced(self, replica: &Replica, index: LogIndex, jobs: u64) -> Mark {
+    pub(super) fn reduced(self, replica: &Replica, index: LogIndex, jobs: u64) -> PendingWork {
         let completed = replica.engine.as_ref().map_or(0, |engine| engine.jobs_completed());
-        Mark { index: self.index.min(index), jobs: self.jobs.min(completed + jobs) }
+        PendingWork { index: self.index.min(index), jobs: self.jobs.min(completed + jobs) }
     }
 
     pub(super) fn is_reached(self, replica: &Replica) -> bool {
@@ -47,7 +47,7 @@ impl Mark {
 
 #[derive(Debug)]
 struct Round {
-    mark: Mark,
+    mark: PendingWork,
     began: Instant,
     /// The age of the round when it was last seen incomplete. The time up to the next sample is not the engine's fault.
     waited: Duration,
@@ -56,14 +56,14 @@ struct Round {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct ApplyBacklog {
     round: Option<Round>,
     state: ApplyState,
     /// The applied index and the number of completed jobs at the last sample, and since when they have had these values.
     progress: Option<((LogIndex, u64), Instant)>,
 }
 
-impl Backlog {
+impl ApplyBacklog {
     pub(super) const fn state(&self) -> ApplyState {
         self.state
     }
@@ -111,9 +111,9 @@ impl Backlog {
             }
             self.state = state_after(round.waited);
         }
-        let mark = Mark::of(replica);
+        let mark = PendingWork::of(replica);
         if mark.is_reached(replica) {
-            *self = Backlog::default();
+            *self = ApplyBacklog::default();
         } else {
             self.round = Some(Round { mark, began: now, waited: Duration::ZERO, grace: Duration::ZERO });
         }

@@ -2,10 +2,10 @@
 //! a lagging follower, and a compaction beyond the last durable position that the engine reported.
 
 use super::ApplyWatch;
-use super::backlog::Mark;
+use super::backlog::PendingWork;
 use crate::apply::{ApplyStatus, PeerApplyStatus};
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
@@ -47,7 +47,7 @@ impl ApplyWatch {
     pub(in crate::core) fn handle_apply_status(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         links: &mut Links,
         group: GroupId,
         reply: StatusReply,
@@ -69,9 +69,9 @@ impl ApplyWatch {
         self.status_requests.push(StatusRequest { status, awaited, expires, reply });
     }
 
-    fn local_apply_status(&self, replicas: &Groups, slot: Slot) -> ApplyStatus {
-        let held = &replicas[slot];
-        let peers = held.raft.peers().map(|peer| PeerApplyStatus {
+    fn local_apply_status(&self, replicas: &ReplicaTable, slot: Slot) -> ApplyStatus {
+        let hosted = &replicas[slot];
+        let peers = hosted.raft.peers().map(|peer| PeerApplyStatus {
             replica: peer.member.replica,
             node: peer.member.node,
             applied_index: None,
@@ -79,10 +79,10 @@ impl ApplyWatch {
             state: None,
         });
         ApplyStatus {
-            group: held.raft.group(),
-            commit_index: held.raft.commit(),
-            applied_index: held.applied_index(),
-            lag_entries: held.apply_lag(),
+            group: hosted.raft.group(),
+            commit_index: hosted.raft.commit(),
+            applied_index: hosted.applied_index(),
+            lag_entries: hosted.apply_lag(),
             state: self.state(slot),
             waiting_for: self.waiting_for(slot),
             peers: peers.collect(),
@@ -91,7 +91,7 @@ impl ApplyWatch {
 
     /// Responds to the status requests that are complete or have expired. Called in each turn.
     #[inline]
-    pub(in crate::core) fn answer_apply_statuses(&mut self, cx: &mut Context) {
+    pub(in crate::core) fn respond_to_status_requests(&mut self, cx: &mut Context) {
         if self.status_requests.is_empty() {
             return;
         }
@@ -103,7 +103,7 @@ impl ApplyWatch {
     }
 
     /// Whether this core leads `group` and knows that the voter on `node` is not ready to take over.
-    fn is_transfer_premature(&self, cx: &Context, replicas: &Groups, group: GroupId, node: NodeId) -> bool {
+    fn is_transfer_premature(&self, cx: &Context, replicas: &ReplicaTable, group: GroupId, node: NodeId) -> bool {
         let Ok(slot) = replicas.available(cx, group) else { return false };
         let raft = &replicas[slot].raft;
         let voter =
@@ -122,11 +122,11 @@ fn refresh_durable(
     links: &Links,
     group: GroupId,
     index: LogIndex,
-) -> Option<Mark> {
+) -> Option<PendingWork> {
     let slot = replicas.available(cx, group).ok()?;
-    let held = &mut replicas[slot];
-    let (applied, mark) = (held.raft.applied(), Mark::of(held).with_next_job());
-    let engine = held.engine.as_mut()?;
+    let replica = &mut replicas[slot];
+    let (applied, mark) = (replica.raft.applied(), PendingWork::of(replica).with_next_job());
+    let engine = replica.engine.as_mut()?;
     engine.durable.as_ref().filter(|durable| durable.position.index < index && index <= applied)?;
     engine.ask();
     replicas.poll_again(cx, links, slot);
@@ -140,7 +140,7 @@ pub(in crate::core) struct DeferredRequests(Vec<Deferred>);
 struct Deferred {
     mail: Mail,
     /// For a compaction: the work that the engine must complete first.
-    mark: Option<Mark>,
+    mark: Option<PendingWork>,
     expires: Instant,
 }
 
@@ -179,7 +179,12 @@ impl DeferredRequests {
     }
 
     /// Returns the requests that the core should handle now, without deferring them again.
-    pub(in crate::core) fn take_ready(&mut self, cx: &mut Context, replicas: &Groups, watch: &ApplyWatch) -> Vec<Mail> {
+    pub(in crate::core) fn take_ready(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaTable,
+        watch: &ApplyWatch,
+    ) -> Vec<Mail> {
         let mut ready = Vec::new();
         for deferred in std::mem::take(&mut self.0) {
             let waits = match (&deferred.mail, deferred.mark) {

@@ -5,7 +5,7 @@
 //! groups with short logs cost nothing.
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
@@ -25,7 +25,7 @@ pub(in crate::core) struct DurabilityChecks {
     due: VecDeque<(Instant, Slot)>,
     listed: FxHashSet<Slot>,
     /// The slot that was checked last because the disk is full.
-    hand: Slot,
+    cursor: Slot,
 }
 
 impl DurabilityChecks {
@@ -57,9 +57,9 @@ impl DurabilityChecks {
         // On a full disk, compaction visits every group anyway, but it sees only the position that an engine last reported.
         if wal.is_full() && cx.has_engines() {
             for _ in 0..replicas.count().min(RECHECKED_MAX) {
-                self.hand = (self.hand + 1) % replicas.count();
-                if replicas[self.hand].runs() && ask_engine(replicas, self.hand) {
-                    replicas.poll_again(cx, links, self.hand);
+                self.cursor = (self.cursor + 1) % replicas.count();
+                if replicas[self.cursor].runs() && ask_engine(replicas, self.cursor) {
+                    replicas.poll_again(cx, links, self.cursor);
                 }
             }
         }
@@ -67,7 +67,7 @@ impl DurabilityChecks {
 }
 
 /// Asks an idle engine that has applied more than it last reported as durable. Returns whether it was asked.
-fn ask_engine(replicas: &mut Groups, slot: Slot) -> bool {
+fn ask_engine(replicas: &mut ReplicaTable, slot: Slot) -> bool {
     let Some(engine) = &mut replicas[slot].engine else { return false };
     let is_unsynced = engine.durable.as_ref().is_some_and(|durable| durable.position.index < engine.applied);
     let asks = is_unsynced && engine.is_idle();

@@ -1,11 +1,11 @@
 //! How a leader uses apply progress: it tracks its lagging followers, promotes learners only when they have applied the
 //! log, and hands over when its own state machine is stalled.
 
-use super::backlog::Backlog;
+use super::backlog::ApplyBacklog;
 use super::{ApplyView, ApplyWatch, Watched};
 use crate::apply::ApplyState;
 use crate::core::context::Phase;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
 use crate::wire::{ApplyReport, Reluctance};
@@ -44,7 +44,7 @@ impl Leading {
 impl ApplyWatch {
     /// Holds back the automatic promotion of learners until they report that they have applied the log. Call this when a
     /// replica becomes the leader, and when a leader's configuration changes.
-    pub(in crate::core) fn hold_promotions(&mut self, replicas: &mut Groups, links: &Links, slot: Slot) {
+    pub(in crate::core) fn hold_promotions(&mut self, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         for learner in promoting_learners(replicas, slot) {
             if !runs_older_release(replicas, links, slot, learner) {
                 replicas[slot].raft.hold_promotion(learner.replica);
@@ -69,7 +69,7 @@ impl ApplyWatch {
         let Some((target, _)) = leading.promotion else { return };
         if report.applied >= target && report.state != ApplyState::Stalled {
             view.replicas
-                .update(view.cx, view.links, slot, |held, _| held.raft_mut().release_promotion(report.replica));
+                .update(view.cx, view.links, slot, |replica, _| replica.raft_mut().release_promotion(report.replica));
         } else {
             view.replicas[slot].raft.hold_promotion(report.replica);
         }
@@ -104,14 +104,21 @@ impl ApplyWatch {
                 .iter()
                 .any(|peer| peer.replica == learner.replica && peer.is_healthy())
             {
-                view.replicas
-                    .update(view.cx, view.links, slot, |held, _| held.raft_mut().release_promotion(learner.replica));
+                view.replicas.update(view.cx, view.links, slot, |replica, _| {
+                    replica.raft_mut().release_promotion(learner.replica)
+                });
             }
         }
     }
 
     /// Reports a busy leader's applied index to the target of a transfer, so that the target only has to catch up that far.
-    pub(super) fn report_to_transferee(&mut self, replicas: &Groups, links: &Links, slot: Slot, backlog: &Backlog) {
+    pub(super) fn report_to_transferee(
+        &mut self,
+        replicas: &ReplicaTable,
+        links: &Links,
+        slot: Slot,
+        backlog: &ApplyBacklog,
+    ) {
         let (raft, state) = (&replicas[slot].raft, backlog.state());
         let node = raft.transferee().and_then(|to| raft.configuration().node_of(to));
         if let Some(node) = node.filter(|_| state != ApplyState::Current || !backlog.waited().is_zero()) {
@@ -121,14 +128,14 @@ impl ApplyWatch {
 }
 
 /// The learners that are waiting for an automatic promotion.
-fn promoting_learners(replicas: &Groups, slot: Slot) -> Vec<Member> {
+fn promoting_learners(replicas: &ReplicaTable, slot: Slot) -> Vec<Member> {
     let configuration = replicas[slot].raft.configuration();
     let is_promoting = |member: &&Member| configuration.is_promoting(member.replica);
     configuration.members().iter().filter(is_promoting).copied().collect()
 }
 
 /// Whether a member is known to send no reports. The wire version of a node is unknown until it is connected.
-fn runs_older_release(replicas: &Groups, links: &Links, slot: Slot, member: Member) -> bool {
+fn runs_older_release(replicas: &ReplicaTable, links: &Links, slot: Slot, member: Member) -> bool {
     links.reaches(member.node, replicas[slot].raft.group()) && !links.supports(member.node, ApplyReport::WIRE_VERSION)
 }
 
@@ -151,7 +158,7 @@ impl ApplyWatch {
             return None;
         }
         // Until their reports arrive, a new leader would mistake all its followers for current.
-        if now.since(view.replicas[slot].led.since) < view.cx.config.heartbeat_interval * REPORTED_AFTER {
+        if now.since(view.replicas[slot].leading.since) < view.cx.config.heartbeat_interval * REPORTED_AFTER {
             return None;
         }
         let (group, timeout) = (raft.group(), view.cx.settings.election_timeout_max);
@@ -163,7 +170,7 @@ impl ApplyWatch {
         // The report signals to the successor that it should take over even if it is late.
         self.send_report(view.replicas, view.links, slot, ApplyState::Stalled, to.node, false);
         view.replicas
-            .update(view.cx, view.links, slot, |held, _| held.raft_mut().transfer_leadership(now, to.replica))
+            .update(view.cx, view.links, slot, |replica, _| replica.raft_mut().transfer_leadership(now, to.replica))
             .ok()?;
         tracing::warn!(%group, to = %to.node, "the leader's state machine is stalled; transferring the leadership");
         leading.attempts = leading.attempts.saturating_add(1);
@@ -176,17 +183,17 @@ impl ApplyWatch {
 /// The voters that may take over from a stalled leader, best first. A voter that is not current qualifies only if it
 /// has applied more than the leader and the leader is clearly worse off. The leadership therefore stays where it is
 /// when all state machines hang at the same entry, or are about equally slow.
-fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &Backlog) -> Vec<Member> {
-    let (held, timeout, hung_for) = (&view.replicas[slot], view.cx.stall_timeout(), backlog.hung_for(view.cx.now));
+fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &ApplyBacklog) -> Vec<Member> {
+    let (hosted, timeout, hung_for) = (&view.replicas[slot], view.cx.stall_timeout(), backlog.hung_for(view.cx.now));
     let is_ahead = |report: ApplyReport| match report.state {
-        _ if report.applied <= held.applied_index() => false,
+        _ if report.applied <= hosted.applied_index() => false,
         ApplyState::Stalled => hung_for >= timeout.saturating_mul(2) && backlog.is_overtaken_at(report.applied),
         _ => hung_for >= timeout || backlog.is_overdue(timeout.saturating_mul(2)),
     };
     let (mut successors, lagging) = (view.replicas.live_peers(view.cx, view.links, slot), &view.replicas.lagging);
     successors.retain(|(peer, reluctance)| {
         let does_better = lagging.report(slot, peer.replica).is_none_or(is_ahead);
-        does_better && *reluctance < Reluctance::DiskFull && held.could_hand_over_to(peer)
+        does_better && *reluctance < Reluctance::DiskFull && hosted.could_hand_over_to(peer)
     });
     // A stalled voter may be slow or may hang too, so it is the last resort.
     let is_stalled = |replica| lagging.report(slot, replica).is_some_and(|peer| peer.state == ApplyState::Stalled);
@@ -196,7 +203,7 @@ fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &Backlog) ->
     successors.sort_by_key(|(peer, reluctance)| {
         let is_unknown = !view.links.supports(peer.node, ApplyReport::WIRE_VERSION);
         let lags = lagging.report(slot, peer.replica).is_some();
-        (lags, is_unknown, *reluctance, peer.match_index < held.raft.commit())
+        (lags, is_unknown, *reluctance, peer.match_index < hosted.raft.commit())
     });
     successors.iter().map(|(peer, _)| Member { replica: peer.replica, node: peer.node }).collect()
 }

@@ -13,12 +13,12 @@ mod takeover;
 
 use crate::apply::ApplyState;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::lagging::LaggingFollowers;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
-use backlog::Backlog;
+use backlog::ApplyBacklog;
 use deferred::StatusRequest;
 use leading::Leading;
 use raftyard_raft::{GroupId, Instant, NodeId, ReplicaId, Role, Term};
@@ -50,7 +50,7 @@ pub(super) struct ApplyWatch {
 /// The apply state of one watched replica.
 #[derive(Default)]
 struct Watched {
-    backlog: Backlog,
+    backlog: ApplyBacklog,
     /// Follower: the last report if it was a report of lag, with the leader's term and the time.
     reported: Option<(ApplyState, Term, Instant)>,
     /// Follower: until when the leader counts as stalled.
@@ -92,7 +92,7 @@ impl ApplyWatch {
 
     /// Samples a replica with each heartbeat from now on, until nothing about it needs attention.
     #[inline]
-    pub(super) fn watch_replica(&mut self, replicas: &mut Groups, slot: Slot) {
+    pub(super) fn watch_replica(&mut self, replicas: &mut ReplicaTable, slot: Slot) {
         if !std::mem::replace(&mut replicas[slot].watched, true) {
             self.list.push_back(slot);
         }
@@ -105,7 +105,7 @@ impl ApplyWatch {
         for _ in 0..self.list.len().min(SAMPLED_MAX) {
             let Some(slot) = self.list.pop_front() else { break };
             // A replica that is paused for a move may resume on this core.
-            if view.replicas[slot].life.moves().is_some() || self.sample_replica(view, slot, &mut handed_over) {
+            if view.replicas[slot].state.moves().is_some() || self.sample_replica(view, slot, &mut handed_over) {
                 self.list.push_back(slot);
             } else {
                 view.replicas[slot].watched = false;
@@ -145,7 +145,7 @@ impl ApplyWatch {
     }
 
     /// The entry of a replica, which is watched from now on.
-    fn watched(&mut self, replicas: &mut Groups, slot: Slot) -> &mut Watched {
+    fn watched(&mut self, replicas: &mut ReplicaTable, slot: Slot) -> &mut Watched {
         self.watch_replica(replicas, slot);
         self.entries.entry(slot).or_default()
     }

@@ -5,10 +5,10 @@
 
 use super::{ApplyView, ApplyWatch, Watched};
 use crate::apply::ApplyState;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::transport::Links;
-use crate::core::transport::accepted::Speaker;
+use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::error::LinkError;
 use crate::wire::{ApplyReport, FrameKind};
 use raftyard_raft::{NodeId, Role};
@@ -21,10 +21,10 @@ impl ApplyWatch {
     pub(in crate::core) fn handle_apply_reports(
         &mut self,
         view: &mut ApplyView<'_>,
-        speaker: Speaker,
+        remote: RemoteCore,
         body: &[u8],
     ) -> Result<(), LinkError> {
-        let node = speaker.from.node;
+        let node = remote.from.node;
         for report in ApplyReport::read_all(body)? {
             let Some(&slot) = view.replicas.index.get(&report.group) else { continue };
             let (runs, raft) = (view.replicas[slot].runs(), &view.replicas[slot].raft);
@@ -44,7 +44,7 @@ impl ApplyWatch {
                 }
             }
             if report.wants_reply {
-                self.queue_report(view.replicas, view.links, slot, self.state(slot), (node, speaker.core), false);
+                self.queue_report(view.replicas, view.links, slot, self.state(slot), (node, remote.core), false);
             }
         }
         self.flush_reports(view.links);
@@ -70,7 +70,7 @@ impl ApplyWatch {
     /// Queues this replica's report for the group's replica on `node`. Returns false if that node cannot receive it.
     pub(super) fn send_report(
         &mut self,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         links: &Links,
         slot: Slot,
         state: ApplyState,
@@ -84,7 +84,7 @@ impl ApplyWatch {
 
     fn queue_report(
         &mut self,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         links: &Links,
         slot: Slot,
         state: ApplyState,
@@ -94,8 +94,8 @@ impl ApplyWatch {
         if !links.supports(to.0, ApplyReport::WIRE_VERSION) {
             return false;
         }
-        let held = &replicas[slot];
-        let (group, replica, applied) = (held.raft.group(), held.raft.replica(), held.applied_index());
+        let hosted = &replicas[slot];
+        let (group, replica, applied) = (hosted.raft.group(), hosted.raft.replica(), hosted.applied_index());
         ApplyReport { group, replica, applied, state, wants_reply }.write(self.outbox.entry(to).or_default());
         true
     }

@@ -5,11 +5,11 @@
 //! this is the same as a slow network. A lagging follower also delays its own campaigns, but only for a bounded time: a group
 //! must never stay without a leader because all its replicas lag.
 
-use super::backlog::{LAG_DIVISOR, Mark};
+use super::backlog::{LAG_DIVISOR, PendingWork};
 use super::{ApplyView, ApplyWatch};
 use crate::apply::ApplyState;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
@@ -26,7 +26,7 @@ const UNAPPLIED_MAX: u64 = 1024;
 pub(super) struct Takeover {
     sender: Sender,
     message: Message<'static>,
-    mark: Mark,
+    mark: PendingWork,
     expires: Instant,
 }
 
@@ -47,11 +47,12 @@ impl ApplyWatch {
         message: &Message<'_>,
     ) -> bool {
         let Message { group, from, to, term, body: Body::TimeoutNow { last } } = *message else { return false };
-        let (held, now) = (&view.replicas[slot], view.cx.now);
-        let from_leader = held.raft.leader().is_some_and(|leader| (leader.replica, leader.node) == (from, sender.node));
-        let unapplied = held.raft.commit().0.saturating_sub(held.applied_index().0);
-        let may_lag = held.engine.is_some() || unapplied > if held.watched { 0 } else { UNAPPLIED_MAX };
-        if !held.runs() || !from_leader || held.raft.term() != term || !may_lag {
+        let (replica, now) = (&view.replicas[slot], view.cx.now);
+        let from_leader =
+            replica.raft.leader().is_some_and(|leader| (leader.replica, leader.node) == (from, sender.node));
+        let unapplied = replica.raft.commit().0.saturating_sub(replica.applied_index().0);
+        let may_lag = replica.engine.is_some() || unapplied > if replica.watched { 0 } else { UNAPPLIED_MAX };
+        if !replica.runs() || !from_leader || replica.raft.term() != term || !may_lag {
             return false;
         }
         let message = Message { group, from, to, term, body: Body::TimeoutNow { last } };
@@ -64,9 +65,9 @@ impl ApplyWatch {
         let leader_stalled = self.entries.get(&slot).is_some_and(|watched| now < watched.leader_stalled_until);
         let patience = view.cx.stall_timeout() / if leader_stalled { 1 } else { LAG_DIVISOR };
         let expires = now.after(patience.max(view.cx.settings.election_timeout_min));
-        let mut mark = Mark::of(held);
-        view.replicas.update(view.cx, view.links, slot, |held, _| {
-            if let Some(engine) = held.engine.as_mut().filter(|engine| engine.is_idle()) {
+        let mut mark = PendingWork::of(replica);
+        view.replicas.update(view.cx, view.links, slot, |replica, _| {
+            if let Some(engine) = replica.engine.as_mut().filter(|engine| engine.is_idle()) {
                 engine.ask();
                 mark = mark.with_next_job();
             }
@@ -108,21 +109,21 @@ impl ApplyWatch {
 
     #[cold]
     fn take_over_if_ready(&mut self, cx: &mut Context, replicas: &mut Replicas, log: &Log, links: &Links, slot: Slot) {
-        let (held, now) = (&replicas[slot], cx.now);
-        if !self.takeovers.get(&slot).is_some_and(|takeover| takeover.mark.is_reached(held)) {
+        let (replica, now) = (&replicas[slot], cx.now);
+        if !self.takeovers.get(&slot).is_some_and(|takeover| takeover.mark.is_reached(replica)) {
             return;
         }
         let Some(takeover) = self.takeovers.remove(&slot) else { return };
-        let is_current = held.runs() && held.raft.term() == takeover.message.term && !takeover.has_expired(now);
+        let is_current = replica.runs() && replica.raft.term() == takeover.message.term && !takeover.has_expired(now);
         if is_current && !log.is_stalled(cx) {
-            replicas.update(cx, links, slot, |held, _| {
-                held.raft_mut().handle_message(now, takeover.sender, takeover.message).is_ok()
+            replicas.update(cx, links, slot, |replica, _| {
+                replica.raft_mut().handle_message(now, takeover.sender, takeover.message).is_ok()
             });
         }
     }
 
     /// Whether a replica that would campaign now leaves the election to the others because its state machine lags.
-    pub(in crate::core) fn abstains_for_lag(&mut self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
+    pub(in crate::core) fn abstains_for_lag(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let (raft, now) = (&replicas[slot].raft, cx.now);
         let Some(watched) = self.entries.get_mut(&slot) else { return false };
         if watched.backlog.state() == ApplyState::Current || raft.role() != Role::Follower || raft.is_alone() {
@@ -140,7 +141,7 @@ impl ApplyWatch {
     pub(in crate::core) fn yields_to_candidate(
         &mut self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         slot: Slot,
         last: LogPosition,
     ) -> bool {

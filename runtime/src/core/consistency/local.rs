@@ -4,7 +4,7 @@
 use super::CheckView;
 use crate::consistency::{Checksum, ChecksumOutcome};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::jobs::{Lane, Outcome};
 use crate::core::machine::checksum::{Progress, Stage, step};
@@ -18,7 +18,7 @@ const LOCAL_CHECKS_MAX: usize = 1024;
 
 /// The core that waits for a checksum.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Requester {
+pub(super) enum CheckRequester {
     ThisCore,
     Peer(NodeId, CoreId),
 }
@@ -33,7 +33,7 @@ struct LocalCheck {
     id: u64,
     slot: Slot,
     request: ChecksumRequest,
-    requester: Requester,
+    requester: CheckRequester,
     expires: Instant,
     stage: Stage,
 }
@@ -52,7 +52,7 @@ impl LocalChecks {
         &mut self,
         view: &mut CheckView<'_>,
         request: ChecksumRequest,
-        requester: Requester,
+        requester: CheckRequester,
     ) -> Result<(), ChecksumOutcome> {
         let slot = find(view.cx, view.replicas, &request).filter(|_| self.checks.len() < LOCAL_CHECKS_MAX);
         let slot = slot.ok_or(ChecksumOutcome::Unavailable)?;
@@ -74,7 +74,10 @@ impl LocalChecks {
     }
 
     /// Continues all checks. Returns the checks that have ended, with their outcomes.
-    pub(super) fn advance(&mut self, view: &mut CheckView<'_>) -> Vec<(Requester, ChecksumRequest, ChecksumOutcome)> {
+    pub(super) fn advance(
+        &mut self,
+        view: &mut CheckView<'_>,
+    ) -> Vec<(CheckRequester, ChecksumRequest, ChecksumOutcome)> {
         let (mut ended, mut may_compute) = (Vec::new(), true);
         let mut unpaused = Vec::new();
         for mut check in std::mem::take(&mut self.checks) {
@@ -134,12 +137,12 @@ impl LocalCheck {
             Some(checksum) => Stage::Computing(Contained::new(Box::new(checksum))),
             None => Stage::Done(ChecksumOutcome::NotOffered),
         };
-        let held = &mut view.replicas[self.slot];
-        match held.engine.as_ref().map(|engine| engine.cell.clone()) {
+        let replica = &mut view.replicas[self.slot];
+        match replica.engine.as_ref().map(|engine| engine.cell.clone()) {
             Some(cell) => {
                 self.in_job(view.cx, move || cell.call(|engine| contain(|| engine.checksum())).map(computing))
             }
-            None => held.checksum().map_or_else(|failed| self.fail_replica(view, failed), computing),
+            None => replica.checksum().map_or_else(|failed| self.fail_replica(view, failed), computing),
         }
     }
 
@@ -158,6 +161,6 @@ impl LocalCheck {
 }
 
 /// The slot of the replica that a request is for, if the replica runs.
-fn find(cx: &Context, replicas: &Groups, request: &ChecksumRequest) -> Option<Slot> {
+fn find(cx: &Context, replicas: &ReplicaTable, request: &ChecksumRequest) -> Option<Slot> {
     replicas.available(cx, request.group).ok().filter(|&slot| replicas[slot].raft.replica() == request.replica)
 }

@@ -12,11 +12,11 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::checksum::Progress;
 use crate::core::operations::identity::identity_payload;
 use crate::core::transport::Links;
-use crate::core::transport::accepted::Speaker;
+use crate::core::transport::accepted::RemoteCore;
 use crate::identity::GroupIdentity;
 use crate::mail::{Answer, Limit, Reply, Unavailable};
 use crate::wire::{ChecksumReply, ChecksumRequest, Frame, FrameError, FrameKind};
-use local::{LocalChecks, Requester};
+use local::{CheckRequester, LocalChecks};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Role};
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ impl Checks {
         let replicas = members.into_iter().map(|Member { replica, node }| {
             let request = ChecksumRequest { token, group, replica, index, timeout };
             let failure = if replica == leader.replica {
-                self.local.start(view, request, Requester::ThisCore).err()
+                self.local.start(view, request, CheckRequester::ThisCore).err()
             } else {
                 send_request(view.links, node, &request, &identity).err()
             };
@@ -99,14 +99,15 @@ impl Checks {
     pub(super) fn handle_frame(
         &mut self,
         view: &mut CheckView<'_>,
-        from: Speaker,
+        from: RemoteCore,
         frame: &Frame<'_>,
     ) -> Result<(), FrameError> {
         if frame.kind == FrameKind::ChecksumReply {
             self.take_reply(from.from.node, ChecksumReply::read(frame.body)?);
             return Ok(());
         }
-        let (request, requester) = (ChecksumRequest::read(frame.body)?, Requester::Peer(from.from.node, from.core));
+        let (request, requester) =
+            (ChecksumRequest::read(frame.body)?, CheckRequester::Peer(from.from.node, from.core));
         let request = ChecksumRequest { timeout: request.timeout.min(TIMEOUT_MAX), ..request };
         let own = view.replicas.index.get(&request.group).map(|&slot| view.replicas[slot].identity).unwrap_or_default();
         let started = match own.conflicts_with(GroupIdentity::read(frame.payload)) {
@@ -140,9 +141,9 @@ impl Checks {
         for (requester, request, outcome) in self.local.advance(view) {
             self.reply(view.cx, view.links, requester, &request, outcome);
         }
-        let (now, is_over) = (view.cx.now, view.cx.phase != Phase::Running);
+        let (now, has_stopped) = (view.cx.now, view.cx.phase != Phase::Running);
         let waits = |check: &Check| check.report.replicas.iter().any(|of| of.outcome == ChecksumOutcome::TimedOut);
-        for check in self.led.extract_if(.., |check| is_over || check.expires <= now || !waits(check)) {
+        for check in self.led.extract_if(.., |check| has_stopped || check.expires <= now || !waits(check)) {
             let result = view.cx.check_running().map(|()| check.report).map_err(VerifyError::from);
             view.cx.answer(Answer::Verify(check.reply, result));
         }
@@ -152,14 +153,14 @@ impl Checks {
         &mut self,
         cx: &Context,
         links: &mut Links,
-        to: Requester,
+        to: CheckRequester,
         request: &ChecksumRequest,
         outcome: ChecksumOutcome,
     ) {
         let reply = ChecksumReply { token: request.token, replica: request.replica, outcome };
         match to {
-            Requester::ThisCore => self.take_reply(cx.config.node, reply),
-            Requester::Peer(node, core) => {
+            CheckRequester::ThisCore => self.take_reply(cx.config.node, reply),
+            CheckRequester::Peer(node, core) => {
                 links.send_to_core(node, core, FrameKind::ChecksumReply, &[], &reply.encode());
             }
         }

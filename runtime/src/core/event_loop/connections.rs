@@ -5,9 +5,9 @@ use crate::core::context::Phase;
 use crate::core::ids::LinkId;
 use crate::core::port::{Notice, Output};
 use crate::core::transport::error::LinkError;
-use crate::core::transport::handshake::Identity;
+use crate::core::transport::handshake::PeerCheck;
 use crate::core::transport::peers::announce_peer;
-use crate::core::transport::{Accepted, Dialled};
+use crate::core::transport::{Accepted, DialState};
 use crate::event::Event;
 use crate::wire::{FrameError, FrameKind, Hello, Introduction, Purpose, Refusal, Welcome};
 use raftyard_raft::planted::{Bug, planted};
@@ -33,11 +33,11 @@ impl Core {
             introduction,
             link,
         ) {
-            Identity::Known => true,
-            Identity::Recording => false,
-            Identity::Busy => return Err(LinkError::Busy { node }),
-            Identity::Foreign => return Err(LinkError::Refused { node, refusal: Refusal::Store }),
-            Identity::Outdated(_) => return Err(LinkError::Outdated { node }),
+            PeerCheck::Known => true,
+            PeerCheck::Recording => false,
+            PeerCheck::Busy => return Err(LinkError::Busy { node }),
+            PeerCheck::Foreign => return Err(LinkError::Refused { node, refusal: Refusal::Store }),
+            PeerCheck::Outdated(_) => return Err(LinkError::Outdated { node }),
         };
         self.host.learn_cores(node, welcome.cores);
         if known {
@@ -56,7 +56,14 @@ impl Core {
         }
         self.host.cx.report(Event::PeerConnected { node, core: self.host.cx.config.core });
         let core = self.host.links.dialled_peer(link).map(|(_, core, _)| core);
-        self.snapshots.answer_again(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links, now, node, core);
+        self.snapshots.resend_responses(
+            &mut self.host.cx,
+            &mut self.host.replicas,
+            &mut self.host.links,
+            now,
+            node,
+            core,
+        );
         for slot in self.host.replicas.slots() {
             let group = self.host.replicas[slot].raft.group();
             let hosting = self.host.links.core_hosting(node, group);
@@ -75,14 +82,14 @@ impl Core {
             if let Some(Accepted::Recording { from }) = self.host.links.accepted_state(link) {
                 self.welcome(now, link, from);
             }
-        } else if let Some((node, _, Dialled::Greeting { .. })) = self.host.links.dialled_peer(link) {
+        } else if let Some((node, _, DialState::Handshaking { .. })) = self.host.links.dialled_peer(link) {
             self.dialled_up(now, link, node);
         }
     }
 
     /// Handles a peer's report that it has seen a later incarnation of this node, which means that the data directory is an older
     /// copy. Nothing in the directory can be trusted, so the node must stop sending.
-    pub(super) fn give_up_copy(&mut self, now: Instant, met: u64) {
+    pub(super) fn handle_outdated_directory(&mut self, now: Instant, met: u64) {
         if self.host.cx.config.start > 0 && self.host.cx.config.start <= met && self.host.cx.phase != Phase::Failed {
             self.fail_log(now, Notice::Outdated { core: self.host.cx.config.core, met });
         }
@@ -99,13 +106,13 @@ impl Core {
             self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| refusal.write(body));
             return Err(LinkError::Refused { node: hello.node, refusal });
         }
-        if self.host.links.meet(&mut self.host.cx, hello.node) {
+        if self.host.links.add_peer_if_known(&mut self.host.cx, hello.node) {
             announce_peer(&mut self.host.cx, hello.node);
         }
         if self.host.cx.phase == Phase::Failed && hello.purpose != Purpose::Heartbeats {
             return Err(LinkError::LogFailed { node: hello.node });
         }
-        if !self.host.links.has_place_for(hello.node, hello.cores) {
+        if !self.host.links.has_capacity_for(hello.node, hello.cores) {
             return Err(LinkError::Crowded { node: hello.node });
         }
         // A lease must not rely on a promise that is shorter than this node's own election timeout.
@@ -120,26 +127,26 @@ impl Core {
             introduction,
             link,
         );
-        if matches!(identity, Identity::Known | Identity::Recording)
+        if matches!(identity, PeerCheck::Known | PeerCheck::Recording)
             && let Some(peer) = self.host.links.peers.get_mut(&hello.node)
         {
             peer.boot = hello.boot;
         }
         match identity {
-            Identity::Known => {
+            PeerCheck::Known => {
                 self.welcome(now, link, from);
                 Ok(())
             }
-            Identity::Recording => {
+            PeerCheck::Recording => {
                 self.host.links.set_accepted_state(link, Accepted::Recording { from });
                 Ok(())
             }
-            Identity::Busy => Err(LinkError::Busy { node: hello.node }),
-            Identity::Foreign => {
+            PeerCheck::Busy => Err(LinkError::Busy { node: hello.node }),
+            PeerCheck::Foreign => {
                 self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Store.write(body));
                 Err(LinkError::Refused { node: hello.node, refusal: Refusal::Store })
             }
-            Identity::Outdated(met) => {
+            PeerCheck::Outdated(met) => {
                 self.host
                     .links
                     .reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Outdated(met).write(body));
@@ -171,18 +178,18 @@ impl Core {
             // The peer may not understand the reason, but the frame's first bytes show which protocol this node uses.
             self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| Refusal::Format.write(body));
         }
-        let complaint = match self.host.links.dialled_peer(link) {
+        let description = match self.host.links.dialled_peer(link) {
             _ if refused => error.to_string(),
             Some((node, ..)) => format!("the connection to node {node} is closed: {error}"),
             None => format!("a connection is closed: {error}"),
         };
-        let logged = if refused { &mut self.host.cx.refusals } else { &mut self.host.cx.complaints };
-        if !logged.is_new(now, &complaint) {
-            tracing::debug!(%link, "{complaint}");
+        let logged = if refused { &mut self.host.cx.refusals } else { &mut self.host.cx.close_reasons };
+        if !logged.is_new(now, &description) {
+            tracing::debug!(%link, "{description}");
         } else if refused && !error.is_retirement() {
-            self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(complaint)));
+            self.host.cx.outputs.push_back(Output::Notice(Notice::Refused(description)));
         } else {
-            tracing::warn!("{complaint}");
+            tracing::warn!("{description}");
         }
         self.disconnect(now, link, refused);
     }
@@ -204,7 +211,7 @@ impl Core {
 
     fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {
         self.snapshots.handle_transfers_down(link);
-        self.host.liveness().end_session_over(link);
+        self.host.liveness().handle_link_down(link);
         if let Some(node) = self.host.links.close(now, link, refused, &mut self.host.cx.outputs) {
             self.handle_unreachable(node);
         }

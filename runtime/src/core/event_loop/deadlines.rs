@@ -11,7 +11,7 @@ const DUE_MAX: usize = 4096;
 
 impl Core {
     pub(in crate::core) fn handle_deadline(&mut self, now: Instant) {
-        if self.host.cx.is_over() {
+        if self.host.cx.has_stopped() {
             return;
         }
         let heartbeat = self.next_heartbeat <= now;
@@ -48,15 +48,15 @@ impl Core {
             }
             self.host.flush_heartbeats();
             self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links, now);
-            self.lifecycle.ask_for_failed(&self.host.cx, &self.host.replicas, &mut self.host.links, now);
-            self.lifecycle.expire_refills(&mut self.host.cx, &mut self.host.replicas, now);
+            self.lifecycle.query_membership_of_failed(&self.host.cx, &self.host.replicas, &mut self.host.links, now);
+            self.lifecycle.expire_discards(&mut self.host.cx, &mut self.host.replicas, now);
             self.lifecycle.expire_moves(&mut self.host.cx, &mut self.host.replicas, now);
             self.conflicts.expire(&self.host.cx);
             self.lifecycle.expire_engine_waits(&mut self.host.cx, &self.host.replicas);
             self.admission.handle_heartbeat(now);
             drop_forgotten_snapshots(&self.host.cx, &mut self.host.replicas, now);
-            self.host.links.meet_wanted(&mut self.host.cx);
-            self.host.links.forget_unnamed(&mut self.host.cx, &self.host.replicas);
+            self.host.links.resolve_pending_peers(&mut self.host.cx);
+            self.host.links.forget_unused_peers(&mut self.host.cx, &self.host.replicas);
         }
         // Unread input may contain messages or heartbeats from a leader. While there is unread input, deadlines are delayed by
         // one election timeout, so that elections do not depose live leaders.
@@ -97,7 +97,7 @@ impl Core {
         if full {
             self.host.log.wal.retry();
         }
-        self.host.fetch_again();
+        self.host.retry_fetches();
         self.snapshot_loader.retry(&mut self.host.log.wal);
     }
 

@@ -2,12 +2,12 @@
 
 use super::Core;
 use crate::core::ids::{LinkId, Slot};
-use crate::core::operations::reads::{reject_hopeless_read, reject_reads_before_snapshot};
+use crate::core::operations::reads::{reject_reads_before_snapshot, reject_unservable_read};
 use crate::core::operations::removal::{is_from_former_member, note_removal};
-use crate::core::transport::accepted::Speaker;
+use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::error::LinkError;
 use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX};
-use crate::core::transport::{Accepted, Dialled};
+use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
 use crate::wire::{
     BatchReader, Frame, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
@@ -50,7 +50,7 @@ impl Core {
                 }
                 (Some(Accepted::Up { from }), kind) => match self.host.links.purpose(link) {
                     Some(Purpose::Messages) => {
-                        self.handle_messages(now, self.host.links.speaker(link, from), frame, buffer, reader)
+                        self.handle_messages(now, self.host.links.remote(link, from), frame, buffer, reader)
                     }
                     Some(Purpose::Snapshots) => self.handle_snapshot(now, link, from, frame),
                     Some(Purpose::Heartbeats) => self.host.liveness().dispatch_heartbeats(now, link, from, frame),
@@ -60,18 +60,18 @@ impl Core {
             }
         } else {
             match (self.host.links.dialled_peer(link), frame.kind) {
-                (Some((node, _, Dialled::Greeting { .. })), FrameKind::Welcome) => self.handle_welcome(
+                (Some((node, _, DialState::Handshaking { .. })), FrameKind::Welcome) => self.handle_welcome(
                     now,
                     link,
                     node,
                     &Welcome::read(frame.body)?,
                     Introduction::read(frame.payload)?,
                 ),
-                (Some((node, _, Dialled::Greeting { .. })), FrameKind::Refusal) => {
+                (Some((node, _, DialState::Handshaking { .. })), FrameKind::Refusal) => {
                     let refusal = Refusal::read(frame.body)?;
                     match refusal {
                         Refusal::Store => self.handle_other_directory(node),
-                        Refusal::Outdated(met) => self.give_up_copy(now, met),
+                        Refusal::Outdated(seen) => self.handle_outdated_directory(now, seen),
                         _ => {}
                     }
                     Err(LinkError::RefusedBy { node, refusal })
@@ -84,12 +84,12 @@ impl Core {
     fn handle_messages(
         &mut self,
         now: Instant,
-        speaker: Speaker,
+        remote: RemoteCore,
         frame: &Frame<'_>,
         buffer: Option<&Bytes>,
         reader: &mut BatchReader,
     ) -> Result<(), LinkError> {
-        let from = speaker.from;
+        let from = remote.from;
         match frame.kind {
             FrameKind::Messages => {
                 let mut batch = reader.open(frame)?.sharing(buffer);
@@ -99,7 +99,7 @@ impl Core {
                     }
                     let identity = batch.identity();
                     let Some(message) = batch.read_apart()? else { break };
-                    self.handle_message(now, speaker, identity, &message, batch.entries());
+                    self.handle_message(now, remote, identity, &message, batch.entries());
                 }
                 Ok(())
             }
@@ -116,8 +116,8 @@ impl Core {
                 let request = ReplacementRequest::read(frame.body)?;
                 // Learn which core of the sender the group is on, because the reply is routed there.
                 match self.host.replicas.index.contains_key(&request.group) {
-                    true => self.host.learn_from(speaker, request.group),
-                    false => self.host.links.redirect(&self.host.cx, &self.host.log.wal, speaker, request.group),
+                    true => self.host.learn_from(remote, request.group),
+                    false => self.host.links.redirect(&self.host.cx, &self.host.log.wal, remote, request.group),
                 }
                 let own = self.host.replicas.index.get(&request.group).map(|&slot| self.host.replicas[slot].identity);
                 if !own.is_some_and(|own| own.conflicts_with(GroupIdentity::read(frame.payload))) {
@@ -134,7 +134,7 @@ impl Core {
             }
             FrameKind::ApplyReports => {
                 let (watch, mut view) = self.host.watch_and_view();
-                watch.handle_apply_reports(&mut view, speaker, frame.body)
+                watch.handle_apply_reports(&mut view, remote, frame.body)
             }
             FrameKind::Redirect => {
                 let redirect = Redirect::read(frame.body)?;
@@ -147,10 +147,10 @@ impl Core {
                 Ok(())
             }
             FrameKind::ChecksumRequest | FrameKind::ChecksumReply => {
-                Ok(self.checks.handle_frame(&mut self.host.check_view(), speaker, frame)?)
+                Ok(self.checks.handle_frame(&mut self.host.check_view(), remote, frame)?)
             }
             FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => {
-                self.host.liveness().handle_coalescing(now, speaker, frame)
+                self.host.liveness().handle_coalescing(now, remote, frame)
             }
             kind => Err(LinkError::OutOfPlace(kind)),
         }
@@ -178,7 +178,7 @@ impl Core {
                     {
                         return Ok(());
                     }
-                    self.host.learn_from(self.host.links.speaker(link, from), begin.group);
+                    self.host.learn_from(self.host.links.remote(link, from), begin.group);
                     reject_reads_before_snapshot(&mut self.host.cx, &mut self.host.replicas, slot, &begin.message());
                 }
                 self.snapshots.handle_snapshot_begin(&mut self.host.snapshot_view(), now, link, from, begin);
@@ -230,7 +230,7 @@ impl Core {
     fn handle_message(
         &mut self,
         now: Instant,
-        speaker: Speaker,
+        remote: RemoteCore,
         identity: GroupIdentity,
         message: &Message<'_>,
         entries: &mut [Entry],
@@ -245,14 +245,14 @@ impl Core {
                 message.group,
                 message.to,
             );
-            self.host.links.redirect(&self.host.cx, &self.host.log.wal, speaker, message.group);
+            self.host.links.redirect(&self.host.cx, &self.host.log.wal, remote, message.group);
             return;
         };
-        if !self.admits(slot, speaker.from.node, identity, message) {
+        if !self.admits(slot, remote.from.node, identity, message) {
             return;
         }
         if !self.host.replicas[slot].runs() {
-            return self.lifecycle.take_message_for_stopped(
+            return self.lifecycle.handle_message_for_stopped(
                 &mut self.host.cx,
                 &mut self.host.replicas,
                 &mut self.host.log,
@@ -260,18 +260,18 @@ impl Core {
                 message,
             );
         }
-        if is_from_former_member(&self.host.replicas, &mut self.host.links, slot, speaker.from.node, message) {
+        if is_from_former_member(&self.host.replicas, &mut self.host.links, slot, remote.from.node, message) {
             return;
         }
         if let Body::NotMember { index } = message.body {
             note_removal(&mut self.host.cx, &mut self.host.replicas, slot, message, index);
         }
         if let Body::ReadRequest { id } = message.body
-            && reject_hopeless_read(
+            && reject_unservable_read(
                 &self.host.replicas,
                 &mut self.host.links,
                 slot,
-                Member { replica: message.from, node: speaker.from.node },
+                Member { replica: message.from, node: remote.from.node },
                 id,
             )
         {
@@ -281,7 +281,7 @@ impl Core {
             // A candidate can't win while its disk is stalled, and would only depose the leader.
             let is_stalled = self.host.log.is_stalled(&self.host.cx);
             let (watch, mut view) = self.host.watch_and_view();
-            if is_stalled || watch.delay_takeover(&mut view, speaker.from, slot, message) {
+            if is_stalled || watch.delay_takeover(&mut view, remote.from, slot, message) {
                 return;
             }
         }
@@ -294,6 +294,6 @@ impl Core {
             message,
         );
         let message = favoured.as_ref().unwrap_or(message);
-        self.host.deliver_message(now, speaker, slot, message, entries);
+        self.host.deliver_message(now, remote, slot, message, entries);
     }
 }

@@ -36,7 +36,7 @@ impl Core {
                 self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, reply)
             }
             Mail::CreateGroup { config, reply } => {
-                self.lifecycle.handle_create_group(&mut self.host.lifecycle_view(), &config, Requester::Alone(reply))
+                self.lifecycle.handle_create_group(&mut self.host.lifecycle_view(), &config, Requester::Single(reply))
             }
             Mail::CheckMembers { config, reply } => {
                 let checked = self.lifecycle.check_members(&self.host.cx, &self.host.links, &config);
@@ -109,7 +109,7 @@ impl Core {
                     &self.host.links,
                     message,
                 );
-                self.go_on_moving();
+                self.run_move_steps();
             }
             // A driver that has an executor intercepts this request.
             Mail::Spawn(task) => drop(task),
@@ -122,10 +122,10 @@ impl Core {
                 replica,
             ),
             Mail::Met { node, lineage } => {
-                self.host.links.learn_start(&mut self.host.cx, &mut self.host.log.wal, node, *lineage)
+                self.host.links.learn_incarnation(&mut self.host.cx, &mut self.host.log.wal, node, *lineage)
             }
             Mail::Named { node } => {
-                self.host.links.meet(&mut self.host.cx, node);
+                self.host.links.add_peer_if_known(&mut self.host.cx, node);
             }
             Mail::Retire { node } => self.retire(now, node),
             Mail::Drain { draining } => {
@@ -207,10 +207,10 @@ impl Core {
     fn handle_done(&mut self, Done(outcome): Done) {
         self.host.cx.jobs.note_done();
         match *outcome {
-            Outcome::Fed { slot, engine, result } => {
+            Outcome::Applied { slot, engine, result } => {
                 if self.host.replicas.expects_result_from(slot, &engine) {
                     match result {
-                        Ok(fed) => self.host.take_fed(slot, fed),
+                        Ok(fed) => self.host.handle_engine_result(slot, fed),
                         Err(failed) => self.fail_engine(slot, failed),
                     }
                 }
@@ -222,7 +222,7 @@ impl Core {
                     self.host.readers.note_applied(&self.host.replicas, slot);
                 }
             }
-            Outcome::Opened { id, group, result } => self.take_opened(id, *group, result),
+            Outcome::Opened { id, group, result } => self.handle_engine_opened(id, *group, result),
             Outcome::Destroyed { id, slot, result } => {
                 if let Err(MachineFailed { reason, .. }) = result {
                     let group = self.host.replicas[slot].raft.group();
@@ -231,7 +231,7 @@ impl Core {
                 self.lifecycle.engine_destroyed(id, slot);
             }
             Outcome::Checksum(progress) => self.checks.take_progress(&mut self.host.check_view(), progress),
-            Outcome::Stirred => {}
+            Outcome::Woken => {}
         }
     }
 

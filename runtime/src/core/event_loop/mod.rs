@@ -20,8 +20,8 @@ use crate::core::config::CoreConfig;
 use crate::core::consistency::Checks;
 use crate::core::context::{Context, Phase};
 use crate::core::counters::Counters;
-use crate::core::group::life::Life;
 use crate::core::group::prefetch::PREFETCH_MAX;
+use crate::core::group::state::ReplicaState;
 use crate::core::host::Host;
 use crate::core::identity::Conflicts;
 use crate::core::leadership::Leadership;
@@ -189,7 +189,7 @@ impl Core {
         self.host.cx.now = now;
         match input {
             // A core that is closing, or whose log failed, accepts no connections. It still responds to requests, with an error.
-            Input::LinkUp(link) if self.host.cx.is_over() => {
+            Input::LinkUp(link) if self.host.cx.has_stopped() => {
                 self.host.cx.outputs.push_back(Output::Close(link));
             }
             Input::Mail(mail) => self.handle_mail(now, mail),
@@ -200,7 +200,7 @@ impl Core {
             Input::Sent { link, buffer } => self.host.links.handle_sent(link, buffer),
             Input::LinkDown(link) => {
                 self.snapshots.handle_transfers_down(link);
-                self.host.liveness().end_session_over(link);
+                self.host.liveness().handle_link_down(link);
                 if let Some(node) = self.host.links.handle_down(now, link) {
                     self.handle_unreachable(node);
                 }
@@ -208,7 +208,7 @@ impl Core {
             Input::IoDone { id, result } => {
                 self.host.log.wal.handle_io(id, result);
                 self.release(now);
-                self.take_fetched();
+                self.poll_fetched_data();
             }
             Input::Undelivered { core, mail, why } => {
                 self.lifecycle.handle_undelivered(
@@ -219,7 +219,7 @@ impl Core {
                     mail,
                     why,
                 );
-                self.go_on_moving();
+                self.run_move_steps();
             }
             Input::Deadline => self.handle_deadline(now),
         }
@@ -235,7 +235,7 @@ impl Core {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         match self.host.cx.phase {
-            _ if self.host.cx.is_over() => return None,
+            _ if self.host.cx.has_stopped() => return None,
             Phase::Failed | Phase::Closing => return Some(self.next_heartbeat),
             Phase::Running | Phase::Stopping => {}
         }
@@ -269,10 +269,12 @@ impl Core {
     /// Returns the replicas of this core, for tests that check their invariants.
     pub fn replicas(&self) -> impl Iterator<Item = &Raft> {
         let all = self.host.replicas.index.between(GroupId(0), GroupId(u64::MAX));
-        let held = all.map(|(_, slot)| &self.host.replicas[slot]);
+        let replica = all.map(|(_, slot)| &self.host.replicas[slot]);
         // The replica of a group that is being moved is paused, and its invariants hold too.
-        let whole = held.filter(|held| matches!(held.life, Life::Running | Life::Moving(_) | Life::Stranded(_)));
-        whole.map(|held| &*held.raft)
+        let whole = replica.filter(|replica| {
+            matches!(replica.state, ReplicaState::Running | ReplicaState::Moving(_) | ReplicaState::Stranded(_))
+        });
+        whole.map(|replica| &*replica.raft)
     }
 
     /// Returns the replica of a group. Returns `None` if this core doesn't host the group or its replica has failed.
@@ -286,7 +288,7 @@ impl Core {
     /// Returns the groups that have failed on this core, with the cause of each failure.
     pub fn failures(&self) -> impl Iterator<Item = (GroupId, String)> {
         let all = self.host.replicas.index.between(GroupId(0), GroupId(u64::MAX));
-        all.filter_map(|(group, slot)| Some((group, self.host.replicas[slot].life.failure()?.into_owned())))
+        all.filter_map(|(group, slot)| Some((group, self.host.replicas[slot].state.failure()?.into_owned())))
     }
 
     /// Lets the core measure how long state machines take to apply entries. The figures appear in
@@ -304,7 +306,7 @@ impl Core {
     /// Returns how many more proposals the core can accept now.
     #[must_use]
     pub fn free_proposals(&self) -> usize {
-        self.admission.free_places(&self.host.cx, &self.host.replicas)
+        self.admission.free_capacity(&self.host.cx, &self.host.replicas)
     }
 
     /// Maximum number of groups that one prefetch loads.

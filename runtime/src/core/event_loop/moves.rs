@@ -1,14 +1,14 @@
 //! The steps of a move between cores that involve several components: pausing a group, and letting it leave or enter this core.
 
 use super::Core;
-use crate::core::group::handoff::{Live, MoveMessage};
-use crate::core::group::life::Life;
+use crate::core::group::handoff::{LiveReplica, MoveMessage};
 use crate::core::group::replica::Replica;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::jobs::Lane;
 use crate::core::lifecycle::creation::restore_replica;
-use crate::core::lifecycle::departure::{Departure, Next, send_to_core_of_node};
-use crate::core::machine::{Contained, Gone, Machine, OpenedMachine};
+use crate::core::lifecycle::departure::{Departure, PendingStep, send_to_core_of_node};
+use crate::core::machine::{Contained, Machine, NoMachine, OpenedMachine};
 use crate::core::operations::engines::resume_engine;
 use crate::core::port::Output;
 use crate::mail::{Answer, Unknown};
@@ -24,39 +24,41 @@ impl Core {
     pub(super) fn advance_moves(&mut self) {
         for group in self.lifecycle.departures() {
             self.lifecycle.advance_departure(&mut self.host.lifecycle_view(), group);
-            self.go_on_moving();
+            self.run_move_steps();
         }
         for group in self.lifecycle.arrivals() {
             while self.host.log.wal.has_room()
                 && self.lifecycle.record_arriving(&mut self.host.cx, &mut self.host.log, group)
             {
-                self.go_on_moving();
+                self.run_move_steps();
             }
         }
     }
 
     /// Carries out the steps of moves that involve other parts of the core.
-    pub(super) fn go_on_moving(&mut self) {
+    pub(super) fn run_move_steps(&mut self) {
         while let Some(next) = self.lifecycle.next_step() {
             match next {
-                Next::Stop(group) => self.stop_to_move(group),
-                Next::Leave(Departure { id, slot, to, reply, mails, .. }) => {
-                    let (held, reply) = (self.leave(slot), reply.expect("the destination core sends the reply"));
+                PendingStep::Stop(group) => self.stop_to_move(group),
+                PendingStep::Leave(Departure { id, slot, to, reply, mails, .. }) => {
+                    let (replica, reply) = (self.leave(slot), reply.expect("the destination core sends the reply"));
                     let mails = mails.into_iter().map(|(_, mail)| mail);
-                    let mails = mails.chain(self.host.readers.take_requests(held.raft.group())).collect();
-                    let live = MoveMessage::Live(Box::new(Live { held, mails, reply }));
+                    let mails = mails.chain(self.host.readers.take_requests(replica.raft.group())).collect();
+                    let live = MoveMessage::LiveReplica(Box::new(LiveReplica { replica, mails, reply }));
                     send_to_core_of_node(&mut self.host.cx, to, id, live);
                 }
-                Next::Enter(live, waited_here) => {
-                    let Live { held, mails, reply } = *live;
-                    self.enter(held);
+                PendingStep::Enter(live, waited_here) => {
+                    let LiveReplica { replica, mails, reply } = *live;
+                    self.enter(replica);
                     self.host.cx.answer(Answer::MoveGroup(reply, Ok(())));
                     let now = self.host.cx.now;
                     mails.into_iter().chain(waited_here).for_each(|mail| self.handle_mail(now, mail));
                 }
-                Next::Stranded(group) => self.host.readers.fail_group(&mut self.host.cx, group, Unknown::GroupFailed),
-                Next::Lost(slot, loss) => self.handle_loss(slot, loss),
-                Next::Mail(mail) => self.handle_mail(self.host.cx.now, mail),
+                PendingStep::Stranded(group) => {
+                    self.host.readers.fail_group(&mut self.host.cx, group, Unknown::GroupFailed)
+                }
+                PendingStep::Lost(slot, loss) => self.handle_loss(slot, loss),
+                PendingStep::Mail(mail) => self.handle_mail(self.host.cx.now, mail),
             }
         }
     }
@@ -66,12 +68,12 @@ impl Core {
     /// results.
     fn stop_to_move(&mut self, group: GroupId) {
         let slot = self.lifecycle.departing(group);
-        let installed = self.host.replicas[slot].kept.reset_due && !planted(Bug::InstalledOvertaken);
+        let installed = self.host.replicas[slot].stored.reset_due && !planted(Bug::InstalledOvertaken);
         let (now, stall_timeout) = (self.host.cx.now, self.host.cx.stall_timeout());
         if installed || self.snapshots.is_busy_with(slot) {
             resume_engine(&mut self.host.cx, &mut self.host.replicas, &self.host.links, slot);
             if self.host.watch.waiting_for(slot) >= stall_timeout {
-                self.lifecycle.give_up_move(
+                self.lifecycle.abort_move(
                     &mut self.host.cx,
                     &mut self.host.replicas,
                     &self.host.links,
@@ -84,7 +86,7 @@ impl Core {
         // The replica keeps running while its engine finishes, because the group may need it for a majority.
         if let Some(engine) = self.host.replicas[slot].engine.as_mut().filter(|engine| !engine.is_idle()) {
             if engine.quiesce(now) >= stall_timeout {
-                self.lifecycle.give_up_move(
+                self.lifecycle.abort_move(
                     &mut self.host.cx,
                     &mut self.host.replicas,
                     &self.host.links,
@@ -111,7 +113,7 @@ impl Core {
         self.host.log.losses.retain(|(lost, ..)| *lost != slot);
         let vacant = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
         let no_machine = OpenedMachine {
-            machine: Machine::OnCore(Contained::new(Box::new(Gone))),
+            machine: Machine::OnCore(Contained::new(Box::new(NoMachine))),
             holds: None,
             preloaded: false,
             members_lost: false,
@@ -119,7 +121,7 @@ impl Core {
         let mut vacant =
             restore_replica(&self.host.cx, &self.host.log.wal, vacant, no_machine, Duration::ZERO, self.host.cx.now)
                 .expect("a fresh replica can be made");
-        vacant.life = Life::Vacant;
+        vacant.state = ReplicaState::Vacant;
         let held = self.exchange(slot, vacant);
         self.host.cx.jobs.leave(Lane::of(group));
         self.host.replicas.free.push(slot);
@@ -127,15 +129,15 @@ impl Core {
     }
 
     /// **The only way for a group to move to this core** after another core had opened it.
-    fn enter(&mut self, mut held: Replica) {
-        let group = held.raft.group();
-        held.arrive();
-        if let Some(engine) = &held.engine {
+    fn enter(&mut self, mut hosted: Replica) {
+        let group = hosted.raft.group();
+        hosted.arrive();
+        if let Some(engine) = &hosted.engine {
             self.host.cx.jobs.enter(Lane::of(group), engine.core);
         }
         let slot = self.host.replicas.take_free_slot();
         self.host.replicas.index.insert(group, slot);
-        self.put(slot, held);
+        self.put(slot, hosted);
         self.host.replicas.update(&mut self.host.cx, &self.host.links, slot, |replica, _| {
             let members = Arc::clone(replica.raft.configuration());
             for peer in members.members().iter().map(|member| member.replica) {

@@ -1,17 +1,17 @@
 //! Opens, creates and removes groups, and puts their replicas into slots.
 
 use super::{Core, LoadSnapshot, OpenError};
-use crate::core::group::life::Life;
 use crate::core::group::replica::Replica;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::jobs::OpeningId;
 use crate::core::lifecycle::creation::{check_removable, restore_replica};
-use crate::core::lifecycle::opening::Purpose;
+use crate::core::lifecycle::opening::OpenReason;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::{Creation, Requester};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineError, check_fit, open_machine_with};
-use crate::core::machine::{Contained, Gone, Machine, MachineFailed, OpenedMachine};
+use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, OpenedMachine};
 use crate::core::operations::identity::set_identity;
 use crate::event::Event;
 use crate::group::Joining;
@@ -56,9 +56,9 @@ impl Core {
             // This program does not match the data directory. The error would affect every group, and no restart would fix it.
             Err(error) => return Err(OpenError::Machine { group: id, error }),
         };
-        if let Err(misfit) = check_fit(&opened, &group) {
+        if let Err(mismatch) = check_fit(&opened, &group) {
             drop(opened);
-            return self.open_stopped(group, misfit.to_string(), promise, now);
+            return self.open_stopped(group, mismatch.to_string(), promise, now);
         }
         if opened.members_lost {
             lost = self.host.log.record_unknown_members(&mut group);
@@ -90,7 +90,7 @@ impl Core {
         };
         let machine = match self.host.cx.has_engines() {
             true => Machine::Engine(EngineCell::default(), Some(holds.clone())),
-            false => Machine::OnCore(Contained::new(Box::new(Gone))),
+            false => Machine::OnCore(Contained::new(Box::new(NoMachine))),
         };
         let stopped = OpenedMachine { machine, holds: Some(holds), preloaded: false, members_lost: false };
         let slot = self.restore(group, stopped, promise, now);
@@ -106,10 +106,10 @@ impl Core {
         promised_for: Duration,
         now: Instant,
     ) -> Result<Slot, RestoreError> {
-        let held = restore_replica(&self.host.cx, &self.host.log.wal, group, opened, promised_for, now)?;
+        let replica = restore_replica(&self.host.cx, &self.host.log.wal, group, opened, promised_for, now)?;
         let slot = self.host.replicas.take_free_slot();
-        self.host.replicas.index.insert(held.raft.group(), slot);
-        self.put(slot, held);
+        self.host.replicas.index.insert(replica.raft.group(), slot);
+        self.put(slot, replica);
         Ok(slot)
     }
 
@@ -133,20 +133,20 @@ impl Core {
         let slot = self.restore(created, machine, Duration::ZERO, now);
         let slot = slot.expect("a fresh replica with a fresh machine fits");
         if preferred {
-            let held = &mut self.host.replicas[slot];
-            held.raft.set_priority(held.election_priority().max(u8::from(!held.is_witness)));
+            let hosted = &mut self.host.replicas[slot];
+            hosted.raft.set_priority(hosted.election_priority().max(u8::from(!hosted.is_witness)));
             self.leadership.campaign_first(&self.host.replicas, slot);
         }
         let alone = self.host.replicas[slot].raft.is_alone();
         if self.lifecycle.may_have_lost_replicas()
             && !alone
-            && matches!(requester, Requester::Alone(_) | Requester::Call(_))
+            && matches!(requester, Requester::Single(_) | Requester::Bulk(_))
         {
             // The group was created before a peer reported that this node may have lost replicas. An earlier replica
             // may have voted, so this one counts as lost and is re-created under another id.
             self.stop_to_reopen(slot, Loss::Everything);
         }
-        self.lifecycle.answer_creation(&mut self.host.cx, requester, group, Ok(()));
+        self.lifecycle.respond_to_creation(&mut self.host.cx, requester, group, Ok(()));
     }
 
     /// Creates the replica for an import. If the group exists, the reply indicates whether the import may continue with that
@@ -161,11 +161,11 @@ impl Core {
         let Ok(slot) = self.host.replicas.available(&self.host.cx, group) else {
             return self.lifecycle.handle_join(&mut self.host.lifecycle_view(), joining, identity, reply);
         };
-        let held = &self.host.replicas[slot];
-        let has_state = !held.raft.configuration().is_empty() || held.raft.last().index > LogIndex(0);
-        let error = if held.identity == identity || has_state && !held.identity.is_known() {
+        let replica = &self.host.replicas[slot];
+        let has_state = !replica.raft.configuration().is_empty() || replica.raft.last().index > LogIndex(0);
+        let error = if replica.identity == identity || has_state && !replica.identity.is_known() {
             CreateGroupError::Exists(group)
-        } else if has_state || held.raft.leader().is_some() {
+        } else if has_state || replica.raft.leader().is_some() {
             CreateGroupError::Machine { group, error: RestoreError::OtherHistory }
         } else if set_identity(&mut self.host.replicas, &mut self.host.log.wal, slot, identity, true) {
             // A snapshot that is being received belongs to the previous identity.
@@ -178,11 +178,11 @@ impl Core {
     }
 
     /// Puts a replica into a slot, replacing the one that is there.
-    pub(super) fn put(&mut self, slot: Slot, held: Replica) {
+    pub(super) fn put(&mut self, slot: Slot, replica: Replica) {
         if slot == self.host.replicas.count() {
-            self.host.replicas.push(held);
+            self.host.replicas.push(replica);
         } else {
-            self.exchange(slot, held);
+            self.exchange(slot, replica);
         }
         self.host.replicas.update(&mut self.host.cx, &self.host.links, slot, |_, _| ());
         self.lifecycle.check_membership(&self.host.cx, &self.host.replicas, slot);
@@ -196,7 +196,7 @@ impl Core {
                 self.host.replicas.index.remove(&group);
                 let failed = !self.host.replicas[slot].runs();
                 let has_engine = self.host.replicas[slot].engine.is_some();
-                self.stop_replica(slot, Life::Vacant, Unknown::GroupRemoved);
+                self.stop_replica(slot, ReplicaState::Vacant, Unknown::GroupRemoved);
                 self.note_leader(slot);
                 self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
                 self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
@@ -217,7 +217,7 @@ impl Core {
     }
 
     /// Passes a newly opened engine to the operation that requested it.
-    pub(super) fn take_opened(
+    pub(super) fn handle_engine_opened(
         &mut self,
         id: OpeningId,
         recovered: RecoveredGroup,
@@ -229,14 +229,14 @@ impl Core {
             _ => None,
         };
         match self.lifecycle.end_opening(id) {
-            Some(Purpose::Create(wanted, requester)) => {
-                self.lifecycle.take_new_machine(&mut self.host.cx, wanted, requester, result);
+            Some(OpenReason::Create(wanted, requester)) => {
+                self.lifecycle.finish_creation(&mut self.host.cx, wanted, requester, result);
             }
-            Some(Purpose::Reopen(slot)) if self.is_reopening(slot, &recovered) => {
-                self.opened_again(slot, self.host.cx.now, recovered, result);
+            Some(OpenReason::Reopen(slot)) if self.is_reopening(slot, &recovered) => {
+                self.finish_reopening(slot, self.host.cx.now, recovered, result);
             }
-            Some(Purpose::Replace(slot, replica))
-                if self.lifecycle.takes_place(
+            Some(OpenReason::Replace(slot, replica))
+                if self.lifecycle.may_replace(
                     &self.host.cx,
                     &self.host.replicas,
                     &self.host.log.wal,
@@ -245,10 +245,10 @@ impl Core {
                     replica,
                 ) =>
             {
-                self.take_replacement(group, slot, replica, result);
+                self.finish_replacement(group, slot, replica, result);
             }
             // The group was removed or replaced meanwhile.
-            Some(Purpose::Reopen(_) | Purpose::Replace(..)) | None => drop(result),
+            Some(OpenReason::Reopen(_) | OpenReason::Replace(..)) | None => drop(result),
         }
         if let Some(cell) = cell.filter(EngineCell::is_alone) {
             // No operation took the engine. Close it in a job, because closing can be as slow as any other engine call.
@@ -257,10 +257,10 @@ impl Core {
     }
 
     /// Puts a replica into an occupied slot and returns the previous replica, which is subtracted from the core's totals.
-    pub(super) fn exchange(&mut self, slot: Slot, held: Replica) -> Replica {
-        let mut before = self.host.replicas.exchange(slot, held);
+    pub(super) fn exchange(&mut self, slot: Slot, replica: Replica) -> Replica {
+        let mut before = self.host.replicas.exchange(slot, replica);
         self.host.watch.forget(slot);
-        self.leadership.exchange(&mut before.led, &mut self.host.replicas[slot].led);
+        self.leadership.exchange(&mut before.leading, &mut self.host.replicas[slot].leading);
         before
     }
 }

@@ -2,13 +2,13 @@
 //! committed entries.
 
 use super::Core;
-use crate::core::admission::fairness::room_in_batch;
+use crate::core::admission::fairness::free_bytes_in_batch;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::leadership::witness::hand_over_as_witness;
 use crate::core::log::disk::evict_applied;
 use crate::core::log::durable::{HeldMessage, Waiting};
-use crate::core::operations::events::report_news;
+use crate::core::operations::events::report_changes;
 use crate::core::operations::removal::report_former_member;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, Durability, Entry, Message, NodeId, Outgoing, Persist, ReplicaId, Term};
@@ -50,12 +50,12 @@ impl Core {
         let mut dirty = std::mem::take(&mut self.host.replicas.dirty);
         // On a full disk, the batch may have no space for a long time. Groups that have nothing to record must not wait for it.
         let cramped = self.host.log.wal.is_confined();
-        for (place, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
+        for (index, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
             if !cramped && !self.host.log.wal.has_room() {
                 break;
             }
-            if place.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.replicas.prefetches() {
-                let next = dirty[place..].iter().take(Self::PREFETCH_MAX);
+            if index.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.replicas.prefetches() {
+                let next = dirty[index..].iter().take(Self::PREFETCH_MAX);
                 self.host.log.wal.prefetch(next.map(|&slot| self.host.replicas[slot].raft.group()));
             }
             self.host.replicas[slot].dirty = false;
@@ -74,7 +74,7 @@ impl Core {
         if !group.runs() {
             return;
         }
-        group.taken = 0;
+        group.share_used = 0;
         if group.raft.may_persist() {
             self.poll_persist(slot);
         }
@@ -99,7 +99,7 @@ impl Core {
                 &mut self.host.links,
                 slot,
             );
-            if self.host.replicas[slot].kept.queued {
+            if self.host.replicas[slot].stored.queued {
                 self.durability.note_long_log(self.host.cx.now, slot);
             }
         }
@@ -122,7 +122,7 @@ impl Core {
     fn apply(&mut self, slot: Slot, budget: &mut Duration) {
         let group = &mut self.host.replicas[slot];
         let applies = group.raft.commit().min(group.raft.durable()) > group.raft.applied();
-        let (before, told) = (group.raft.applied(), group.told());
+        let (before, notified) = (group.raft.applied(), group.notified());
         let (id, responses, outputs) = (group.raft.group(), &mut self.responses, &mut self.host.cx.outputs);
         let began = if applies { self.admission.start_timing(id) } else { None };
         let applied = group.apply(APPLY_BYTES_MAX, budget, responses, outputs);
@@ -147,7 +147,7 @@ impl Core {
                     self.host.watch.watch_replica(&mut self.host.replicas, slot);
                 }
                 if let Some(expires) = answered {
-                    self.host.cx.note_answered(expires);
+                    self.host.cx.note_response_time(expires);
                 }
                 if advanced {
                     self.host.readers.note_applied(&self.host.replicas, slot);
@@ -155,7 +155,7 @@ impl Core {
                         tracer.note_applied(&self.host.replicas[slot].raft, before);
                     }
                 }
-                report_news(&mut self.host.cx, &self.host.replicas, &mut self.host.links, slot, told);
+                report_changes(&mut self.host.cx, &self.host.replicas, &mut self.host.links, slot, notified);
             }
             Err(failed) => self.fail_group(slot, failed),
         }
@@ -169,7 +169,7 @@ impl Core {
         while self.host.log.wal.has_room()
             || self.host.log.wal.has_room_for(self.host.replicas[slot].raft.next_to_persist())
         {
-            let room = room_in_batch(&self.host.cx, &self.host.replicas, &self.host.log.wal, slot);
+            let room = free_bytes_in_batch(&self.host.cx, &self.host.replicas, &self.host.log.wal, slot);
             let group = &mut self.host.replicas[slot];
             let (id, replica) = (group.raft.group(), group.raft.replica());
             if room == 0 && group.raft.has_to_persist() {
@@ -182,13 +182,13 @@ impl Core {
                 let base = base.map(|b| (b.position, (*b.configuration).clone(), b.configuration_index));
                 // An installed snapshot replaced the log and takes effect with this record, so the record refers to it. In all
                 // other cases the log already knows the snapshot.
-                let snapshot = group.kept.snapshot.filter(|_| reset);
+                let snapshot = group.stored.snapshot.filter(|_| reset);
                 let change = StateChange { base, reset, hard_state, limit, snapshot, identity: None };
                 self.host.log.wal.record_state(id, replica, change);
-                group.kept.reset_due &= !reset;
+                group.stored.reset_due &= !reset;
             }
             let bytes = entries.0.iter().chain(entries.1).map(Entry::cost).sum::<usize>() as u64;
-            group.kept.entry_bytes += bytes;
+            group.stored.entry_bytes += bytes;
             self.admission.note_bytes(id, bytes);
             self.host.log.meter.note_appended(entries.0.len() + entries.1.len(), bytes);
             let seq = self.host.log.wal.record_group(id, replica, hard_state, entries);

@@ -1,15 +1,15 @@
 //! Stops a replica that has failed or lost data, and reopens it from the log.
 
 use super::Core;
-use crate::core::group::life::Life;
+use crate::core::group::state::ReplicaState;
 use crate::core::host::fetches::FetchOutcome;
 use crate::core::ids::Slot;
 use crate::core::lifecycle::creation::restore_replica;
-use crate::core::lifecycle::opening::Purpose;
+use crate::core::lifecycle::opening::OpenReason;
 use crate::core::lifecycle::restoring::ChunkOutcome;
 use crate::core::log::disk::Loss;
 use crate::core::machine::engine::EngineCell;
-use crate::core::machine::opening::{Misfit, check_fit, open_machine_with};
+use crate::core::machine::opening::{MachineMismatch, check_fit, open_machine_with};
 use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
 use crate::core::operations::failure::fail_replica;
 use crate::mail::{Unavailable, Unknown};
@@ -29,7 +29,7 @@ impl Core {
     pub(super) fn fail_engine(&mut self, slot: Slot, failed: MachineFailed) {
         let group = self.host.replicas[slot].raft.group();
         if !self.host.replicas[slot].runs() {
-            self.lifecycle.give_up_move(
+            self.lifecycle.abort_move(
                 &mut self.host.cx,
                 &mut self.host.replicas,
                 &self.host.links,
@@ -38,7 +38,7 @@ impl Core {
             );
         }
         self.fail_group(slot, failed);
-        self.go_on_moving();
+        self.run_move_steps();
     }
 
     /// Drops what other parts of the core keep for groups that failed.
@@ -55,11 +55,11 @@ impl Core {
     /// Handles the loss of entries that this replica may have acknowledged. The replica stops, records a restriction based on the
     /// log that it used to have, and is reopened with the remaining entries. Its peers then repair it.
     pub(super) fn handle_loss(&mut self, slot: Slot, loss: Loss) {
-        let held = &self.host.replicas[slot];
-        if !held.runs() {
+        let replica = &self.host.replicas[slot];
+        if !replica.runs() {
             return self.lifecycle.note_loss(slot, loss);
         }
-        let group = held.raft.group();
+        let group = replica.raft.group();
         tracing::error!(%group, ?loss, "this replica may have lost entries that it acknowledged; the replica will be repaired from its peers");
         self.stop_to_reopen(slot, loss);
     }
@@ -68,7 +68,7 @@ impl Core {
     pub(super) fn stop_to_reopen(&mut self, slot: Slot, loss: Loss) {
         let raft = &self.host.replicas[slot].raft;
         let (group, replica) = (raft.group(), raft.replica());
-        self.stop_replica(slot, Life::Reopening, Unknown::GroupFailed);
+        self.stop_replica(slot, ReplicaState::Reopening, Unknown::GroupFailed);
         self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
         self.lifecycle.expect_restart(slot);
         self.host.log.losses.push((slot, group, replica, loss));
@@ -81,7 +81,7 @@ impl Core {
         }
         match recovered.snapshot {
             Some(_) => self.snapshot_loader.begin_restoring(&mut self.host.log.wal, slot, recovered),
-            None => self.open_again(slot, now, recovered, None),
+            None => self.reopen_machine(slot, now, recovered, None),
         }
     }
 
@@ -92,12 +92,12 @@ impl Core {
     }
 
     /// Dispatches completed log reads to their requesters, and handles the losses that the log found.
-    pub(super) fn take_fetched(&mut self) {
+    pub(super) fn poll_fetched_data(&mut self) {
         while let Some(fetched) = self.host.log.wal.poll_fetched() {
-            match self.host.take_entries(fetched) {
+            match self.host.handle_fetch_result(fetched) {
                 FetchOutcome::Taken => {}
                 FetchOutcome::Lost(slot, first) => self.handle_loss(slot, Loss::From(first)),
-                FetchOutcome::Others(id, result) => self.take_fetched_for_others(id, result),
+                FetchOutcome::Others(id, result) => self.handle_other_fetch(id, result),
             }
         }
         while let Some((group, first)) = self.host.log.wal.poll_lost() {
@@ -109,14 +109,14 @@ impl Core {
 
     /// Handles data that no replica requested: it is for a group that moves to another core, or for a state machine
     /// that is being restored.
-    fn take_fetched_for_others(&mut self, id: FetchId, result: Result<FetchedData, FetchError>) {
-        let result = self.lifecycle.take_to_move(&mut self.host.lifecycle_view(), id, result);
-        self.go_on_moving();
+    fn handle_other_fetch(&mut self, id: FetchId, result: Result<FetchedData, FetchError>) {
+        let result = self.lifecycle.handle_move_fetch(&mut self.host.lifecycle_view(), id, result);
+        self.run_move_steps();
         let Some(result) = result else { return };
         match self.snapshot_loader.take_chunk(&self.host.cx, &mut self.host.replicas, &mut self.host.log, id, result) {
             ChunkOutcome::Taken => {}
             ChunkOutcome::Last(slot, recovered, bytes) => {
-                self.open_again(slot, self.host.cx.now, *recovered, Some(bytes))
+                self.reopen_machine(slot, self.host.cx.now, *recovered, Some(bytes))
             }
             ChunkOutcome::Refused(slot) => {
                 self.lifecycle.finish_restart(
@@ -130,10 +130,10 @@ impl Core {
     }
 
     /// Reopens a replica. `snapshot` is the state machine's snapshot from the log, if there is one.
-    fn open_again(&mut self, slot: Slot, now: Instant, recovered: RecoveredGroup, snapshot: Option<Vec<u8>>) {
+    fn reopen_machine(&mut self, slot: Slot, now: Instant, recovered: RecoveredGroup, snapshot: Option<Vec<u8>>) {
         if self.host.cx.has_engines() {
             let cell = self.host.replicas[slot].engine.as_ref().map(|engine| engine.cell.clone()).unwrap_or_default();
-            return self.lifecycle.open_engine(&self.host.cx, Purpose::Reopen(slot), cell, recovered, snapshot);
+            return self.lifecycle.open_engine(&self.host.cx, OpenReason::Reopen(slot), cell, recovered, snapshot);
         }
         self.host.replicas[slot].discard_machine();
         let machine = Machine::open(&*self.host.cx.machines, recovered.group, EngineCell::default());
@@ -141,11 +141,11 @@ impl Core {
         let opened = opened.and_then(|machine| {
             open_machine_with(machine, &recovered, snapshot.as_deref()).map_err(|error| error.to_string())
         });
-        self.opened_again(slot, now, recovered, opened);
+        self.finish_reopening(slot, now, recovered, opened);
     }
 
     /// Continues a restart with the result of reopening the state machine.
-    pub(super) fn opened_again(
+    pub(super) fn finish_reopening(
         &mut self,
         slot: Slot,
         now: Instant,
@@ -167,13 +167,19 @@ impl Core {
         // acknowledged.
         let others = raft.committed_configuration().0.voters().any(|member| member.replica != raft.replica());
         // A replica that knows no members has joined, and never led.
-        let refilled = others && !raft.is_alone() || raft.configuration().is_empty();
-        if let Err(Misfit::Behind { applied, .. }) = fits
-            && refilled
+        let can_be_repaired = others && !raft.is_alone() || raft.configuration().is_empty();
+        if let Err(MachineMismatch::Behind { applied, .. }) = fits
+            && can_be_repaired
         {
-            return self.lifecycle.refill(&self.host.cx, &self.host.replicas, &mut self.host.log, slot, applied);
+            return self.lifecycle.discard_when_safe(
+                &self.host.cx,
+                &self.host.replicas,
+                &mut self.host.log,
+                slot,
+                applied,
+            );
         }
-        let opened = opened.and_then(|opened| fits.map(|()| opened).map_err(|misfit| misfit.to_string()));
+        let opened = opened.and_then(|opened| fits.map(|()| opened).map_err(|mismatch| mismatch.to_string()));
         let reopened = opened.and_then(|opened| {
             restore_replica(&self.host.cx, &self.host.log.wal, recovered, opened, promised, now)
                 .map_err(|error| error.to_string())
@@ -189,7 +195,7 @@ impl Core {
             }
             Err(reason) => {
                 tracing::error!(%group, %reason, "the group can't be opened again on this node");
-                self.host.replicas[slot].life = Life::Failed(reason);
+                self.host.replicas[slot].state = ReplicaState::Failed(reason);
                 self.lifecycle.finish_restart(
                     &mut self.host.cx,
                     &self.host.replicas,
@@ -201,8 +207,8 @@ impl Core {
     }
 
     /// Stops a replica, and fails all requests that wait for it or for its entries.
-    pub(super) fn stop_replica(&mut self, slot: Slot, life: Life, why: Unknown) {
-        self.host.replicas.stop(&mut self.host.cx, &self.host.links, slot, life, why);
+    pub(super) fn stop_replica(&mut self, slot: Slot, state: ReplicaState, why: Unknown) {
+        self.host.replicas.stop(&mut self.host.cx, &self.host.links, slot, state, why);
         let group = self.host.replicas[slot].raft.group();
         self.host.readers.fail_group(&mut self.host.cx, group, why);
     }

@@ -1,10 +1,10 @@
 //! Creates a new replica in place of a replica that this node's disk has lost.
 
 use super::Core;
-use crate::core::group::life::Life;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
-use crate::core::lifecycle::creation::may_be_elsewhere;
-use crate::core::lifecycle::opening::Purpose;
+use crate::core::lifecycle::creation::may_have_had_other_replica;
+use crate::core::lifecycle::opening::OpenReason;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::{Creation, Requester};
 use crate::core::machine::engine::EngineCell;
@@ -24,8 +24,12 @@ impl Core {
     /// contain commands. Their leaders then assign new replicas to this node.
     pub(super) fn handle_other_directory(&mut self, peer: NodeId) {
         self.lifecycle.note_lost_replicas();
-        let suspects: Vec<Slot> =
-            self.host.replicas.slots().filter(|slot| may_be_elsewhere(&self.host.replicas, *slot, peer)).collect();
+        let suspects: Vec<Slot> = self
+            .host
+            .replicas
+            .slots()
+            .filter(|slot| may_have_had_other_replica(&self.host.replicas, *slot, peer))
+            .collect();
         suspects.into_iter().for_each(|slot| self.handle_loss(slot, Loss::Everything));
     }
 
@@ -53,21 +57,21 @@ impl Core {
             let cell = engine.map(|engine| engine.cell.clone()).unwrap_or_default();
             if let Some(slot) = slot {
                 // The next engine opens in the same cell, so the current engine must receive no further work.
-                self.stop_replica(slot, Life::Reopening, Unknown::GroupFailed);
+                self.stop_replica(slot, ReplicaState::Reopening, Unknown::GroupFailed);
                 self.lifecycle.expect_restart(slot);
             }
-            return self.lifecycle.open_engine(&self.host.cx, Purpose::Replace(slot, replica), cell, created, None);
+            return self.lifecycle.open_engine(&self.host.cx, OpenReason::Replace(slot, replica), cell, created, None);
         }
         let machine = Machine::open(&*self.host.cx.machines, group, EngineCell::default());
         let opened = machine
             .map_err(|failed| failed.reason)
             .and_then(|machine| open_machine_with(machine, &created, None).map_err(|error| error.to_string()));
-        self.take_replacement(group, slot, replica, opened);
+        self.finish_replacement(group, slot, replica, opened);
     }
 
     /// Continues a replacement with the result of opening the state machine for the replica that replaces the one in `slot`. A
     /// state machine with its own durable storage has lost nothing, so the new replica continues from its state.
-    pub(super) fn take_replacement(
+    pub(super) fn finish_replacement(
         &mut self,
         group: GroupId,
         slot: Option<Slot>,
@@ -77,7 +81,7 @@ impl Core {
         let configuration = Configuration::joining();
         let created = RecoveredGroup::created(group, replica, Arc::new(configuration.clone()));
         let machine = opened
-            .and_then(|opened| check_fit(&opened, &created).map(|()| opened).map_err(|misfit| misfit.to_string()));
+            .and_then(|opened| check_fit(&opened, &created).map(|()| opened).map_err(|mismatch| mismatch.to_string()));
         let machine = match machine {
             Ok(machine) => machine,
             Err(reason) => {
@@ -88,7 +92,7 @@ impl Core {
                         self.fail_group(slot, MachineFailed { reason, at: None });
                     }
                     Some(slot) => {
-                        self.host.replicas[slot].life = Life::Failed(reason);
+                        self.host.replicas[slot].state = ReplicaState::Failed(reason);
                         self.lifecycle.finish_restart(
                             &mut self.host.cx,
                             &self.host.replicas,
@@ -113,7 +117,7 @@ impl Core {
         self.lifecycle.forget_request(group);
         if let Some(slot) = slot {
             self.host.replicas.index.remove(&group);
-            self.stop_replica(slot, Life::Vacant, Unknown::GroupRemoved);
+            self.stop_replica(slot, ReplicaState::Vacant, Unknown::GroupRemoved);
             self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
         }

@@ -18,10 +18,10 @@ impl Core {
         self.host.cx.phase = Phase::Failed;
         self.host.cx.outputs.push_back(Output::Notice(notice));
         self.host.cx.report(Event::CoreFailed { core: self.host.cx.config.core });
-        if self.host.cx.is_over() {
+        if self.host.cx.has_stopped() {
             self.host.links.close_all(&mut self.host.cx.outputs);
         } else {
-            self.host.links.close_all_but_heartbeats(&mut self.host.cx.outputs);
+            self.host.links.close_all_except_heartbeats(&mut self.host.cx.outputs);
         }
         for group in self.host.replicas.iter_mut() {
             group.raft.step_down(now);
@@ -33,8 +33,8 @@ impl Core {
         }
         self.host.readers.fail_all(&mut self.host.cx);
         self.snapshots.drop_all_snapshots(&mut self.host.cx, &mut self.host.log.wal, Unavailable::WalFailed);
-        self.lifecycle.give_up_restarts(&mut self.host.cx, Unavailable::WalFailed);
-        self.give_up_records(Unavailable::WalFailed, CreateGroupError::WalFailed);
+        self.lifecycle.fail_restarts(&mut self.host.cx, Unavailable::WalFailed);
+        self.fail_unrecorded(Unavailable::WalFailed, CreateGroupError::WalFailed);
         self.lifecycle.fail_openings(&mut self.host.cx);
         self.lifecycle.fail_bulk_creation(&mut self.host.cx);
         self.lifecycle.fail_moves(&mut self.host.cx, &mut self.host.replicas);
@@ -44,7 +44,7 @@ impl Core {
     }
 
     /// Fails the requests whose records will never become durable, whether or not those records are in a batch yet.
-    fn give_up_records(&mut self, reason: Unavailable, not_created: CreateGroupError) {
+    fn fail_unrecorded(&mut self, reason: Unavailable, not_created: CreateGroupError) {
         let waiting: Vec<Waiting> = self.lifecycle.take_unrecorded().chain(self.host.log.durable.drain()).collect();
         for waiting in waiting {
             match waiting {
@@ -53,7 +53,7 @@ impl Core {
                         self.host.cx.jobs.close_engine(creation.group, cell.clone());
                     }
                     let (requester, group) = (creation.requester, creation.group);
-                    self.lifecycle.answer_creation(&mut self.host.cx, requester, group, Err(not_created));
+                    self.lifecycle.respond_to_creation(&mut self.host.cx, requester, group, Err(not_created));
                 }
                 Waiting::Removal(_, reply) => {
                     let error = RemoveError::Unavailable(reason);
@@ -87,7 +87,7 @@ impl Core {
         {
             self.host.cx.phase = Phase::Closing;
             self.snapshots.drop_all_snapshots(&mut self.host.cx, &mut self.host.log.wal, Unavailable::Stopped);
-            self.lifecycle.give_up_restarts(&mut self.host.cx, Unavailable::Stopped);
+            self.lifecycle.fail_restarts(&mut self.host.cx, Unavailable::Stopped);
             self.host.links.close_all(&mut self.host.cx.outputs);
             close_engines(&self.host.cx, &self.host.replicas);
             self.host.log.wal.close();
@@ -97,7 +97,7 @@ impl Core {
         if self.host.log.wal.is_closed() && self.host.cx.jobs.is_idle() && !self.shutdowns.is_empty() {
             // On a full disk the shutdown has not waited for creations and restarts, so their engines may be open.
             close_remaining_engines(&self.host.cx, &self.host.replicas);
-            self.give_up_records(Unavailable::Stopped, CreateGroupError::Stopped);
+            self.fail_unrecorded(Unavailable::Stopped, CreateGroupError::Stopped);
             if self.host.cx.jobs.is_idle() {
                 self.host.cx.outputs.extend(self.shutdowns.drain(..).map(Answer::Shutdown));
             }

@@ -29,7 +29,7 @@ impl Core {
                 self.handle_mail(self.host.cx.now, mail);
             }
         }
-        self.host.watch.answer_apply_statuses(&mut self.host.cx);
+        self.host.watch.respond_to_status_requests(&mut self.host.cx);
         self.admission.serve_backlog(&mut self.host.admission_view());
         self.host.log.note_progress(&self.host.cx);
         if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) {
@@ -44,21 +44,21 @@ impl Core {
                 let begun = self.leadership.draining.hand_over(&mut self.host.handover_view());
                 self.hold_proposals(self.host.cx.now, begun);
             }
-            self.host.liveness().idle_groups();
+            self.host.liveness().check_idle_groups();
             for slot in self.snapshots.receive_snapshots(&mut self.host.snapshot_view()) {
                 self.host.readers.note_applied(&self.host.replicas, slot);
             }
             self.poll_groups();
             self.advance_moves();
-            self.lifecycle.answer_replacements(&self.host.replicas, &mut self.host.links);
+            self.lifecycle.respond_to_replacements(&self.host.replicas, &mut self.host.links);
             let mut view = self.host.snapshot_view();
             self.snapshots.compact_logs(&mut view);
             self.snapshots.send_snapshots(&mut view);
             self.host.log.evict(&self.host.cx, &mut self.host.replicas);
-            self.host.liveness().answer_requests();
+            self.host.liveness().respond_to_requests();
         }
-        if self.host.links.wanted.has_new() {
-            self.host.links.meet_wanted(&mut self.host.cx);
+        if self.host.links.unresolved.has_new() {
+            self.host.links.resolve_pending_peers(&mut self.host.cx);
         }
         if !self.checks.is_empty() {
             self.checks.advance(&mut self.host.check_view());
@@ -71,7 +71,7 @@ impl Core {
         let filling = self.host.log.wal.active_batch();
         self.host.log.wal.submit();
         if self.host.log.wal.active_batch() != filling {
-            self.admission.go_on_recording(&mut self.host.cx, &mut self.host.replicas, &self.host.links);
+            self.admission.resume_recording(&mut self.host.cx, &mut self.host.replicas, &self.host.links);
         }
         self.host.log.meter.note_turn(&self.host.log.wal, self.host.cx.now);
         self.host.log.seal_at = if self.host.log.wal.wants_seal() {
@@ -124,7 +124,7 @@ impl Core {
                 Waiting::MovedIn(id) => self.lifecycle.moved_in(&mut self.host.cx, &self.host.log.wal, id),
                 Waiting::MovedOut(group) => {
                     self.lifecycle.moved_out(&self.host.replicas, group);
-                    self.go_on_moving();
+                    self.run_move_steps();
                 }
             }
         }

@@ -123,7 +123,7 @@ impl Control {
     pub(super) fn handle_applied(
         &mut self,
         entry: &Entry,
-        held: Option<&ConfigurationEntry>,
+        replica: Option<&ConfigurationEntry>,
         answers: &mut impl Extend<Answer>,
     ) {
         let Some(change) = &mut self.change else { return };
@@ -135,15 +135,15 @@ impl Control {
                 return answers.extend([reply.superseded()]);
             }
             ChangeStep::Begin(_) => change.step = ChangeStep::End,
-            ChangeStep::Forced(term) if entry.term < term || (entry.term == term && held.is_none()) => return,
-            ChangeStep::Forced(term) if entry.term > term || held.is_some_and(|held| !held.forced) => {
+            ChangeStep::Forced(term) if entry.term < term || (entry.term == term && replica.is_none()) => return,
+            ChangeStep::Forced(term) if entry.term > term || replica.is_some_and(|replica| !replica.forced) => {
                 // Another leader was elected before this replica could lead.
                 let reply = self.change.take().expect("checked above").reply;
                 return answers.extend([reply.superseded()]);
             }
             ChangeStep::Forced(_) | ChangeStep::End => {}
         }
-        if held.is_some_and(|held| !held.configuration.is_joint()) {
+        if replica.is_some_and(|replica| !replica.configuration.is_joint()) {
             let reply = self.change.take().expect("checked above").reply;
             answers.extend([reply.done(Changed { index: entry.index })]);
         }
@@ -326,7 +326,7 @@ mod tests {
         });
         control.expire(Instant(10), &mut answers);
         assert!(answers.is_empty(), "the later one still has time, and both get the same answer");
-        host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+        host.receive_message(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
         control.check_transfer(&host.replicas[slot].raft, &mut answers);
         deliver(&mut answers);
         assert_eq!(waiting.map(|answer| answer.try_recv()), [Ok(Ok(())), Ok(Ok(()))]);
@@ -352,7 +352,7 @@ mod tests {
             control.await_transfer(ReplicaId(2), now.after(Duration::from_secs(9)), reply, &mut answers);
             control.check_transfer(&host.replicas[slot].raft, &mut answers);
             assert!(answers.is_empty(), "the transfer is in progress");
-            host.hear(slot, leader, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+            host.receive_message(slot, leader, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
             control.check_transfer(&host.replicas[slot].raft, &mut answers);
             deliver(&mut answers);
             assert_eq!(answer.try_recv(), Ok(expected));

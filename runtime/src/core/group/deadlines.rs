@@ -25,11 +25,11 @@ impl Deadlines {
 
     #[inline(never)]
     fn push(&mut self, slot: Slot, at: Instant) {
-        let place = slot as usize;
-        if self.scheduled.len() <= place {
-            self.scheduled.resize(place + 1, Instant::NEVER);
+        let index = slot as usize;
+        if self.scheduled.len() <= index {
+            self.scheduled.resize(index + 1, Instant::NEVER);
         }
-        self.scheduled[place] = at;
+        self.scheduled[index] = at;
         self.heap.push(Reverse((at, slot)));
     }
 

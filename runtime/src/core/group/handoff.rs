@@ -1,7 +1,7 @@
 //! The messages that two cores of a node exchange while a group moves between them.
 
-use super::life::MoveId;
 use super::replica::Replica;
+use super::state::MoveId;
 use crate::mail::{Mail, MoveError, Reply, Unavailable};
 use raftyard_raft::{Entry, GroupId, HardState};
 use raftyard_storage::wal::RecoveredGroup;
@@ -18,7 +18,7 @@ pub struct CoreMessage {
 impl CoreMessage {
     /// The group, if this message carries its replica to the destination core.
     pub(crate) fn moved_group(&self) -> Option<GroupId> {
-        matches!(self.body, MoveMessage::Live(_)).then_some(self.id.group)
+        matches!(self.body, MoveMessage::LiveReplica(_)).then_some(self.id.group)
     }
 }
 
@@ -35,11 +35,11 @@ pub(in crate::core) enum MoveMessage {
     Begin(Box<RecoveredGroup>, u32),
     /// The offset and data of the next chunk of the state machine's snapshot. The response is `Ack`.
     Chunk(u64, Vec<u8>),
-    /// The next entries. If `End` is present, they are the last entries, the replica is paused, and the response is `MovedIn`.
+    /// The next entries. If `FinalState` is present, they are the last entries, the replica is paused, and the response is `MovedIn`.
     /// Otherwise the response is `Ack`.
-    Entries(Vec<Entry>, Option<End>),
+    Entries(Vec<Entry>, Option<FinalState>),
     /// The replica itself. It moved out, and runs on the destination core from now on.
-    Live(Box<Live>),
+    LiveReplica(Box<LiveReplica>),
     /// The move was aborted, and the group stays on the source core.
     Abandoned,
     /// The next message may follow.
@@ -54,14 +54,14 @@ pub(in crate::core) enum MoveMessage {
 
 /// The final state of a paused replica, apart from its entries.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::core) struct End {
+pub(in crate::core) struct FinalState {
     pub(in crate::core) hard_state: HardState,
     pub(in crate::core) limit: raftyard_raft::DiskLoss,
 }
 
 /// A live replica, with the callers that wait for it.
-pub(in crate::core) struct Live {
-    pub(in crate::core) held: Replica,
+pub(in crate::core) struct LiveReplica {
+    pub(in crate::core) replica: Replica,
     pub(in crate::core) mails: Vec<Mail>,
     pub(in crate::core) reply: MoveReply,
 }

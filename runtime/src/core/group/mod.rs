@@ -6,13 +6,13 @@ mod freshness;
 pub(super) mod handoff;
 mod index;
 pub(super) mod lagging;
-pub(super) mod life;
 pub(super) mod prefetch;
 pub(super) mod protocol;
 pub(super) mod reads;
 mod removed;
 pub(super) mod replica;
 mod scheduling;
+pub(super) mod state;
 
 use crate::core::context::Context;
 use crate::core::ids::Slot;
@@ -23,13 +23,13 @@ use crate::mail::Unavailable;
 use deadlines::Deadlines;
 use index::GroupIndex;
 use lagging::LaggingFollowers;
-use life::Life;
 use protocol::ProtocolKey;
 use raftyard_raft::{GroupId, LogIndex};
 use raftyard_storage::wal::BatchSeq;
 use removed::Removed;
 use replica::Replica;
 use rustc_hash::FxHashMap;
+use state::ReplicaState;
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut, Range};
 
@@ -44,7 +44,7 @@ pub(super) struct FailingEntry {
 
 /// The groups of a core. A replica's slot is its index in the table.
 #[derive(Default)]
-pub(super) struct Groups {
+pub(super) struct ReplicaTable {
     table: Vec<Replica>,
     /// Slots whose groups were removed. The removal is durable, and nothing still refers to these slots.
     pub(super) free: Vec<Slot>,
@@ -73,10 +73,10 @@ pub(super) struct Groups {
     pub(super) proposals: usize,
 }
 
-impl Groups {
+impl ReplicaTable {
     /// Returns an empty table, and the key to the Raft state of its replicas.
-    pub(super) fn with_capacity(groups: usize) -> (Groups, ProtocolKey) {
-        (Groups { table: Vec::with_capacity(groups), ..Groups::default() }, ProtocolKey(()))
+    pub(super) fn with_capacity(groups: usize) -> (ReplicaTable, ProtocolKey) {
+        (ReplicaTable { table: Vec::with_capacity(groups), ..ReplicaTable::default() }, ProtocolKey(()))
     }
 
     /// All slots, including free ones.
@@ -165,18 +165,18 @@ impl Groups {
 
     /// Why a replica has stopped, if the reason is a failure.
     pub(super) fn failure_of(&self, slot: Slot) -> Option<Box<Failure>> {
-        let held = &self[slot];
-        held.life.failure().map(|reason| {
-            let entry = self.failing.get(&held.raft.group()).copied().unwrap_or_default();
+        let replica = &self[slot];
+        replica.state.failure().map(|reason| {
+            let entry = self.failing.get(&replica.raft.group()).copied().unwrap_or_default();
             Box::new(Failure { reason: reason.into_owned(), index: entry.index, times: entry.times })
         })
     }
 
     /// Whether the replica in `slot` still expects results from this engine. It does not if it has stopped or has another engine.
     pub(super) fn expects_result_from(&self, slot: Slot, engine: &EngineCell) -> bool {
-        let held = &self[slot];
-        matches!(held.life, Life::Running | Life::Moving(_))
-            && held.engine.as_ref().is_some_and(|known| known.cell.is(engine))
+        let replica = &self[slot];
+        matches!(replica.state, ReplicaState::Running | ReplicaState::Moving(_))
+            && replica.engine.as_ref().is_some_and(|known| known.cell.is(engine))
     }
 
     /// Reports that a replica has stopped, if the reason is a failure.
@@ -188,7 +188,7 @@ impl Groups {
     }
 }
 
-impl Index<Slot> for Groups {
+impl Index<Slot> for ReplicaTable {
     type Output = Replica;
 
     fn index(&self, slot: Slot) -> &Replica {
@@ -196,7 +196,7 @@ impl Index<Slot> for Groups {
     }
 }
 
-impl IndexMut<Slot> for Groups {
+impl IndexMut<Slot> for ReplicaTable {
     fn index_mut(&mut self, slot: Slot) -> &mut Replica {
         &mut self.table[slot as usize]
     }
@@ -218,7 +218,7 @@ mod tests {
     /// A leader with one uncommitted proposal and one pending read.
     fn busy_group(host: &mut TestHost) -> Slot {
         let slot = host.lead_group(1, &[1, 2], &[]);
-        host.take_proposal(Instant(u64::MAX), slot, Bytes::from_static(b"x"), oneshot::channel().0);
+        host.append_proposal(Instant(u64::MAX), slot, Bytes::from_static(b"x"), oneshot::channel().0);
         host.update(slot, |held, _| {
             held.reads.push(Wait::Applied(LogIndex(9)), Bytes::new(), Instant(u64::MAX), oneshot::channel().0);
         });
@@ -230,7 +230,7 @@ mod tests {
         let mut host = TestHost::new();
         let slot = busy_group(&mut host);
         assert_eq!(sums(&host), (true, 1, 1));
-        let fresh = host.nobody();
+        let fresh = host.detached_replica();
         let left = host.replicas.exchange(slot, fresh);
         assert_eq!(sums(&host), (false, 0, 0));
         // The replica returns to this core, or enters another core, with its pending requests.
@@ -243,7 +243,7 @@ mod tests {
     fn slot_is_queued_for_polling_only_once_after_an_exchange() {
         let mut host = TestHost::new();
         let slot = busy_group(&mut host);
-        let fresh = host.nobody();
+        let fresh = host.detached_replica();
         host.replicas.exchange(slot, fresh);
         host.update(slot, |_, _| ());
         assert_eq!(host.replicas.dirty.iter().filter(|dirty| **dirty == slot).count(), 1);

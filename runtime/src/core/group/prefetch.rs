@@ -1,7 +1,7 @@
 //! Prefetches groups into the CPU caches shortly before they are processed. This affects only performance. With many thousands of
 //! groups, most are not cached, and prefetching overlaps their cache misses instead of stalling on each in turn.
 
-use super::Groups;
+use super::ReplicaTable;
 use super::replica::Replica;
 use crate::core::ids::Slot;
 use raftyard_raft::{GroupId, Viewer};
@@ -22,7 +22,7 @@ impl Viewer for Prefetcher {
     }
 }
 
-impl Groups {
+impl ReplicaTable {
     pub(in crate::core) fn prefetches(&self) -> bool {
         self.count() > CACHED_GROUPS
     }
@@ -38,10 +38,10 @@ impl Groups {
         }
         let mut seen = [&self[0]; PREFETCH_MAX];
         let mut count = 0;
-        for (place, slot) in seen.iter_mut().zip(slots) {
-            *place = &self[slot];
+        for (element, slot) in seen.iter_mut().zip(slots) {
+            *element = &self[slot];
             count += 1;
-            prefetch(*place);
+            prefetch(*element);
         }
         let groups = || seen[..count].iter().copied();
         groups().for_each(Replica::prefetch_parts);

@@ -206,7 +206,7 @@ mod tests {
     fn unconfirmed_read_fails_when_leadership_is_lost() {
         let (mut host, mut reads, mut answers) = (TestHost::new(), Reads::default(), Vec::new());
         let slot = host.lead_group(1, &[1, 2], &[]);
-        host.hear(slot, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
+        host.receive_message(slot, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
         let now = host.cx.now;
         let ticket = host.replicas[slot].raft.read_index(now).expect("it has committed");
         let read = wait(&mut reads, Wait::Ticket(ticket), 100);
@@ -214,7 +214,7 @@ mod tests {
             .serve(&host.replicas[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");
         assert!(answers.is_empty(), "the read is not confirmed yet");
-        host.hear(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+        host.receive_message(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
         reads
             .serve(&host.replicas[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");

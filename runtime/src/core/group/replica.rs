@@ -6,14 +6,14 @@ pub(in crate::core) mod members;
 pub(in crate::core) mod retention;
 
 use super::control::Control;
-use super::life::Life;
 use super::prefetch::Prefetcher;
 use super::protocol::Protocol;
 use super::reads::Reads;
+use super::state::ReplicaState;
 use crate::consistency::Checksum;
 use crate::core::machine::feed::{configuration_of, feed};
 use crate::core::machine::witness::Witness;
-use crate::core::machine::{Contained, Gone, Machine, MachineFailed, contain, panic_text};
+use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, contain, panic_text};
 use crate::core::placement::preferred_leaders;
 use crate::group::{GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine};
 use crate::identity::GroupIdentity;
@@ -21,13 +21,13 @@ use crate::mail::{Answer, Applied, NotProposed, ProposeError, Reply, Unknown};
 use bytes::Bytes;
 use coalescing::Coalescing;
 use engine::HostedEngine;
-use members::Led;
+use members::LeaderState;
 use raftyard_raft::{
     Base, DiskLoss, Entries, EntryKind, Instant, LogIndex, LogPosition, NodeId, Raft, ReplicaId, Role, Term,
 };
 use raftyard_storage::prefetch::{prefetch, prefetch_start};
 use raftyard_storage::wal::BatchSeq;
-use retention::Kept;
+use retention::StoredLog;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -71,7 +71,7 @@ pub(in crate::core) struct Replica {
     /// Whether it is on the core's list of replicas whose apply progress is sampled.
     pub(in crate::core) watched: bool,
     /// How much of its share of this turn the group has used, in units.
-    pub(in crate::core) taken: u16,
+    pub(in crate::core) share_used: u16,
     /// Whether it is on the core's list of replicas that wait for their turn to campaign.
     pub(in crate::core) waits_to_campaign: bool,
     /// The last batch of the log with a record of this group.
@@ -84,16 +84,16 @@ pub(in crate::core) struct Replica {
     pub(super) reads_counted: u32,
     pub(super) proposals_counted: u32,
     /// The group's state in the on-disk log.
-    pub(in crate::core) kept: Kept,
+    pub(in crate::core) stored: StoredLog,
     /// Per-group options, if any.
     pub(in crate::core) options: Option<Box<GroupOptions>>,
     /// The core's state for this replica while it leads.
-    pub(in crate::core) led: Led,
+    pub(in crate::core) leading: LeaderState,
     /// How the group's heartbeats are coalesced.
     pub(in crate::core) coalescing: Coalescing,
-    pub(in crate::core) life: Life,
+    pub(in crate::core) state: ReplicaState,
     /// Whether the group is being moved to another core. It may be paused for that or still running.
-    pub(in crate::core) departs: bool,
+    pub(in crate::core) is_departing: bool,
 }
 
 impl Replica {
@@ -104,7 +104,7 @@ impl Replica {
             Machine::OnCore(machine) => (machine, None),
             Machine::Engine(cell, durable) => {
                 let engine = HostedEngine::new(cell, durable, raft.applied());
-                (Contained::new(Box::new(Gone) as Box<dyn StateMachine>), Some(Box::new(engine)))
+                (Contained::new(Box::new(NoMachine) as Box<dyn StateMachine>), Some(Box::new(engine)))
             }
         };
         Replica {
@@ -123,19 +123,19 @@ impl Replica {
             dirty: false,
             postponed: false,
             watched: false,
-            taken: 0,
+            share_used: 0,
             waits_to_campaign: false,
             last_batch: BatchSeq(0),
             batch_bytes: 0,
             log_bytes_counted: 0,
             reads_counted: 0,
             proposals_counted: 0,
-            kept: Kept::default(),
+            stored: StoredLog::default(),
             options: None,
-            led: Led::default(),
+            leading: LeaderState::default(),
             coalescing: Coalescing::default(),
-            life: Life::Running,
-            departs: false,
+            state: ReplicaState::Running,
+            is_departing: false,
         }
     }
 
@@ -147,7 +147,7 @@ impl Replica {
 
     /// Whether the replica takes part in its group.
     pub(in crate::core) const fn runs(&self) -> bool {
-        self.life.runs()
+        self.state.runs()
     }
 
     /// Prefetches the replica's heap allocations into the CPU caches. See [`Raft::visit_allocations`].
@@ -179,8 +179,8 @@ impl Replica {
     /// overwrite their entries, so the callers should turn to the next leader instead of waiting.
     #[inline]
     pub(in crate::core) fn check_leadership(&mut self, answers: &mut impl Extend<Answer>) {
-        if !self.raft.has_leader() && self.led.since != Instant(0) && self.raft.term() == self.notified_leader.1 {
-            self.give_up_proposals(Unknown::LeaderChanged, answers);
+        if !self.raft.has_leader() && self.leading.since != Instant(0) && self.raft.term() == self.notified_leader.1 {
+            self.fail_proposals(Unknown::LeaderChanged, answers);
         }
     }
 
@@ -254,7 +254,7 @@ impl Replica {
 
     /// Fails all pending requests, because this replica will not learn their outcome.
     pub(in crate::core) fn give_up(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
-        self.give_up_proposals(why, answers);
+        self.fail_proposals(why, answers);
         self.reads.give_up(why.into(), answers);
         if let Some(engine) = &mut self.engine {
             engine.give_up(why.into(), answers);
@@ -266,7 +266,7 @@ impl Replica {
 
     /// Fails the pending proposals, because this replica will not learn their outcome soon.
     #[cold]
-    pub(in crate::core) fn give_up_proposals(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
+    pub(in crate::core) fn fail_proposals(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         answers.extend(self.pending.drain(..).map(|lost| Answer::Propose(lost.reply, Err(ProposeError::Unknown(why)))));
     }
 
@@ -396,12 +396,12 @@ impl Replica {
 
     /// Prepares a replica that moved here from another core. Resets the state that refers to the old core's log and lists.
     pub(in crate::core) fn arrive(&mut self) {
-        self.life = Life::Running;
-        self.departs = false;
+        self.state = ReplicaState::Running;
+        self.is_departing = false;
         // The consistency checks that set a limit stay on the other core.
         self.raft.limit_apply(None);
         self.last_batch = BatchSeq(0);
-        self.kept.queued = false;
+        self.stored.queued = false;
         if let Some(engine) = &mut self.engine {
             // The requester of the snapshot stayed on the other core.
             engine.drop_snapshot();
@@ -411,7 +411,7 @@ impl Replica {
 
     /// Drops the state machine before another one is opened, because both may use the same files.
     pub(in crate::core) fn discard_machine(&mut self) {
-        self.machine = Contained::new(Box::new(Gone));
+        self.machine = Contained::new(Box::new(NoMachine));
     }
 
     /// Makes the state machine delete its data, because the replica is being removed. If the state machine has failed and is
@@ -420,7 +420,7 @@ impl Replica {
         &mut self,
         fresh: Option<impl FnOnce() -> Box<dyn StateMachine>>,
     ) -> Result<(), MachineFailed> {
-        let machine = std::mem::replace(&mut self.machine, Contained::new(Box::new(Gone)));
+        let machine = std::mem::replace(&mut self.machine, Contained::new(Box::new(NoMachine)));
         let machine = match fresh {
             None => machine,
             Some(open) => {
@@ -499,8 +499,8 @@ impl Replica {
     pub(in crate::core) fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = ReplicaId> + use<> {
         let mut found = [None; 2];
         let on_node = self.raft.configuration().members().iter().filter(|member| member.node == node);
-        for (place, member) in found.iter_mut().zip(on_node) {
-            *place = Some(member.replica);
+        for (element, member) in found.iter_mut().zip(on_node) {
+            *element = Some(member.replica);
         }
         found.into_iter().flatten()
     }
@@ -511,7 +511,7 @@ impl Replica {
             group: raft.group(),
             replica: raft.replica(),
             role: match raft.role() {
-                _ if self.life.failure().is_some() => RoleName::Failed,
+                _ if self.state.failure().is_some() => RoleName::Failed,
                 _ if raft.limit() == DiskLoss::Amnesia => RoleName::Lost,
                 Role::Follower => RoleName::Follower,
                 Role::PreCandidate => RoleName::PreCandidate,
@@ -539,8 +539,8 @@ impl Replica {
         is_empty && !raft.configuration().is_empty() && raft.leader().is_none()
     }
 
-    pub(in crate::core) fn told(&self) -> Told {
-        Told { applied: self.applied_index(), leader: self.notified_leader() }
+    pub(in crate::core) fn notified(&self) -> Notified {
+        Notified { applied: self.applied_index(), leader: self.notified_leader() }
     }
 }
 
@@ -567,7 +567,7 @@ pub(super) fn complete(
 ) -> Option<Instant> {
     let oldest = pending.front().map(|front| front.expires);
     if oldest.is_some() {
-        answer_applied(pending, entries, responses, answers);
+        respond_to_applied(pending, entries, responses, answers);
     } else {
         responses.clear();
     }
@@ -581,7 +581,7 @@ pub(super) fn complete(
 }
 
 /// Responds to the proposals whose entries were applied.
-fn answer_applied(
+fn respond_to_applied(
     pending: &mut VecDeque<Pending>,
     entries: Entries<'_>,
     responses: &mut Responses,
@@ -605,7 +605,7 @@ fn answer_applied(
 
 /// The applied index and leader that a state machine knows, captured so that later changes can be detected.
 #[derive(Clone, Copy)]
-pub(in crate::core) struct Told {
+pub(in crate::core) struct Notified {
     pub(in crate::core) applied: LogIndex,
     pub(in crate::core) leader: (Option<NodeId>, Term),
 }
@@ -621,7 +621,7 @@ mod tests {
 
     fn propose(host: &mut TestHost, data: &'static [u8]) -> Waits {
         let (reply, answer) = oneshot::channel();
-        host.take_proposal(Instant(u64::MAX), 0, Bytes::from_static(data), reply);
+        host.append_proposal(Instant(u64::MAX), 0, Bytes::from_static(data), reply);
         answer
     }
 
@@ -630,7 +630,7 @@ mod tests {
         let entry =
             Entry { term: Term(2), index: LogIndex(2), kind: EntryKind::Command, data: Bytes::from_static(b"2") };
         let previous = LogPosition { index: LogIndex(1), term: Term(1) };
-        host.hear(0, 2, 2, Body::Append { previous, commit: LogIndex(2), entries: (&[entry], &[]) });
+        host.receive_message(0, 2, 2, Body::Append { previous, commit: LogIndex(2), entries: (&[entry], &[]) });
         host.settle(0);
         host.deliver();
     }
@@ -662,7 +662,7 @@ mod tests {
     fn leader_that_steps_down_fails_its_pending_proposals() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1, 2], &[]);
-        host.replicas[0].led.since = Instant(1);
+        host.replicas[0].leading.since = Instant(1);
         let answer = propose(&mut host, b"x");
         let now = host.cx.now;
         host.replicas[0].raft.step_down(now);

@@ -1,11 +1,11 @@
 //! Decides whether a replica needs a deadline, and schedules that deadline.
 
-use super::Groups;
+use super::ReplicaTable;
 use super::replica::coalescing::Listed;
 use crate::core::ids::Slot;
 use raftyard_raft::{Instant, Role};
 
-impl Groups {
+impl ReplicaTable {
     /// Schedules a replica's next deadline, so that it is handled even while the replica waits to be polled.
     #[inline]
     pub(in crate::core) fn schedule(&mut self, slot: Slot) {
@@ -22,13 +22,13 @@ impl Groups {
     /// Whether the session replaces the replica's own deadline. The session monitors the leader of a coalesced follower, and the
     /// followers of an idle leader.
     fn has_coalesced_deadline(&self, slot: Slot) -> bool {
-        let held = &self[slot];
-        held.coalescing.follows || (held.raft.role() == Role::Leader && held.coalescing.listed == Listed::No)
+        let replica = &self[slot];
+        replica.coalescing.follows || (replica.raft.role() == Role::Leader && replica.coalescing.listed == Listed::No)
     }
 
     /// Whether a replica is idle and has no deadline that could expire.
     pub(in crate::core) fn is_idle(&self, slot: Slot) -> bool {
-        let held = &self[slot];
-        held.coalescing.listed == Listed::No && held.next_expiry().is_none() && self.has_coalesced_deadline(slot)
+        let replica = &self[slot];
+        replica.coalescing.listed == Listed::No && replica.next_expiry().is_none() && self.has_coalesced_deadline(slot)
     }
 }

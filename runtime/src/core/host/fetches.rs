@@ -18,23 +18,24 @@ pub(in crate::core) enum FetchOutcome {
 
 impl Host {
     /// Handles a completed read, and passes the entries to the replica or reader that requested them.
-    pub(in crate::core) fn take_entries(&mut self, fetched: Fetched) -> FetchOutcome {
+    pub(in crate::core) fn handle_fetch_result(&mut self, fetched: Fetched) -> FetchOutcome {
         let Fetched { id, group, result } = fetched;
         let Some(Fetching { slot, replica, fetch }) = self.log.take_fetch(id) else {
             let Some(query) = self.readers.take_fetch(id) else { return FetchOutcome::Others(id, result) };
             let lost = self.readers.handle_fetched(&mut self.cx, &self.replicas, query, result);
             return lost.map_or(FetchOutcome::Taken, |(slot, first)| FetchOutcome::Lost(slot, first));
         };
-        let held = &self.replicas[slot];
-        if !held.runs() || held.raft.group() != group || held.raft.replica() != replica {
+        let hosted = &self.replicas[slot];
+        if !hosted.runs() || hosted.raft.group() != group || hosted.raft.replica() != replica {
             return FetchOutcome::Taken;
         }
         match result {
             Ok(FetchedData::Entries(entries)) => self
                 .replicas
-                .update(&mut self.cx, &self.links, slot, |held, _| held.raft.handle_fetched(fetch, entries)),
+                .update(&mut self.cx, &self.links, slot, |hosted, _| hosted.raft.handle_fetched(fetch, entries)),
             Ok(FetchedData::Chunk(_)) | Err(FetchError::Gone) => {
-                self.replicas.update(&mut self.cx, &self.links, slot, |held, _| held.raft.handle_fetch_failed(fetch));
+                self.replicas
+                    .update(&mut self.cx, &self.links, slot, |hosted, _| hosted.raft.handle_fetch_failed(fetch));
             }
             Err(FetchError::Io(error)) => {
                 tracing::warn!(%group, %error, "reading entries from the log failed; the read will be retried");
@@ -54,11 +55,12 @@ impl Host {
     }
 
     /// Retries the reads that failed with an I/O error.
-    pub(in crate::core) fn fetch_again(&mut self) {
+    pub(in crate::core) fn retry_fetches(&mut self) {
         for (group, Fetching { slot, replica, fetch }) in self.log.take_failed_fetches() {
-            let held = &self.replicas[slot];
-            if held.runs() && held.raft.group() == group && held.raft.replica() == replica {
-                self.replicas.update(&mut self.cx, &self.links, slot, |held, _| held.raft.handle_fetch_failed(fetch));
+            let hosted = &self.replicas[slot];
+            if hosted.runs() && hosted.raft.group() == group && hosted.raft.replica() == replica {
+                self.replicas
+                    .update(&mut self.cx, &self.links, slot, |hosted, _| hosted.raft.handle_fetch_failed(fetch));
             }
         }
     }

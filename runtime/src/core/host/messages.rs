@@ -2,12 +2,12 @@
 
 use super::Host;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Update;
 use crate::core::log::disk::evict_applied;
 use crate::core::log::durable::HeldMessage;
-use crate::core::transport::accepted::Speaker;
+use crate::core::transport::accepted::RemoteCore;
 use raftyard_raft::{Body, Entry, GroupId, Instant, Message, MessageError, NodeId};
 use raftyard_storage::wal::Wal;
 
@@ -17,13 +17,13 @@ impl Host {
     pub(in crate::core) fn deliver_message(
         &mut self,
         now: Instant,
-        speaker: Speaker,
+        remote: RemoteCore,
         slot: Slot,
         message: &Message<'_>,
         entries: &mut [Entry],
     ) {
         let update = self.replicas.begin_update(&mut self.cx, &self.links, slot);
-        let has_work = self.take_message(now, speaker, &update, message, entries);
+        let has_work = self.take_message(now, remote, &update, message, entries);
         self.replicas.finish_update(&mut self.cx, &self.links, update, has_work);
     }
 
@@ -32,7 +32,7 @@ impl Host {
     fn take_message(
         &mut self,
         now: Instant,
-        speaker: Speaker,
+        remote: RemoteCore,
         update: &Update,
         message: &Message<'_>,
         entries: &mut [Entry],
@@ -42,19 +42,19 @@ impl Host {
         }
         let (slot, raft) = (update.slot(), self.replicas.raft_mut(update));
         if let Some(tracer) = &self.cx.tracer {
-            tracer.note_message(raft, speaker.from.node, &message.with_entries(entries));
+            tracer.note_message(raft, remote.from.node, &message.with_entries(entries));
         }
-        if let Err(error) = raft.handle_message_taking(now, speaker.from, message, entries) {
+        if let Err(error) = raft.handle_message_taking(now, remote.from, message, entries) {
             self.cx.counters.messages_refused += 1;
-            log_rejected(&mut self.cx, now, speaker.from.node, message.group, error);
+            log_rejected(&mut self.cx, now, remote.from.node, message.group, error);
             return false;
         }
         let group = &self.replicas[slot];
         let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
         if group.is_witness {
-            self.liveness().answer_as_witness(speaker, &message.with_entries(entries));
+            self.liveness().identify_as_witness(remote, &message.with_entries(entries));
         }
-        self.learn_from(speaker, message.group);
+        self.learn_from(remote, message.group);
         if quiet {
             evict_applied(&mut self.replicas, slot);
             self.replicas.count_log_bytes(slot);
@@ -73,7 +73,7 @@ impl Host {
 #[cold]
 fn log_rejected(cx: &mut Context, now: Instant, node: NodeId, group: GroupId, error: MessageError) {
     let is_fork = matches!(error, MessageError::ContradictsCommitted { .. } | MessageError::SecondLeader { .. });
-    if is_fork && cx.complaints.is_new(now, &format!("group {group} has forked on node {node}")) {
+    if is_fork && cx.close_reasons.is_new(now, &format!("group {group} has forked on node {node}")) {
         tracing::error!(
             %node, %group, %error,
             "another replica's log contradicts this replica's log. This can happen if the membership was forced on \
@@ -88,7 +88,7 @@ fn log_rejected(cx: &mut Context, now: Instant, node: NodeId, group: GroupId, er
 /// Whether this core has capacity for the entries of an append. A rejected append gets no response, so the
 /// leader's window stays full and its own limit then rejects proposals. An entry is never rejected for its size, because the
 /// log creates a longer segment if necessary.
-fn takes_entries(cx: &mut Context, replicas: &Groups, wal: &Wal) -> bool {
+fn takes_entries(cx: &mut Context, replicas: &ReplicaTable, wal: &Wal) -> bool {
     if wal.is_full() || replicas.log_bytes > cx.config.follower_log_bytes_max() {
         cx.counters.appends_refused += 1;
         return false;

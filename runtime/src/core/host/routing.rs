@@ -3,16 +3,16 @@
 
 use super::Host;
 use crate::core::ids::CoreId;
-use crate::core::transport::accepted::Speaker;
+use crate::core::transport::accepted::RemoteCore;
 use crate::wire::Redirect;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, NodeId};
 
 impl Host {
     /// Notes that the core which sent a group's message hosts that group.
-    pub(in crate::core) fn learn_from(&mut self, speaker: Speaker, group: GroupId) {
-        if speaker.cores > 1 {
-            self.learn_core_of(speaker.from.node, speaker.cores, group, speaker.core);
+    pub(in crate::core) fn learn_from(&mut self, remote: RemoteCore, group: GroupId) {
+        if remote.cores > 1 {
+            self.learn_core_of(remote.from.node, remote.cores, group, remote.core);
         }
     }
 
@@ -53,10 +53,10 @@ impl Host {
         if !self.links.may_follow_up(node, group) && !planted(Bug::ToAndFro) {
             return;
         }
-        self.replicas.update(&mut self.cx, &self.links, slot, |held, _| {
-            for replica in held.replicas_on(node) {
-                held.raft.handle_unreachable(replica);
-                held.raft_mut().handle_reachable(replica);
+        self.replicas.update(&mut self.cx, &self.links, slot, |hosted, _| {
+            for replica in hosted.replicas_on(node) {
+                hosted.raft.handle_unreachable(replica);
+                hosted.raft_mut().handle_reachable(replica);
             }
         });
     }

@@ -9,10 +9,10 @@
 
 use super::Leadership;
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
-use crate::core::group::replica::members::Led;
+use crate::core::group::ReplicaTable;
+use crate::core::group::replica::members::LeaderState;
 use crate::core::ids::Slot;
-use crate::core::liveness::heartbeats::Session;
+use crate::core::liveness::heartbeats::HeartbeatSession;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
 use crate::core::transport::Links;
@@ -108,20 +108,20 @@ impl Balancing {
     }
 
     /// Stops counting a group that is no longer led here, or that leaves the core.
-    pub(in crate::core) fn forget(&mut self, led: &mut Led) {
+    pub(in crate::core) fn forget(&mut self, led: &mut LeaderState) {
         self.led -= usize::from(led.since != Instant(0));
         self.misplaced -= usize::from(led.misplaced);
-        *led = Led { listed: led.listed, ..Led::default() };
+        *led = LeaderState { listed: led.listed, ..LeaderState::default() };
     }
 }
 
 /// Whether a group can change its leader now. An idle group can do so after `HEALTHY_AFTER`, and a busy group after
 /// `BUSY_AFTER`.
 fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot, to: Member, waited: Duration) -> bool {
-    let held = &replicas[slot];
-    let raft = &held.raft;
+    let replica = &replicas[slot];
+    let raft = &replica.raft;
     let timeout = cx.settings.election_timeout_max;
-    if waited < timeout * HEALTHY_AFTER || held.departs || has_change_under_way(raft) {
+    if waited < timeout * HEALTHY_AFTER || replica.is_departing || has_change_in_progress(raft) {
         return false;
     }
     if replicas.lagging.report(slot, to.replica).is_some() {
@@ -132,25 +132,25 @@ fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot, t
     if !replicas.peers_of(cx, links, slot).iter().any(answers) && !planted(Bug::HandedToFailed) {
         return false;
     }
-    let seat = raft.configuration().member_index(to.replica).map_or(0, |seat| 1 << seat);
-    let idle = held.next_expiry().is_none() && held.apply_lag() == 0;
-    if idle && raft.caught_up() & held.commit_known() & seat != 0 {
+    let member_index = raft.configuration().member_index(to.replica).map_or(0, |member_index| 1 << member_index);
+    let idle = replica.next_expiry().is_none() && replica.apply_lag() == 0;
+    if idle && raft.caught_up() & replica.commit_known() & member_index != 0 {
         return true;
     }
     let keeps_up = raft.peers().any(|peer| peer.member == to && peer.matched >= raft.commit());
-    let little = raft.uncommitted_bytes() <= UNCOMMITTED_BYTES_MAX && held.apply_lag() <= UNAPPLIED_MAX;
-    waited >= timeout * BUSY_AFTER && keeps_up && little && !held.is_controlled()
+    let little = raft.uncommitted_bytes() <= UNCOMMITTED_BYTES_MAX && replica.apply_lag() <= UNAPPLIED_MAX;
+    waited >= timeout * BUSY_AFTER && keeps_up && little && !replica.is_controlled()
 }
 
 impl Leadership {
     /// Updates whether a group is led here, and whether it should be. Called after every event that may change either.
     /// Returns true if the replica has become the leader, or leads a new configuration.
     #[inline]
-    pub(in crate::core) fn note_leader(&mut self, cx: &Context, replicas: &mut Groups, slot: Slot) -> bool {
-        let held = &replicas[slot];
-        let leads = held.runs() && held.raft.role() == Role::Leader;
-        let is_current = || held.raft.configuration_index() == held.led.members && !held.led.stale;
-        if leads != (held.led.since != Instant(0)) || (leads && !is_current()) {
+    pub(in crate::core) fn note_leader(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) -> bool {
+        let replica = &replicas[slot];
+        let leads = replica.runs() && replica.raft.role() == Role::Leader;
+        let is_current = || replica.raft.configuration_index() == replica.leading.members && !replica.leading.stale;
+        if leads != (replica.leading.since != Instant(0)) || (leads && !is_current()) {
             self.note_change(cx, replicas, slot, leads);
             return leads;
         }
@@ -158,22 +158,27 @@ impl Leadership {
     }
 
     #[cold]
-    fn note_change(&mut self, cx: &Context, replicas: &mut Groups, slot: Slot, leads: bool) {
-        let held = &mut replicas[slot];
-        let members = held.raft.configuration_index();
-        let since = if held.led.since == Instant(0) { cx.now.max(Instant(1)) } else { held.led.since };
-        let witnesses = if members == held.led.members { held.led.witnesses } else { held.witnesses_after_change() };
-        self.balancing.forget(&mut held.led);
+    fn note_change(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot, leads: bool) {
+        let replica = &mut replicas[slot];
+        let members = replica.raft.configuration_index();
+        let since = if replica.leading.since == Instant(0) { cx.now.max(Instant(1)) } else { replica.leading.since };
+        let witnesses = if members == replica.leading.members {
+            replica.leading.witnesses
+        } else {
+            replica.witnesses_after_change()
+        };
+        self.balancing.forget(&mut replica.leading);
         if !leads {
             return;
         }
-        let first = preferred_leaders(held.raft.group(), held.raft.configuration()).next();
+        let first = preferred_leaders(replica.raft.group(), replica.raft.configuration()).next();
         // A witness transfers its leadership separately, in `hand_over_as_witness`.
-        let misplaced = first.is_some_and(|node| node != cx.config.node) && !held.is_witness;
+        let misplaced = first.is_some_and(|node| node != cx.config.node) && !replica.is_witness;
         self.balancing.led += 1;
         self.balancing.misplaced += usize::from(misplaced);
-        let listed = held.led.listed;
-        held.led = Led { since, misplaced, members, witnesses, stale: false, listed: listed || misplaced };
+        let listed = replica.leading.listed;
+        replica.leading =
+            LeaderState { since, misplaced, members, witnesses, stale: false, listed: listed || misplaced };
         if misplaced && !listed {
             self.balancing.list.push_front(slot);
             self.balancing.unchecked += 1;
@@ -192,8 +197,8 @@ impl Leadership {
         now: Instant,
     ) -> Vec<GroupId> {
         let mut handed_over = Vec::new();
-        let a_second = cx.config.leader_handovers_per_second;
-        if a_second == 0 || cx.phase != Phase::Running || cx.behind {
+        let per_second = cx.config.leader_handovers_per_second;
+        if per_second == 0 || cx.phase != Phase::Running || cx.behind {
             return handed_over;
         }
         self.end_handovers(cx, replicas, now);
@@ -209,7 +214,7 @@ impl Leadership {
             self.balancing.unchecked -= 1;
             let verdict = self.evaluate_handover(cx, replicas, links, now, slot);
             if matches!(verdict, Verdict::Done) {
-                let led = &mut replicas[slot].led;
+                let led = &mut replicas[slot].leading;
                 self.balancing.misplaced -= usize::from(std::mem::take(&mut led.misplaced));
                 led.listed = false;
                 continue;
@@ -219,7 +224,7 @@ impl Leadership {
                 self.balancing.unchecked = self.balancing.list.len();
             }
             if let Verdict::To(member) = verdict {
-                self.balancing.next = self.balancing.next.after(Duration::from_secs(1) / a_second);
+                self.balancing.next = self.balancing.next.after(Duration::from_secs(1) / per_second);
                 handed_over.extend(self.begin_handover(cx, replicas, links, now, slot, member));
             }
         }
@@ -237,8 +242,8 @@ impl Leadership {
     ) -> Option<GroupId> {
         let group = replicas[slot].raft.group();
         // Applying the latest heartbeats may make the replica step down, in which case the transfer fails.
-        let begins =
-            replicas.update(cx, links, slot, |held, _| held.raft_mut().transfer_leadership(now, to.replica).is_ok());
+        let begins = replicas
+            .update(cx, links, slot, |replica, _| replica.raft_mut().transfer_leadership(now, to.replica).is_ok());
         if begins {
             self.balancing.handovers.push(Handover { slot, group, to: to.node });
         }
@@ -246,7 +251,7 @@ impl Leadership {
     }
 
     /// Checks the outcome of the transfers in progress.
-    fn end_handovers(&mut self, cx: &mut Context, replicas: &Groups, now: Instant) {
+    fn end_handovers(&mut self, cx: &mut Context, replicas: &ReplicaTable, now: Instant) {
         for handover in std::mem::take(&mut self.balancing.handovers) {
             let Handover { slot, group, to } = handover;
             let raft = &replicas[slot].raft;
@@ -270,15 +275,15 @@ impl Leadership {
 
     /// Updates the health of all peers. When any changes, the whole list is checked again.
     fn update_health(&mut self, cx: &Context, replicas: &Replicas, now: Instant) {
-        for place in 0..=replicas.sessions().len() {
+        for index in 0..=replicas.sessions().len() {
             // Index 0 stands for all cores with which this core has never had a session.
-            let session = place.checked_sub(1).map(|place| &replicas.sessions()[place]);
+            let session = index.checked_sub(1).map(|index| &replicas.sessions()[index]);
             let node = session.map_or(NodeId(0), |session| session.node);
             let health = self.health(cx, now, session, node);
-            if place == self.balancing.health.len() {
+            if index == self.balancing.health.len() {
                 self.balancing.health.push(Health::Unhealthy);
             }
-            let before = std::mem::replace(&mut self.balancing.health[place], health);
+            let before = std::mem::replace(&mut self.balancing.health[index], health);
             if before != health {
                 self.balancing.unchecked = self.balancing.list.len();
             }
@@ -303,7 +308,7 @@ impl Leadership {
         backoffs.push(Backoff { node, failures, until: now.after(least.max(pause * (failures - 1))) });
     }
 
-    fn health(&self, cx: &Context, now: Instant, session: Option<&Session>, node: NodeId) -> Health {
+    fn health(&self, cx: &Context, now: Instant, session: Option<&HeartbeatSession>, node: NodeId) -> Health {
         let timeout = cx.settings.election_timeout_max;
         let heard = session.map_or(Instant(0), |session| session.heard);
         let declines = session.is_some_and(|session| session.reluctance(now) != Reluctance::Willing);
@@ -316,15 +321,15 @@ impl Leadership {
     }
 
     fn evaluate_handover(&self, cx: &Context, replicas: &Replicas, links: &Links, now: Instant, slot: Slot) -> Verdict {
-        let held = &replicas[slot];
-        if !held.led.misplaced {
+        let replica = &replicas[slot];
+        if !replica.leading.misplaced {
             return Verdict::Done;
         }
-        let (group, configuration) = (held.raft.group(), held.raft.configuration());
+        let (group, configuration) = (replica.raft.group(), replica.raft.configuration());
         let is_witness =
-            |node| configuration.member_on(node).is_some_and(|member| held.knows_as_witness(member.replica));
+            |node| configuration.member_on(node).is_some_and(|member| replica.knows_as_witness(member.replica));
         let rather = preferred_leaders(group, configuration).take_while(|node| *node != cx.config.node);
-        let yields_to = |node| held.election_priority() == 0 || configuration.preferred_leader() == Some(node);
+        let yields_to = |node| replica.election_priority() == 0 || configuration.preferred_leader() == Some(node);
         let mut rather = rather.filter(|node| !is_witness(*node) && yields_to(*node)).peekable();
         if rather.peek().is_none() {
             return Verdict::Done;
@@ -333,7 +338,7 @@ impl Leadership {
             let session = replicas.session_for(links, node, slot);
             match (self.health(cx, now, session, node), configuration.member_on(node), session) {
                 (Health::Healthy, Some(member), Some(session)) => {
-                    let waited = now.since(held.led.since).min(session.lasts_for(now, &cx.settings));
+                    let waited = now.since(replica.leading.since).min(session.lasts_for(now, &cx.settings));
                     let can = can_hand_over(cx, replicas, links, slot, member, waited);
                     return if can { Verdict::To(member) } else { Verdict::Later };
                 }
@@ -346,7 +351,7 @@ impl Leadership {
 }
 
 /// Whether an operation is in progress that a new leader would have to restart, or that an operator is waiting for.
-fn has_change_under_way(raft: &Raft) -> bool {
+fn has_change_in_progress(raft: &Raft) -> bool {
     let configuration = raft.configuration();
     configuration.is_joint()
         || configuration.promoting().next().is_some()
@@ -366,7 +371,7 @@ mod tests {
     fn misplaced(groups: u64) -> (Leadership, TestHost, TestHost) {
         let (mut leader, mut other) = TestHost::pair();
         for _ in 0..150 {
-            leader.beat_with(&mut other);
+            leader.exchange_with(&mut other);
         }
         let mut leadership = Leadership::new(leader.cx.now);
         let members = [1, 2].map(|n| Member { replica: ReplicaId(n), node: NodeId(n) });
@@ -383,7 +388,7 @@ mod tests {
     /// Returns the seconds until the first transfer, and the number of transfers in the following second.
     fn handed_over(leadership: &mut Leadership, leader: &mut TestHost, other: &mut TestHost) -> (usize, usize) {
         let mut beat = || {
-            leader.beat_with(other);
+            leader.exchange_with(other);
             let now = leader.cx.now;
             leadership.balance(&mut leader.parts.cx, &mut leader.parts.replicas, &leader.parts.links, now).len()
         };
@@ -407,7 +412,7 @@ mod tests {
         let times = [(); 3].map(|()| {
             // The other node is healthy for a long time, and then goes silent.
             for _ in 0..1500 {
-                leader.beat_with(&mut other);
+                leader.exchange_with(&mut other);
                 let now = leader.cx.now;
                 leadership.balance(&mut leader.parts.cx, &mut leader.parts.replicas, &leader.parts.links, now);
             }

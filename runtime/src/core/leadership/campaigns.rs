@@ -7,7 +7,7 @@
 use super::Leadership;
 use crate::core::apply::ApplyWatch;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::{Replicas, Update};
 use crate::core::transport::Links;
@@ -49,7 +49,7 @@ pub(in crate::core) struct CampaignView<'a> {
 impl Leadership {
     /// Queues a replica to campaign with priority. It is either new and the preferred leader, or it voted for itself before its
     /// node stopped. After a restart of all nodes, one replica per group therefore campaigns immediately.
-    pub(in crate::core) fn campaign_first(&mut self, replicas: &Groups, slot: Slot) {
+    pub(in crate::core) fn campaign_first(&mut self, replicas: &ReplicaTable, slot: Slot) {
         let group = replicas[slot].raft.group();
         self.campaigns.first.push_back((slot, group));
     }
@@ -61,7 +61,7 @@ impl Leadership {
 
     /// Starts queued campaigns, up to the limit.
     pub(in crate::core) fn begin_campaigns(&mut self, view: &mut CampaignView<'_>) {
-        while !self.campaigns.first.is_empty() && self.has_room_to_campaign(view, view.cx.now) {
+        while !self.campaigns.first.is_empty() && self.may_start_campaign(view, view.cx.now) {
             let Some((slot, group)) = self.campaigns.first.pop_front() else { return };
             if view.replicas[slot].raft.group() != group {
                 // Removed meanwhile.
@@ -71,7 +71,7 @@ impl Leadership {
                 self.campaigns.unreachable.push((slot, group));
             }
         }
-        while !self.campaigns.waiting.is_empty() && self.has_room_to_campaign(view, view.cx.now) {
+        while !self.campaigns.waiting.is_empty() && self.may_start_campaign(view, view.cx.now) {
             let Some((.., slot)) = self.campaigns.waiting.pop() else { return };
             view.replicas[slot].waits_to_campaign = false;
             self.begin_campaign(view, slot);
@@ -83,10 +83,9 @@ impl Leadership {
             return;
         }
         // A learner cannot campaign, and the replica may have found a leader by now.
-        if view
-            .replicas
-            .update(view.cx, view.links, slot, |held, cx| held.runs() && held.raft_mut().campaign(cx.now).is_ok())
-        {
+        if view.replicas.update(view.cx, view.links, slot, |replica, cx| {
+            replica.runs() && replica.raft_mut().campaign(cx.now).is_ok()
+        }) {
             self.campaigns.running.push_back((slot, view.cx.now));
         }
     }
@@ -108,14 +107,14 @@ impl Leadership {
             return view.replicas.raft_mut(update).postpone_election(now);
         }
         // Replicas in `first` have priority, and this replica may be among them.
-        let room = self.campaigns.first.is_empty() && self.has_room_to_campaign(view, now);
+        let room = self.campaigns.first.is_empty() && self.may_start_campaign(view, now);
         if campaigns && !room {
             view.replicas.raft_mut(update).postpone_election(now);
-            let held = &mut view.replicas[slot];
-            if !std::mem::replace(&mut held.waits_to_campaign, true) {
+            let replica = &mut view.replicas[slot];
+            if !std::mem::replace(&mut replica.waits_to_campaign, true) {
                 let timeouts =
                     now.0 / u64::try_from(view.cx.settings.election_timeout_min.as_nanos()).unwrap_or(u64::MAX).max(1);
-                self.campaigns.waiting.push((Reverse(timeouts), held.last_batch, slot));
+                self.campaigns.waiting.push((Reverse(timeouts), replica.last_batch, slot));
             }
             return;
         }
@@ -128,11 +127,11 @@ impl Leadership {
 
     /// Whether a replica leaves the election to the others for now. Both reasons are evaluated, so that their time limits
     /// run concurrently.
-    fn abstains(&mut self, cx: &Context, replicas: &Groups, watch: &mut ApplyWatch, slot: Slot) -> bool {
+    fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, watch: &mut ApplyWatch, slot: Slot) -> bool {
         self.draining.abstains(cx, replicas, slot) | watch.abstains_for_lag(cx, replicas, slot)
     }
 
-    fn has_room_to_campaign(&mut self, view: &CampaignView<'_>, now: Instant) -> bool {
+    fn may_start_campaign(&mut self, view: &CampaignView<'_>, now: Instant) -> bool {
         if view.is_stalled {
             // The replica's own vote would wait for the disk, and its new term would later depose another leader.
             return false;
@@ -151,7 +150,7 @@ impl Leadership {
 }
 
 /// Whether this core is connected to a quorum in both directions.
-fn could_win(replicas: &Groups, links: &mut Links, slot: Slot) -> bool {
+fn could_win(replicas: &ReplicaTable, links: &mut Links, slot: Slot) -> bool {
     let raft = &replicas[slot].raft;
     raft.configuration().members().iter().for_each(|member| links.connect(member.node, raft.group()));
     let reachable = raft.configuration().members().iter().enumerate().filter(|(_, member)| {
@@ -159,7 +158,7 @@ fn could_win(replicas: &Groups, links: &mut Links, slot: Slot) -> bool {
         let hears = core.is_some_and(|core| links.receives_from(member.node, core));
         member.replica == raft.replica() || (hears && links.reaches(member.node, raft.group()))
     });
-    raft.configuration().is_quorum(reachable.map(|(seat, _)| 1 << seat).sum())
+    raft.configuration().is_quorum(reachable.map(|(member_index, _)| 1 << member_index).sum())
 }
 
 #[cfg(test)]
@@ -168,7 +167,7 @@ mod tests {
     use crate::core::testing::TestHost;
 
     fn campaigning(host: &TestHost) -> usize {
-        host.replicas.iter().filter(|held| held.raft.role() == Role::PreCandidate).count()
+        host.replicas.iter().filter(|replica| replica.raft.role() == Role::PreCandidate).count()
     }
 
     #[test]

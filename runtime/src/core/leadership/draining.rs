@@ -8,7 +8,7 @@
 use super::HandoverView;
 use crate::core::apply::ApplyWatch;
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::placement::preferred_leaders;
 use crate::core::transport::Links;
@@ -78,8 +78,8 @@ impl Draining {
                 break;
             }
             let Some(to) = self.successor(view, slot) else { continue };
-            if view.replicas.update(view.cx, view.links, slot, |held, cx| {
-                held.raft_mut().transfer_leadership(cx.now, to.replica).is_ok()
+            if view.replicas.update(view.cx, view.links, slot, |replica, cx| {
+                replica.raft_mut().transfer_leadership(cx.now, to.replica).is_ok()
             }) {
                 let group = view.replicas[slot].raft.group();
                 self.transfers.push((slot, group, to.node));
@@ -89,14 +89,14 @@ impl Draining {
         begun
     }
 
-    fn end_transfers(&mut self, cx: &mut Context, replicas: &Groups) {
+    fn end_transfers(&mut self, cx: &mut Context, replicas: &ReplicaTable) {
         let retry_at = cx.now.after(cx.settings.election_timeout_max * RETRY_AFTER);
         self.transfers.retain(|&(slot, group, to)| {
-            let held = &replicas[slot];
-            if held.raft.group() != group || !held.runs() {
+            let replica = &replicas[slot];
+            if replica.raft.group() != group || !replica.runs() {
                 return false;
             }
-            match (held.raft.role(), held.raft.transferee()) {
+            match (replica.raft.role(), replica.raft.transferee()) {
                 (Role::Leader, Some(_)) => return true,
                 // With leases, a leader whose transfer has failed campaigns for another term.
                 (Role::Leader | Role::Candidate, _) => {
@@ -112,9 +112,9 @@ impl Draining {
     /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of
     /// their state machine, then by whether they have all committed entries, and then by preference.
     fn successor(&self, view: &HandoverView<'_>, slot: Slot) -> Option<Member> {
-        let held = &view.replicas[slot];
-        let (raft, group) = (&held.raft, held.raft.group());
-        if !held.runs() || raft.role() != Role::Leader || raft.transferee().is_some() || held.departs {
+        let hosted = &view.replicas[slot];
+        let (raft, group) = (&hosted.raft, hosted.raft.group());
+        if !hosted.runs() || raft.role() != Role::Leader || raft.transferee().is_some() || hosted.is_departing {
             return None;
         }
         let configuration = raft.configuration();
@@ -128,7 +128,7 @@ impl Draining {
             return None;
         }
         let can_lead = |peer: &PeerStatus| {
-            let is_ready = held.could_hand_over_to(peer)
+            let is_ready = hosted.could_hand_over_to(peer)
                 && !view.watch.is_unfit_to_lead(&view.replicas.lagging, slot, peer.replica);
             is_ready && !self.failed.contains_key(&(group, peer.node))
         };
@@ -148,7 +148,7 @@ impl Draining {
     pub(in crate::core) fn favour_candidate<'a>(
         &self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         watch: &mut ApplyWatch,
         slot: Slot,
         message: &Message<'a>,
@@ -162,7 +162,7 @@ impl Draining {
     /// Ends the abstention of a draining replica that rejects a pre-vote because its own log is longer. It may be the only
     /// replica that can win.
     #[inline]
-    pub(in crate::core) fn note_candidate(&mut self, replicas: &Groups, slot: Slot, message: &Message<'_>) {
+    pub(in crate::core) fn note_candidate(&mut self, replicas: &ReplicaTable, slot: Slot, message: &Message<'_>) {
         let (Body::PreVote { last, .. }, Reluctance::Draining) = (&message.body, self.reluctance) else { return };
         let raft = &replicas[slot].raft;
         if (last.term, last.index) < (raft.last().term, raft.last().index) {
@@ -172,7 +172,7 @@ impl Draining {
 
     /// Whether a replica that would campaign now leaves the election to the others. It abstains for at most `ABSTAIN_FOR`
     /// timeouts.
-    pub(super) fn abstains(&mut self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
+    pub(super) fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let (raft, now) = (&replicas[slot].raft, cx.now);
         if self.reluctance == Reluctance::Willing || raft.role() != Role::Follower || raft.is_alone() {
             return false;

@@ -7,7 +7,7 @@ pub(super) mod witness;
 
 use crate::core::apply::ApplyWatch;
 use crate::core::context::Context;
-use crate::core::group::replica::members::Led;
+use crate::core::group::replica::members::LeaderState;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use balancing::Balancing;
@@ -46,7 +46,7 @@ impl Leadership {
     }
 
     /// Updates the counts when a slot gets another replica. If the slot is on the list of misplaced leaders, it stays there.
-    pub(super) fn exchange(&mut self, before: &mut Led, after: &mut Led) {
+    pub(super) fn exchange(&mut self, before: &mut LeaderState, after: &mut LeaderState) {
         self.balancing.forget(before);
         after.listed = std::mem::take(&mut before.listed);
     }

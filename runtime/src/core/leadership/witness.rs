@@ -12,9 +12,9 @@ use std::cmp::Reverse;
 
 /// Starts a leadership transfer if this replica is a witness and leads. Called after each poll of a replica.
 pub(in crate::core) fn hand_over_as_witness(cx: &mut Context, replicas: &mut Replicas, links: &Links, slot: Slot) {
-    let held = &replicas[slot];
-    let (raft, group) = (&held.raft, held.raft.group());
-    if !held.is_witness || !held.runs() || raft.role() != Role::Leader || raft.transferee().is_some() {
+    let hosted = &replicas[slot];
+    let (raft, group) = (&hosted.raft, hosted.raft.group());
+    if !hosted.is_witness || !hosted.runs() || raft.role() != Role::Leader || raft.transferee().is_some() {
         return;
     }
     // Until the leader has committed an entry in its term, it does not know which peers have the newest entries.
@@ -23,7 +23,7 @@ pub(in crate::core) fn hand_over_as_witness(cx: &mut Context, replicas: &mut Rep
     }
     let able = raft.peers().filter(|peer| {
         let replica = peer.member.replica;
-        let has_data = !held.knows_as_witness(replica) && !peer.needs_snapshot;
+        let has_data = !hosted.knows_as_witness(replica) && !peer.needs_snapshot;
         has_data && raft.configuration().keeps_vote(replica) && links.reaches(peer.member.node, group)
     });
     let rank = |peer: &Peer| (Reverse(replicas.lagging.state(slot, peer.member.replica)), peer.matched);
@@ -33,5 +33,5 @@ pub(in crate::core) fn hand_over_as_witness(cx: &mut Context, replicas: &mut Rep
     // Rotate through the best candidates, one per election timeout, in case a candidate does not take over.
     let timeouts = cx.now.0 / u64::try_from(cx.settings.election_timeout_max.as_nanos()).unwrap_or(u64::MAX);
     let Some(&to) = best.get((timeouts % best.len().max(1) as u64) as usize) else { return };
-    replicas.update(cx, links, slot, |held, cx| held.raft_mut().transfer_leadership(cx.now, to).is_ok());
+    replicas.update(cx, links, slot, |hosted, cx| hosted.raft_mut().transfer_leadership(cx.now, to).is_ok());
 }

@@ -4,10 +4,10 @@
 //! A replica must never respond to a peer or a caller here before the source core has durably recorded that it moved out.
 
 use super::Lifecycle;
-use super::departure::{MOVES_MAX, Next, WaitingMail, end_live, refuse_mail, send_to_core_of_node};
+use super::departure::{MOVES_MAX, PendingStep, QueuedRequests, fail_live_replica, refuse_mail, send_to_core_of_node};
 use crate::core::context::{Context, Phase};
-use crate::core::group::handoff::{CoreMessage, End, Live, MoveMessage};
-use crate::core::group::life::MoveId;
+use crate::core::group::handoff::{CoreMessage, FinalState, LiveReplica, MoveMessage};
+use crate::core::group::state::MoveId;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
@@ -27,25 +27,25 @@ pub(in crate::core) struct Arrival {
     /// Whether `known` is recorded in this core's log, too.
     state_recorded: bool,
     /// The next item to record in this core's log.
-    todo: Todo,
+    todo: NextRecord,
     /// Set if the source core or this core's log failed. The replica stays stopped until the node restarts.
     pub(super) lost: bool,
-    pub(super) mails: WaitingMail,
+    pub(super) mails: QueuedRequests,
 }
 
-enum Todo {
+enum NextRecord {
     Nothing,
     Begin,
     Chunk(u64, Vec<u8>),
-    Entries(Vec<Entry>, Option<End>),
+    Entries(Vec<Entry>, Option<FinalState>),
     /// The copy is complete.
     MoveIn,
     Abandon,
 }
 
 impl Arrival {
-    pub(in crate::core) fn wants_room(&self) -> bool {
-        !matches!(self.todo, Todo::Nothing)
+    pub(in crate::core) fn needs_batch_space(&self) -> bool {
+        !matches!(self.todo, NextRecord::Nothing)
     }
 }
 
@@ -64,7 +64,7 @@ impl Lifecycle {
             return send_to_core_of_node(cx, id.from, id, MoveMessage::Refused(why));
         }
         let mails = self.moves.arrivals.remove(&group).map(|begun| begun.mails).unwrap_or_default();
-        let arrival = Arrival { id, known, epoch, state_recorded: false, todo: Todo::Begin, lost: false, mails };
+        let arrival = Arrival { id, known, epoch, state_recorded: false, todo: NextRecord::Begin, lost: false, mails };
         self.moves.arrivals.insert(group, arrival);
     }
 
@@ -73,7 +73,7 @@ impl Lifecycle {
         self.moves.arrivals.get_mut(&id.group).filter(|arrival| arrival.id == id)
     }
 
-    fn set_todo(&mut self, id: MoveId, todo: Todo) {
+    fn set_todo(&mut self, id: MoveId, todo: NextRecord) {
         if let Some(arrival) = self.arriving(id) {
             arrival.todo = todo;
         }
@@ -123,13 +123,13 @@ impl Lifecycle {
         let CoreMessage { id, body } = message;
         match body {
             MoveMessage::Begin(known, epoch) => self.begin_arrival(cx, id, known, epoch),
-            MoveMessage::Live(live) => self.take_over(cx, id.group, *live),
-            MoveMessage::Chunk(at, bytes) => self.set_todo(id, Todo::Chunk(at, bytes)),
-            MoveMessage::Entries(entries, end) => self.set_todo(id, Todo::Entries(entries, end)),
-            MoveMessage::Abandoned => self.set_todo(id, Todo::Abandon),
+            MoveMessage::LiveReplica(live) => self.take_over(cx, id.group, *live),
+            MoveMessage::Chunk(at, bytes) => self.set_todo(id, NextRecord::Chunk(at, bytes)),
+            MoveMessage::Entries(entries, end) => self.set_todo(id, NextRecord::Entries(entries, end)),
+            MoveMessage::Abandoned => self.set_todo(id, NextRecord::Abandon),
             // `Lost` comes from the source core if the group is arriving here. Otherwise it comes from the destination core.
             MoveMessage::Lost if self.arriving(id).is_some() => self.lose_source(cx, id),
-            answer => self.handle_answer_to_move(cx, replicas, links, id, &answer),
+            answer => self.handle_move_response(cx, replicas, links, id, &answer),
         }
     }
 
@@ -137,37 +137,37 @@ impl Lifecycle {
     pub(in crate::core) fn record_arriving(&mut self, cx: &mut Context, log: &mut Log, group: GroupId) -> bool {
         let Some(arrival) = self.moves.arrivals.get_mut(&group) else { return false };
         let (id, replica) = (arrival.id, arrival.known.replica);
-        match std::mem::replace(&mut arrival.todo, Todo::Nothing) {
-            Todo::Nothing => return false,
-            Todo::Begin => {
+        match std::mem::replace(&mut arrival.todo, NextRecord::Nothing) {
+            NextRecord::Nothing => return false,
+            NextRecord::Begin => {
                 let seq = log.wal.record_arrival(group, replica, arrival.epoch, WalId(id.from.0));
                 log.durable.push(seq, Waiting::Arrival(id));
             }
-            Todo::Chunk(at, bytes) => {
+            NextRecord::Chunk(at, bytes) => {
                 let (position, _) = arrival.known.snapshot.expect("only of a snapshot that there is");
                 log.wal.record_chunk(group, replica, position, at, &bytes);
                 send_to_core_of_node(cx, id.from, id, MoveMessage::Ack);
             }
-            Todo::Entries(entries, end) if !arrival.state_recorded => {
+            NextRecord::Entries(entries, end) if !arrival.state_recorded => {
                 arrival.state_recorded = true;
                 let whole = StateChange::full(&arrival.known);
                 let hard_state = whole.hard_state.filter(|_| !planted(Bug::VoteLeftBehind));
                 let change = StateChange { hard_state, ..whole };
-                arrival.todo = Todo::Entries(entries, end);
+                arrival.todo = NextRecord::Entries(entries, end);
                 log.wal.record_state(group, replica, change);
             }
-            Todo::Entries(mut entries, end) if !entries.is_empty() => {
+            NextRecord::Entries(mut entries, end) if !entries.is_empty() => {
                 let rest = entries.split_off(log.wal.entries_that_fit(&entries));
-                arrival.todo = Todo::Entries(rest, end);
+                arrival.todo = NextRecord::Entries(rest, end);
                 log.wal.record_group(group, replica, None, (&entries, &[]));
             }
-            Todo::Entries(_, None) => send_to_core_of_node(cx, id.from, id, MoveMessage::Ack),
-            Todo::Entries(_, Some(End { hard_state, limit })) => {
-                arrival.todo = Todo::MoveIn;
+            NextRecord::Entries(_, None) => send_to_core_of_node(cx, id.from, id, MoveMessage::Ack),
+            NextRecord::Entries(_, Some(FinalState { hard_state, limit })) => {
+                arrival.todo = NextRecord::MoveIn;
                 let (hard_state, limit) = (Some(hard_state).filter(|_| !planted(Bug::VoteLeftBehind)), Some(limit));
                 log.wal.record_state(group, replica, StateChange { hard_state, limit, ..StateChange::default() });
             }
-            Todo::MoveIn => {
+            NextRecord::MoveIn => {
                 let seq = log.wal.record_moved_in(group, replica);
                 if planted(Bug::MovedOutEarly) {
                     self.moved_in(cx, &log.wal, id);
@@ -175,7 +175,7 @@ impl Lifecycle {
                     log.durable.push(seq, Waiting::MovedIn(id));
                 }
             }
-            Todo::Abandon => self.abandon_arrival(&mut log.wal, group),
+            NextRecord::Abandon => self.abandon_arrival(&mut log.wal, group),
         }
         true
     }
@@ -187,16 +187,16 @@ impl Lifecycle {
             let stayed = arrival.epoch.max(1);
             wal.record_moved_out(group, arrival.known.replica, stayed, WalId(arrival.id.from.0));
         }
-        self.moves.next.extend(arrival.mails.into_iter().map(|(_, mail)| Next::Mail(mail)));
+        self.moves.next.extend(arrival.mails.into_iter().map(|(_, mail)| PendingStep::Mail(mail)));
     }
 
     /// Takes over the live replica. The source core has durably recorded that the replica moved out.
-    fn take_over(&mut self, cx: &mut Context, group: GroupId, live: Live) {
+    fn take_over(&mut self, cx: &mut Context, group: GroupId, live: LiveReplica) {
         let Some(arrival) = self.moves.arrivals.remove(&group).filter(|_| cx.phase != Phase::Failed) else {
-            return end_live(cx, live, Unavailable::WalFailed);
+            return fail_live_replica(cx, live, Unavailable::WalFailed);
         };
         let came_here = arrival.mails.into_iter().map(|(_, mail)| mail);
-        self.moves.next.push_back(Next::Enter(Box::new(live), came_here.collect()));
+        self.moves.next.push_back(PendingStep::Enter(Box::new(live), came_here.collect()));
     }
 }
 
@@ -283,6 +283,6 @@ mod tests {
             CoreMessage { id, body: MoveMessage::Abandoned },
         );
         lifecycle.record_arriving(&mut host.parts.cx, &mut host.parts.log, GroupId(1));
-        assert!(matches!(lifecycle.moves.next.pop_front(), Some(Next::Mail(Mail::Campaign { .. }))));
+        assert!(matches!(lifecycle.moves.next.pop_front(), Some(PendingStep::Mail(Mail::Campaign { .. }))));
     }
 }

@@ -3,13 +3,13 @@
 //! A bulk creation call gets a single response. Its groups are queued here and written to the log as batches have capacity. A
 //! call is therefore never rejected for its size, and it takes only a bounded share of each turn from existing groups.
 
-use super::opening::Purpose;
-use super::recreation::unplaced_replica;
+use super::opening::OpenReason;
+use super::recreation::pending_member;
 use super::{Lifecycle, LifecycleView};
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
-use crate::core::group::life::Life;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::jobs::Lane;
 use crate::core::log::Log;
@@ -41,12 +41,12 @@ const CREATED_MAX: usize = 1024;
 
 /// A call that creates many groups.
 #[derive(Debug)]
-pub(in crate::core) struct Call {
+pub(in crate::core) struct BulkCall {
     number: u64,
     /// Groups whose creation has not started.
     configs: std::vec::IntoIter<GroupConfig>,
     /// The number of creations in progress.
-    under_way: usize,
+    in_progress: usize,
     refused: Vec<NotCreated>,
     reply: BulkCreationReply,
 }
@@ -54,12 +54,12 @@ pub(in crate::core) struct Call {
 /// The pending calls, in arrival order. Bounded by `CALLS_MAX`.
 #[derive(Debug, Default)]
 pub(super) struct BulkCreation {
-    calls: VecDeque<Call>,
+    calls: VecDeque<BulkCall>,
     numbers: u64,
 }
 
 /// A replica to be created on this node.
-pub(in crate::core) struct Wanted {
+pub(in crate::core) struct NewReplica {
     pub(in crate::core) group: GroupId,
     pub(in crate::core) replica: ReplicaId,
     pub(in crate::core) configuration: Configuration,
@@ -121,7 +121,7 @@ impl Lifecycle {
         self.bulk.numbers += 1;
         let number = self.bulk.numbers;
         let configs = configs.into_iter();
-        self.bulk.calls.push_back(Call { number, configs, under_way: 0, refused: Vec::new(), reply });
+        self.bulk.calls.push_back(BulkCall { number, configs, in_progress: 0, refused: Vec::new(), reply });
         self.finish_bulk(cx, number);
     }
 
@@ -136,14 +136,14 @@ impl Lifecycle {
             }
             let next = self.bulk.calls.iter_mut().find_map(|call| Some((call.configs.next()?, call)));
             let Some((config, call)) = next else { return };
-            call.under_way += 1;
-            let requester = Requester::Call(call.number);
+            call.in_progress += 1;
+            let requester = Requester::Bulk(call.number);
             self.handle_create_group(view, &config, requester);
         }
     }
 
     /// Reports the outcome of one creation to its caller.
-    pub(in crate::core) fn answer_creation(
+    pub(in crate::core) fn respond_to_creation(
         &mut self,
         cx: &mut Context,
         requester: Requester,
@@ -152,11 +152,11 @@ impl Lifecycle {
     ) {
         match requester {
             Requester::Core => {}
-            Requester::Alone(reply) => cx.answer(Answer::CreateGroup(reply, result)),
-            Requester::Call(number) => {
-                let place = self.bulk.place_of(number).expect("a call ends after its last group");
-                let call = &mut self.bulk.calls[place];
-                call.under_way -= 1;
+            Requester::Single(reply) => cx.answer(Answer::CreateGroup(reply, result)),
+            Requester::Bulk(number) => {
+                let index = self.bulk.place_of(number).expect("a call ends after its last group");
+                let call = &mut self.bulk.calls[index];
+                call.in_progress -= 1;
                 call.refused.extend(result.err().map(|error| NotCreated { group, error }));
                 self.finish_bulk(cx, number);
             }
@@ -165,9 +165,9 @@ impl Lifecycle {
 
     /// Responds to a call once all of its groups have an outcome.
     fn finish_bulk(&mut self, cx: &mut Context, number: u64) {
-        let done = |call: &Call| call.under_way == 0 && call.configs.len() == 0;
-        if let Some(place) = self.bulk.place_of(number).filter(|&place| done(&self.bulk.calls[place])) {
-            let call = self.bulk.calls.remove(place).expect("found above");
+        let done = |call: &BulkCall| call.in_progress == 0 && call.configs.len() == 0;
+        if let Some(index) = self.bulk.place_of(number).filter(|&index| done(&self.bulk.calls[index])) {
+            let call = self.bulk.calls.remove(index).expect("found above");
             cx.answer(Answer::CreateGroups(call.reply, Ok(call.refused)));
         }
     }
@@ -182,7 +182,7 @@ impl Lifecycle {
         }
     }
 
-    pub(in crate::core) fn record_creations(&mut self, replicas: &Groups, log: &mut Log) {
+    pub(in crate::core) fn record_creations(&mut self, replicas: &ReplicaTable, log: &mut Log) {
         while log.wal.has_room() {
             let Some(creation) = self.creations.pop_front() else { return };
             if let Some(slot) = creation.replaces {
@@ -219,7 +219,7 @@ impl Lifecycle {
             view.replicas,
             &view.log.wal,
             checked,
-            Wanted { group, replica, configuration, identity, preferred },
+            NewReplica { group, replica, configuration, identity, preferred },
             requester,
         );
     }
@@ -234,8 +234,8 @@ impl Lifecycle {
     ) {
         let checked = self.check_joining(group, replica);
         let (configuration, identity) = (Configuration::joining(), identity.stored(identity.is_known()));
-        let wanted = Wanted { group, replica, configuration, identity, preferred: false };
-        self.handle_creation(view.cx, view.replicas, &view.log.wal, checked, wanted, Requester::Alone(reply));
+        let new_replica = NewReplica { group, replica, configuration, identity, preferred: false };
+        self.handle_creation(view.cx, view.replicas, &view.log.wal, checked, new_replica, Requester::Single(reply));
     }
 
     /// Checks that a group may be created on this node with these members.
@@ -266,37 +266,37 @@ impl Lifecycle {
     fn handle_creation(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         checked: Result<(), CreateGroupError>,
-        wanted: Wanted,
+        new_replica: NewReplica,
         requester: Requester,
     ) {
-        let (group, replica) = (wanted.group, wanted.replica);
-        let created = RecoveredGroup::created(group, replica, Arc::new(wanted.configuration.clone()));
+        let (group, replica) = (new_replica.group, new_replica.replica);
+        let created = RecoveredGroup::created(group, replica, Arc::new(new_replica.configuration.clone()));
         if let Err(error) = self.check_creation(cx, replicas, wal, group, replica).and(checked) {
-            return self.answer_creation(cx, requester, group, Err(error));
+            return self.respond_to_creation(cx, requester, group, Err(error));
         }
         if cx.has_engines() {
-            let purpose = Purpose::Create(wanted, requester);
-            return self.open_engine(cx, purpose, EngineCell::default(), created, None);
+            let open_reason = OpenReason::Create(new_replica, requester);
+            return self.open_engine(cx, open_reason, EngineCell::default(), created, None);
         }
         let machine = Machine::open(&*cx.machines, group, EngineCell::default());
         let opened = machine.map_err(|failed| failed.reason);
         let opened =
             opened.and_then(|machine| open_machine_with(machine, &created, None).map_err(|error| error.to_string()));
-        self.take_new_machine(cx, wanted, requester, opened);
+        self.finish_creation(cx, new_replica, requester, opened);
     }
 
     /// Continues a creation with the result of opening its state machine. Nothing is written to the log before this point.
-    pub(in crate::core) fn take_new_machine(
+    pub(in crate::core) fn finish_creation(
         &mut self,
         cx: &mut Context,
-        wanted: Wanted,
+        new_replica: NewReplica,
         requester: Requester,
         opened: Result<OpenedMachine, String>,
     ) {
-        let Wanted { group, replica, configuration, identity, preferred } = wanted;
+        let NewReplica { group, replica, configuration, identity, preferred } = new_replica;
         let opened = opened.map_err(|reason| {
             tracing::error!(%group, %reason, "the state machine of a new group cannot be opened");
             cx.report(Event::GroupNotCreated { group, reason });
@@ -309,7 +309,7 @@ impl Lifecycle {
                     Creation { group, replica, configuration, identity, preferred, machine, replaces, requester };
                 self.enqueue_creation(creation);
             }
-            Err(error) => self.answer_creation(cx, requester, group, Err(error)),
+            Err(error) => self.respond_to_creation(cx, requester, group, Err(error)),
         }
     }
 
@@ -328,7 +328,7 @@ impl Lifecycle {
     fn check_creation(
         &self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         group: GroupId,
         replica: ReplicaId,
@@ -360,7 +360,7 @@ impl Lifecycle {
     }
 
     /// Records pending removals until the batch is full.
-    pub(in crate::core) fn record_removals(&mut self, replicas: &Groups, log: &mut Log) {
+    pub(in crate::core) fn record_removals(&mut self, replicas: &ReplicaTable, log: &mut Log) {
         while log.wal.has_room_for(0)
             && let Some((slot, reply)) = self.removals.pop_front()
         {
@@ -372,12 +372,12 @@ impl Lifecycle {
 
 /// Whether this node may have had another replica of a group that it shares with `peer`. A replica that contains commands is
 /// never discarded on a peer's claim.
-pub(in crate::core) fn may_be_elsewhere(replicas: &Groups, slot: Slot, peer: NodeId) -> bool {
-    let held = &replicas[slot];
-    let raft = &held.raft;
+pub(in crate::core) fn may_have_had_other_replica(replicas: &ReplicaTable, slot: Slot, peer: NodeId) -> bool {
+    let replica = &replicas[slot];
+    let raft = &replica.raft;
     let all_in_memory = raft.base().position.index == LogIndex(0) && raft.first_in_memory() <= LogIndex(1);
     let (left, right) = raft.entries(LogIndex(1), raft.last().index);
-    matches!(held.life, Life::Running | Life::Failed(_))
+    matches!(replica.state, ReplicaState::Running | ReplicaState::Failed(_))
         && raft.limit() == DiskLoss::None
         && raft.configuration().member_on(peer).is_some()
         && all_in_memory
@@ -386,7 +386,7 @@ pub(in crate::core) fn may_be_elsewhere(replicas: &Groups, slot: Slot, peer: Nod
 
 pub(in crate::core) fn check_removable(
     cx: &Context,
-    replicas: &Groups,
+    replicas: &ReplicaTable,
     group: GroupId,
     anyway: bool,
 ) -> Result<Slot, RemoveError> {
@@ -398,13 +398,13 @@ pub(in crate::core) fn check_removable(
     let member = raft.configuration().member_index(replica).is_some() || raft.configuration_index() > raft.commit();
     // The replica was created to replace a lost member, and no other replica would fill that position.
     let member =
-        member || unplaced_replica(cx, replicas, slot) == Some(replica) && !raft.committed_configuration().0.is_empty();
+        member || pending_member(cx, replicas, slot) == Some(replica) && !raft.committed_configuration().0.is_empty();
     // A replica that missed its removal learns of it when it campaigns.
     let member = member && (!raft.is_removed() || planted(Bug::RemovedStays));
     if member && !anyway { Err(RemoveError::Member { group, replica }) } else { Ok(slot) }
 }
 
-fn record_removal_of(replicas: &Groups, log: &mut Log, slot: Slot) -> BatchSeq {
+fn record_removal_of(replicas: &ReplicaTable, log: &mut Log, slot: Slot) -> BatchSeq {
     log.losses.retain(|(lost, ..)| *lost != slot);
     let raft = &replicas[slot].raft;
     log.wal.record_removal(raft.group(), raft.replica())
@@ -421,8 +421,8 @@ pub(in crate::core) fn restore_replica(
 ) -> Result<Replica, RestoreError> {
     let OpenedMachine { machine, holds, .. } = opened;
     let configurations = group.configurations.into_iter().map(|(index, data)| {
-        let held = ConfigurationEntry::decode(&data).map_err(|_| RestoreError::NoConfiguration(index))?;
-        Ok((index, held.configuration))
+        let replica = ConfigurationEntry::decode(&data).map_err(|_| RestoreError::NoConfiguration(index))?;
+        Ok((index, replica.configuration))
     });
     let restored = Restored {
         hard_state: group.hard_state,
@@ -449,20 +449,20 @@ pub(in crate::core) fn restore_replica(
     let seed = cx.seed ^ group.group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ group.replica.0.rotate_left(32);
     let settings = Arc::clone(&cx.settings);
     let raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
-    let mut held = Replica::new(raft, machine);
-    held.identity = GroupIdentity::from_bits(group.identity);
-    held.imports = GroupIdentity::marks_import(group.identity);
-    held.options = options_of(&*cx.machines, group.group);
-    held.raft.set_priority(held.election_priority());
-    if let Some(engine) = &mut held.engine {
+    let mut replica = Replica::new(raft, machine);
+    replica.identity = GroupIdentity::from_bits(group.identity);
+    replica.imports = GroupIdentity::marks_import(group.identity);
+    replica.options = options_of(&*cx.machines, group.group);
+    replica.raft.set_priority(replica.election_priority());
+    if let Some(engine) = &mut replica.engine {
         engine.core = cx.jobs.core_of(Lane::of(group.group));
     }
-    held.kept.base = held.raft.base().position.index;
-    held.kept.entry_bytes = wal.entry_bytes(group.group);
-    held.kept.snapshot = group.snapshot;
+    replica.stored.base = replica.raft.base().position.index;
+    replica.stored.entry_bytes = wal.entry_bytes(group.group);
+    replica.stored.snapshot = group.snapshot;
     // If the state machine is ahead of the log, the log is reset to continue from the state machine's position.
-    held.kept.reset_due = held.raft.base().position != group.base;
-    Ok(held)
+    replica.stored.reset_due = replica.raft.base().position != group.base;
+    Ok(replica)
 }
 
 #[cfg(test)]
@@ -490,7 +490,7 @@ mod tests {
         let released = host.log.wal.released();
         while let Some(waiting) = host.log.durable.pop_released(released) {
             let Waiting::Creation(creation) = waiting else { panic!("{waiting:?}") };
-            lifecycle.answer_creation(&mut host.parts.cx, creation.requester, creation.group, Ok(()));
+            lifecycle.respond_to_creation(&mut host.parts.cx, creation.requester, creation.group, Ok(()));
         }
         host.deliver();
     }

@@ -18,9 +18,9 @@ mod tests;
 use super::arrival::Arrival;
 use super::{Lifecycle, LifecycleView};
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
-use crate::core::group::handoff::{CoreMessage, End, Live, MoveMessage, MoveReply};
-use crate::core::group::life::{Life, MoveId, MoveStep};
+use crate::core::group::ReplicaTable;
+use crate::core::group::handoff::{CoreMessage, FinalState, LiveReplica, MoveMessage, MoveReply};
+use crate::core::group::state::{MoveId, MoveStep, ReplicaState};
 use crate::core::ids::{CoreId, Slot};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
@@ -48,9 +48,9 @@ const COPY_BYTES_MAX: usize = 1 << 20;
 const MAILS_MAX: usize = 1024;
 
 /// Requests for a paused group, each with its deadline.
-pub(super) type WaitingMail = Vec<(Instant, Mail)>;
+pub(super) type QueuedRequests = Vec<(Instant, Mail)>;
 
-/// A group that is moving away. Once the group is paused, its [`Life`] tracks the progress of the move.
+/// A group that is moving away. Once the group is paused, its [`ReplicaState`] tracks the progress of the move.
 pub(in crate::core) struct Departure {
     pub(in crate::core) id: MoveId,
     pub(in crate::core) slot: Slot,
@@ -70,17 +70,17 @@ pub(in crate::core) struct Departure {
     busy: bool,
     /// The epoch that the destination's log gave the replica.
     epoch: u32,
-    pub(in crate::core) mails: WaitingMail,
+    pub(in crate::core) mails: QueuedRequests,
 }
 
 /// Steps of a move that are left to the core, because they concern more than the groups that move.
-pub(in crate::core) enum Next {
+pub(in crate::core) enum PendingStep {
     /// Most of the log is copied: pause the group.
     Stop(GroupId),
     /// The group moved out: hand it over to the destination core.
     Leave(Departure),
     /// The group moved in: run it, and handle the requests that waited for it here.
-    Enter(Box<Live>, Vec<Mail>),
+    Enter(Box<LiveReplica>, Vec<Mail>),
     /// The disk lost entries of a group that stays on this core.
     Lost(Slot, Loss),
     /// The group is stopped until the node restarts: fail the callers that wait for its entries.
@@ -92,7 +92,7 @@ pub(in crate::core) enum Next {
 /// The groups that move from or to this core.
 #[derive(Default)]
 pub(super) struct Moves {
-    pub(super) next: VecDeque<Next>,
+    pub(super) next: VecDeque<PendingStep>,
     departures: BTreeMap<GroupId, Departure>,
     /// The number of the last move away from this core.
     number: u32,
@@ -103,15 +103,15 @@ pub(super) struct Moves {
 
 impl Moves {
     /// Whether no move is in progress. Moves whose other core was lost do not count, because only a restart resolves them.
-    pub(in crate::core) fn is_empty(&self, groups: &Groups) -> bool {
-        let stranded = |departure: &Departure| matches!(groups[departure.slot].life, Life::Stranded(_));
+    pub(in crate::core) fn is_empty(&self, groups: &ReplicaTable) -> bool {
+        let stranded = |departure: &Departure| matches!(groups[departure.slot].state, ReplicaState::Stranded(_));
         self.departures.values().all(stranded) && self.arrivals.values().all(|arrival| arrival.lost)
     }
 
     /// Whether a move is waiting for space in a batch.
-    pub(in crate::core) fn has_work(&self, groups: &Groups) -> bool {
-        let arrived = |departure: &Departure| groups[departure.slot].life.moves() == Some(MoveStep::Arrived);
-        self.departures.values().any(arrived) || self.arrivals.values().any(Arrival::wants_room)
+    pub(in crate::core) fn has_work(&self, groups: &ReplicaTable) -> bool {
+        let arrived = |departure: &Departure| groups[departure.slot].state.moves() == Some(MoveStep::Arrived);
+        self.departures.values().any(arrived) || self.arrivals.values().any(Arrival::needs_batch_space)
     }
 
     /// Whether the group leaves this core, or may have left it.
@@ -121,7 +121,7 @@ impl Moves {
 }
 
 impl Lifecycle {
-    pub(in crate::core) fn next_step(&mut self) -> Option<Next> {
+    pub(in crate::core) fn next_step(&mut self) -> Option<PendingStep> {
         self.moves.next.pop_front()
     }
 
@@ -147,7 +147,7 @@ impl Lifecycle {
     pub(in crate::core) fn handle_move(
         &mut self,
         cx: &mut Context,
-        replicas: &mut Groups,
+        replicas: &mut ReplicaTable,
         group: GroupId,
         to: CoreId,
         reply: MoveReply,
@@ -173,12 +173,18 @@ impl Lifecycle {
                     mails: Vec::new(),
                 };
                 self.moves.departures.insert(group, departure);
-                replicas[slot].departs = true;
+                replicas[slot].is_departing = true;
             }
         }
     }
 
-    fn movable(&mut self, cx: &Context, replicas: &Groups, group: GroupId, to: CoreId) -> Result<Slot, MoveError> {
+    fn movable(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaTable,
+        group: GroupId,
+        to: CoreId,
+    ) -> Result<Slot, MoveError> {
         let slot = replicas.available(cx, group)?;
         let cores = cx.config.cores;
         if to.0 >= cores {
@@ -198,7 +204,7 @@ impl Lifecycle {
     pub(in crate::core) fn route_mail(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         mail: Mail,
     ) -> Option<Mail> {
@@ -208,7 +214,7 @@ impl Lifecycle {
         }
         let Some(group) = mail.group() else { return Some(mail) };
         let departing = moves.departures.get_mut(&group);
-        let departing = departing.filter(|departure| replicas[departure.slot].life.moves().is_some());
+        let departing = departing.filter(|departure| replicas[departure.slot].state.moves().is_some());
         let arriving = moves.arrivals.get_mut(&group);
         let lost = arriving.as_ref().is_some_and(|arrival| arrival.lost);
         let mails = departing.map(|departure| &mut departure.mails).or(arriving.map(|arrival| &mut arrival.mails));
@@ -228,7 +234,7 @@ impl Lifecycle {
     }
 
     /// Times out requests that have waited too long for a paused group. A stalled disk can delay a move indefinitely.
-    pub(in crate::core) fn expire_moves(&mut self, cx: &mut Context, replicas: &mut Groups, now: Instant) {
+    pub(in crate::core) fn expire_moves(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, now: Instant) {
         let Moves { departures, arrivals, .. } = &mut self.moves;
         if departures.is_empty() && arrivals.is_empty() || planted(Bug::MoveAwaited) {
             return;
@@ -237,7 +243,7 @@ impl Lifecycle {
         let waits = waits.chain(arrivals.values_mut().map(|arrival| &mut arrival.mails));
         let late: Vec<_> = waits.flat_map(|mails| mails.extract_if(.., |(until, _)| *until <= now)).collect();
         let slots = departures.values().map(|departure| departure.slot);
-        for slot in slots.filter(|slot| replicas[*slot].life.moves().is_some()).collect::<Vec<_>>() {
+        for slot in slots.filter(|slot| replicas[*slot].state.moves().is_some()).collect::<Vec<_>>() {
             replicas[slot].expire(now, &mut cx.outputs);
             replicas.count_waiting(slot);
         }
@@ -255,11 +261,11 @@ impl Lifecycle {
         self.copy(view, group);
     }
 
-    /// Sends entries to the destination. The last entries of a paused group are sent with its `End`.
+    /// Sends entries to the destination. The last entries of a paused group are sent with its `FinalState`.
     fn send_entries(
         &mut self,
         cx: &mut Context,
-        replicas: &mut Groups,
+        replicas: &mut ReplicaTable,
         wal: &Wal,
         group: GroupId,
         entries: Vec<Entry>,
@@ -268,30 +274,30 @@ impl Lifecycle {
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
         departure.busy = true;
         departure.copied = entries.last().map_or(departure.copied, Entry::position);
-        let life = &mut replicas[departure.slot].life;
-        let paused = life.moves().is_some();
+        let state = &mut replicas[departure.slot].state;
+        let paused = state.moves().is_some();
         let all = known.as_ref().filter(|known| paused && departure.copied == known.last);
-        let end = all.map(|known| End { hard_state: known.hard_state, limit: known.limit });
+        let end = all.map(|known| FinalState { hard_state: known.hard_state, limit: known.limit });
         if end.is_some() {
-            *life = Life::Moving(MoveStep::Copied);
+            *state = ReplicaState::Moving(MoveStep::Copied);
         }
         let (to, id) = (departure.to, departure.id);
         send_to_core_of_node(cx, to, id, MoveMessage::Entries(entries, end));
     }
 
     /// Fails all departures and arrivals after this core's log has failed.
-    pub(in crate::core) fn fail_moves(&mut self, cx: &mut Context, replicas: &mut Groups) {
+    pub(in crate::core) fn fail_moves(&mut self, cx: &mut Context, replicas: &mut ReplicaTable) {
         for departure in std::mem::take(&mut self.moves.departures).into_values() {
             let begun = departure.attempts > 0;
-            let life = &mut replicas[departure.slot].life;
-            let body = match life {
-                Life::Moving(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving) | Life::Stranded(_) => {
-                    MoveMessage::Lost
-                }
+            let state = &mut replicas[departure.slot].state;
+            let body = match state {
+                ReplicaState::Moving(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving)
+                | ReplicaState::Stranded(_) => MoveMessage::Lost,
                 _ => MoveMessage::Abandoned,
             };
-            if life.moves().is_some() {
-                *life = Life::Failed("this core's log failed while the group was moving; restart the node".into());
+            if state.moves().is_some() {
+                *state =
+                    ReplicaState::Failed("this core's log failed while the group was moving; restart the node".into());
             }
             if begun {
                 send_to_core_of_node(cx, departure.to, departure.id, body);
@@ -310,20 +316,20 @@ impl Lifecycle {
             return;
         };
         let here = view.replicas.index.get(&group) == Some(&slot);
-        let held = &mut view.replicas[slot];
-        match held.life.moves() {
-            None if matches!(held.life, Life::Stranded(_)) => {}
-            None if stops => self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::Stopped.into()),
+        let hosted = &mut view.replicas[slot];
+        match hosted.state.moves() {
+            None if matches!(hosted.state, ReplicaState::Stranded(_)) => {}
+            None if stops => self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::Stopped.into()),
             None if !here => {
-                self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::NoSuchGroup.into())
+                self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::NoSuchGroup.into())
             }
-            None if !held.runs() => {
-                self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into())
+            None if !hosted.runs() => {
+                self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into())
             }
             None | Some(MoveStep::Copying) if !busy => self.copy(view, group),
             Some(MoveStep::Arrived) if view.log.wal.has_room_for(0) => {
-                held.life = Life::Moving(MoveStep::Leaving);
-                let replica = held.raft.replica();
+                hosted.state = ReplicaState::Moving(MoveStep::Leaving);
+                let replica = hosted.raft.replica();
                 let seq = view.log.wal.record_moved_out(group, replica, epoch, WalId(to.0));
                 if planted(Bug::AnsweredBeforeOut) {
                     return self.moved_out(view.replicas, group);
@@ -344,7 +350,7 @@ impl Lifecycle {
         if departure.attempts == 0 || !(same || planted(Bug::CopyNotRenewed)) {
             departure.attempts += 1;
             if departure.attempts > ATTEMPTS_MAX {
-                return self.give_up_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
+                return self.abort_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
             }
             (departure.base, departure.snapshot) = (known.base, known.snapshot);
             (departure.copied, departure.snapshot_copied, departure.busy) = (known.base, 0, true);
@@ -361,9 +367,9 @@ impl Lifecycle {
             departure.copied = known.base;
         }
         let (copied, last) = (departure.copied.index, known.last.index);
-        let paused = view.replicas[slot].life.moves().is_some();
+        let paused = view.replicas[slot].state.moves().is_some();
         if !paused && (copied == last || (copied > known.base.index && copied >= departure.ended)) {
-            return self.moves.next.push_back(Next::Stop(group));
+            return self.moves.next.push_back(PendingStep::Stop(group));
         }
         if paused && !is_drained(view.replicas, view.log, slot) {
             return;
@@ -379,7 +385,7 @@ impl Lifecycle {
     }
 
     /// Consumes the result of a log read that belongs to a move. Returns any other result to the caller.
-    pub(in crate::core) fn take_to_move(
+    pub(in crate::core) fn handle_move_fetch(
         &mut self,
         view: &mut LifecycleView<'_>,
         read: FetchId,
@@ -402,22 +408,22 @@ impl Lifecycle {
                 departure.attempts += 1;
                 departure.busy = false;
                 if departure.attempts > ATTEMPTS_MAX {
-                    self.give_up_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
+                    self.abort_move(view.cx, view.replicas, view.links, group, MoveError::Restless);
                 }
             }
             Err(FetchError::Io(_)) => {
-                self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into())
+                self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into())
             }
             Err(FetchError::Lost { first }) => {
-                self.give_up_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into());
-                self.moves.next.push_back(Next::Lost(slot, Loss::From(first)));
+                self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into());
+                self.moves.next.push_back(PendingStep::Lost(slot, Loss::From(first)));
             }
         }
         None
     }
 
     /// Handles the destination core's response.
-    pub(super) fn handle_answer_to_move(
+    pub(super) fn handle_move_response(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -431,20 +437,20 @@ impl Lifecycle {
             MoveMessage::Ack => departure.busy = false,
             MoveMessage::MovedIn(epoch) => {
                 departure.epoch = *epoch;
-                replicas[departure.slot].life = Life::Moving(MoveStep::Arrived);
+                replicas[departure.slot].state = ReplicaState::Moving(MoveStep::Arrived);
             }
-            MoveMessage::Refused(why) => self.give_up_move(cx, replicas, links, group, (*why).into()),
+            MoveMessage::Refused(why) => self.abort_move(cx, replicas, links, group, (*why).into()),
             MoveMessage::Lost => self.strand(cx, replicas, links, group),
             MoveMessage::Begin(..)
             | MoveMessage::Chunk(..)
             | MoveMessage::Entries(..)
-            | MoveMessage::Live(_)
+            | MoveMessage::LiveReplica(_)
             | MoveMessage::Abandoned => {}
         }
     }
 
     /// Aborts a move. The group resumes on this core.
-    pub(in crate::core) fn give_up_move(
+    pub(in crate::core) fn abort_move(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -461,37 +467,37 @@ impl Lifecycle {
             cx.answer(Answer::MoveGroup(reply, Err(why)));
         }
         if replicas.index.get(&group) == Some(&slot) {
-            replicas[slot].departs = false;
+            replicas[slot].is_departing = false;
             resume_engine(cx, replicas, links, slot);
         }
-        if replicas[slot].life.moves().is_some() {
-            replicas.update(cx, links, slot, |replica, _| replica.life = Life::Running);
+        if replicas[slot].state.moves().is_some() {
+            replicas.update(cx, links, slot, |replica, _| replica.state = ReplicaState::Running);
             // If the replica had a pending replacement request, that request was dropped during the pause.
             self.check_membership(cx, replicas, slot);
             if let Some(loss) = self.take_loss(slot) {
-                self.moves.next.push_back(Next::Lost(slot, loss));
+                self.moves.next.push_back(PendingStep::Lost(slot, loss));
             }
         }
-        self.moves.next.extend(departure.mails.into_iter().map(|(_, mail)| Next::Mail(mail)));
+        self.moves.next.extend(departure.mails.into_iter().map(|(_, mail)| PendingStep::Mail(mail)));
     }
 
     /// Handles the loss of the destination core. If the copy was complete, the destination's log may contain the group, so the
     /// group must not resume here.
     fn strand(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links, group: GroupId) {
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
-        let held = &mut replicas[departure.slot];
-        match held.life.moves() {
-            None if matches!(held.life, Life::Stranded(_)) => return,
+        let replica = &mut replicas[departure.slot];
+        match replica.state.moves() {
+            None if matches!(replica.state, ReplicaState::Stranded(_)) => return,
             None | Some(MoveStep::Copying) => {
-                return self.give_up_move(cx, replicas, links, group, Unavailable::WalFailed.into());
+                return self.abort_move(cx, replicas, links, group, Unavailable::WalFailed.into());
             }
             Some(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving) => {}
         }
         let (reply, mails) = (departure.reply.take(), std::mem::take(&mut departure.mails));
-        let (slot, life) = (departure.slot, Life::Stranded(departure.to));
-        tracing::error!(%group, why = life.failure().as_deref(), "the group is stopped until the node restarts");
-        replicas.stop(cx, links, slot, life, Unknown::GroupFailed);
-        self.moves.next.push_back(Next::Stranded(group));
+        let (slot, state) = (departure.slot, ReplicaState::Stranded(departure.to));
+        tracing::error!(%group, why = state.failure().as_deref(), "the group is stopped until the node restarts");
+        replicas.stop(cx, links, slot, state, Unknown::GroupFailed);
+        self.moves.next.push_back(PendingStep::Stranded(group));
         if let Some(reply) = reply {
             cx.answer(Answer::MoveGroup(reply, Err(Unavailable::WalFailed.into())));
         }
@@ -499,15 +505,15 @@ impl Lifecycle {
     }
 
     /// Called when the moved-out record is durable, which allows the replica to be handed over.
-    pub(in crate::core) fn moved_out(&mut self, replicas: &Groups, group: GroupId) {
+    pub(in crate::core) fn moved_out(&mut self, replicas: &ReplicaTable, group: GroupId) {
         // If the destination core was lost meanwhile, the group stays stopped.
         let moves = &mut self.moves;
-        let leaves = |departure: &Departure| replicas[departure.slot].life.moves() == Some(MoveStep::Leaving);
+        let leaves = |departure: &Departure| replicas[departure.slot].state.moves() == Some(MoveStep::Leaving);
         if !moves.departures.get(&group).is_some_and(leaves) {
             return;
         }
         let departure = moves.departures.remove(&group).expect("looked at above");
-        self.moves.next.push_back(Next::Leave(departure));
+        self.moves.next.push_back(PendingStep::Leave(departure));
     }
 
     /// A message or request for another core was not delivered.
@@ -523,9 +529,9 @@ impl Lifecycle {
         let Mail::Core(CoreMessage { id, body, .. }) = mail else { return refuse_mail(cx, mail, why) };
         let leaves = self.departure(id).is_some();
         match body {
-            MoveMessage::Live(live) => end_live(cx, *live, why),
+            MoveMessage::LiveReplica(live) => fail_live_replica(cx, *live, why),
             MoveMessage::Begin(..) | MoveMessage::Chunk(..) | MoveMessage::Entries(_, None) if leaves => {
-                self.give_up_move(cx, replicas, links, id.group, why.into())
+                self.abort_move(cx, replicas, links, id.group, why.into())
             }
             MoveMessage::Entries(_, Some(_)) if leaves => self.strand(cx, replicas, links, id.group),
             MoveMessage::Ack | MoveMessage::Refused(_) | MoveMessage::MovedIn(_) | MoveMessage::Lost => {
@@ -545,15 +551,15 @@ pub(in crate::core) fn send_to_core_of_node(cx: &mut Context, core: CoreId, id: 
 }
 
 /// Whether all records of a paused group are durable, its engine is idle, and no action still waits for those records.
-fn is_drained(replicas: &Groups, log: &Log, slot: Slot) -> bool {
-    let held = &replicas[slot];
-    held.last_batch <= log.wal.released()
-        && held.engine.as_ref().is_none_or(|engine| engine.is_idle())
+fn is_drained(replicas: &ReplicaTable, log: &Log, slot: Slot) -> bool {
+    let replica = &replicas[slot];
+    replica.last_batch <= log.wal.released()
+        && replica.engine.as_ref().is_none_or(|engine| engine.is_idle())
         && !log.durable.holds(slot)
 }
 
 /// Announces the groups that are here although their ids map to another core, and those that were removed here.
-pub(in crate::core) fn announce_moved_groups(cx: &mut Context, replicas: &Groups, wal: &Wal) {
+pub(in crate::core) fn announce_moved_groups(cx: &mut Context, replicas: &ReplicaTable, wal: &Wal) {
     let (core, cores) = (cx.config.core, cx.config.cores);
     let all = replicas.index.keys().copied().chain(wal.removed());
     let elsewhere = all.filter(|group| core_of(*group, cores) != core);
@@ -561,8 +567,8 @@ pub(in crate::core) fn announce_moved_groups(cx: &mut Context, replicas: &Groups
 }
 
 /// Fails the pending requests of a replica whose destination core is gone.
-pub(super) fn end_live(cx: &mut Context, mut live: Live, why: Unavailable) {
-    live.held.give_up(Unknown::Stopped, &mut cx.outputs);
+pub(super) fn fail_live_replica(cx: &mut Context, mut live: LiveReplica, why: Unavailable) {
+    live.replica.give_up(Unknown::Stopped, &mut cx.outputs);
     live.mails.into_iter().for_each(|mail| refuse_mail(cx, mail, why));
     cx.answer(Answer::MoveGroup(live.reply, Err(why.into())));
 }

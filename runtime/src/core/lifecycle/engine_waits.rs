@@ -20,14 +20,14 @@ const CHECKED_MAX: usize = 1024;
 /// The jobs that open or destroy an engine and that a request may be waiting for.
 #[derive(Default)]
 pub(super) struct EngineWaits {
-    waits: BTreeMap<OpeningId, Wait>,
+    waits: BTreeMap<OpeningId, EngineWait>,
     /// The wait that was checked last, if the pass over all waits is incomplete.
     cursor: Option<OpeningId>,
     /// The number of such jobs that the node had completed at the last check, and when that number last changed.
     progress: (u64, Instant),
 }
 
-struct Wait {
+struct EngineWait {
     cell: EngineCell,
     started: Arc<AtomicBool>,
     began: Instant,
@@ -54,7 +54,7 @@ impl JobProgress {
 impl EngineWaits {
     pub(super) fn begin(&mut self, id: OpeningId, cell: EngineCell, now: Instant) -> JobProgress {
         let started = Arc::new(AtomicBool::new(false));
-        self.waits.insert(id, Wait { cell, started: Arc::clone(&started), began: now, running_since: None });
+        self.waits.insert(id, EngineWait { cell, started: Arc::clone(&started), began: now, running_since: None });
         JobProgress { started }
     }
 

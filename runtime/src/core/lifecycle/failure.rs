@@ -7,7 +7,7 @@
 
 use super::Lifecycle;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
@@ -36,7 +36,7 @@ impl Lifecycle {
     pub(in crate::core) fn handle_restart(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         group: GroupId,
         reply: RestartReply,
     ) {
@@ -49,7 +49,7 @@ impl Lifecycle {
         }
     }
 
-    fn restartable(&self, cx: &Context, replicas: &Groups, group: GroupId) -> Result<Slot, RestartError> {
+    fn restartable(&self, cx: &Context, replicas: &ReplicaTable, group: GroupId) -> Result<Slot, RestartError> {
         cx.check_running()?;
         let slot = *replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
         if replicas[slot].runs() {
@@ -68,7 +68,7 @@ impl Lifecycle {
     }
 
     /// Starts pending restarts until the batch is full.
-    pub(in crate::core) fn record_restarts(&mut self, replicas: &Groups, log: &mut Log) {
+    pub(in crate::core) fn record_restarts(&mut self, replicas: &ReplicaTable, log: &mut Log) {
         while log.wal.has_room_for(0)
             && let Some(slot) = self.failures.due.pop_front()
         {
@@ -110,7 +110,7 @@ impl Lifecycle {
     pub(in crate::core) fn finish_restart(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         slot: Slot,
         result: Result<(), RestartError>,
     ) {
@@ -134,11 +134,11 @@ impl Lifecycle {
     }
 
     /// Forgets the failure of a replica that is removed, replaced, or leaves this core.
-    pub(in crate::core) fn forget_failure(&mut self, cx: &mut Context, replicas: &mut Groups, slot: Slot) {
+    pub(in crate::core) fn forget_failure(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, slot: Slot) {
         let group = replicas[slot].raft.group();
         replicas.failing.remove(&group);
         self.failures.lost.remove(&slot);
-        self.refills.remove(&slot);
+        self.discards.remove(&slot);
         self.failures.due.retain(|due| *due != slot);
         self.finish_restart(cx, replicas, slot, Err(Unavailable::NoSuchGroup.into()));
     }
@@ -149,9 +149,9 @@ impl Lifecycle {
     }
 
     /// Rejects all pending restarts, because the core is stopping or its log failed.
-    pub(in crate::core) fn give_up_restarts(&mut self, cx: &mut Context, why: Unavailable) {
+    pub(in crate::core) fn fail_restarts(&mut self, cx: &mut Context, why: Unavailable) {
         self.failures.due.clear();
-        self.refills.clear();
+        self.discards.clear();
         for reply in std::mem::take(&mut self.failures.restarting).into_values().flatten() {
             cx.answer(Answer::Restart(reply, Err(why.into())));
         }
@@ -161,7 +161,7 @@ impl Lifecycle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::group::life::Life;
+    use crate::core::group::state::ReplicaState;
     use crate::core::machine::MachineFailed;
     use crate::core::operations::failure::fail_replica;
     use crate::core::status::status_of;
@@ -178,7 +178,7 @@ mod tests {
     }
 
     fn fail(host: &mut TestHost, at: u64) -> u32 {
-        host.replicas[0].life = Life::Running;
+        host.replicas[0].state = ReplicaState::Running;
         fail_replica(
             &mut host.parts.cx,
             &mut host.parts.replicas,

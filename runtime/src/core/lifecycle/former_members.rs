@@ -6,8 +6,8 @@
 
 use super::Lifecycle;
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::group::life::Life;
+use crate::core::group::ReplicaTable;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::operations::removal::send_for;
 use crate::core::transport::Links;
@@ -35,7 +35,7 @@ impl FailedReplicas {
 
 impl Lifecycle {
     /// Notes that a replica has just failed.
-    pub(in crate::core) fn watch_failed(&mut self, cx: &Context, replicas: &Groups, slot: Slot) {
+    pub(in crate::core) fn watch_failed(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) {
         let (group, now) = (replicas[slot].raft.group(), cx.now);
         if self.failed.since.insert(group, now).is_none() {
             self.failed.due.push_back((now.after(cx.settings.election_timeout_max), group));
@@ -43,11 +43,17 @@ impl Lifecycle {
     }
 
     /// Asks the voters of failed replicas whether these replicas are still members, once per election timeout.
-    pub(in crate::core) fn ask_for_failed(&mut self, cx: &Context, replicas: &Groups, links: &mut Links, now: Instant) {
+    pub(in crate::core) fn query_membership_of_failed(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaTable,
+        links: &mut Links,
+        now: Instant,
+    ) {
         for _ in 0..QUESTIONS_MAX {
             let Some((_, group)) = self.failed.due.pop_front_if(|(due, _)| *due <= now) else { return };
             let slot = replicas.index.get(&group).copied();
-            match slot.filter(|&slot| matches!(replicas[slot].life, Life::Failed(_))) {
+            match slot.filter(|&slot| matches!(replicas[slot].state, ReplicaState::Failed(_))) {
                 Some(slot) => {
                     ask_for_membership(replicas, links, slot);
                     self.failed.due.push_back((now.after(cx.settings.election_timeout_max), group));
@@ -60,7 +66,7 @@ impl Lifecycle {
 
 /// Sends a pre-vote for an empty log. It changes no state, and every released version responds with `NotMember` if the sender
 /// was removed.
-fn ask_for_membership(replicas: &Groups, links: &mut Links, slot: Slot) {
+fn ask_for_membership(replicas: &ReplicaTable, links: &mut Links, slot: Slot) {
     let raft = &replicas[slot].raft;
     if raft.is_removed() || raft.limit() == DiskLoss::Amnesia || raft.term() == Term::MAX {
         return;
@@ -73,7 +79,7 @@ fn ask_for_membership(replicas: &Groups, links: &mut Links, slot: Slot) {
 }
 
 /// Notifies a node that has lost its replica that it is not a member of the group. The lost replica's id is not known here.
-pub(super) fn notify_lost_replica(replicas: &Groups, links: &mut Links, slot: Slot, node: NodeId) {
+pub(super) fn notify_lost_replica(replicas: &ReplicaTable, links: &mut Links, slot: Slot, node: NodeId) {
     let raft = &replicas[slot].raft;
     if links.supports(node, 7) {
         let (term, index) = (raft.term(), raft.configuration_index());

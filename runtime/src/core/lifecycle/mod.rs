@@ -8,12 +8,12 @@ mod failure;
 mod former_members;
 pub(super) mod opening;
 mod recreation;
-mod refill;
 mod replacement;
+mod rereplication;
 pub(super) mod restoring;
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
@@ -27,8 +27,8 @@ use former_members::FailedReplicas;
 use opening::Openings;
 use raftyard_raft::GroupId;
 use recreation::Recreation;
-use refill::Refills;
 use replacement::PendingRequest;
+use rereplication::PendingDiscards;
 use rustc_hash::FxHashSet;
 use std::collections::VecDeque;
 
@@ -45,7 +45,7 @@ pub(super) struct Lifecycle {
     removals: VecDeque<(Slot, Reply<Result<(), RemoveError>>)>,
     failures: Failures,
     failed: FailedReplicas,
-    refills: Refills,
+    discards: PendingDiscards,
     openings: Openings,
     moves: Moves,
     recreation: Recreation,
@@ -66,13 +66,13 @@ pub(super) struct LifecycleView<'a> {
 
 impl Lifecycle {
     /// Whether a bulk creation or a move is waiting for space in the log.
-    pub(super) fn has_work(&self, groups: &Groups) -> bool {
+    pub(super) fn has_work(&self, groups: &ReplicaTable) -> bool {
         let waits = self.creations.is_empty() && self.openings.len() > 0;
         self.bulk.has_work() && !waits || self.moves.has_work(groups)
     }
 
     /// Whether no group is being created or moved, and no caller waits for an engine to delete its data.
-    pub(super) fn is_idle(&self, groups: &Groups) -> bool {
+    pub(super) fn is_idle(&self, groups: &ReplicaTable) -> bool {
         self.creating.is_empty() && self.bulk.is_empty() && !self.openings.destroys() && self.moves.is_empty(groups)
     }
 

@@ -2,11 +2,11 @@
 //! state machine that runs on this core is opened synchronously instead.
 
 use super::Lifecycle;
-use super::creation::Wanted;
+use super::creation::NewReplica;
 use super::engine_waits::{EngineWaits, JobProgress};
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::group::life::Life;
+use crate::core::group::ReplicaTable;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::jobs::{Lane, OpeningId, Outcome};
 use crate::core::log::durable::Requester;
@@ -22,9 +22,9 @@ use std::sync::Arc;
 type RemoveReply = Reply<Result<(), RemoveError>>;
 
 /// Why an engine is being opened.
-pub(in crate::core) enum Purpose {
+pub(in crate::core) enum OpenReason {
     /// The group is being created.
-    Create(Wanted, Requester),
+    Create(NewReplica, Requester),
     /// The replica was stopped, and resumes from its log.
     Reopen(Slot),
     /// A new replica replaces a replica that the disk lost.
@@ -35,7 +35,7 @@ pub(in crate::core) enum Purpose {
 #[derive(Default)]
 pub(super) struct Openings {
     number: u64,
-    under_way: BTreeMap<OpeningId, (GroupId, Purpose)>,
+    in_progress: BTreeMap<OpeningId, (GroupId, OpenReason)>,
     /// The replicas that are being removed, and the callers that are still waiting for that.
     destroying: BTreeMap<OpeningId, (Slot, Option<RemoveReply>)>,
     waits: EngineWaits,
@@ -53,7 +53,7 @@ impl Openings {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.under_way.len()
+        self.in_progress.len()
     }
 }
 
@@ -62,18 +62,18 @@ impl Lifecycle {
     pub(in crate::core) fn open_engine(
         &mut self,
         cx: &Context,
-        purpose: Purpose,
+        open_reason: OpenReason,
         cell: EngineCell,
         group: RecoveredGroup,
         snapshot: Option<Vec<u8>>,
     ) {
-        if let Purpose::Create(..) | Purpose::Replace(None, _) = purpose {
+        if let OpenReason::Create(..) | OpenReason::Replace(None, _) = open_reason {
             // Block other attempts to create the group meanwhile.
             self.creating.insert(group.group);
         }
         let id = self.openings.next_id();
         let progress = self.openings.waits.begin(id, cell.clone(), cx.now);
-        self.openings.under_way.insert(id, (group.group, purpose));
+        self.openings.in_progress.insert(id, (group.group, open_reason));
         let (machines, group) = (Arc::clone(&cx.machines), Box::new(group));
         cx.jobs.give(Lane::of(group.group), move || {
             progress.track(&*machines, || {
@@ -87,21 +87,21 @@ impl Lifecycle {
     }
 
     /// Ends an opening and returns its purpose, or `None` if the engine is no longer needed.
-    pub(in crate::core) fn end_opening(&mut self, id: OpeningId) -> Option<Purpose> {
+    pub(in crate::core) fn end_opening(&mut self, id: OpeningId) -> Option<OpenReason> {
         self.openings.waits.end(id);
-        let (group, purpose) = self.openings.under_way.remove(&id)?;
-        if let Purpose::Create(..) | Purpose::Replace(None, _) = purpose {
+        let (group, open_reason) = self.openings.in_progress.remove(&id)?;
+        if let OpenReason::Create(..) | OpenReason::Replace(None, _) = open_reason {
             self.end_creation(group);
         }
-        Some(purpose)
+        Some(open_reason)
     }
 
     /// Whether a replacement replica may still be created now that its engine is open. Its predecessor has been stopped since the
     /// opening started.
-    pub(in crate::core) fn takes_place(
+    pub(in crate::core) fn may_replace(
         &self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         group: GroupId,
         slot: Option<Slot>,
@@ -110,21 +110,27 @@ impl Lifecycle {
         match slot {
             None => self.lacks(cx, replicas, wal, group, None, replica),
             Some(slot) => {
-                let held = &replicas[slot];
+                let hosted = &replicas[slot];
                 replicas.index.get(&group) == Some(&slot)
-                    && matches!(held.life, Life::Reopening)
-                    && held.raft.replica() < replica
+                    && matches!(hosted.state, ReplicaState::Reopening)
+                    && hosted.raft.replica() < replica
             }
         }
     }
 
     /// Whether an engine of this group is being opened.
     pub(in crate::core) fn is_opening(&self, group: GroupId) -> bool {
-        self.openings.under_way.values().any(|(of, _)| *of == group)
+        self.openings.in_progress.values().any(|(of, _)| *of == group)
     }
 
     /// Starts a job in which the engine of a removed group deletes its data. The removal is recorded afterwards.
-    pub(in crate::core) fn destroy_engine(&mut self, cx: &Context, replicas: &Groups, slot: Slot, reply: RemoveReply) {
+    pub(in crate::core) fn destroy_engine(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaTable,
+        slot: Slot,
+        reply: RemoveReply,
+    ) {
         let cell = replicas[slot].engine.as_ref().expect("the caller has checked for an engine").cell.clone();
         let id = self.openings.next_id();
         self.openings.destroying.insert(id, (slot, Some(reply)));
@@ -140,7 +146,7 @@ impl Lifecycle {
 
     /// Fails the requests that have waited too long for an engine. A creation is abandoned. A restart or a removal continues
     /// when the engine responds.
-    pub(in crate::core) fn expire_engine_waits(&mut self, cx: &mut Context, replicas: &Groups) {
+    pub(in crate::core) fn expire_engine_waits(&mut self, cx: &mut Context, replicas: &ReplicaTable) {
         for id in self.openings.waits.expired(cx) {
             if let Some((slot, reply)) = self.openings.destroying.get_mut(&id) {
                 let group = replicas[*slot].raft.group();
@@ -153,19 +159,19 @@ impl Lifecycle {
                 cx.outputs.extend(reply.take().map(|reply| Answer::RemoveGroup(reply, Err(error))));
                 self.openings.waits.end(id);
             }
-            let Some((group, purpose)) = self.openings.under_way.get(&id) else { continue };
+            let Some((group, open_reason)) = self.openings.in_progress.get(&id) else { continue };
             let group = *group;
             tracing::warn!(
                 %group,
                 "the engine has not opened in time; either the engine is stalled, or all apply threads are busy"
             );
-            match *purpose {
-                Purpose::Reopen(slot) | Purpose::Replace(Some(slot), _) => {
+            match *open_reason {
+                OpenReason::Reopen(slot) | OpenReason::Replace(Some(slot), _) => {
                     if replicas.index.get(&group) == Some(&slot) {
                         self.release_restart_caller(cx, slot);
                     }
                 }
-                Purpose::Create(..) | Purpose::Replace(None, _) => self.abandon_opening(cx, id, group),
+                OpenReason::Create(..) | OpenReason::Replace(None, _) => self.abandon_opening(cx, id, group),
             }
         }
     }
@@ -175,17 +181,17 @@ impl Lifecycle {
         if let Some(cell) = self.openings.waits.end(id) {
             cx.jobs.close_engine(group, cell);
         }
-        if let Some(Purpose::Create(_, requester)) = self.end_opening(id) {
-            self.answer_creation(cx, requester, group, Err(CreateGroupError::Overloaded));
+        if let Some(OpenReason::Create(_, requester)) = self.end_opening(id) {
+            self.respond_to_creation(cx, requester, group, Err(CreateGroupError::Overloaded));
         }
     }
 
     /// Fails all pending creations and removals that wait for an engine. The log has failed, so they can no longer be recorded.
     pub(in crate::core) fn fail_openings(&mut self, cx: &mut Context) {
         self.openings.waits = EngineWaits::default();
-        for (group, purpose) in std::mem::take(&mut self.openings.under_way).into_values() {
-            if let Purpose::Create(_, requester) = purpose {
-                self.answer_creation(cx, requester, group, Err(CreateGroupError::WalFailed));
+        for (group, open_reason) in std::mem::take(&mut self.openings.in_progress).into_values() {
+            if let OpenReason::Create(_, requester) = open_reason {
+                self.respond_to_creation(cx, requester, group, Err(CreateGroupError::WalFailed));
             }
         }
         for reply in std::mem::take(&mut self.openings.destroying).into_values().filter_map(|(_, reply)| reply) {
@@ -198,7 +204,7 @@ impl Lifecycle {
 /// deletion.
 fn start_destroy_job(
     cx: &Context,
-    replicas: &Groups,
+    replicas: &ReplicaTable,
     id: OpeningId,
     slot: Slot,
     cell: EngineCell,

@@ -24,7 +24,7 @@
 
 use super::Lifecycle;
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::operations::identity::identity_payload;
 use crate::core::placement::core_of;
@@ -74,7 +74,7 @@ impl Lifecycle {
     pub(in crate::core) fn next_replica(
         &self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         answer: &ReplacementAnswer,
     ) -> Option<(Option<Slot>, ReplicaId)> {
@@ -100,7 +100,7 @@ impl Lifecycle {
     pub(super) fn lacks(
         &self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         group: GroupId,
         slot: Option<Slot>,
@@ -110,14 +110,14 @@ impl Lifecycle {
             return false;
         }
         match slot {
-            Some(slot) => unplaced_replica(cx, replicas, slot).is_some() && replicas[slot].raft.replica() < replica,
+            Some(slot) => pending_member(cx, replicas, slot).is_some() && replicas[slot].raft.replica() < replica,
             None => !self.creating.contains(&group) && wal.may_create(group, replica),
         }
     }
 
     /// Starts a request if the replica in `slot` is lost, or is new and not yet a member.
-    pub(in crate::core) fn check_membership(&mut self, cx: &Context, replicas: &Groups, slot: Slot) {
-        if unplaced_replica(cx, replicas, slot).is_some() {
+    pub(in crate::core) fn check_membership(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) {
+        if pending_member(cx, replicas, slot).is_some() {
             self.begin_request(cx, replicas[slot].raft.group());
         }
     }
@@ -127,7 +127,7 @@ impl Lifecycle {
     pub(in crate::core) fn handle_missing_replica(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         group: GroupId,
         replica: ReplicaId,
@@ -150,7 +150,7 @@ impl Lifecycle {
     pub(in crate::core) fn seek_missing_replica(
         &mut self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         group: GroupId,
         replica: ReplicaId,
@@ -189,7 +189,7 @@ impl Lifecycle {
     pub(in crate::core) fn request_replacements(
         &mut self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         links: &mut Links,
         now: Instant,
     ) {
@@ -202,7 +202,7 @@ impl Lifecycle {
             let Some(mut request) = request else { continue };
             let slot = replicas.index.get(&group).copied();
             let newcomer = match slot {
-                Some(slot) => unplaced_replica(cx, replicas, slot),
+                Some(slot) => pending_member(cx, replicas, slot),
                 None => (request.attempts < SOUGHT_ATTEMPTS_MAX).then_some(ReplicaId(0)),
             };
             let Some(newcomer) = newcomer else {
@@ -224,14 +224,14 @@ impl Lifecycle {
 
 /// The id of the replica in `slot` if it still has to become a member. Zero if its replacement has yet to be created, and
 /// `None` if nothing is needed.
-pub(super) fn unplaced_replica(cx: &Context, replicas: &Groups, slot: Slot) -> Option<ReplicaId> {
-    let held = &replicas[slot];
-    let raft = &held.raft;
-    if !held.runs() {
+pub(super) fn pending_member(cx: &Context, replicas: &ReplicaTable, slot: Slot) -> Option<ReplicaId> {
+    let replica = &replicas[slot];
+    let raft = &replica.raft;
+    if !replica.runs() {
         None
     } else if raft.limit() == DiskLoss::Amnesia {
         Some(ReplicaId(0))
-    } else if held.imports && raft.configuration().is_empty() {
+    } else if replica.imports && raft.configuration().is_empty() {
         // The replica is an initial member of a new, imported group. Any leader that added it would be leading an older
         // group.
         None
@@ -246,7 +246,13 @@ pub(super) fn unplaced_replica(cx: &Context, replicas: &Groups, slot: Slot) -> O
     }
 }
 
-fn request_targets(cx: &Context, replicas: &Groups, links: &Links, slot: Option<Slot>, attempts: u32) -> Vec<NodeId> {
+fn request_targets(
+    cx: &Context,
+    replicas: &ReplicaTable,
+    links: &Links,
+    slot: Option<Slot>,
+    attempts: u32,
+) -> Vec<NodeId> {
     let members = slot.map(|slot| replicas[slot].raft.configuration().members());
     match members {
         Some(members) if !members.is_empty() && attempts % ASK_ALL_EVERY != ASK_ALL_EVERY - 1 => {
@@ -301,9 +307,9 @@ mod tests {
     fn replica_with_a_configuration_older_than_itself_requests_membership() {
         let mut host = TestHost::with(|config| config.node = NodeId(9));
         let slot = host.add_group(1, &[2, 3], &[]);
-        assert_eq!(unplaced_replica(&host.parts.cx, &host.parts.replicas, slot), Some(ReplicaId(9)));
+        assert_eq!(pending_member(&host.parts.cx, &host.parts.replicas, slot), Some(ReplicaId(9)));
         let slot = host.add_group(2, &[2, 9, 10], &[]);
-        assert_eq!(unplaced_replica(&host.parts.cx, &host.parts.replicas, slot), None);
+        assert_eq!(pending_member(&host.parts.cx, &host.parts.replicas, slot), None);
     }
 
     #[test]

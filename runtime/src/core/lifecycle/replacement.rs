@@ -5,7 +5,7 @@
 use super::Lifecycle;
 use super::former_members::notify_lost_replica;
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::{Replicas, Update};
 use crate::core::operations::limits::slot_for_proposal;
@@ -57,11 +57,11 @@ impl Lifecycle {
     ) -> bool {
         let ReplacementRequest { group, token, newcomer } = *request;
         let slot = update.slot();
-        let held = &replicas[slot];
-        let configuration = held.raft.configuration();
+        let replica = &replicas[slot];
+        let configuration = replica.raft.configuration();
         // The highest id is not final during a membership change. The sender will repeat the request.
-        let stable = !configuration.is_joint() && held.raft.configuration_index() <= held.raft.commit();
-        let leads = held.runs() && held.raft.role() == Role::Leader;
+        let stable = !configuration.is_joint() && replica.raft.configuration_index() <= replica.raft.commit();
+        let leads = replica.runs() && replica.raft.role() == Role::Leader;
         if cx.phase != Phase::Running || !leads || !stable {
             return false;
         }
@@ -84,19 +84,19 @@ impl Lifecycle {
     }
 
     /// Responds to each pending request once a quorum has confirmed this leader after its arrival.
-    pub(in crate::core) fn answer_replacements(&mut self, replicas: &Groups, links: &mut Links) {
+    pub(in crate::core) fn respond_to_replacements(&mut self, replicas: &ReplicaTable, links: &mut Links) {
         self.replacements.retain(|pending| {
-            let held = &replicas[pending.slot];
-            if !held.runs() || held.raft.group() != pending.group {
+            let replica = &replicas[pending.slot];
+            if !replica.runs() || replica.raft.group() != pending.group {
                 return false;
             }
-            match held.raft.read_state(&pending.ticket) {
+            match replica.raft.read_state(&pending.ticket) {
                 ReadState::Waiting => true,
                 ReadState::Lost => false,
                 ReadState::Ready(_) => {
-                    let highest = held.raft.configuration().highest_replica();
+                    let highest = replica.raft.configuration().highest_replica();
                     let answer = ReplacementAnswer { group: pending.group, token: pending.token, highest };
-                    links.send_apart(pending.node, pending.group, FrameKind::ReplacementAnswer, &answer.encode());
+                    links.send_frame(pending.node, pending.group, FrameKind::ReplacementAnswer, &answer.encode());
                     false
                 }
             }
@@ -152,7 +152,7 @@ mod tests {
             NodeId(node),
             &request,
         );
-        lifecycle.answer_replacements(&host.parts.replicas, &mut host.parts.links);
+        lifecycle.respond_to_replacements(&host.parts.replicas, &mut host.parts.links);
         let highest = |body: &[u8]| ReplacementAnswer::read(body).expect("the frame is well-formed").highest.0;
         let told = host.sent().iter().map(|frame| highest(&frame.body)).collect();
         (told, host.replicas[0].raft.configuration().members().iter().map(|member| member.replica.0).collect())
@@ -174,7 +174,7 @@ mod tests {
         let mut host = TestHost::new();
         host.lead_group(1, &[1, 2], &[]);
         host.connect(2);
-        host.hear(0, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
+        host.receive_message(0, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
         assert!(ask(&mut host, 2, 0).0.is_empty());
     }
 }

@@ -1,8 +1,8 @@
 //! Reads a state machine's snapshot from the log, so that its replica can be reopened.
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::group::life::Life;
+use crate::core::group::ReplicaTable;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
@@ -11,7 +11,7 @@ use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup, Wa
 use rustc_hash::FxHashMap;
 
 /// Maximum number of retries of a failed read, which take about five seconds. After that the group stays stopped.
-const REFUSALS_MAX: u32 = 50;
+const FAILURES_MAX: u32 = 50;
 
 /// A replica whose snapshot is being read from the log.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(in crate::core) struct Restoring {
     recovered: RecoveredGroup,
     pub(in crate::core) bytes: Vec<u8>,
     /// The number of failed reads so far.
-    refusals: u32,
+    failures: u32,
 }
 
 /// What to do after a chunk was read.
@@ -39,26 +39,26 @@ pub(in crate::core) struct SnapshotLoader {
     /// Replicas that wait for their state machine's snapshot, keyed by the read in flight.
     restoring: FxHashMap<FetchId, Restoring>,
     /// Replicas whose snapshots could not be read from disk. The reads are retried.
-    refused: Vec<Restoring>,
+    failed_reads: Vec<Restoring>,
 }
 
 impl SnapshotLoader {
     pub(in crate::core) fn has_failed_reads(&self) -> bool {
-        !self.refused.is_empty()
+        !self.failed_reads.is_empty()
     }
 
     /// Retries the reads that failed with an I/O error.
     pub(in crate::core) fn retry(&mut self, wal: &mut Wal) {
-        std::mem::take(&mut self.refused).into_iter().for_each(|restoring| self.read_on(wal, restoring));
+        std::mem::take(&mut self.failed_reads).into_iter().for_each(|restoring| self.read_next_chunk(wal, restoring));
     }
 
     /// Starts reading a snapshot from the log, in order to reopen the replica with it.
     pub(in crate::core) fn begin_restoring(&mut self, wal: &mut Wal, slot: Slot, recovered: RecoveredGroup) {
-        self.read_on(wal, Restoring { slot, recovered, bytes: Vec::new(), refusals: 0 });
+        self.read_next_chunk(wal, Restoring { slot, recovered, bytes: Vec::new(), failures: 0 });
     }
 
     /// Reads the next chunk.
-    fn read_on(&mut self, wal: &mut Wal, restoring: Restoring) {
+    fn read_next_chunk(&mut self, wal: &mut Wal, restoring: Restoring) {
         let id = wal.fetch_chunk(restoring.recovered.group, restoring.bytes.len() as u64);
         self.restoring.insert(id, restoring);
     }
@@ -67,7 +67,7 @@ impl SnapshotLoader {
     pub(in crate::core) fn take_chunk(
         &mut self,
         cx: &Context,
-        replicas: &mut Groups,
+        replicas: &mut ReplicaTable,
         log: &mut Log,
         id: FetchId,
         result: Result<FetchedData, FetchError>,
@@ -82,15 +82,15 @@ impl SnapshotLoader {
         let total = restoring.recovered.snapshot.map_or(0, |(_, bytes)| bytes);
         match result {
             Ok(FetchedData::Chunk(chunk)) if !chunk.is_empty() => restoring.bytes.extend_from_slice(&chunk),
-            Err(FetchError::Io(_)) if restoring.refusals < REFUSALS_MAX => {
-                restoring.refusals += 1;
-                self.refused.push(restoring);
+            Err(FetchError::Io(_)) if restoring.failures < FAILURES_MAX => {
+                restoring.failures += 1;
+                self.failed_reads.push(restoring);
                 log.retry_later(cx);
                 return ChunkOutcome::Taken;
             }
             Err(FetchError::Io(error)) => {
                 tracing::error!(%group, %error, "cannot read the group's snapshot from the log");
-                replicas[slot].life = Life::Failed(error.to_string());
+                replicas[slot].state = ReplicaState::Failed(error.to_string());
                 return ChunkOutcome::Refused(slot);
             }
             // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.
@@ -101,7 +101,7 @@ impl SnapshotLoader {
         }
         let read = restoring.bytes.len() as u64;
         if read < total {
-            self.read_on(&mut log.wal, restoring);
+            self.read_next_chunk(&mut log.wal, restoring);
             return ChunkOutcome::Taken;
         }
         ChunkOutcome::Last(slot, Box::new(restoring.recovered), restoring.bytes)

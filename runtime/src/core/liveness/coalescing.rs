@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// What a leader's followers are missing, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::core) enum Behind {
+pub(in crate::core) enum FollowerLag {
     Nothing,
     /// Some don't know yet that their whole log is committed.
     CommitIndex,
@@ -29,58 +29,58 @@ pub(in crate::core) enum Behind {
 
 impl Liveness<'_> {
     /// What the followers of a leader are missing.
-    pub(super) fn behind(&self, slot: Slot) -> Behind {
-        let held = &self.replicas[slot];
-        let (settled, members) = (held.raft.caught_up(), held.raft.configuration());
-        let (coalesced, commit_known) = (held.coalescing.seats, held.commit_known());
-        let (mut heard, mut behind) = (0, Behind::Nothing);
+    pub(super) fn behind(&self, slot: Slot) -> FollowerLag {
+        let replica = &self.replicas[slot];
+        let (settled, members) = (replica.raft.caught_up(), replica.raft.configuration());
+        let (coalesced, commit_known) = (replica.coalescing.agreed, replica.commit_known());
+        let (mut heard, mut behind) = (0, FollowerLag::Nothing);
         for (index, member) in members.members().iter().enumerate() {
-            let (bit, itself) = (1 << index, member.replica == held.raft.replica());
+            let (bit, itself) = (1 << index, member.replica == replica.raft.replica());
             let missing = match settled & bit != 0 {
-                true if itself || commit_known & bit != 0 => Behind::Nothing,
-                true if coalesced & bit != 0 => Behind::CommitIndex,
-                _ if !itself && !self.links.reaches(member.node, held.raft.group()) => continue,
-                true => Behind::Coalescing,
-                false => return Behind::Entries,
+                true if itself || commit_known & bit != 0 => FollowerLag::Nothing,
+                true if coalesced & bit != 0 => FollowerLag::CommitIndex,
+                _ if !itself && !self.links.reaches(member.node, replica.raft.group()) => continue,
+                true => FollowerLag::Coalescing,
+                false => return FollowerLag::Entries,
             };
             heard |= bit;
             behind = behind.max(missing);
         }
         // Without a known quorum, the leader needs individual heartbeats to check whether it still has one. If not, it steps
         // down.
-        if members.is_quorum(heard) { behind } else { Behind::Entries }
+        if members.is_quorum(heard) { behind } else { FollowerLag::Entries }
     }
 
     /// Requests coalescing from the followers that are caught up.
     pub(super) fn request_coalescing(&mut self, slot: Slot) {
         self.heartbeats.revalidate(self.cx, self.replicas, self.links, slot);
-        let held = &self.replicas[slot];
-        let wanted = held.raft.caught_up() & !held.commit_known();
-        let (group, term, own) = (held.raft.group(), held.raft.term(), held.raft.replica());
-        let last = held.raft.last().index;
-        let members = Arc::clone(held.raft.configuration());
+        let hosted = &self.replicas[slot];
+        let wanted = hosted.raft.caught_up() & !hosted.commit_known();
+        let (group, term, own) = (hosted.raft.group(), hosted.raft.term(), hosted.raft.replica());
+        let last = hosted.raft.last().index;
+        let members = Arc::clone(hosted.raft.configuration());
         for (index, member) in members.members().iter().enumerate() {
             if wanted & (1 << index) == 0 || member.replica == own {
                 continue;
             }
-            let Some(place) = self
+            let Some(session_index) = self
                 .heartbeats
                 .session_with(self.replicas, self.links, member.node, slot)
-                .filter(|&place| self.may_request(place))
+                .filter(|&session_index| self.may_request(session_index))
             else {
                 continue;
             };
             let number = self.heartbeats.next_number();
             let request = CoalescedGroup { group, replica: member.replica, term, number, last };
-            self.heartbeats.sessions[place].requests_to_send.push(request);
-            self.note_requested(slot, place, index, number);
+            self.heartbeats.sessions[session_index].requests_to_send.push(request);
+            self.note_requested(slot, session_index, index, number);
         }
     }
 
     /// Records that request `number` was sent to a follower, which may consider itself coalesced from now on.
-    pub(super) fn note_requested(&mut self, slot: Slot, place: usize, index: usize, number: u64) {
+    pub(super) fn note_requested(&mut self, slot: Slot, session_index: usize, index: usize, number: u64) {
         self.heartbeats.revalidate(self.cx, self.replicas, self.links, slot);
-        self.heartbeats.sessions[place].used = true;
+        self.heartbeats.sessions[session_index].used = true;
         let Replica { raft, coalescing, .. } = &mut self.replicas[slot];
         if coalescing.asked == 0 {
             coalescing.members = Some(Arc::clone(raft.configuration()));
@@ -93,12 +93,12 @@ impl Liveness<'_> {
     }
 
     /// Treats a leader's coalescing request as a heartbeat. The request also implies that all entries up to `last` are committed.
-    pub(super) fn receive_request(&mut self, place: usize, request: &CoalescedGroup) {
+    pub(super) fn receive_request(&mut self, session_index: usize, request: &CoalescedGroup) {
         let Some(&slot) = self.replicas.index.get(&request.group) else { return };
-        let node = self.heartbeats.sessions[place].node;
-        let Replica { raft, life, .. } = &mut self.replicas[slot];
+        let node = self.heartbeats.sessions[session_index].node;
+        let Replica { raft, state, .. } = &mut self.replicas[slot];
         let follows = raft.leader().is_some_and(|leader| leader.node == node) && raft.term() == request.term;
-        let able = life.runs() && raft.replica() == request.replica;
+        let able = state.runs() && raft.replica() == request.replica;
         if !follows || !able {
             return;
         }
@@ -111,63 +111,63 @@ impl Liveness<'_> {
 
     /// Decides whether to accept a leader's coalescing request. The follower agrees only if its state is durable and it follows
     /// that leader. That is rare under load. A group without an agreement gets individual heartbeats, and another request later.
-    pub(super) fn accept_request(&mut self, place: usize, request: &CoalescedGroup) -> bool {
+    pub(super) fn accept_request(&mut self, session_index: usize, request: &CoalescedGroup) -> bool {
         let Some(&slot) = self.replicas.index.get(&request.group) else { return false };
         let raft = &self.replicas[slot].raft;
         let meant = raft.replica() == request.replica && raft.term() == request.term && raft.commit() >= request.last;
-        let agrees = meant && self.may_coalesce(slot, place, request.number);
+        let agrees = meant && self.may_coalesce(slot, session_index, request.number);
         if agrees {
-            self.coalesce(slot, place, request.number);
+            self.coalesce(slot, session_index, request.number);
         }
         agrees
     }
 
     /// Whether a replica may accept coalescing request `number`. It must follow a leader on the session's node, and its state
     /// must be durable.
-    pub(super) fn may_coalesce(&self, slot: Slot, place: usize, number: u64) -> bool {
-        let session = &self.heartbeats.sessions[place];
-        let held = &self.replicas[slot];
-        let Replica { raft, coalescing, life, .. } = held;
+    pub(super) fn may_coalesce(&self, slot: Slot, session_index: usize, number: u64) -> bool {
+        let session = &self.heartbeats.sessions[session_index];
+        let replica = &self.replicas[slot];
+        let Replica { raft, coalescing, state, .. } = replica;
         // A request is late if the leader's core sent it before releasing a group (possibly this group), or if it is not newer
         // than the current agreement. If the leader still wants the group coalesced, it sends another request.
-        let again = coalescing.follows && coalescing.session == place && number <= coalescing.number;
+        let again = coalescing.follows && coalescing.session == session_index && number <= coalescing.number;
         let late = number <= session.taken || again;
         let follows = raft.role() == Role::Follower && raft.leader().is_some_and(|leader| leader.node == session.node);
         // The request may be a late one, from a core that the leader has moved away from.
         let there = self.links.core_hosting(session.node, raft.group()) == Some(session.core);
-        let able = life.runs() && raft.limit() == DiskLoss::None && there;
-        !late && follows && able && held.is_durable(self.released)
+        let able = state.runs() && raft.limit() == DiskLoss::None && there;
+        !late && follows && able && replica.is_durable(self.released)
     }
 
     /// Marks a follower as coalesced in a session. If the follower was coalesced with another core of the leader's node, that
     /// core is sent a release. This request may be a late one, in which case the leader may still be on the other core and would
     /// keep counting this core's acknowledgements.
-    pub(super) fn coalesce(&mut self, slot: Slot, place: usize, number: u64) {
-        self.heartbeats.sessions[place].used = true;
+    pub(super) fn coalesce(&mut self, slot: Slot, session_index: usize, number: u64) {
+        self.heartbeats.sessions[session_index].used = true;
         let Replica { raft, coalescing, .. } = &self.replicas[slot];
         let (group, replica, term, before) = (raft.group(), raft.replica(), coalescing.term, coalescing.session);
-        if coalescing.follows && before != place && !planted(Bug::FirstCoreNotTold) {
+        if coalescing.follows && before != session_index && !planted(Bug::FirstCoreNotTold) {
             self.heartbeats.send_release(self.cx, before, group, replica, term);
         }
         let Replica { raft, coalescing, .. } = &mut self.replicas[slot];
         (coalescing.follows, coalescing.session, coalescing.number, coalescing.term) =
-            (true, place, number, raft.term());
+            (true, session_index, number, raft.term());
         if raft.is_waiting() {
             self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
         }
     }
 
     /// Handles a follower's agreement: its acknowledgements of later heartbeats count for this group.
-    pub(super) fn handle_coalesced(&mut self, now: Instant, place: usize, answer: &CoalescedGroup) {
+    pub(super) fn handle_coalesced(&mut self, now: Instant, session_index: usize, answer: &CoalescedGroup) {
         let Some(&slot) = self.replicas.index.get(&answer.group) else { return };
-        let node = self.heartbeats.sessions[place].node;
+        let node = self.heartbeats.sessions[session_index].node;
         let coalescing = &self.replicas[slot].coalescing;
         let index = coalescing.members.as_ref().and_then(|members| member_index_on(members, answer, node));
         let Some(bit) = index.map(|index| 1 << index).filter(|bit| coalescing.asked & bit != 0) else { return };
         if coalescing.term != answer.term || answer.number <= coalescing.after {
             return;
         }
-        if coalescing.seats & bit != 0 {
+        if coalescing.agreed & bit != 0 {
             return self.replicas[slot].note_commit_known(bit, answer.last);
         }
         // Only heartbeats sent after `since` count, and adding a follower advances `since` for all followers. So first apply the
@@ -175,7 +175,7 @@ impl Liveness<'_> {
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
         let coalescing = &mut self.replicas[slot].coalescing;
         if coalescing.asked & bit != 0 {
-            (coalescing.seats, coalescing.since) = (coalescing.seats | bit, now);
+            (coalescing.agreed, coalescing.since) = (coalescing.agreed | bit, now);
             self.replicas[slot].note_commit_known(bit, answer.last);
             self.cx.counters.groups_covered += 1;
         }
@@ -183,29 +183,29 @@ impl Liveness<'_> {
 
     /// Handles a peer's release of a group. A local follower gets its election deadline back. A local leader resumes individual
     /// heartbeats to the released follower.
-    pub(super) fn handle_release(&mut self, place: usize, release: &CoalescedGroup) {
+    pub(super) fn handle_release(&mut self, session_index: usize, release: &CoalescedGroup) {
         let Some(&slot) = self.replicas.index.get(&release.group) else { return };
         if self.replicas[slot].raft.replica() == release.replica {
-            return self.release_follower(slot, place, release.number);
+            return self.release_follower(slot, session_index, release.number);
         }
-        let node = self.heartbeats.sessions[place].node;
+        let node = self.heartbeats.sessions[session_index].node;
         let members = self.replicas[slot].coalescing.members.clone();
         let Some(index) = members.and_then(|members| member_index_on(&members, release, node)) else { return };
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
         let after = self.heartbeats.number;
-        let held = &mut self.replicas[slot];
-        held.coalescing.seats &= !(1 << index);
-        held.coalescing.commit_known &= !(1 << index);
-        held.coalescing.after = after;
+        let replica = &mut self.replicas[slot];
+        replica.coalescing.agreed &= !(1 << index);
+        replica.coalescing.commit_known &= !(1 << index);
+        replica.coalescing.after = after;
         // The follower may have been reopened with a shorter log, so the leader probes it.
-        held.raft.handle_unreachable(release.replica);
+        replica.raft.handle_unreachable(release.replica);
         self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
     }
 
     /// The leader's core has released this follower. Ignored if the follower has agreed to a later request since.
-    fn release_follower(&mut self, slot: Slot, place: usize, number: u64) {
+    fn release_follower(&mut self, slot: Slot, session_index: usize, number: u64) {
         let coalescing = &self.replicas[slot].coalescing;
-        if !coalescing.follows || coalescing.session != place || number <= coalescing.number {
+        if !coalescing.follows || coalescing.session != session_index || number <= coalescing.number {
             return;
         }
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
@@ -228,17 +228,17 @@ impl Liveness<'_> {
             self.forget_followers(slot, node, only);
         }
         // A core may host a hundred thousand groups, and most have no output now. Polling them all would delay its heartbeats.
-        let held = &self.replicas[slot];
-        if held.raft.role() != role || held.has_output() {
+        let replica = &self.replicas[slot];
+        if replica.raft.role() != role || replica.has_output() {
             self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
         }
     }
 
     /// Drops a local leader's agreements with the followers at the other end of a session, and probes those followers.
     fn forget_followers(&mut self, slot: Slot, node: NodeId, only: Option<usize>) {
-        let held = &self.replicas[slot];
-        let mut there = held.replicas_on(node).peekable();
-        if held.raft.role() != Role::Leader || there.peek().is_none() {
+        let hosted = &self.replicas[slot];
+        let mut there = hosted.replicas_on(node).peekable();
+        if hosted.raft.role() != Role::Leader || there.peek().is_none() {
             return;
         }
         let session = self.heartbeats.session_with(self.replicas, self.links, node, slot);
@@ -282,7 +282,7 @@ impl Liveness<'_> {
         if let Some(members) = &coalescing.members {
             let of_node = members.members().iter().enumerate().filter(|(_, member)| member.node == node);
             let lost: u32 = of_node.map(|(index, _)| 1 << index).sum();
-            coalescing.seats &= !lost;
+            coalescing.agreed &= !lost;
             coalescing.asked &= !lost;
             coalescing.commit_known &= !lost;
         }

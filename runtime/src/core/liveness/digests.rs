@@ -10,7 +10,7 @@
 //! docs/internals/heartbeats.md for the safety argument and the effect of a hash collision.
 
 use super::Liveness;
-use super::heartbeats::Session;
+use super::heartbeats::HeartbeatSession;
 use super::witnesses::WITNESSED_MAX;
 use crate::core::ids::Slot;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, FrameKind};
@@ -65,7 +65,7 @@ struct Audit {
 
 /// Groups with consecutive ids that are led here and followed by a peer's core.
 #[derive(Debug, Default)]
-struct Run {
+struct GroupRange {
     /// The groups, each with the member index of its follower.
     led: Vec<(Slot, usize)>,
     digest: u128,
@@ -109,7 +109,7 @@ impl Liveness<'_> {
     /// Whether a peer is about to coalesce many groups again, which would make individual heartbeats for them wasteful.
     pub(super) fn expects_recoalescing(&self, now: Instant) -> bool {
         let patience = self.cx.settings.election_timeout_min / 3;
-        let expects = |session: &Session| {
+        let expects = |session: &HeartbeatSession| {
             session.digests.recoalescing != Recoalescing::Done
                 && now.since(session.began) < patience
                 && self.links.receives_from(session.node, session.core)
@@ -119,91 +119,98 @@ impl Liveness<'_> {
 
     /// Runs at the end of a turn, when the state of all replicas is known. Requests coalescing for the groups of the previous
     /// session, and responds to the peer's bucket requests and audits.
-    pub(super) fn exchange_digests(&mut self, place: usize, stalled: bool) {
-        if self.heartbeats.sessions[place].up
-            && self.heartbeats.sessions[place].digests.recoalescing == Recoalescing::Due
+    pub(super) fn exchange_digests(&mut self, session_index: usize, stalled: bool) {
+        if self.heartbeats.sessions[session_index].up
+            && self.heartbeats.sessions[session_index].digests.recoalescing == Recoalescing::Due
             && !stalled
         {
-            self.request_recoalescing(place);
+            self.request_recoalescing(session_index);
         }
-        if let Some(bucket) = self.heartbeats.sessions[place].digests.compared.take() {
-            if self.matches(place, &bucket) {
-                self.heartbeats.sessions[place].digests.same = bucket.number;
+        if let Some(bucket) = self.heartbeats.sessions[session_index].digests.compared.take() {
+            if self.matches(session_index, &bucket) {
+                self.heartbeats.sessions[session_index].digests.same = bucket.number;
             } else {
                 self.cx.counters.digests_differed += 1;
             }
         }
-        let Some(requested) = self.heartbeats.sessions[place].digests.requested.take() else { return };
+        let Some(requested) = self.heartbeats.sessions[session_index].digests.requested.take() else { return };
         let mut witnessed = Vec::new();
-        let accepts = |bucket: &Bucket| !stalled && self.accept_bucket(place, bucket, &mut witnessed);
+        let accepts = |bucket: &Bucket| !stalled && self.accept_bucket(session_index, bucket, &mut witnessed);
         let buckets = disjoint(requested).filter(accepts).collect();
-        self.send_in_session(place, FrameKind::CoalesceAnswer, Vec::new(), buckets, &witnessed);
+        self.send_in_session(session_index, FrameKind::CoalesceAnswer, Vec::new(), buckets, &witnessed);
     }
 
     /// Requests coalescing for all idle groups that are led here and followed by the peer's core, bucket by bucket.
-    fn request_recoalescing(&mut self, place: usize) {
+    fn request_recoalescing(&mut self, session_index: usize) {
         let mut buckets = Vec::new();
         let mut first = Some(GroupId(1));
         while let Some(begin) = first {
             let number = self.heartbeats.next_number();
-            let run = self.run(place, (begin, GroupId(u64::MAX)), BUCKET_GROUPS_MAX, number, false);
+            let run = self.run(session_index, (begin, GroupId(u64::MAX)), BUCKET_GROUPS_MAX, number, false);
             self.cx.counters.buckets_narrowed += u64::from(run.cut);
             if !run.led.is_empty() {
-                run.led.iter().for_each(|&(slot, index)| self.note_requested(slot, place, index, number));
+                run.led.iter().for_each(|&(slot, index)| self.note_requested(slot, session_index, index, number));
                 buckets.push(Bucket { first: begin, last: run.last, number, digest: run.digest });
             }
             first = run.next;
         }
         let recoalescing = if buckets.is_empty() { Recoalescing::Done } else { Recoalescing::Requested };
-        self.heartbeats.sessions[place].digests.recoalescing = recoalescing;
+        self.heartbeats.sessions[session_index].digests.recoalescing = recoalescing;
         for buckets in buckets.chunks(BUCKETS_MAX) {
-            self.send_in_session(place, FrameKind::CoalesceRequest, Vec::new(), buckets.to_vec(), &[]);
+            self.send_in_session(session_index, FrameKind::CoalesceRequest, Vec::new(), buckets.to_vec(), &[]);
         }
     }
 
     /// Collects the groups in an id range that are led here and followed by the peer's core, stopping at the first group that is
-    /// not idle. Examines at most `most` groups. If `coalesced` is set, a group that is not coalesced counts as not idle.
-    fn run(&self, place: usize, (first, last): (GroupId, GroupId), most: usize, key: u64, coalesced: bool) -> Run {
-        let mut run = Run { last, ..Run::default() };
+    /// not idle. Examines at most `groups_max` groups. If `coalesced` is set, a group that is not coalesced counts as not idle.
+    fn run(
+        &self,
+        session_index: usize,
+        (first, last): (GroupId, GroupId),
+        groups_max: usize,
+        key: u64,
+        coalesced: bool,
+    ) -> GroupRange {
+        let mut run = GroupRange { last, ..GroupRange::default() };
         for (looked, (group, slot)) in self.replicas.index.between(first, last).enumerate() {
-            if looked == most {
+            if looked == groups_max {
                 (run.last, run.next) = (GroupId(group.0 - 1), Some(group));
                 break;
             }
-            let Some((index, replica)) = self.follower_there(slot, place) else { continue };
-            let held = &self.replicas[slot];
-            let idle = held.raft.caught_up() & if coalesced { held.commit_known() } else { u32::MAX };
+            let Some((index, replica)) = self.remote_follower(slot, session_index) else { continue };
+            let hosted = &self.replicas[slot];
+            let idle = hosted.raft.caught_up() & if coalesced { hosted.commit_known() } else { u32::MAX };
             if idle & (1 << index) == 0 {
                 (run.last, run.cut) = (GroupId(group.0 - 1), true);
                 run.next = group.0.checked_add(1).map(GroupId);
                 break;
             }
-            run.digest = run.digest.wrapping_add(hash(&held.raft, replica, key));
+            run.digest = run.digest.wrapping_add(hash(&hosted.raft, replica, key));
             run.led.push((slot, index));
         }
         run
     }
 
     /// The member index and replica id that a peer's core has in a group that is led here.
-    fn follower_there(&self, slot: Slot, place: usize) -> Option<(usize, ReplicaId)> {
-        let (held, session) = (&self.replicas[slot], &self.heartbeats.sessions[place]);
-        if held.raft.role() != Role::Leader || !held.runs() {
+    fn remote_follower(&self, slot: Slot, session_index: usize) -> Option<(usize, ReplicaId)> {
+        let (replica, session) = (&self.replicas[slot], &self.heartbeats.sessions[session_index]);
+        if replica.raft.role() != Role::Leader || !replica.runs() {
             return None;
         }
-        let members = held.raft.configuration().members();
+        let members = replica.raft.configuration().members();
         let index = members.iter().position(|member| member.node == session.node)?;
-        let there = self.links.core_hosting(session.node, held.raft.group()) == Some(session.core);
+        let there = self.links.core_hosting(session.node, replica.raft.group()) == Some(session.core);
         there.then(|| (index, members[index].replica))
     }
 
     /// Decides whether to accept a request for a bucket. This core accepts either all of the bucket's groups, as if each had been
     /// requested individually, or none. Groups for which this node is a witness are added to `witnessed`, up to the capacity of a
     /// frame.
-    fn accept_bucket(&mut self, place: usize, bucket: &Bucket, witnessed: &mut Vec<GroupId>) -> bool {
+    fn accept_bucket(&mut self, session_index: usize, bucket: &Bucket, witnessed: &mut Vec<GroupId>) -> bool {
         let (mut digest, mut agreed) = (0u128, Vec::new());
         for (_, slot) in self.replicas.index.between(bucket.first, bucket.last) {
             let raft = &self.replicas[slot].raft;
-            if self.may_coalesce(slot, place, bucket.number) && raft.commit() == raft.last().index {
+            if self.may_coalesce(slot, session_index, bucket.number) && raft.commit() == raft.last().index {
                 digest = digest.wrapping_add(hash(raft, raft.replica(), bucket.number));
                 agreed.push(slot);
             }
@@ -213,24 +220,24 @@ impl Liveness<'_> {
             return false;
         }
         for slot in agreed {
-            let held = &self.replicas[slot];
-            if held.is_witness && witnessed.len() < WITNESSED_MAX {
-                witnessed.push(held.raft.group());
-            } else if held.is_witness {
-                let session = &self.heartbeats.sessions[place];
-                self.announce_witness(session.node, session.core, held.raft.group());
+            let replica = &self.replicas[slot];
+            if replica.is_witness && witnessed.len() < WITNESSED_MAX {
+                witnessed.push(replica.raft.group());
+            } else if replica.is_witness {
+                let session = &self.heartbeats.sessions[session_index];
+                self.announce_witness(session.node, session.core, replica.raft.group());
             }
-            self.coalesce(slot, place, bucket.number);
+            self.coalesce(slot, session_index, bucket.number);
         }
         true
     }
 
     /// Handles the buckets that the follower's core accepted. It rejected all other buckets that it was sent. Groups that changed
     /// since the request are requested individually.
-    pub(super) fn handle_buckets(&mut self, now: Instant, place: usize, buckets: Vec<Bucket>) {
-        self.heartbeats.sessions[place].digests.recoalescing = Recoalescing::Done;
+    pub(super) fn handle_buckets(&mut self, now: Instant, session_index: usize, buckets: Vec<Bucket>) {
+        self.heartbeats.sessions[session_index].digests.recoalescing = Recoalescing::Done;
         for bucket in disjoint(buckets) {
-            let run = self.run(place, (bucket.first, bucket.last), usize::MAX, bucket.number, false);
+            let run = self.run(session_index, (bucket.first, bucket.last), usize::MAX, bucket.number, false);
             if run.digest != bucket.digest || run.cut {
                 continue;
             }
@@ -240,11 +247,11 @@ impl Liveness<'_> {
                 let replica = raft.configuration().members()[index].replica;
                 self.handle_coalesced(
                     now,
-                    place,
+                    session_index,
                     &CoalescedGroup { group, replica, term, number: bucket.number, last },
                 );
                 if planted(Bug::DigestAcknowledges) {
-                    let keeps_promises = self.heartbeats.sessions[place].keeps_promises;
+                    let keeps_promises = self.heartbeats.sessions[session_index].keeps_promises;
                     self.replicas[slot].raft.unlock(self.heartbeats.key).handle_heartbeat_acked(
                         replica,
                         now,
@@ -258,8 +265,8 @@ impl Liveness<'_> {
     }
 
     /// Selects the bucket for the next heartbeat: a range of idle groups that this core considers coalesced.
-    pub(super) fn audit(&mut self, now: Instant, place: usize) -> Option<Bucket> {
-        let session = &self.heartbeats.sessions[place];
+    pub(super) fn audit(&mut self, now: Instant, session_index: usize) -> Option<Bucket> {
+        let session = &self.heartbeats.sessions[session_index];
         if !session.up || session.digests.recoalescing != Recoalescing::Done {
             return None;
         }
@@ -267,50 +274,50 @@ impl Liveness<'_> {
         let before = session.digests.audit;
         if let Some(mut audit) = before.filter(|audit| audit.bucket.number != same) {
             let Bucket { first, last, number, digest } = audit.bucket;
-            let run = self.run(place, (first, last), usize::MAX, number, true);
+            let run = self.run(session_index, (first, last), usize::MAX, number, true);
             if run.digest == digest && !run.cut {
                 if acked >= audit.since {
                     // The peer has acknowledged another heartbeat with this bucket, without finding it equal.
                     (audit.since, audit.differs) = (now, audit.differs + 1);
                 }
                 if audit.differs > DIFFERENCES_MAX {
-                    self.disagree(place, &audit.bucket);
+                    self.disagree(session_index, &audit.bucket);
                     return None;
                 }
-                self.heartbeats.sessions[place].digests.audit = Some(audit);
+                self.heartbeats.sessions[session_index].digests.audit = Some(audit);
                 return Some(audit.bucket);
             }
         }
         let first = before.map_or(GroupId(1), |audit| audit.next);
         let number = self.heartbeats.next_number();
-        let run = self.run(place, (first, GroupId(u64::MAX)), COMPARED_MAX, number, true);
+        let run = self.run(session_index, (first, GroupId(u64::MAX)), COMPARED_MAX, number, true);
         let bucket = Bucket { first, last: run.last, number, digest: run.digest };
         let next = run.next.unwrap_or(GroupId(1));
-        self.heartbeats.sessions[place].digests.audit = Some(Audit { bucket, next, since: now, differs: 0 });
+        self.heartbeats.sessions[session_index].digests.audit = Some(Audit { bucket, next, since: now, differs: 0 });
         Some(bucket)
     }
 
     /// Ends a session in which both cores are idle but disagree about their coalesced groups.
-    fn disagree(&mut self, place: usize, bucket: &Bucket) {
-        let (node, core) = (self.heartbeats.sessions[place].node, self.heartbeats.sessions[place].core);
+    fn disagree(&mut self, session_index: usize, bucket: &Bucket) {
+        let (node, core) = (self.heartbeats.sessions[session_index].node, self.heartbeats.sessions[session_index].core);
         let Bucket { first, last, .. } = *bucket;
         tracing::warn!(%node, core = core.0, %first, %last, "this core and a peer disagree about the state of idle groups; restarting their heartbeat session");
         self.cx.counters.disagreements += 1;
-        self.end_session(place);
+        self.end_session(session_index);
     }
 
     /// Whether the groups of a peer's bucket are coalesced here in the same state.
-    fn matches(&self, place: usize, bucket: &Bucket) -> bool {
+    fn matches(&self, session_index: usize, bucket: &Bucket) -> bool {
         let mut digest = 0u128;
         for (looked, (_, slot)) in self.replicas.index.between(bucket.first, bucket.last).enumerate() {
             if looked > COMPARED_MAX * 4 {
                 // This core has too many other groups between these ids to compare them with every heartbeat.
                 return true;
             }
-            let held = &self.replicas[slot];
-            let idle = held.raft.commit() == held.raft.last().index && held.is_durable(self.released);
-            if held.coalescing.follows && held.coalescing.session == place && idle {
-                digest = digest.wrapping_add(hash(&held.raft, held.raft.replica(), bucket.number));
+            let replica = &self.replicas[slot];
+            let idle = replica.raft.commit() == replica.raft.last().index && replica.is_durable(self.released);
+            if replica.coalescing.follows && replica.coalescing.session == session_index && idle {
+                digest = digest.wrapping_add(hash(&replica.raft, replica.raft.replica(), bucket.number));
             }
         }
         digest == bucket.digest
@@ -336,8 +343,8 @@ fn hash(raft: &Raft, replica: ReplicaId, key: u64) -> u128 {
     let LogIndex(configuration) = raft.configuration_index();
     let known = [raft.group().0, replica.0, raft.term().0, configuration, last.index.0, last.term.0, raft.commit().0];
     let mut bytes = [0; 56];
-    for (place, number) in bytes.chunks_exact_mut(8).zip(known) {
-        place.copy_from_slice(&number.to_le_bytes());
+    for (chunk, number) in bytes.chunks_exact_mut(8).zip(known) {
+        chunk.copy_from_slice(&number.to_le_bytes());
     }
     xxh3_128_with_seed(&bytes, key)
 }

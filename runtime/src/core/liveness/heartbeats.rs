@@ -6,13 +6,13 @@
 //! exchange heartbeats (`multiplexing`). Each side chooses its own id for the session, and picks a new id whenever it ends the
 //! session. Frames with other ids are ignored. Ids and sequence numbers only increase, so late frames can be recognised.
 
-use super::coalescing::Behind;
+use super::coalescing::FollowerLag;
 use super::digests::Digests;
-use super::{Heartbeats, Idling, Liveness};
+use super::{Heartbeats, IdleCheck, Liveness};
 use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::group::replica::coalescing::Listed;
 use crate::core::ids::{CoreId, LinkId, Slot};
-use crate::core::transport::accepted::{Received, Speaker};
+use crate::core::transport::accepted::{Received, RemoteCore};
 use crate::core::transport::error::LinkError;
 use crate::mail::Unknown;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart, Reluctance};
@@ -34,7 +34,7 @@ const INDIVIDUAL_MAX: usize = 4096;
 
 /// The state of the heartbeat session with one peer core.
 #[derive(Debug)]
-pub(in crate::core) struct Session {
+pub(in crate::core) struct HeartbeatSession {
     pub(in crate::core) node: NodeId,
     pub(super) core: CoreId,
     /// This core's id for the session.
@@ -84,7 +84,7 @@ impl Heartbeats {
     fn find_or_begin(&mut self, now: Instant, node: NodeId, core: CoreId) -> usize {
         self.find(node, core).unwrap_or_else(|| {
             let own = self.next_number();
-            self.sessions.push(Session {
+            self.sessions.push(HeartbeatSession {
                 node,
                 core,
                 own,
@@ -114,11 +114,11 @@ impl Heartbeats {
     }
 }
 
-impl Session {
+impl HeartbeatSession {
     /// Builds the body of a frame. A heartbeat has to list all released groups, because it acknowledges the peer's
     /// heartbeats for all others.
     fn compose(&self, spoken: u64, groups: Vec<CoalescedGroup>, buckets: Vec<Bucket>) -> CoreHeartbeat {
-        let Session { own, peer: heard, sent, peer_sent: answered, taken, .. } = *self;
+        let HeartbeatSession { own, peer: heard, sent, peer_sent: answered, taken, .. } = *self;
         CoreHeartbeat { own, heard, sent, answered, taken, spoken, same: self.digests.same, groups, buckets }
     }
 
@@ -164,10 +164,10 @@ impl Liveness<'_> {
     pub(in crate::core) fn begin_interval(&mut self, now: Instant) -> Option<Vec<HeartbeatPart>> {
         self.heartbeats.unmultiplexed += 1;
         let submitted = self.is_multiplexed();
-        for place in 0..self.heartbeats.sessions.len() {
-            let session = &self.heartbeats.sessions[place];
+        for session_index in 0..self.heartbeats.sessions.len() {
+            let session = &self.heartbeats.sessions[session_index];
             if session.is_silent(now, &self.cx.settings) || (session.used && !submitted) {
-                self.end_session(place);
+                self.end_session(session_index);
             }
         }
         if self.is_stalled {
@@ -178,13 +178,13 @@ impl Liveness<'_> {
         self.heartbeat_active(now, submitted);
         let mut parts = Vec::new();
         for (node, core) in self.links.up() {
-            let place = self.heartbeats.find_or_begin(now, node, core);
-            if self.heartbeats.sessions[place].releases.len() > RELEASES_MAX {
-                self.end_session(place);
+            let session_index = self.heartbeats.find_or_begin(now, node, core);
+            if self.heartbeats.sessions[session_index].releases.len() > RELEASES_MAX {
+                self.end_session(session_index);
             }
             let sent_bytes = self.links.sent_to(node, core);
-            let compared = self.audit(now, place);
-            let session = &mut self.heartbeats.sessions[place];
+            let compared = self.audit(now, session_index);
+            let session = &mut self.heartbeats.sessions[session_index];
             session.sent = now;
             let heartbeat = session.compose(sent_bytes, session.releases.clone(), compared.into_iter().collect());
             parts.push(HeartbeatPart { node, from: self.cx.config.core, to: core, beat: heartbeat });
@@ -195,9 +195,9 @@ impl Liveness<'_> {
     /// Sends individual heartbeats for the groups that need them.
     fn heartbeat_active(&mut self, now: Instant, submitted: bool) {
         let (mut sent, patience) = (0, self.patience());
-        let most = if submitted && self.expects_recoalescing(now) { 0 } else { INDIVIDUAL_MAX };
+        let individual_max = if submitted && self.expects_recoalescing(now) { 0 } else { INDIVIDUAL_MAX };
         for _ in 0..self.heartbeats.active.len() {
-            let late = |(since, _): &mut (Instant, Slot)| sent < most || now.since(*since) >= patience;
+            let late = |(since, _): &mut (Instant, Slot)| sent < individual_max || now.since(*since) >= patience;
             let Some((_, slot)) = self.heartbeats.active.pop_front_if(late) else { break };
             sent += usize::from(self.heartbeat_group(now, slot));
         }
@@ -206,35 +206,35 @@ impl Liveness<'_> {
     /// Checks coalesced groups that have been idle for an interval, and requests coalescing from followers that do not know the
     /// commit index yet. Runs several times per interval to keep turns short. A continuously written group needs no request,
     /// because its next append carries the commit index.
-    pub(in crate::core) fn idle_groups(&mut self) {
+    pub(in crate::core) fn check_idle_groups(&mut self) {
         let (now, interval) = (self.cx.now, self.cx.config.heartbeat_interval);
         // A follower treats a coalescing request as a heartbeat, so a core that cannot write must send neither.
         if now < self.heartbeats.idle_at || self.is_stalled {
             return;
         }
         self.heartbeats.idle_at = now.after(interval / IDLE_CHECKS);
-        let is_due = |idling: &Idling| idling.since.after(interval) <= now;
+        let is_due = |idling: &IdleCheck| idling.since.after(interval) <= now;
         for looked in 0..self.heartbeats.idling.len() {
             if looked % PREFETCH_MAX == 0 {
                 let next = self.heartbeats.idling.iter().take_while(|idling| is_due(idling));
                 self.replicas.prefetch(next.map(|idling| idling.slot));
             }
             let next = self.heartbeats.idling.pop_front_if(|idling| is_due(idling));
-            let Some(Idling { slot, last, .. }) = next else { break };
-            let held = &self.replicas[slot];
-            if held.coalescing.listed != Listed::Later {
+            let Some(IdleCheck { slot, last, .. }) = next else { break };
+            let replica = &self.replicas[slot];
+            if replica.coalescing.listed != Listed::Later {
                 continue;
             }
-            if held.is_replicating_since(last) {
-                self.heartbeats.idling.push_back(Idling { since: now, slot, last: held.raft.last().index });
+            if replica.is_replicating_since(last) {
+                self.heartbeats.idling.push_back(IdleCheck { since: now, slot, last: replica.raft.last().index });
             } else {
                 self.heartbeat_group(now, slot);
             }
         }
-        for place in 0..self.heartbeats.sessions.len() {
-            let requests = std::mem::take(&mut self.heartbeats.sessions[place].requests_to_send);
+        for session_index in 0..self.heartbeats.sessions.len() {
+            let requests = std::mem::take(&mut self.heartbeats.sessions[session_index].requests_to_send);
             if !requests.is_empty() {
-                self.send_in_session(place, FrameKind::CoalesceRequest, requests, Vec::new(), &[]);
+                self.send_in_session(session_index, FrameKind::CoalesceRequest, requests, Vec::new(), &[]);
             }
         }
     }
@@ -243,13 +243,13 @@ impl Liveness<'_> {
     /// is a witness.
     pub(super) fn send_in_session(
         &mut self,
-        place: usize,
+        session_index: usize,
         kind: FrameKind,
         groups: Vec<CoalescedGroup>,
         buckets: Vec<Bucket>,
         witnessed: &[GroupId],
     ) {
-        let session = &self.heartbeats.sessions[place];
+        let session = &self.heartbeats.sessions[session_index];
         let (node, core) = (session.node, session.core);
         let witnessed: Vec<u8> = witnessed.iter().flat_map(|group| group.0.to_le_bytes()).collect();
         let body = session.compose(self.links.sent_to(node, core), groups, buckets).encode();
@@ -263,32 +263,32 @@ impl Liveness<'_> {
 
     /// Returns whether the group needed an individual heartbeat.
     fn heartbeat_group(&mut self, now: Instant, slot: Slot) -> bool {
-        let held = &mut self.replicas[slot];
-        held.coalescing.listed = Listed::No;
-        if !held.runs() {
+        let replica = &mut self.replicas[slot];
+        replica.coalescing.listed = Listed::No;
+        if !replica.runs() {
             return false;
         }
-        let (leads, waits) = (held.raft.role() == Role::Leader, held.raft.is_waiting());
-        let mut behind = if leads { self.behind(slot) } else { Behind::Nothing };
-        if behind == Behind::Entries {
+        let (leads, waits) = (replica.raft.role() == Role::Leader, replica.raft.is_waiting());
+        let mut behind = if leads { self.behind(slot) } else { FollowerLag::Nothing };
+        if behind == FollowerLag::Entries {
             // An acknowledged heartbeat may complete the operation that made the group active, such as a read.
             self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
             behind = self.behind(slot);
         }
-        if behind != Behind::Nothing {
+        if behind != FollowerLag::Nothing {
             self.request_coalescing(slot);
         }
-        let held = &self.replicas[slot];
+        let replica = &self.replicas[slot];
         // A new leader's voters already know it, and a follower treats a coalescing request as a heartbeat. But the leader needs
         // responses to individual heartbeats to confirm that it has a quorum.
-        let silent = now.since(held.raft.round().max(held.led.since)) >= self.patience();
-        let needs_heartbeat = behind == Behind::Entries || (behind == Behind::Coalescing && silent);
+        let silent = now.since(replica.raft.round().max(replica.leading.since)) >= self.patience();
+        let needs_heartbeat = behind == FollowerLag::Entries || (behind == FollowerLag::Coalescing && silent);
         if needs_heartbeat {
             self.replicas[slot].raft.unlock(self.heartbeats.key).send_heartbeats(now);
         }
         if needs_heartbeat || (waits && self.replicas[slot].raft.unlock(self.heartbeats.key).repeat_requests()) {
             self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
-        } else if waits || behind != Behind::Nothing {
+        } else if waits || behind != FollowerLag::Nothing {
             self.heartbeats.enlist(self.cx, self.replicas, slot);
         } else {
             self.replicas[slot].raft.shrink_to_fit();
@@ -298,8 +298,8 @@ impl Liveness<'_> {
     }
 
     /// Whether a session is up and can queue another coalescing request.
-    pub(super) fn may_request(&self, place: usize) -> bool {
-        let session = &self.heartbeats.sessions[place];
+    pub(super) fn may_request(&self, session_index: usize) -> bool {
+        let session = &self.heartbeats.sessions[session_index];
         session.up && session.requests_to_send.len() < REQUESTS_MAX
     }
 
@@ -316,12 +316,12 @@ impl Liveness<'_> {
                 // A core whose messages don't arrive counts as unreachable.
                 continue;
             }
-            let place = self.heartbeats.find_or_begin(now, from.node, core);
-            if self.is_current(place, link, from, heartbeat.own)
-                && heartbeat.heard == self.heartbeats.sessions[place].own
+            let session_index = self.heartbeats.find_or_begin(now, from.node, core);
+            if self.is_current(session_index, link, from, heartbeat.own)
+                && heartbeat.heard == self.heartbeats.sessions[session_index].own
             {
-                self.heartbeats.sessions[place].up = true;
-                self.apply_heartbeat(now, place, heartbeat);
+                self.heartbeats.sessions[session_index].up = true;
+                self.apply_heartbeat(now, session_index, heartbeat);
             }
         }
     }
@@ -330,15 +330,15 @@ impl Liveness<'_> {
     pub(in crate::core) fn handle_coalescing(
         &mut self,
         now: Instant,
-        speaker: Speaker,
+        remote: RemoteCore,
         frame: &Frame<'_>,
     ) -> Result<(), LinkError> {
         let CoreHeartbeat { own, heard, groups, buckets, .. } = CoreHeartbeat::read(frame.body)?;
         if frame.kind == FrameKind::CoalesceAnswer {
-            self.note_witnessed(speaker.from.node, frame.payload);
+            self.note_witnessed(remote.from.node, frame.payload);
         }
-        let Some(place) = self.heartbeats.find(speaker.from.node, speaker.core) else { return Ok(()) };
-        let session = &mut self.heartbeats.sessions[place];
+        let Some(session_index) = self.heartbeats.find(remote.from.node, remote.core) else { return Ok(()) };
+        let session = &mut self.heartbeats.sessions[session_index];
         if let (FrameKind::CoalesceRequest, Some(reluctance)) = (frame.kind, Reluctance::read(frame.payload)) {
             session.reluctance = (reluctance, now.after(self.cx.settings.election_timeout_min));
         }
@@ -351,28 +351,30 @@ impl Liveness<'_> {
             let heard = session.requests_received.len();
             session.requests_received.extend(groups.into_iter().take(room));
             session.digests.receive_buckets(buckets);
-            for at in heard..self.heartbeats.sessions[place].requests_received.len() {
+            for at in heard..self.heartbeats.sessions[session_index].requests_received.len() {
                 if (at - heard).is_multiple_of(PREFETCH_MAX) {
                     self.replicas.prefetch_groups(
-                        self.heartbeats.sessions[place].requests_received[at..].iter().map(|request| request.group),
+                        self.heartbeats.sessions[session_index].requests_received[at..]
+                            .iter()
+                            .map(|request| request.group),
                     );
                 }
-                let request = self.heartbeats.sessions[place].requests_received[at];
-                self.receive_request(place, &request);
+                let request = self.heartbeats.sessions[session_index].requests_received[at];
+                self.receive_request(session_index, &request);
             }
         } else {
             for some in groups.chunks(PREFETCH_MAX) {
                 self.replicas.prefetch_groups(some.iter().map(|answer| answer.group));
-                some.iter().for_each(|answer| self.handle_coalesced(now, place, answer));
+                some.iter().for_each(|answer| self.handle_coalesced(now, session_index, answer));
             }
-            self.handle_buckets(now, place, buckets);
+            self.handle_buckets(now, session_index, buckets);
         }
         Ok(())
     }
 
     /// Whether a heartbeat belongs to the peer's current session. A heartbeat of a later session ends the current one.
-    fn is_current(&mut self, place: usize, link: LinkId, from: Sender, peer: u64) -> bool {
-        let session = &self.heartbeats.sessions[place];
+    fn is_current(&mut self, session_index: usize, link: LinkId, from: Sender, peer: u64) -> bool {
+        let session = &self.heartbeats.sessions[session_index];
         if session.link.is_some_and(|known| link < known) || (session.link == Some(link) && peer < session.peer) {
             return false;
         }
@@ -383,8 +385,8 @@ impl Liveness<'_> {
         // old connection. In that case this side picks a new id too.
         let (again, own) = (session.link == Some(link), session.own);
         let boot = self.links.peers.get(&from.node).map_or(0, |peer| peer.boot);
-        self.end_session(place);
-        let session = &mut self.heartbeats.sessions[place];
+        self.end_session(session_index);
+        let session = &mut self.heartbeats.sessions[session_index];
         if again {
             session.own = own;
         }
@@ -396,14 +398,14 @@ impl Liveness<'_> {
         true
     }
 
-    fn apply_heartbeat(&mut self, now: Instant, place: usize, heartbeat: CoreHeartbeat) {
+    fn apply_heartbeat(&mut self, now: Instant, session_index: usize, heartbeat: CoreHeartbeat) {
         // Releases first: the acknowledgement in this heartbeat doesn't count for released groups.
         for release in &heartbeat.groups {
-            if release.number > self.heartbeats.sessions[place].taken {
-                self.handle_release(place, release);
+            if release.number > self.heartbeats.sessions[session_index].taken {
+                self.handle_release(session_index, release);
             }
         }
-        let session = &mut self.heartbeats.sessions[place];
+        let session = &mut self.heartbeats.sessions[session_index];
         let highest = heartbeat.groups.iter().map(|release| release.number).max().unwrap_or_default();
         session.taken = session.taken.max(highest);
         session.releases.retain(|release| release.number > heartbeat.taken);
@@ -414,36 +416,38 @@ impl Liveness<'_> {
             session.heard_before = session.heard;
             (session.peer_sent, session.heard) = (heartbeat.sent, now);
             session.digests.apply_heartbeat(&heartbeat);
-            self.heartbeats.news += 1;
+            self.heartbeats.generation += 1;
         }
         if heartbeat.answered > session.acked && heartbeat.answered <= session.sent {
             session.acked = heartbeat.answered;
-            self.heartbeats.news += 1;
+            self.heartbeats.generation += 1;
         }
     }
 
     /// Responds to this turn's coalescing requests. Runs at the end of the turn, when the state of all replicas is known.
-    pub(in crate::core) fn answer_requests(&mut self) {
+    pub(in crate::core) fn respond_to_requests(&mut self) {
         let stalled = self.is_stalled;
-        for place in 0..self.heartbeats.sessions.len() {
-            let requests = std::mem::take(&mut self.heartbeats.sessions[place].requests_received);
-            let agreed: Vec<CoalescedGroup> =
-                requests.into_iter().filter(|request| !stalled && self.accept_request(place, request)).collect();
+        for session_index in 0..self.heartbeats.sessions.len() {
+            let requests = std::mem::take(&mut self.heartbeats.sessions[session_index].requests_received);
+            let agreed: Vec<CoalescedGroup> = requests
+                .into_iter()
+                .filter(|request| !stalled && self.accept_request(session_index, request))
+                .collect();
             if !agreed.is_empty() {
                 let is_witness = |group: &GroupId| {
                     self.replicas.index.get(group).is_some_and(|slot| self.replicas[*slot].is_witness)
                 };
                 let witnessed: Vec<_> = agreed.iter().map(|answer| answer.group).filter(is_witness).collect();
-                self.send_in_session(place, FrameKind::CoalesceAnswer, agreed, Vec::new(), &witnessed);
+                self.send_in_session(session_index, FrameKind::CoalesceAnswer, agreed, Vec::new(), &witnessed);
             }
-            self.exchange_digests(place, stalled);
+            self.exchange_digests(session_index, stalled);
         }
         self.send_witnessed();
     }
 
     /// Ends a session on this side and releases all its groups. The peer notices by the new session id.
-    pub(super) fn end_session(&mut self, place: usize) {
-        self.end_sessions(self.heartbeats.sessions[place].node, Some(place));
+    pub(super) fn end_session(&mut self, session_index: usize) {
+        self.end_sessions(self.heartbeats.sessions[session_index].node, Some(session_index));
     }
 
     /// Ends all sessions with a node, because messages to it may be lost.
@@ -455,18 +459,22 @@ impl Liveness<'_> {
     /// this core sends no heartbeats while it handles those events. To keep that short, it scans its groups once for all
     /// sessions, and only if a session had coalesced groups.
     fn end_sessions(&mut self, node: NodeId, only: Option<usize>) {
-        let ends = |place: usize, session: &Session| session.node == node && only.is_none_or(|only| only == place);
+        let ends = |session_index: usize, session: &HeartbeatSession| {
+            session.node == node && only.is_none_or(|only| only == session_index)
+        };
         let sessions = self.heartbeats.sessions.iter().enumerate();
-        let ending: Vec<usize> =
-            sessions.filter(|(place, session)| ends(*place, session)).map(|(place, _)| place).collect();
-        if ending.iter().any(|&place| self.heartbeats.sessions[place].used) {
+        let ending: Vec<usize> = sessions
+            .filter(|(session_index, session)| ends(*session_index, session))
+            .map(|(session_index, _)| session_index)
+            .collect();
+        if ending.iter().any(|&session_index| self.heartbeats.sessions[session_index].used) {
             for slot in self.replicas.slots() {
                 self.leave_sessions(slot, node, only);
             }
         }
-        for place in ending {
+        for session_index in ending {
             let (own, now) = (self.heartbeats.next_number(), self.cx.now);
-            let session = &mut self.heartbeats.sessions[place];
+            let session = &mut self.heartbeats.sessions[session_index];
             self.cx.counters.sessions_ended += u64::from(session.used);
             session.digests.end(session.used);
             (session.own, session.began, session.up, session.used) = (own, now, false, false);
@@ -478,10 +486,10 @@ impl Liveness<'_> {
     }
 
     /// Handles a closed connection. If the connection carried a peer's messages, the session with that peer ends.
-    pub(in crate::core) fn end_session_over(&mut self, link: LinkId) {
+    pub(in crate::core) fn handle_link_down(&mut self, link: LinkId) {
         let sender = self.links.message_sender(link);
-        if let Some(place) = sender.and_then(|(node, core)| self.heartbeats.find(node, core)) {
-            self.end_session(place);
+        if let Some(session_index) = sender.and_then(|(node, core)| self.heartbeats.find(node, core)) {
+            self.end_session(session_index);
         }
     }
 
@@ -495,13 +503,13 @@ impl Liveness<'_> {
                 continue;
             }
             self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
-            let held = &mut self.replicas[slot];
-            if let Some(outgoing) = held.raft.unlock(self.heartbeats.key).resign(self.cx.now) {
-                self.links.send(outgoing.node, held.identity, &outgoing.message);
+            let replica = &mut self.replicas[slot];
+            if let Some(outgoing) = replica.raft.unlock(self.heartbeats.key).resign(self.cx.now) {
+                self.links.send(outgoing.node, replica.identity, &outgoing.message);
             }
             // The other replicas may still commit the pending proposals, but this replica cannot find out until its disk
             // recovers.
-            held.give_up_proposals(Unknown::LeaderChanged, &mut self.cx.outputs);
+            replica.fail_proposals(Unknown::LeaderChanged, &mut self.cx.outputs);
             self.replicas.count_waiting(slot);
             self.cx.counters.leaders_resigned += 1;
             self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
@@ -512,13 +520,13 @@ impl Liveness<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::group::Groups;
+    use crate::core::group::ReplicaTable;
 
     #[test]
     fn a_blocked_connection_is_noticed_after_a_burst() {
-        let mut heartbeats = Heartbeats::new(1, Groups::with_capacity(0).1);
-        let place = heartbeats.find_or_begin(Instant(0), NodeId(2), CoreId(0));
-        let session = &mut heartbeats.sessions[place];
+        let mut heartbeats = Heartbeats::new(1, ReplicaTable::with_capacity(0).1);
+        let session_index = heartbeats.find_or_begin(Instant(0), NodeId(2), CoreId(0));
+        let session = &mut heartbeats.sessions[session_index];
         let mut receive = |at, sent_bytes, bytes, last_at| {
             session.heard_before = Instant(at - 1);
             session.note_received(Instant(at), sent_bytes, Received { bytes, at: Instant(last_at) });

@@ -12,19 +12,19 @@ mod tests;
 mod witnesses;
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::protocol::ProtocolKey;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::transport::Links;
 use crate::wire::HeartbeatPart;
-use heartbeats::Session;
+use heartbeats::HeartbeatSession;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId};
 use raftyard_storage::wal::BatchSeq;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A coalesced group that changed at `since`, when its log ended at `last`.
 #[derive(Clone, Copy, Debug)]
-struct Idling {
+struct IdleCheck {
     since: Instant,
     slot: Slot,
     last: LogIndex,
@@ -34,18 +34,18 @@ struct Idling {
 #[derive(Debug)]
 struct Heartbeats {
     key: ProtocolKey,
-    sessions: Vec<Session>,
+    sessions: Vec<HeartbeatSession>,
     /// On the first core only: the heartbeats for the node's next frames. Each core submits one list per interval.
     submitted: Vec<HeartbeatPart>,
     /// The most recently allocated session id or sequence number.
     number: u64,
     /// Incremented for every heartbeat and acknowledgement received. A replica that was synced at a lower value is out of date.
-    news: u64,
+    generation: u64,
     /// Groups to check with the next heartbeat, each with the time at which it was queued. A group appears at most once.
     active: VecDeque<(Instant, Slot)>,
     /// Coalesced groups to check once they may be idle, each at most once. A group that moves to `active` leaves a
     /// stale entry here.
-    idling: VecDeque<Idling>,
+    idling: VecDeque<IdleCheck>,
     /// The earliest time of the next check of `idling`. The check does not trigger a turn.
     idle_at: Instant,
     /// Intervals since the first core, which sends this core's heartbeats, last showed that it is alive.
@@ -62,7 +62,7 @@ impl Heartbeats {
             sessions: Vec::new(),
             submitted: Vec::new(),
             number: boot >> 1,
-            news: 0,
+            generation: 0,
             active: VecDeque::new(),
             idling: VecDeque::new(),
             idle_at: Instant(0),
@@ -80,7 +80,7 @@ impl Heartbeats {
 /// Exchanges heartbeats with other cores, and negotiates which groups are coalesced. It has no access to the log.
 pub(super) struct Liveness<'a> {
     heartbeats: &'a mut Heartbeats,
-    replicas: &'a mut Groups,
+    replicas: &'a mut ReplicaTable,
     cx: &'a mut Context,
     links: &'a mut Links,
     /// The newest durable batch of the log.

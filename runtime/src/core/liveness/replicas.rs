@@ -8,11 +8,11 @@ mod peers;
 
 use super::{Heartbeats, Liveness};
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::group::life::{Life, MoveStep};
+use crate::core::group::ReplicaTable;
 use crate::core::group::protocol::ProtocolKey;
 use crate::core::group::reads::Reads;
 use crate::core::group::replica::Replica;
+use crate::core::group::state::{MoveStep, ReplicaState};
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
 use crate::mail::Unknown;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// The replicas of a core, with the heartbeats that have not been applied to them yet. It dereferences to the table, through
 /// which code can read a replica's Raft state and change its other state.
 pub(in crate::core) struct Replicas {
-    table: Groups,
+    table: ReplicaTable,
     pub(super) heartbeats: Heartbeats,
 }
 
@@ -44,7 +44,7 @@ pub(in crate::core) struct Update {
 
 impl Replicas {
     pub(in crate::core) fn new(capacity: usize, boot: u64) -> Replicas {
-        let (table, key) = Groups::with_capacity(capacity);
+        let (table, key) = ReplicaTable::with_capacity(capacity);
         Replicas { table, heartbeats: Heartbeats::new(boot, key) }
     }
 
@@ -62,24 +62,24 @@ impl Replicas {
 }
 
 /// The result of an update. A replica that did not change does not need to be polled.
-pub(in crate::core) trait Outcome {
+pub(in crate::core) trait UpdateResult {
     /// Whether the replica changed.
     fn changed(&self) -> bool;
 }
 
-impl Outcome for () {
+impl UpdateResult for () {
     fn changed(&self) -> bool {
         true
     }
 }
 
-impl Outcome for bool {
+impl UpdateResult for bool {
     fn changed(&self) -> bool {
         *self
     }
 }
 
-impl<T, E> Outcome for Result<T, E> {
+impl<T, E> UpdateResult for Result<T, E> {
     fn changed(&self) -> bool {
         self.is_ok()
     }
@@ -88,7 +88,7 @@ impl<T, E> Outcome for Result<T, E> {
 impl Replicas {
     /// Applies the pending heartbeats to a replica, changes the replica, and queues it for polling.
     #[inline]
-    pub(in crate::core) fn update<T: Outcome>(
+    pub(in crate::core) fn update<T: UpdateResult>(
         &mut self,
         cx: &mut Context,
         links: &Links,
@@ -104,7 +104,7 @@ impl Replicas {
     /// The first half of [`update`](Replicas::update), for a change that involves other state of the core too.
     #[inline]
     pub(in crate::core) fn begin_update(&mut self, cx: &mut Context, links: &Links, slot: Slot) -> Update {
-        let synced = self.table[slot].coalescing.told != self.heartbeats.news
+        let synced = self.table[slot].coalescing.synced_at != self.heartbeats.generation
             && self.heartbeats.apply_heartbeats(cx, &mut self.table, links, slot);
         if synced {
             self.heartbeats.revalidate(cx, &mut self.table, links, slot);
@@ -197,9 +197,16 @@ impl Replicas {
 
     /// Stops a replica, fails all requests that wait for it, and releases it from coalescing. The callers that wait to read its
     /// log are not failed here.
-    pub(in crate::core) fn stop(&mut self, cx: &mut Context, links: &Links, slot: Slot, life: Life, why: Unknown) {
+    pub(in crate::core) fn stop(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        slot: Slot,
+        state: ReplicaState,
+        why: Unknown,
+    ) {
         let replica = &mut self.table[slot];
-        replica.life = life;
+        replica.state = state;
         replica.give_up(why, &mut cx.outputs);
         let (group, id, members) = (replica.raft.group(), replica.raft.replica(), replica.raft.configuration());
         if why == Unknown::GroupRemoved {
@@ -215,23 +222,23 @@ impl Replicas {
     /// confirmations.
     pub(in crate::core) fn pause(&mut self, cx: &mut Context, links: &Links, slot: Slot, step: MoveStep) {
         self.heartbeats.sync_heartbeats(cx, &mut self.table, links, slot);
-        self.table[slot].life = Life::Moving(step);
+        self.table[slot].state = ReplicaState::Moving(step);
         self.heartbeats.revalidate(cx, &mut self.table, links, slot);
     }
 }
 
 impl Deref for Replicas {
-    type Target = Groups;
+    type Target = ReplicaTable;
 
     #[inline]
-    fn deref(&self) -> &Groups {
+    fn deref(&self) -> &ReplicaTable {
         &self.table
     }
 }
 
 impl DerefMut for Replicas {
     #[inline]
-    fn deref_mut(&mut self) -> &mut Groups {
+    fn deref_mut(&mut self) -> &mut ReplicaTable {
         &mut self.table
     }
 }

@@ -2,9 +2,9 @@
 //! [`Replicas`](super::replicas::Replicas) and [`Liveness`](super::Liveness) use these steps.
 
 use super::coalescing::members_at;
-use super::{Heartbeats, Idling};
+use super::{Heartbeats, IdleCheck};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::group::replica::coalescing::Listed;
 use crate::core::ids::Slot;
@@ -16,30 +16,36 @@ use raftyard_raft::{GroupId, Instant, LogIndex, Member, NodeId, ReplicaId, Role,
 impl Heartbeats {
     /// Brings a replica up to date with the heartbeats since it was last synced. Must run before anything else happens
     /// to it.
-    pub(super) fn sync_heartbeats(&mut self, cx: &mut Context, replicas: &mut Groups, links: &Links, slot: Slot) {
+    pub(super) fn sync_heartbeats(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         if self.apply_heartbeats(cx, replicas, links, slot) {
             self.mark_dirty(cx, replicas, links, slot);
         }
     }
 
     /// Returns whether there was anything to sync.
-    pub(super) fn apply_heartbeats(&self, cx: &Context, replicas: &mut Groups, links: &Links, slot: Slot) -> bool {
-        let held = &mut replicas[slot];
-        if held.coalescing.told == self.news {
+    pub(super) fn apply_heartbeats(
+        &self,
+        cx: &Context,
+        replicas: &mut ReplicaTable,
+        links: &Links,
+        slot: Slot,
+    ) -> bool {
+        let replica = &mut replicas[slot];
+        if replica.coalescing.synced_at == self.generation {
             return false;
         }
-        held.coalescing.told = self.news;
-        if held.coalescing.follows {
-            held.raft.unlock(self.key).handle_leader_heard(self.sessions[held.coalescing.session].heard);
-        } else if held.coalescing.seats != 0
-            && let Some(members) = held.coalescing.members.clone()
+        replica.coalescing.synced_at = self.generation;
+        if replica.coalescing.follows {
+            replica.raft.unlock(self.key).handle_leader_heard(self.sessions[replica.coalescing.session].heard);
+        } else if replica.coalescing.agreed != 0
+            && let Some(members) = replica.coalescing.members.clone()
         {
-            for member in members_at(&members, held.coalescing.seats) {
-                let Some(place) = self.session_with(replicas, links, member.node, slot) else { continue };
-                let session = &self.sessions[place];
-                let held = &mut replicas[slot];
-                if session.acked > held.coalescing.since || planted(Bug::AnswerBeforeCover) {
-                    held.raft.unlock(self.key).handle_heartbeat_acked(
+            for member in members_at(&members, replica.coalescing.agreed) {
+                let Some(session_index) = self.session_with(replicas, links, member.node, slot) else { continue };
+                let session = &self.sessions[session_index];
+                let replica = &mut replicas[slot];
+                if session.acked > replica.coalescing.since || planted(Bug::AnswerBeforeCover) {
+                    replica.raft.unlock(self.key).handle_heartbeat_acked(
                         member.replica,
                         session.acked,
                         session.keeps_promises,
@@ -55,7 +61,7 @@ impl Heartbeats {
     }
 
     /// Queues a replica that has changed for polling, and for the next heartbeats if it leads.
-    pub(super) fn mark_dirty(&mut self, cx: &mut Context, replicas: &mut Groups, links: &Links, slot: Slot) {
+    pub(super) fn mark_dirty(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         self.revalidate(cx, replicas, links, slot);
         if replicas[slot].raft.role() == Role::Leader {
             self.enlist(cx, replicas, slot);
@@ -68,16 +74,16 @@ impl Heartbeats {
     }
 
     /// Queues a group that has changed for the next check by the heartbeats.
-    pub(super) fn enlist(&mut self, cx: &Context, replicas: &mut Groups, slot: Slot) {
+    pub(super) fn enlist(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
         let Replica { raft, coalescing, .. } = &mut replicas[slot];
         let leads = raft.role() == Role::Leader;
         if coalescing.listed == Listed::Next || !(leads || coalescing.follows) {
             return;
         }
-        if coalescing.follows || coalescing.seats.count_ones() as usize + 1 >= raft.configuration().members().len() {
+        if coalescing.follows || coalescing.agreed.count_ones() as usize + 1 >= raft.configuration().members().len() {
             if coalescing.listed == Listed::No {
                 coalescing.listed = Listed::Later;
-                self.idling.push_back(Idling { since: cx.now, slot, last: raft.last().index });
+                self.idling.push_back(IdleCheck { since: cx.now, slot, last: raft.last().index });
             }
         } else {
             coalescing.listed = Listed::Next;
@@ -87,24 +93,24 @@ impl Heartbeats {
 
     /// Releases a group if its replica has left the state in which it was coalesced. Runs after every change to a replica.
     #[inline]
-    pub(super) fn revalidate(&mut self, cx: &mut Context, replicas: &mut Groups, links: &Links, slot: Slot) {
+    pub(super) fn revalidate(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         if !replicas[slot].is_coalescing_valid() {
             self.release_group(cx, replicas, links, slot);
         }
     }
 
     #[cold]
-    fn release_group(&mut self, cx: &mut Context, replicas: &mut Groups, links: &Links, slot: Slot) {
+    fn release_group(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         let Replica { raft, coalescing, .. } = &mut replicas[slot];
         let (group, replica, term) = (raft.group(), raft.replica(), coalescing.term);
         if coalescing.follows {
             coalescing.follows = false;
-            let place = coalescing.session;
-            self.send_release(cx, place, group, replica, term);
+            let session_index = coalescing.session;
+            self.send_release(cx, session_index, group, replica, term);
             return replicas.schedule(slot);
         }
         let asked = std::mem::take(&mut coalescing.asked);
-        (coalescing.seats, coalescing.commit_known, coalescing.last) = (0, 0, LogIndex(0));
+        (coalescing.agreed, coalescing.commit_known, coalescing.last) = (0, 0, LogIndex(0));
         let members = coalescing.members.take();
         self.send_releases(
             cx,
@@ -121,7 +127,7 @@ impl Heartbeats {
     pub(super) fn send_releases(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         links: &Links,
         slot: Slot,
         term: Term,
@@ -129,8 +135,8 @@ impl Heartbeats {
     ) {
         let group = replicas[slot].raft.group();
         for member in followers {
-            let Some(place) = self.session_with(replicas, links, member.node, slot) else { continue };
-            self.send_release(cx, place, group, member.replica, term);
+            let Some(session_index) = self.session_with(replicas, links, member.node, slot) else { continue };
+            self.send_release(cx, session_index, group, member.replica, term);
         }
     }
 
@@ -138,30 +144,42 @@ impl Heartbeats {
     pub(super) fn send_release(
         &mut self,
         cx: &mut Context,
-        place: usize,
+        session_index: usize,
         group: GroupId,
         replica: ReplicaId,
         term: Term,
     ) {
         let number = self.next_number();
         let release = CoalescedGroup { group, replica, term, number, last: LogIndex(0) };
-        self.sessions[place].releases.push(release);
+        self.sessions[session_index].releases.push(release);
         cx.counters.covers_ended += 1;
     }
 
     /// The session with the core of a node that hosts a group.
-    pub(super) fn session_with(&self, replicas: &Groups, links: &Links, node: NodeId, slot: Slot) -> Option<usize> {
+    pub(super) fn session_with(
+        &self,
+        replicas: &ReplicaTable,
+        links: &Links,
+        node: NodeId,
+        slot: Slot,
+    ) -> Option<usize> {
         let core = links.core_hosting(node, replicas[slot].raft.group())?;
         self.find(node, core)
     }
 
     /// The send time of the last coalesced heartbeat that `member` acknowledged for a group, or zero if the member is not
     /// coalesced.
-    pub(super) fn heard_by_heartbeats(&self, replicas: &Groups, links: &Links, slot: Slot, member: Member) -> Instant {
+    pub(super) fn last_coalesced_ack(
+        &self,
+        replicas: &ReplicaTable,
+        links: &Links,
+        slot: Slot,
+        member: Member,
+    ) -> Instant {
         let coalescing = &replicas[slot].coalescing;
         let index = coalescing.members.as_ref().and_then(|members| members.member_index(member.replica));
-        let session = index.filter(|index| coalescing.seats & (1 << index) != 0);
+        let session = index.filter(|index| coalescing.agreed & (1 << index) != 0);
         let session = session.and_then(|_| self.session_with(replicas, links, member.node, slot));
-        session.map_or(Instant(0), |place| self.sessions[place].acked)
+        session.map_or(Instant(0), |session_index| self.sessions[session_index].acked)
     }
 }

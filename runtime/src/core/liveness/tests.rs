@@ -16,14 +16,14 @@ use raftyard_raft::{Body, Entry, EntryKind, GroupId, Instant, LogPosition, Membe
 use raftyard_storage::wal::BatchSeq;
 
 /// Returns a leader core and a follower core that share `groups` idle, coalesced groups.
-fn at_rest(groups: u64) -> (TestHost, TestHost) {
+fn idle_pair(groups: u64) -> (TestHost, TestHost) {
     let (mut leader, mut follower) = TestHost::pair();
     for group in 1..=groups {
         leader.lead_group(group, &[1, 2], &[]);
         follower.add_group(group, &[1, 2], &[]);
     }
     for _ in 0..10 {
-        leader.beat_with(&mut follower);
+        leader.exchange_with(&mut follower);
     }
     assert!(follower.replicas.slots().all(|slot| follower.replicas.is_idle(slot)));
     (leader, follower)
@@ -31,15 +31,15 @@ fn at_rest(groups: u64) -> (TestHost, TestHost) {
 
 #[test]
 fn idle_groups_send_no_messages() {
-    let (mut leader, mut follower) = at_rest(100);
-    let bytes: usize = (0..50).map(|_| leader.beat_with(&mut follower)).sum();
+    let (mut leader, mut follower) = idle_pair(100);
+    let bytes: usize = (0..50).map(|_| leader.exchange_with(&mut follower)).sum();
     assert_eq!(bytes, 0);
-    assert!(leader.replicas.iter().all(|held| held.raft.role() == Role::Leader));
+    assert!(leader.replicas.iter().all(|replica| replica.raft.role() == Role::Leader));
 }
 
 #[test]
 fn followers_get_election_deadlines_when_the_leaders_core_goes_silent() {
-    let (_, mut follower) = at_rest(2);
+    let (_, mut follower) = idle_pair(2);
     let timeout = follower.cx.settings.election_timeout_min;
     let now = follower.pass(timeout / 2);
     follower.send_heartbeats(now);
@@ -52,7 +52,7 @@ fn followers_get_election_deadlines_when_the_leaders_core_goes_silent() {
 
 #[test]
 fn idle_leader_steps_down_without_acknowledgements() {
-    let (mut leader, _) = at_rest(1);
+    let (mut leader, _) = idle_pair(1);
     let (began, interval) = (leader.cx.now, leader.cx.config.heartbeat_interval);
     while leader.replicas[0].raft.role() == Role::Leader {
         let now = leader.pass(interval);
@@ -70,49 +70,49 @@ fn idle_leader_steps_down_without_acknowledgements() {
 
 #[test]
 fn an_agreement_from_before_a_release_does_not_count() {
-    let (mut leader, _) = at_rest(1);
-    let place = leader.replicas.heartbeats.find(NodeId(2), CoreId(0)).expect("the cores have a session");
+    let (mut leader, _) = idle_pair(1);
+    let session_index = leader.replicas.heartbeats.find(NodeId(2), CoreId(0)).expect("the cores have a session");
     let raft = &leader.replicas[0].raft;
     let (term, last, number) = (raft.term(), raft.last().index, leader.replicas.heartbeats.number);
     let follower = Member { replica: ReplicaId(2), node: NodeId(2) };
     let said = CoalescedGroup { group: GroupId(1), replica: follower.replica, term, number, last };
     let now = leader.cx.now;
-    leader.liveness().handle_coalesced(now, place, &said);
+    leader.liveness().handle_coalesced(now, session_index, &said);
     assert!(
-        leader.parts.replicas.heartbeats.heard_by_heartbeats(&leader.parts.replicas, &leader.parts.links, 0, follower)
+        leader.parts.replicas.heartbeats.last_coalesced_ack(&leader.parts.replicas, &leader.parts.links, 0, follower)
             > Instant(0)
     );
-    leader.liveness().handle_release(place, &said);
-    leader.liveness().handle_coalesced(now, place, &said);
+    leader.liveness().handle_release(session_index, &said);
+    leader.liveness().handle_coalesced(now, session_index, &said);
     assert_eq!(
-        leader.parts.replicas.heartbeats.heard_by_heartbeats(&leader.parts.replicas, &leader.parts.links, 0, follower),
+        leader.parts.replicas.heartbeats.last_coalesced_ack(&leader.parts.replicas, &leader.parts.links, 0, follower),
         Instant(0)
     );
 }
 
 #[test]
 fn reconnected_cores_coalesce_again_without_per_group_messages() {
-    let (mut leader, mut follower) = at_rest(600);
+    let (mut leader, mut follower) = idle_pair(600);
     leader.liveness().end_sessions_with(NodeId(2));
     follower.liveness().end_sessions_with(NodeId(1));
     assert!(!follower.replicas.is_idle(0));
-    let bytes: usize = (0..5).map(|_| leader.beat_with(&mut follower)).sum();
+    let bytes: usize = (0..5).map(|_| leader.exchange_with(&mut follower)).sum();
     assert!(bytes < 600, "{bytes} bytes");
     assert!(follower.replicas.slots().all(|slot| follower.replicas.is_idle(slot)));
 }
 
 #[test]
 fn diverged_group_is_not_coalesced_with_its_bucket() {
-    let (mut leader, mut follower) = at_rest(5);
+    let (mut leader, mut follower) = idle_pair(5);
     leader.liveness().end_sessions_with(NodeId(2));
     follower.liveness().end_sessions_with(NodeId(1));
     // Meanwhile the follower voted in a later term, and its response was lost.
     let last = LogPosition { index: follower.replicas[3].raft.last().index.next(), ..follower.replicas[3].raft.last() };
-    follower.hear(3, 1, 7, Body::Vote { last, transfer: true });
+    follower.receive_message(3, 1, 7, Body::Vote { last, transfer: true });
     follower.turn();
     follower.sent();
     for _ in 0..10 {
-        leader.beat_with(&mut follower);
+        leader.exchange_with(&mut follower);
     }
     assert_eq!((follower.cx.counters.digests_differed, leader.cx.counters.groups_returned), (1, 0));
     let rest: Vec<_> = follower.replicas.slots().filter(|slot| follower.replicas.is_idle(*slot)).collect();
@@ -121,21 +121,21 @@ fn diverged_group_is_not_coalesced_with_its_bucket() {
 
 #[test]
 fn follower_accepts_coalescing_only_when_its_state_is_durable() {
-    let (_, mut follower) = at_rest(1);
-    let place = follower.replicas.heartbeats.find(NodeId(1), CoreId(0)).expect("the cores have a session");
+    let (_, mut follower) = idle_pair(1);
+    let session_index = follower.replicas.heartbeats.find(NodeId(1), CoreId(0)).expect("the cores have a session");
     let raft = &follower.replicas[0].raft;
     let (previous, commit, term) = (raft.last(), raft.commit(), raft.term());
     let entry = Entry { term, index: previous.index.next(), kind: EntryKind::Command, data: Bytes::new() };
     let asked = CoalescedGroup { group: GroupId(1), replica: ReplicaId(2), term, number: u64::MAX, last: commit };
-    follower.hear(0, 1, term.0, Body::Append { previous, commit, entries: (&[entry], &[]) });
-    assert!(!follower.liveness().accept_request(place, &asked));
+    follower.receive_message(0, 1, term.0, Body::Append { previous, commit, entries: (&[entry], &[]) });
+    assert!(!follower.liveness().accept_request(session_index, &asked));
     follower.settle(0);
-    assert!(follower.liveness().accept_request(place, &asked));
+    assert!(follower.liveness().accept_request(session_index, &asked));
 }
 
 #[test]
 fn late_heartbeat_from_an_earlier_session_is_ignored() {
-    let (mut leader, mut follower) = at_rest(1);
+    let (mut leader, mut follower) = idle_pair(1);
     let now = leader.cx.now;
     let mut say = |ends: bool| {
         if ends {

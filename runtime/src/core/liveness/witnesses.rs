@@ -6,7 +6,7 @@
 
 use super::Liveness;
 use crate::core::ids::CoreId;
-use crate::core::transport::accepted::Speaker;
+use crate::core::transport::accepted::RemoteCore;
 use crate::wire::{CoreHeartbeat, FrameKind};
 use raftyard_raft::{Body, EntryKind, GroupId, Message, NodeId};
 
@@ -15,7 +15,7 @@ pub(super) const WITNESSED_MAX: usize = 1 << 14;
 
 impl Liveness<'_> {
     /// Identifies this replica as a witness to the sender of `message`, if the kind of message calls for it.
-    pub(in crate::core) fn answer_as_witness(&mut self, speaker: Speaker, message: &Message<'_>) {
+    pub(in crate::core) fn identify_as_witness(&mut self, remote: RemoteCore, message: &Message<'_>) {
         let due = match message.body {
             Body::Heartbeat { .. } => true,
             // A failed replica probes its peers with this message. It must not expect a witness to re-replicate it.
@@ -26,7 +26,7 @@ impl Liveness<'_> {
             _ => false,
         };
         if due {
-            self.announce_witness(speaker.from.node, speaker.core, message.group);
+            self.announce_witness(remote.from.node, remote.core, message.group);
         }
     }
 
@@ -50,11 +50,11 @@ impl Liveness<'_> {
     pub(super) fn note_witnessed(&mut self, node: NodeId, payload: &[u8]) {
         for group in payload.as_chunks().0 {
             let Some(&slot) = self.replicas.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
-            let held = &mut self.replicas[slot];
-            held.led.witnesses |= held.followers_on(node);
-            let (group, members) = (held.raft.group(), held.raft.configuration());
+            let replica = &mut self.replicas[slot];
+            replica.leading.witnesses |= replica.followers_on(node);
+            let (group, members) = (replica.raft.group(), replica.raft.configuration());
             let index = members.member_on(node).and_then(|member| members.member_index(member.replica));
-            if let Some(index) = index.filter(|_| !held.runs())
+            if let Some(index) = index.filter(|_| !replica.runs())
                 && let Some(failing) = self.replicas.failing.get_mut(&group)
             {
                 failing.witnesses |= 1 << index;

@@ -4,7 +4,7 @@
 use super::Log;
 use super::durable::Waiting;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use raftyard_raft::planted::{Bug, planted};
@@ -32,7 +32,7 @@ pub(in crate::core) struct Fetching {
 #[derive(Debug, Default)]
 pub(super) struct Evicting {
     /// The slot that was visited last.
-    hand: Slot,
+    cursor: Slot,
     /// For groups with unapplied entries: their commit index (applied index for an engine), and when it last changed.
     stuck: FxHashMap<Slot, (LogIndex, Instant)>,
 }
@@ -50,7 +50,7 @@ pub(in crate::core) enum Loss {
 /// very many. Doing this step by step avoids dropping a hundred thousand entries at once when the log is compacted,
 /// which would delay every group of the core by milliseconds.
 #[inline]
-pub(in crate::core) fn evict_applied(replicas: &mut Groups, slot: Slot) {
+pub(in crate::core) fn evict_applied(replicas: &mut ReplicaTable, slot: Slot) {
     let raft = &mut replicas[slot].raft;
     let upto = raft.needed_by_none().max(LogIndex(raft.applied().0.saturating_sub(ENTRIES_KEPT)));
     if upto >= raft.first_in_memory() {
@@ -71,22 +71,22 @@ impl Log {
 
     /// Keeps a read that failed with an I/O error until it is retried.
     pub(in crate::core) fn retry_fetch_later(&mut self, cx: &Context, group: GroupId, fetching: Fetching) {
-        self.refused.push((group, fetching));
+        self.failed_fetches.push((group, fetching));
         self.retry_later(cx);
     }
 
     pub(in crate::core) fn has_failed_fetches(&self) -> bool {
-        !self.refused.is_empty()
+        !self.failed_fetches.is_empty()
     }
 
     pub(in crate::core) fn take_failed_fetches(&mut self) -> Vec<(GroupId, Fetching)> {
-        std::mem::take(&mut self.refused)
+        std::mem::take(&mut self.failed_fetches)
     }
 
     /// Reads the entries that a replica needs and does not have in memory. Returns whether the replica received entries that
     /// needed no disk read, in which case the caller must poll the replica again.
     #[cold]
-    pub(in crate::core) fn start_fetches(&mut self, replicas: &mut Groups, slot: Slot) -> bool {
+    pub(in crate::core) fn start_fetches(&mut self, replicas: &mut ReplicaTable, slot: Slot) -> bool {
         let raft = &mut replicas[slot].raft;
         let mut known = false;
         while let Some(fetch) = raft.poll_fetch() {
@@ -102,12 +102,14 @@ impl Log {
     }
 
     /// Cancels the reads of a replica that leaves this core.
-    pub(in crate::core) fn forget_fetches(&mut self, replicas: &mut Groups, slot: Slot) {
+    pub(in crate::core) fn forget_fetches(&mut self, replicas: &mut ReplicaTable, slot: Slot) {
         let raft = &mut replicas[slot].raft;
         for (_, Fetching { fetch, .. }) in self.fetching.extract_if(|_, fetching| fetching.slot == slot) {
             raft.handle_fetch_failed(fetch);
         }
-        for (_, Fetching { fetch, .. }) in self.refused.extract_if(.., |(_, refused)| refused.slot == slot) {
+        for (_, Fetching { fetch, .. }) in
+            self.failed_fetches.extract_if(.., |(_, failed_fetches)| failed_fetches.slot == slot)
+        {
             raft.handle_fetch_failed(fetch);
         }
     }
@@ -134,17 +136,17 @@ impl Log {
 
     /// Evicts entries from memory when they use too much of it. Each turn visits a limited number of groups, in
     /// rotation.
-    pub(in crate::core) fn evict(&mut self, cx: &Context, replicas: &mut Groups) {
+    pub(in crate::core) fn evict(&mut self, cx: &Context, replicas: &mut ReplicaTable) {
         let high = cx.config.log_bytes_max / 4 * 3;
         if replicas.log_bytes <= high || replicas.count() == 0 {
             return self.evicting.stuck.clear();
         }
         for _ in 0..replicas.count().min(EVICTIONS_MAX) {
-            self.evicting.hand = (self.evicting.hand + 1) % replicas.count();
-            let held = &mut replicas[self.evicting.hand];
-            if held.runs() {
-                held.raft.evict(LogIndex::MAX);
-                let slot = Slot::try_from(self.evicting.hand).expect("a core hosts fewer than 2^32 groups");
+            self.evicting.cursor = (self.evicting.cursor + 1) % replicas.count();
+            let replica = &mut replicas[self.evicting.cursor];
+            if replica.runs() {
+                replica.raft.evict(LogIndex::MAX);
+                let slot = Slot::try_from(self.evicting.cursor).expect("a core hosts fewer than 2^32 groups");
                 replicas.count_log_bytes(slot);
                 self.evict_stuck(cx, replicas, slot);
             }
@@ -160,7 +162,7 @@ impl Log {
     ///
     /// A core whose memory is full accepts neither proposals nor appends. If entries could be evicted only after a quorum had
     /// them, full cores would deadlock, and a group without a quorum would block all other groups on its core.
-    fn evict_stuck(&mut self, cx: &Context, replicas: &mut Groups, slot: Slot) {
+    fn evict_stuck(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
         let Replica { raft, engine, .. } = &mut replicas[slot];
         // Committed entries that a slow engine has not consumed can be evicted too. They are read back when the engine is ready.
         let (now, commit) = (cx.now, if engine.is_some() { raft.applied() } else { raft.commit() });
@@ -196,9 +198,9 @@ mod tests {
     fn full_host() -> TestHost {
         let mut host = TestHost::with(|config| config.log_bytes_max = 10_000);
         host.lead_group(1, &[1, 2], &[]);
-        host.hear(0, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
+        host.receive_message(0, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
         for _ in 0..10 {
-            host.take_proposal(Instant(u64::MAX), 0, Bytes::from(vec![7; 1000]), oneshot::channel().0);
+            host.append_proposal(Instant(u64::MAX), 0, Bytes::from(vec![7; 1000]), oneshot::channel().0);
         }
         host.settle(0);
         host
@@ -209,7 +211,7 @@ mod tests {
         host.poll_fetches(0);
         host.write();
         while let Some(fetched) = host.log.wal.poll_fetched() {
-            assert!(matches!(host.take_entries(fetched), FetchOutcome::Taken));
+            assert!(matches!(host.handle_fetch_result(fetched), FetchOutcome::Taken));
         }
         host.settle(0);
     }
@@ -231,7 +233,7 @@ mod tests {
     fn evicted_entries_are_read_back_to_be_applied() {
         let mut host = full_host();
         host.replicas[0].raft.evict_unapplied();
-        host.hear(0, 2, 1, Body::AppendAccepted { matched: LogIndex(11) });
+        host.receive_message(0, 2, 1, Body::AppendAccepted { matched: LogIndex(11) });
         host.settle(0);
         assert_eq!(host.replicas[0].raft.applied(), LogIndex(1));
         read(&mut host);
@@ -243,15 +245,16 @@ mod tests {
         for stays in [true, false] {
             let mut host = full_host();
             host.replicas[0].raft.evict_unapplied();
-            host.hear(0, 2, 1, Body::AppendAccepted { matched: LogIndex(11) });
+            host.receive_message(0, 2, 1, Body::AppendAccepted { matched: LogIndex(11) });
             host.poll_fetches(0);
             if !stays {
-                let newcomer = host.nobody();
+                let newcomer = host.detached_replica();
                 host.replicas.exchange(0, newcomer);
             }
             host.write();
             let fetched = host.log.wal.poll_fetched().expect("it was asked for");
-            let lost = host.take_entries(Fetched { result: Err(FetchError::Lost { first: LogIndex(2) }), ..fetched });
+            let lost =
+                host.handle_fetch_result(Fetched { result: Err(FetchError::Lost { first: LogIndex(2) }), ..fetched });
             assert_eq!(matches!(lost, FetchOutcome::Lost(0, LogIndex(2))), stays);
         }
     }

@@ -1,7 +1,7 @@
 //! The queue of everything that waits for a batch of the log to become durable: receipts for replicas, messages, the
 //! creation of groups, the identity of peers. It enforces the rule that nothing is acknowledged before it is durable.
 
-use crate::core::group::life::MoveId;
+use crate::core::group::state::MoveId;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::OpenedMachine;
 use crate::mail::{RemoveError, Reply};
@@ -37,9 +37,9 @@ pub(in crate::core) enum Requester {
     /// No caller is waiting, because the core is re-creating a replica automatically.
     Core,
     /// The caller of a request for this single group.
-    Alone(Reply<Result<(), CreateGroupError>>),
+    Single(Reply<Result<(), CreateGroupError>>),
     /// The bulk creation call with this number.
-    Call(u64),
+    Bulk(u64),
 }
 
 /// A group that is being created.

@@ -1,5 +1,5 @@
 //! The mark that heartbeats carry, which reports how far the first core's log is durable. Peers use the mark to detect a copy of
-//! a running node (`transport/starts.rs`).
+//! a running node (`transport/incarnations.rs`).
 
 use super::Log;
 use crate::core::context::{Context, Phase};

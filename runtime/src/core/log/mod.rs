@@ -7,7 +7,7 @@ pub(super) mod meter;
 mod stall;
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::ids::Slot;
 use crate::core::port::Output;
@@ -27,7 +27,7 @@ pub(super) struct Log {
     /// Reads in flight, and the replicas that requested them.
     fetching: FxHashMap<FetchId, Fetching>,
     /// Reads that failed with an I/O error. They are retried after a delay.
-    refused: Vec<(GroupId, Fetching)>,
+    failed_fetches: Vec<(GroupId, Fetching)>,
     /// Losses that have yet to be recorded.
     pub(super) losses: Vec<(Slot, GroupId, ReplicaId, Loss)>,
     evicting: Evicting,
@@ -47,7 +47,7 @@ impl Log {
             durable: DurableQueue::default(),
             meter: Meter::default(),
             fetching: FxHashMap::default(),
-            refused: Vec::new(),
+            failed_fetches: Vec::new(),
             losses: Vec::new(),
             evicting: Evicting::default(),
             progress: Default::default(),
@@ -64,7 +64,7 @@ impl Log {
     }
 
     /// Prefetches the groups whose records have just become durable.
-    pub(super) fn prefetch_released(&self, replicas: &Groups) {
+    pub(super) fn prefetch_released(&self, replicas: &ReplicaTable) {
         let released = self.wal.released();
         let next = self.durable.iter().take(PREFETCH_MAX).take_while(|(seq, _)| *seq <= released);
         replicas.prefetch(next.filter_map(|(_, waiting)| match waiting {

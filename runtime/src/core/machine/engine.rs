@@ -38,22 +38,22 @@ impl EngineCell {
         &self,
         call: impl FnOnce(&mut Contained<dyn Engine>) -> Result<T, MachineFailed>,
     ) -> Result<T, MachineFailed> {
-        let mut place = self.open();
-        let engine = place.as_mut().ok_or_else(|| MachineFailed { reason: "it is closed".to_owned(), at: None })?;
+        let mut guard = self.open();
+        let engine = guard.as_mut().ok_or_else(|| MachineFailed { reason: "it is closed".to_owned(), at: None })?;
         let result = call(engine);
         if let Err(failed) = &result {
             drop(contain(|| {
                 engine.on_fatal(&failed.reason);
                 Ok(())
             }));
-            drop(place.take());
+            drop(guard.take());
         }
         result
     }
 }
 
 /// The input of one engine job.
-pub(in crate::core) struct Fodder {
+pub(in crate::core) struct EngineWork {
     pub(in crate::core) leader: Option<(Option<NodeId>, Term)>,
     pub(in crate::core) entries: Vec<Entry>,
     pub(in crate::core) queries: Vec<Bytes>,
@@ -62,9 +62,9 @@ pub(in crate::core) struct Fodder {
     pub(in crate::core) makes_snapshot: bool,
 }
 
-impl Fodder {
-    pub(in crate::core) fn feed_to(self, engine: &mut Contained<dyn Engine>) -> Result<Fed, MachineFailed> {
-        let Fodder { leader, entries, queries, applied, makes_snapshot } = self;
+impl EngineWork {
+    pub(in crate::core) fn feed_to(self, engine: &mut Contained<dyn Engine>) -> Result<EngineResult, MachineFailed> {
+        let EngineWork { leader, entries, queries, applied, makes_snapshot } = self;
         let mut responses = Responses::default();
         let taken = AtomicU64::new(entries.first().map_or(0, |entry| entry.index.0));
         let called = contain(|| {
@@ -79,7 +79,9 @@ impl Fodder {
             Ok((answers, snapshot, engine.durable()?))
         });
         match called {
-            Ok((answers, snapshot, durable)) => Ok(Fed { entries, responses, answers, applied, durable, snapshot }),
+            Ok((answers, snapshot, durable)) => {
+                Ok(EngineResult { entries, responses, answers, applied, durable, snapshot })
+            }
             Err(failed) if entries.is_empty() => Err(failed),
             Err(failed) => Err(MachineFailed { at: Some(LogIndex(taken.into_inner())), ..failed }),
         }
@@ -87,7 +89,7 @@ impl Fodder {
 }
 
 /// The result of one engine job.
-pub(in crate::core) struct Fed {
+pub(in crate::core) struct EngineResult {
     pub(in crate::core) entries: Vec<Entry>,
     pub(in crate::core) responses: Responses,
     pub(in crate::core) answers: Vec<Bytes>,

@@ -8,12 +8,12 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A consumer of committed entries.
-pub(in crate::core) trait Applies {
+pub(in crate::core) trait EntryConsumer {
     fn take_commands(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()>;
     fn take_members(&mut self, index: LogIndex, members: &Configuration, context: &Bytes) -> io::Result<()>;
 }
 
-impl Applies for dyn StateMachine + '_ {
+impl EntryConsumer for dyn StateMachine + '_ {
     fn take_commands(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
         self.apply(commands, responses);
         Ok(())
@@ -25,7 +25,7 @@ impl Applies for dyn StateMachine + '_ {
     }
 }
 
-impl Applies for dyn Engine + '_ {
+impl EntryConsumer for dyn Engine + '_ {
     fn take_commands(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
         self.apply(commands, responses)
     }
@@ -37,7 +37,7 @@ impl Applies for dyn Engine + '_ {
 
 /// Passes entries to the state machine in as few calls as possible: one call for each run of commands between two configurations.
 pub(in crate::core) fn feed(
-    machine: &mut (impl Applies + ?Sized),
+    machine: &mut (impl EntryConsumer + ?Sized),
     entries: Entries<'_>,
     responses: &mut Responses,
     taken: &AtomicU64,

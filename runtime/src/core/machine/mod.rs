@@ -70,9 +70,9 @@ impl<T: ?Sized> Drop for Contained<T> {
 }
 
 /// A placeholder for a dropped state machine, until another is opened. It is never called.
-pub(super) struct Gone;
+pub(super) struct NoMachine;
 
-impl StateMachine for Gone {
+impl StateMachine for NoMachine {
     fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {
         unreachable!("a group without a machine is not fed");
     }
@@ -111,10 +111,10 @@ impl Machine {
         let Some(threads) = machines.apply_threads() else {
             return Ok(Machine::OnCore(Contained::new(contain(|| Ok(machines.open(group)))?)));
         };
-        let mut place = cell.open();
-        drop(place.take());
-        *place = Some(Contained::new(contain(|| threads.engines().open(group))?));
-        drop(place);
+        let mut guard = cell.open();
+        drop(guard.take());
+        *guard = Some(Contained::new(contain(|| threads.engines().open(group))?));
+        drop(guard);
         Ok(Machine::Engine(cell, None))
     }
 

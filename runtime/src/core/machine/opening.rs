@@ -88,7 +88,7 @@ fn complete_machine(
 /// Why a replica cannot continue with the state machine that was opened. The state machine's storage was lost, is corrupt, or is
 /// an older copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::core) enum Misfit {
+pub(in crate::core) enum MachineMismatch {
     /// The state machine needs entries that this log has compacted. The other members have the data.
     #[error(
         "its state machine holds entries up to {applied}, but the log starts after {base}. Restore a copy of the \
@@ -106,27 +106,27 @@ pub(in crate::core) enum Misfit {
 }
 
 /// Checks that a newly opened state machine is consistent with the log.
-pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup) -> Result<(), Misfit> {
+pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup) -> Result<(), MachineMismatch> {
     let base = group.base.index;
     if opened.preloaded {
-        return Err(Misfit::Preloaded);
+        return Err(MachineMismatch::Preloaded);
     }
     let Some(holds) = &opened.holds else {
         // A compacted log without a snapshot belonged to a witness. So did a log whose snapshot contains only members. Compaction
         // and transfers would mistake such a snapshot for the state.
         let base = group.snapshot.map_or(base, |(position, _)| position.index.max(base));
-        return if base > LogIndex(0) { Err(Misfit::Behind { applied: LogIndex(0), base }) } else { Ok(()) };
+        return if base > LogIndex(0) { Err(MachineMismatch::Behind { applied: LogIndex(0), base }) } else { Ok(()) };
     };
     let LogPosition { index: applied, term } = holds.position;
     if (applied == LogIndex(0)) != (term == Term(0)) {
-        Err(Misfit::Impossible(holds.position))
+        Err(MachineMismatch::Impossible(holds.position))
     } else if applied < base {
         // Checked before `is_valid`: the members at this position are unknown if only the log had them.
-        Err(Misfit::Behind { applied, base })
+        Err(MachineMismatch::Behind { applied, base })
     } else if holds.is_valid(Term::MAX) {
         Ok(())
     } else {
-        Err(Misfit::Impossible(holds.position))
+        Err(MachineMismatch::Impossible(holds.position))
     }
 }
 
@@ -226,8 +226,8 @@ mod tests {
             check_fit(&opened, &group)
         };
         assert_eq!([fit(40, 1), fit(45, 1), fit(60, 1)], [Ok(()); 3]);
-        let behind = |applied| Err(Misfit::Behind { applied: LogIndex(applied), base: LogIndex(40) });
+        let behind = |applied| Err(MachineMismatch::Behind { applied: LogIndex(applied), base: LogIndex(40) });
         assert_eq!([fit(0, 0), fit(39, 1)], [behind(0), behind(39)]);
-        assert!([fit(45, 0), fit(20, 0)].iter().all(|fit| matches!(fit, Err(Misfit::Impossible(_)))));
+        assert!([fit(45, 0), fit(20, 0)].iter().all(|fit| matches!(fit, Err(MachineMismatch::Impossible(_)))));
     }
 }

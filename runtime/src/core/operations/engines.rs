@@ -1,7 +1,7 @@
 //! Resumes and closes the engines of replicas.
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
@@ -14,20 +14,20 @@ pub(in crate::core) fn resume_engine(cx: &mut Context, replicas: &mut Replicas, 
 }
 
 /// Closes the engine of a replica, if it has one.
-fn close_engine(cx: &Context, replicas: &Groups, slot: Slot) {
+fn close_engine(cx: &Context, replicas: &ReplicaTable, slot: Slot) {
     if let Some(engine) = &replicas[slot].engine {
         cx.jobs.close_engine(replicas[slot].raft.group(), engine.cell.clone());
     }
 }
 
 /// Closes all engines, because the core stops.
-pub(in crate::core) fn close_engines(cx: &Context, replicas: &Groups) {
+pub(in crate::core) fn close_engines(cx: &Context, replicas: &ReplicaTable) {
     replicas.slots().for_each(|slot| close_engine(cx, replicas, slot));
 }
 
 /// Closes the engines that were opened after [`Self::close_engines`]. No job may be running, because the core would
 /// have to wait for its engine.
-pub(in crate::core) fn close_remaining_engines(cx: &Context, replicas: &Groups) {
+pub(in crate::core) fn close_remaining_engines(cx: &Context, replicas: &ReplicaTable) {
     let is_open = |&slot: &Slot| replicas[slot].engine.as_ref().is_some_and(|held| held.cell.open().is_some());
     let open: Vec<Slot> = replicas.slots().filter(is_open).collect();
     open.into_iter().for_each(|slot| close_engine(cx, replicas, slot));

@@ -2,8 +2,8 @@
 
 use super::removal::notify_former_members;
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::group::replica::Told;
+use crate::core::group::ReplicaTable;
+use crate::core::group::replica::Notified;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
 use crate::event::Event;
@@ -12,7 +12,13 @@ use std::sync::Arc;
 
 /// Reports leader and membership changes that a group's state machine has learned of since `before`.
 #[inline]
-pub(in crate::core) fn report_news(cx: &mut Context, replicas: &Groups, links: &mut Links, slot: Slot, before: Told) {
+pub(in crate::core) fn report_changes(
+    cx: &mut Context,
+    replicas: &ReplicaTable,
+    links: &mut Links,
+    slot: Slot,
+    before: Notified,
+) {
     if replicas[slot].notified_leader() != before.leader {
         report_leader(cx, replicas, slot);
     }
@@ -20,17 +26,17 @@ pub(in crate::core) fn report_news(cx: &mut Context, replicas: &Groups, links: &
 }
 
 #[cold]
-fn report_leader(cx: &mut Context, replicas: &Groups, slot: Slot) {
-    let held = &replicas[slot];
-    let (leader, term) = held.notified_leader();
-    cx.report(Event::LeaderChanged { group: held.raft.group(), leader, term });
+fn report_leader(cx: &mut Context, replicas: &ReplicaTable, slot: Slot) {
+    let replica = &replicas[slot];
+    let (leader, term) = replica.notified_leader();
+    cx.report(Event::LeaderChanged { group: replica.raft.group(), leader, term });
 }
 
 /// Reports the members of a group if they were applied after `before`.
 #[inline]
 pub(in crate::core) fn report_members(
     cx: &mut Context,
-    replicas: &Groups,
+    replicas: &ReplicaTable,
     links: &mut Links,
     slot: Slot,
     before: LogIndex,
@@ -41,7 +47,7 @@ pub(in crate::core) fn report_members(
 }
 
 #[cold]
-fn report_new_members(cx: &mut Context, replicas: &Groups, links: &mut Links, slot: Slot, before: LogIndex) {
+fn report_new_members(cx: &mut Context, replicas: &ReplicaTable, links: &mut Links, slot: Slot, before: LogIndex) {
     let raft = &replicas[slot].raft;
     let (configuration, index) = raft.committed_configuration();
     if index > before && index <= replicas[slot].applied_index() && !configuration.is_joint() {

@@ -2,8 +2,8 @@
 
 use crate::core::context::Context;
 use crate::core::group::FailingEntry;
-use crate::core::group::life::Life;
 use crate::core::group::replica::Replica;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
@@ -20,17 +20,17 @@ pub(in crate::core) fn fail_replica(
     slot: Slot,
     failed: MachineFailed,
 ) -> bool {
-    let held = &mut replicas[slot];
-    if !held.runs() {
+    let hosted = &mut replicas[slot];
+    if !hosted.runs() {
         return false;
     }
-    let (group, index) = (held.raft.group(), failed.at.unwrap_or(held.raft.applied()));
+    let (group, index) = (hosted.raft.group(), failed.at.unwrap_or(hosted.raft.applied()));
     let before = replicas.failing.get(&group).filter(|entry| entry.index == index);
     let times = before.map_or(0, |entry| entry.times) + 1;
     replicas.failing.insert(group, FailingEntry { index, times, witnesses: 0 });
     tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
     replicas[slot].notify_fatal(&failed.reason, &cx.jobs);
-    replicas.stop(cx, links, slot, Life::Failed(failed.reason), Unknown::GroupFailed);
+    replicas.stop(cx, links, slot, ReplicaState::Failed(failed.reason), Unknown::GroupFailed);
     // Transfer leadership immediately to the most up-to-date voter. If that fails, the others elect a leader after an
     // election timeout.
     let lagging: Vec<ReplicaId> = replicas.lagging.replicas(slot).collect();

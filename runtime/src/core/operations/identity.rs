@@ -1,6 +1,6 @@
 //! Records a replica's group identity, and attaches the identity to frames.
 
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
 use crate::identity::GroupIdentity;
@@ -10,26 +10,26 @@ use raftyard_storage::wal::{StateChange, Wal};
 /// Records a new identity of a replica. The record precedes all entries and snapshots that the replica accepts under
 /// that identity. Returns false, and changes nothing, if the record cannot be written now.
 pub(in crate::core) fn set_identity(
-    replicas: &mut Groups,
+    replicas: &mut ReplicaTable,
     wal: &mut Wal,
     slot: Slot,
     identity: GroupIdentity,
     imports: bool,
 ) -> bool {
-    let held = &mut replicas[slot];
+    let replica = &mut replicas[slot];
     // The log of the destination core already has the old identity of a replica that is moving.
-    if held.departs || !wal.has_room_for(0) {
+    if replica.is_departing || !wal.has_room_for(0) {
         return false;
     }
-    (held.identity, held.imports) = (identity, imports);
+    (replica.identity, replica.imports) = (identity, imports);
     let change = StateChange { identity: Some(identity.stored(imports)), ..StateChange::default() };
-    let seq = wal.record_state(held.raft.group(), held.raft.replica(), change);
+    let seq = wal.record_state(replica.raft.group(), replica.raft.replica(), change);
     replicas.note_recorded(slot, seq, 0);
     true
 }
 
 /// The payload that carries a group's identity in a frame other than a batch of messages. Older releases ignore it.
-pub(in crate::core) fn identity_payload(replicas: &Groups, links: &Links, group: GroupId) -> Vec<u8> {
+pub(in crate::core) fn identity_payload(replicas: &ReplicaTable, links: &Links, group: GroupId) -> Vec<u8> {
     let identity = replicas.index.get(&group).map(|&slot| replicas[slot].identity);
     let identity = identity.filter(|identity| identity.is_known() && links.uses(7));
     identity.map_or_else(Vec::new, |identity| identity.to_bytes().into())

@@ -1,7 +1,7 @@
 //! Checks whether a core can accept another entry for a group.
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::mail::{Limit, NotProposed};
 use raftyard_raft::{GroupId, Raft, Role};
@@ -10,7 +10,7 @@ use raftyard_storage::wal::Wal;
 /// Finds the group for a proposal of `bytes`, and checks that the core can take it.
 pub(in crate::core) fn slot_for_proposal(
     cx: &Context,
-    replicas: &Groups,
+    replicas: &ReplicaTable,
     wal: &Wal,
     group: GroupId,
     bytes: usize,

@@ -2,7 +2,7 @@
 
 use super::removal::{notify_if_removed, send_for};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
@@ -16,8 +16,8 @@ pub(in crate::core) fn needs_snapshot(raft: &Raft, peer: ReplicaId) -> bool {
 
 /// Replies at once to a follower's read request if the follower could not serve the read, because it was removed or
 /// waits for a snapshot. Returns whether the request is settled.
-pub(in crate::core) fn reject_hopeless_read(
-    replicas: &Groups,
+pub(in crate::core) fn reject_unservable_read(
+    replicas: &ReplicaTable,
     links: &mut Links,
     slot: Slot,
     from: Member,
@@ -35,7 +35,7 @@ pub(in crate::core) fn reject_hopeless_read(
 /// Redirects the waiting reads to the leader when it announces a snapshot that the replica needs.
 pub(in crate::core) fn reject_reads_before_snapshot(
     cx: &mut Context,
-    replicas: &mut Groups,
+    replicas: &mut ReplicaTable,
     slot: Slot,
     snapshot: &Message<'_>,
 ) {

@@ -1,7 +1,7 @@
 //! Notifies replicas that they are no longer members of their group, and handles such notices. See `lifecycle/former_members.rs`.
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
 use crate::event::Event;
@@ -11,27 +11,33 @@ use raftyard_raft::{Body, DiskLoss, LogIndex, Member, Message, NodeId, ReplicaId
 #[cold]
 pub(in crate::core) fn note_removal(
     cx: &mut Context,
-    replicas: &mut Groups,
+    replicas: &mut ReplicaTable,
     slot: Slot,
     message: &Message<'_>,
     index: LogIndex,
 ) {
-    let held = &mut replicas[slot];
-    if held.raft.limit() == DiskLoss::Amnesia && (message.to == ReplicaId(0) || message.to == held.raft.replica()) {
+    let replica = &mut replicas[slot];
+    if replica.raft.limit() == DiskLoss::Amnesia && (message.to == ReplicaId(0) || message.to == replica.raft.replica())
+    {
         // The protocol ignores all messages for a lost replica.
-        return take_removal_of_failed(cx, replicas, slot, index);
+        return handle_removal_of_failed(cx, replicas, slot, index);
     }
-    held.removed_by_leader |= message.to == held.raft.replica() && held.raft.is_led_by(message.from);
+    replica.removed_by_leader |= message.to == replica.raft.replica() && replica.raft.is_led_by(message.from);
 }
 
 /// Handles a notice to a failed or lost replica that the configuration at `index` does not contain it.
-pub(in crate::core) fn take_removal_of_failed(cx: &mut Context, replicas: &mut Groups, slot: Slot, index: LogIndex) {
+pub(in crate::core) fn handle_removal_of_failed(
+    cx: &mut Context,
+    replicas: &mut ReplicaTable,
+    slot: Slot,
+    index: LogIndex,
+) {
     replicas[slot].raft.handle_removal(index);
     report_former_member(cx, replicas, slot);
 }
 
 /// Notifies the replicas that the committed configuration at `index` has removed, if this replica leads.
-pub(super) fn notify_former_members(replicas: &Groups, links: &mut Links, slot: Slot, index: LogIndex) {
+pub(super) fn notify_former_members(replicas: &ReplicaTable, links: &mut Links, slot: Slot, index: LogIndex) {
     let raft = &replicas[slot].raft;
     let Some(before) = raft.base_at(index.previous()).filter(|_| raft.role() == Role::Leader) else { return };
     for member in before.configuration.members() {
@@ -40,7 +46,7 @@ pub(super) fn notify_former_members(replicas: &Groups, links: &mut Links, slot: 
 }
 
 /// Notifies a replica if its removal from the group is committed. Returns whether the removal is committed.
-pub(super) fn notify_if_removed(replicas: &Groups, links: &mut Links, slot: Slot, peer: Member) -> bool {
+pub(super) fn notify_if_removed(replicas: &ReplicaTable, links: &mut Links, slot: Slot, peer: Member) -> bool {
     let raft = &replicas[slot].raft;
     let (members, index) = raft.committed_configuration();
     let is_removed = members.member_index(peer.replica).is_none() && peer.replica <= members.highest_replica();
@@ -57,7 +63,7 @@ pub(super) fn notify_if_removed(replicas: &Groups, links: &mut Links, slot: Slot
 /// committed the remaining members can elect a leader among themselves. The current leader may finish its own removal.
 #[inline]
 pub(in crate::core) fn is_from_former_member(
-    replicas: &Groups,
+    replicas: &ReplicaTable,
     links: &mut Links,
     slot: Slot,
     node: NodeId,
@@ -74,31 +80,31 @@ pub(in crate::core) fn is_from_former_member(
 
 /// Sends a message on behalf of a replica. The message must not depend on anything being durable.
 pub(in crate::core) fn send_for(
-    replicas: &Groups,
+    replicas: &ReplicaTable,
     links: &mut Links,
     slot: Slot,
     to: Member,
     term: Term,
     body: Body<'_>,
 ) {
-    let held = &replicas[slot];
-    let message = Message { group: held.raft.group(), from: held.raft.replica(), to: to.replica, term, body };
-    links.send(to.node, held.identity, &message);
+    let replica = &replicas[slot];
+    let message = Message { group: replica.raft.group(), from: replica.raft.replica(), to: to.replica, term, body };
+    links.send(to.node, replica.identity, &message);
 }
 
 /// Reports, once, that a replica has learned of its removal.
 #[inline]
-pub(in crate::core) fn report_former_member(cx: &mut Context, replicas: &mut Groups, slot: Slot) {
+pub(in crate::core) fn report_former_member(cx: &mut Context, replicas: &mut ReplicaTable, slot: Slot) {
     if replicas[slot].is_former_member() {
         report_removal(cx, replicas, slot);
     }
 }
 
 #[cold]
-fn report_removal(cx: &mut Context, replicas: &mut Groups, slot: Slot) {
-    let held = &mut replicas[slot];
-    if !std::mem::replace(&mut held.removal_reported, true) {
-        let (group, replica) = (held.raft.group(), held.raft.replica());
+fn report_removal(cx: &mut Context, replicas: &mut ReplicaTable, slot: Slot) {
+    let hosted = &mut replicas[slot];
+    if !std::mem::replace(&mut hosted.removal_reported, true) {
+        let (group, replica) = (hosted.raft.group(), hosted.raft.replica());
         cx.report(Event::ReplicaRemoved { group, replica });
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{Query, Readers};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
@@ -36,7 +36,7 @@ impl Following {
     pub(in crate::core) fn handle_follow(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &mut Wal,
         readers: &mut Readers,
         query: Query,
@@ -45,12 +45,12 @@ impl Following {
         let Ok(slot) = replicas.available(cx, query.group) else {
             return readers.handle_entries(cx, replicas, wal, query);
         };
-        let held = &replicas[slot];
+        let replica = &replicas[slot];
         // A replica without any state may still adopt the identity of its leader.
-        let has_history = held.imports || held.raft.applied() > LogIndex(0);
-        if !pin.admits(if has_history { held.identity } else { GroupIdentity::UNKNOWN }, held.imports) {
+        let has_history = replica.imports || replica.raft.applied() > LogIndex(0);
+        if !pin.admits(if has_history { replica.identity } else { GroupIdentity::UNKNOWN }, replica.imports) {
             reject(cx, replicas, slot, query);
-        } else if !held.imports || query.first <= held.raft.last().index.next() {
+        } else if !replica.imports || query.first <= replica.raft.last().index.next() {
             readers.handle_entries(cx, replicas, wal, query);
         } else if self.unconfirmed.len() < UNCONFIRMED_MAX {
             self.unconfirmed.push((query, pin, None));
@@ -86,7 +86,7 @@ impl Following {
                 ReadState::Ready(_) => readers.handle_entries(cx, replicas, wal, query),
                 ReadState::Waiting => self.unconfirmed.push((query, pin, ticket)),
                 ReadState::Lost => {
-                    let ticket = replicas.update(cx, links, slot, |held, cx| held.raft_mut().read_index(cx.now));
+                    let ticket = replicas.update(cx, links, slot, |replica, cx| replica.raft_mut().read_index(cx.now));
                     self.unconfirmed.push((query, pin, ticket.ok().map(|ticket| (slot, ticket))));
                 }
             }
@@ -96,7 +96,7 @@ impl Following {
 }
 
 /// The caller must start again from a snapshot or a query of the state machine, as it must after a compaction.
-fn reject(cx: &mut Context, replicas: &Groups, slot: Slot, query: Query) {
+fn reject(cx: &mut Context, replicas: &ReplicaTable, slot: Slot, query: Query) {
     let first = replicas[slot].raft.base().position.index.next();
     cx.answer(Answer::Entries(query.reply, Err(EntriesError::Compacted { first })));
 }

@@ -6,7 +6,7 @@
 pub(super) mod following;
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::group::LogEntry;
 use crate::mail::{Answer, EntriesError, Limit, Mail, Reply, Unavailable, Unknown};
@@ -16,7 +16,7 @@ use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
 /// Maximum size of the entries in one response, so that no response takes long to build.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of requests that wait, either for an entry to be committed or for their turn.
 const WAITING_MAX: usize = 1 << 16;
 /// Maximum number of disk reads in flight for callers. The disk also serves replicas, which read entries to apply and send them.
@@ -56,7 +56,7 @@ pub(super) struct Readers {
 }
 
 /// Where the entries of a request are.
-enum Found {
+enum EntryLookup {
     Here(Vec<LogEntry>),
     /// Only on disk. Read at most up to this index.
     OnDisk(LogIndex),
@@ -129,35 +129,35 @@ impl From<Query> for Mail {
 }
 
 impl Readers {
-    pub(super) fn handle_entries(&mut self, cx: &mut Context, replicas: &Groups, wal: &mut Wal, query: Query) {
+    pub(super) fn handle_entries(&mut self, cx: &mut Context, replicas: &ReplicaTable, wal: &mut Wal, query: Query) {
         let served = self.served >= SERVED_MAX;
-        let found = if served { Ok(Found::Unknown) } else { find_entries(cx, replicas, &query) };
+        let found = if served { Ok(EntryLookup::Unknown) } else { find_entries(cx, replicas, &query) };
         let waits = match found {
-            Ok(Found::Unknown) => true,
-            Ok(Found::OnDisk(_)) => self.reading.len() >= READING_MAX,
-            Ok(Found::NotYet) => query.wait,
-            Ok(Found::Here(_)) | Err(_) => false,
+            Ok(EntryLookup::Unknown) => true,
+            Ok(EntryLookup::OnDisk(_)) => self.reading.len() >= READING_MAX,
+            Ok(EntryLookup::NotYet) => query.wait,
+            Ok(EntryLookup::Here(_)) | Err(_) => false,
         };
         if waits && self.is_full() {
             let full = Unavailable::Overloaded(cx.overload(Limit::Reads));
-            return self.answer_reader(cx, query, Err(full.into()));
+            return self.respond(cx, query, Err(full.into()));
         }
         match found {
-            Ok(Found::Unknown) => self.due.push_back(query),
-            Ok(Found::OnDisk(_)) if waits => self.queued.push_back(query),
-            Ok(Found::OnDisk(last)) => {
-                let bytes_max = query.bytes_max.min(ANSWER_BYTES_MAX);
+            Ok(EntryLookup::Unknown) => self.due.push_back(query),
+            Ok(EntryLookup::OnDisk(_)) if waits => self.queued.push_back(query),
+            Ok(EntryLookup::OnDisk(last)) => {
+                let bytes_max = query.bytes_max.min(RESPONSE_BYTES_MAX);
                 let id = wal.fetch(query.group, query.first, last, bytes_max);
                 self.reading.insert(id, query);
             }
-            Ok(Found::NotYet) if waits => self.keep(query),
-            Ok(Found::NotYet) => self.answer_reader(cx, query, Ok(Vec::new())),
-            Ok(Found::Here(entries)) => self.answer_reader(cx, query, Ok(entries)),
-            Err(error) => self.answer_reader(cx, query, Err(error)),
+            Ok(EntryLookup::NotYet) if waits => self.keep(query),
+            Ok(EntryLookup::NotYet) => self.respond(cx, query, Ok(Vec::new())),
+            Ok(EntryLookup::Here(entries)) => self.respond(cx, query, Ok(entries)),
+            Err(error) => self.respond(cx, query, Err(error)),
         }
     }
 
-    fn answer_reader(&mut self, cx: &mut Context, query: Query, result: Result<Vec<LogEntry>, EntriesError>) {
+    fn respond(&mut self, cx: &mut Context, query: Query, result: Result<Vec<LogEntry>, EntriesError>) {
         self.served += 1 + result.as_ref().map_or(0, Vec::len);
         cx.answer(Answer::Entries(query.reply, result));
     }
@@ -176,7 +176,7 @@ impl Readers {
     }
 }
 
-fn find_entries(cx: &Context, replicas: &Groups, query: &Query) -> Result<Found, EntriesError> {
+fn find_entries(cx: &Context, replicas: &ReplicaTable, query: &Query) -> Result<EntryLookup, EntriesError> {
     let slot = replicas.available(cx, query.group)?;
     let raft = &replicas[slot].raft;
     let (base, last) = (raft.base().position.index, query.last.min(replicas[slot].applied_index()));
@@ -185,20 +185,20 @@ fn find_entries(cx: &Context, replicas: &Groups, query: &Query) -> Result<Found,
     }
     if query.first > last {
         // An empty range returns immediately instead of waiting.
-        return Ok(if query.first > query.last { Found::Here(Vec::new()) } else { Found::NotYet });
+        return Ok(if query.first > query.last { EntryLookup::Here(Vec::new()) } else { EntryLookup::NotYet });
     }
     if query.first < raft.first_in_memory() {
-        return Ok(Found::OnDisk(last));
+        return Ok(EntryLookup::OnDisk(last));
     }
     let (left, right) = raft.entries(query.first, last);
-    let mut room = query.bytes_max.min(ANSWER_BYTES_MAX);
-    let fits = |(place, entry): &(usize, &Entry)| {
-        let fits = *place == 0 || entry.cost() <= room;
+    let mut room = query.bytes_max.min(RESPONSE_BYTES_MAX);
+    let fits = |(index, entry): &(usize, &Entry)| {
+        let fits = *index == 0 || entry.cost() <= room;
         room = room.saturating_sub(entry.cost());
         fits
     };
     let entries = left.iter().chain(right).enumerate().take_while(fits);
-    Ok(Found::Here(entries.map(|(_, entry)| LogEntry::of(entry)).collect()))
+    Ok(EntryLookup::Here(entries.map(|(_, entry)| LogEntry::of(entry)).collect()))
 }
 
 impl Readers {
@@ -206,7 +206,7 @@ impl Readers {
     pub(super) fn handle_fetched(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         query: Query,
         result: Result<FetchedData, FetchError>,
     ) -> Option<(Slot, LogIndex)> {
@@ -221,16 +221,16 @@ impl Readers {
             Err(FetchError::Io(_)) => (Err(EntriesError::Unreadable), None),
             Err(FetchError::Lost { first }) => (Err(EntriesError::Unreadable), Some(first)),
         };
-        self.answer_reader(cx, query, result);
+        self.respond(cx, query, result);
         replicas.index.get(&group).copied().zip(lost)
     }
 
     /// Wakes the readers of a replica that has applied more entries. They are served at the end of the turn.
     #[inline]
-    pub(super) fn note_applied(&mut self, replicas: &Groups, slot: Slot) {
+    pub(super) fn note_applied(&mut self, replicas: &ReplicaTable, slot: Slot) {
         if !self.waiting.is_empty() {
-            let held = &replicas[slot];
-            self.wake(held.raft.group(), held.applied_index());
+            let replica = &replicas[slot];
+            self.wake(replica.raft.group(), replica.applied_index());
         }
     }
 
@@ -262,7 +262,7 @@ impl Readers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::group::life::MoveStep;
+    use crate::core::group::state::MoveStep;
     use crate::core::host::fetches::FetchOutcome;
     use crate::core::testing::{TestHost, is_awaited};
     use crate::group::EntryContent;
@@ -299,7 +299,7 @@ mod tests {
     }
 
     fn write(host: &mut TestHost) {
-        host.take_proposal(Instant(u64::MAX), 0, Bytes::from(vec![7; 1000]), oneshot::channel().0);
+        host.append_proposal(Instant(u64::MAX), 0, Bytes::from(vec![7; 1000]), oneshot::channel().0);
         host.settle(0);
         host.parts.readers.note_applied(&host.parts.replicas, 0);
         serve(host);
@@ -368,7 +368,7 @@ mod tests {
     fn read_disk(host: &mut TestHost) {
         host.write();
         while let Some(fetched) = host.log.wal.poll_fetched() {
-            assert!(matches!(host.take_entries(fetched), FetchOutcome::Taken));
+            assert!(matches!(host.handle_fetch_result(fetched), FetchOutcome::Taken));
         }
         host.deliver();
     }

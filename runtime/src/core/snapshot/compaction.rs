@@ -12,7 +12,7 @@
 use super::saving::{CompactionRequest, TURN_BYTES_MAX};
 use super::{SnapshotView, Snapshots};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
@@ -35,41 +35,41 @@ impl Snapshots {
     pub(in crate::core) fn check_log_length(
         &mut self,
         cx: &Context,
-        replicas: &mut Groups,
+        replicas: &mut ReplicaTable,
         wal: &Wal,
         links: &mut Links,
         slot: Slot,
     ) {
         let full = wal.is_full();
         let group = &replicas[slot];
-        let long = group.runs() && !group.kept.queued && group.is_long(&cx.config, full);
+        let long = group.runs() && !group.stored.queued && group.is_long(&cx.config, full);
         if long && (full || !self.is_held(cx, replicas, wal, links, slot)) {
-            replicas[slot].kept.queued = true;
+            replicas[slot].stored.queued = true;
             self.compactions.push_back(slot);
         }
     }
 
     /// Whether a log that is due for compaction has to wait for a peer.
     #[cold]
-    fn is_held(&mut self, cx: &Context, replicas: &Groups, wal: &Wal, links: &mut Links, slot: Slot) -> bool {
+    fn is_held(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &Wal, links: &mut Links, slot: Slot) -> bool {
         let Some(floor) = self.witness_floor(cx, replicas, wal, links, slot) else {
             return self.keeps_log(cx, replicas, slot);
         };
         self.ask_for_floor(cx, replicas, links, slot);
-        floor <= replicas[slot].kept.base
+        floor <= replicas[slot].stored.base
     }
 
     /// Compacts logs until the batch is full.
     pub(in crate::core) fn compact_logs(&mut self, view: &mut SnapshotView<'_>) {
         if view.wal.is_full() && view.replicas.count() > 0 {
             for _ in 0..view.replicas.count().min(COMPACTIONS_MAX) {
-                self.compact_hand = (self.compact_hand + 1) % view.replicas.count();
+                self.compact_cursor = (self.compact_cursor + 1) % view.replicas.count();
                 self.check_log_length(
                     view.cx,
                     view.replicas,
                     view.wal,
                     view.links,
-                    Slot::try_from(self.compact_hand).expect("a core hosts fewer than 2^32 groups"),
+                    Slot::try_from(self.compact_cursor).expect("a core hosts fewer than 2^32 groups"),
                 );
             }
         }
@@ -84,7 +84,7 @@ impl Snapshots {
             // With many groups, entries expire in more groups per turn than there are slots for their small snapshots.
             if self.saving.len() >= view.cx.config.snapshots_max
                 && saves < SAVES_MAX
-                && self.compactions.front().is_some_and(|slot| view.replicas[*slot].kept.has_expired)
+                && self.compactions.front().is_some_and(|slot| view.replicas[*slot].stored.has_expired)
                 && room.saturating_sub(view.wal.room_bytes()) < TURN_BYTES_MAX / 2
             {
                 saves += 1;
@@ -95,9 +95,9 @@ impl Snapshots {
             }
             let Some(slot) = self.compactions.pop_front() else { return };
             let group = &mut view.replicas[slot];
-            group.kept.queued = false;
+            group.stored.queued = false;
             if group.runs() && !self.compact_log(view, slot) {
-                view.replicas[slot].kept.queued = true;
+                view.replicas[slot].stored.queued = true;
                 self.compactions.push_back(slot);
             }
         }
@@ -107,7 +107,7 @@ impl Snapshots {
     #[cold]
     fn expire_entries(&mut self, view: &mut SnapshotView<'_>) {
         for slot in self.expiry.sweep(view) {
-            view.replicas[slot].kept.has_expired = true;
+            view.replicas[slot].stored.has_expired = true;
             self.check_log_length(view.cx, view.replicas, view.wal, view.links, slot);
             if view.replicas[slot].engine.is_some() {
                 // If the engine's durable position holds the log back, the poll starts to watch that position.
@@ -120,7 +120,7 @@ impl Snapshots {
     fn compact_log(&mut self, view: &mut SnapshotView<'_>, slot: Slot) -> bool {
         let group = &view.replicas[slot];
         let applied = group.raft.applied();
-        if group.kept.reset_due {
+        if group.stored.reset_due {
             return false;
         }
         match group.durable() {
@@ -131,12 +131,12 @@ impl Snapshots {
                 self.compact_entries(view, slot, durable.position.index.min(applied), None, LogIndex(0));
             }
             Ok(None) => {
-                let saved = group.kept.snapshot.map_or(LogIndex(0), |(position, _)| position.index);
+                let saved = group.stored.snapshot.map_or(LogIndex(0), |(position, _)| position.index);
                 let full = view.wal.is_full();
-                let covers_expired = group.kept.has_expired
+                let covers_expired = group.stored.has_expired
                     && saved >= self.expiry.discardable(view, slot)
                     && !group.exceeds_retention(&view.cx.config);
-                if (full && saved > group.kept.base) || (!full && covers_expired) {
+                if (full && saved > group.stored.base) || (!full && covers_expired) {
                     self.compact_entries(view, slot, saved, None, LogIndex(0));
                 } else if planted(Bug::CompactedUnsaved) {
                     self.compact_entries(view, slot, applied, None, LogIndex(0));
@@ -164,26 +164,26 @@ impl Snapshots {
         let retained = if keeps { u64::MAX } else { view.replicas[slot].retained(&view.cx.config, full) };
         let floor = self.witness_floor(view.cx, view.replicas, view.wal, view.links, slot).unwrap_or(held);
         let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(view, slot) };
-        let Replica { raft, kept, .. } = &mut view.replicas[slot];
-        kept.has_expired &= held < expired;
+        let Replica { raft, stored, .. } = &mut view.replicas[slot];
+        stored.has_expired &= held < expired;
         assert!(held <= raft.applied() && held <= raft.durable(), "only applied and durable entries are compacted");
         let last = raft.last().index;
         let index = LogIndex(held.0.saturating_sub(retained)).max(expired.min(held)).min(floor);
-        let index = index.max(at_least).max(kept.base).min(held.max(kept.base));
+        let index = index.max(at_least).max(stored.base).min(held.max(stored.base));
         // The members at `index` may be known only later in the log.
         let later = || raft.base_at(held).filter(|_| !keeps && held <= floor);
-        let base = raft.base_at(index).or_else(later).filter(|base| base.position.index > kept.base);
+        let base = raft.base_at(index).or_else(later).filter(|base| base.position.index > stored.base);
         if base.is_none() && snapshot.is_none() {
             return None;
         }
         let begins = base.as_ref().map(|b| (b.position, (*b.configuration).clone(), b.configuration_index));
         let change = StateChange { base: begins, snapshot, ..StateChange::default() };
         let seq = view.wal.record_state(raft.group(), raft.replica(), change);
-        kept.snapshot = snapshot.or(kept.snapshot);
+        stored.snapshot = snapshot.or(stored.snapshot);
         if let Some(base) = base {
             let index = base.position.index;
             raft.compact(index).expect("it is applied, above the base, and its members are known");
-            kept.begin(index, last);
+            stored.begin(index, last);
             view.cx.counters.logs_compacted += 1;
             view.replicas.count_log_bytes(slot);
         }
@@ -199,7 +199,7 @@ impl Snapshots {
     ) {
         let checked = self.check_compact(view, group, index);
         match checked {
-            Ok(slot) if index == view.replicas[slot].kept.base => view.cx.answer(Answer::Compact(reply, Ok(()))),
+            Ok(slot) if index == view.replicas[slot].stored.base => view.cx.answer(Answer::Compact(reply, Ok(()))),
             Ok(slot) => self.requests.push_back(CompactionRequest { slot, group, index, reply }),
             Err(error) => view.cx.answer(Answer::Compact(reply, Err(error))),
         }
@@ -212,8 +212,8 @@ impl Snapshots {
         index: LogIndex,
     ) -> Result<Slot, CompactError> {
         let slot = view.replicas.available(view.cx, group)?;
-        let Replica { raft, kept, .. } = &view.replicas[slot];
-        let (applied, base) = (raft.applied(), kept.base);
+        let Replica { raft, stored, .. } = &view.replicas[slot];
+        let (applied, base) = (raft.applied(), stored.base);
         if index > applied {
             return Err(CompactError::NotApplied { index, applied });
         }
@@ -264,7 +264,7 @@ impl Snapshots {
         let group = &view.replicas[slot];
         let held = match group.durable() {
             Ok(Some(durable)) => durable.position.index.min(group.raft.applied()),
-            Ok(None) => group.kept.snapshot.map_or(LogIndex(0), |(position, _)| position.index),
+            Ok(None) => group.stored.snapshot.map_or(LogIndex(0), |(position, _)| position.index),
             Err(failed) => {
                 self.fail(view, slot, failed);
                 return view.cx.answer(Answer::Compact(request.reply, Err(Unavailable::GroupFailed.into())));
@@ -274,7 +274,7 @@ impl Snapshots {
             // The engine may take arbitrarily long, and the snapshot replaces the log anyway.
             return view.cx.answer(Answer::Compact(request.reply, Err(CompactError::Overtaken)));
         }
-        if group.kept.reset_due {
+        if group.stored.reset_due {
             return self.requests.push_back(request);
         }
         if held < index {
@@ -301,11 +301,11 @@ mod tests {
         let mut host = TestHost::with(|config| config.retain_entries = 10);
         host.lead_group(1, &[1], &[]);
         for _ in 1..entries {
-            host.take_proposal(Instant(u64::MAX), 0, Bytes::from_static(b"0123456789"), oneshot::channel().0);
+            host.append_proposal(Instant(u64::MAX), 0, Bytes::from_static(b"0123456789"), oneshot::channel().0);
         }
         host.settle(0);
         // Normally the end of a turn updates this.
-        host.replicas[0].kept.entry_bytes = entries * 100;
+        host.replicas[0].stored.entry_bytes = entries * 100;
         (Snapshots::new(1), host)
     }
 
@@ -336,16 +336,16 @@ mod tests {
     fn log_is_not_compacted_if_its_snapshot_is_larger_than_the_gain() {
         let (mut snapshots, mut host) = leader(100);
         let position = LogPosition::default();
-        host.replicas[0].kept.snapshot = Some((position, 1_000_000));
+        host.replicas[0].stored.snapshot = Some((position, 1_000_000));
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(0));
     }
 
     #[test]
     fn declined_snapshot_is_retried_after_the_retained_number_of_entries() {
         let (mut snapshots, mut host) = leader(100);
-        host.replicas[0].kept.refused_at = LogIndex(91);
+        host.replicas[0].stored.refused_at = LogIndex(91);
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(0));
-        host.replicas[0].kept.refused_at = LogIndex(90);
+        host.replicas[0].stored.refused_at = LogIndex(90);
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(90));
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Expiry {
     /// Maximum size of the log's index. `u64::MAX` means that only the budget limits the index.
     index_bytes_max: u64,
     /// The slot to visit next.
-    hand: Slot,
+    cursor: Slot,
     /// The total size of the appended entries at which that visit is due.
     due_at: u64,
     /// Indexed by slot. A core with few writes has no marks.
@@ -53,7 +53,7 @@ struct Mark {
 
 impl Expiry {
     pub(in crate::core) fn new(budget_bytes: u64) -> Expiry {
-        Expiry { budget_bytes, index_bytes_max: u64::MAX, hand: 0, due_at: budget_bytes / 4, marks: Vec::new() }
+        Expiry { budget_bytes, index_bytes_max: u64::MAX, cursor: 0, due_at: budget_bytes / 4, marks: Vec::new() }
     }
 
     pub(super) fn set_budget(&mut self, bytes: u64) {
@@ -90,8 +90,8 @@ impl Expiry {
                 break;
             }
             self.due_at = self.due_at.saturating_add((period / u64::from(groups)).max(1));
-            let slot = self.hand % groups;
-            self.hand = slot + 1;
+            let slot = self.cursor % groups;
+            self.cursor = slot + 1;
             if self.visit(view, slot, is_tight) {
                 found.push(slot);
             }
@@ -109,10 +109,11 @@ impl Expiry {
         }
         let expired = if is_tight { self.marks[slot as usize].applied } else { LogIndex(0) };
         self.marks[slot as usize] = Mark { applied: replica.raft.applied(), expired };
-        let (upto, kept) = (self.discardable(view, slot), &replica.kept);
-        let entries = (replica.raft.last().index.0.saturating_sub(kept.base.0)).max(1);
-        let gain = (kept.entry_bytes / entries).saturating_mul(upto.0.saturating_sub(kept.base.0));
-        let snapshot_bytes = kept.snapshot.filter(|(position, _)| position.index < upto).map_or(0, |(_, bytes)| bytes);
+        let (upto, stored) = (self.discardable(view, slot), &replica.stored);
+        let entries = (replica.raft.last().index.0.saturating_sub(stored.base.0)).max(1);
+        let gain = (stored.entry_bytes / entries).saturating_mul(upto.0.saturating_sub(stored.base.0));
+        let snapshot_bytes =
+            stored.snapshot.filter(|(position, _)| position.index < upto).map_or(0, |(_, bytes)| bytes);
         let gain_min =
             if self.is_index_full(view.wal) { 0 } else { GAIN_BYTES_MIN.min(self.lower_limit() / GAIN_DIVISOR) };
         gain > gain_min.max(snapshot_bytes.saturating_mul(GAIN_PER_SNAPSHOT))
@@ -168,7 +169,7 @@ mod tests {
         let slot = host.add_group(group, &[1, 2, 3], &[]);
         let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Empty, data: Bytes::new() };
         let append = Body::Append { previous: LogPosition::default(), commit: LogIndex(1), entries: (&[entry], &[]) };
-        host.hear(slot, 2, 1, append);
+        host.receive_message(slot, 2, 1, append);
         host.settle(slot);
         host.connect(2);
         host.links.set_cores(NodeId(3), 2);

@@ -6,7 +6,7 @@ use super::streams::EngineSource;
 use super::taking::snapshot_of;
 use super::{SnapshotView, Snapshots};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Snapshot;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
@@ -91,7 +91,7 @@ impl Snapshots {
     pub(in crate::core) fn handle_export(
         &mut self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         group: GroupId,
         number: u64,
         reply: ExportReply,
@@ -138,7 +138,7 @@ impl Snapshots {
                 }
                 continue;
             };
-            match self.next_piece(view, &mut export).transpose() {
+            match self.next_chunk(view, &mut export).transpose() {
                 None if export.progress_at.after(timeout) <= now => {
                     tracing::warn!(group = %export.group, "an export made no progress within snapshot_timeout");
                     self.stalls.insert(view.cx, view.replicas, export.slot);
@@ -156,13 +156,13 @@ impl Snapshots {
     }
 
     /// Returns `None` if the export has to wait.
-    fn next_piece(
+    fn next_chunk(
         &mut self,
         view: &mut SnapshotView<'_>,
         export: &mut Export,
     ) -> Result<Option<Exported>, SnapshotError> {
         let Export { slot, group, number, .. } = *export;
-        if view.replicas.index.get(&group) != Some(&slot) || view.replicas[slot].life.failure().is_some() {
+        if view.replicas.index.get(&group) != Some(&slot) || view.replicas[slot].state.failure().is_some() {
             return Err(Unavailable::GroupFailed.into());
         }
         if export.source.is_none() {

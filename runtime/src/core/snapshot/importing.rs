@@ -9,7 +9,7 @@ use super::saving::chunk_bytes_max;
 use super::sending::INSTALL_TIMEOUTS;
 use super::{SnapshotView, Snapshots};
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::LinkId;
 use crate::mail::{Answer, ImportStep, Reply, SnapshotError, Unavailable};
 use crate::wire::{Said, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
@@ -60,7 +60,7 @@ impl Imports {
     }
 
     /// Completes the imports whose initial state is durable.
-    pub(super) fn finish(&mut self, cx: &mut Context, replicas: &Groups, wal: &Wal) {
+    pub(super) fn finish(&mut self, cx: &mut Context, replicas: &ReplicaTable, wal: &Wal) {
         if self.steps.is_empty() {
             return;
         }
@@ -70,14 +70,14 @@ impl Imports {
         for group in installed.collect::<Vec<_>>() {
             match replicas.index.get(&group).map(|&slot| &replicas[slot]) {
                 None => self.end(cx, group, Err(Unavailable::NoSuchGroup.into())),
-                Some(held) if held.life.failure().is_some() => {
+                Some(replica) if replica.state.failure().is_some() => {
                     self.end(cx, group, Err(Unavailable::GroupFailed.into()));
                 }
-                Some(held) if held.kept.reset_due => {}
-                Some(held) => {
+                Some(replica) if replica.stored.reset_due => {}
+                Some(replica) => {
                     // Remember the batch, because the group may keep writing and `last_batch` might then never be durable.
                     let import = self.steps.get_mut(&group).expect("it was found there");
-                    if *import.recorded_in.get_or_insert(held.last_batch) <= released {
+                    if *import.recorded_in.get_or_insert(replica.last_batch) <= released {
                         self.end(cx, group, Ok(true));
                     }
                 }
@@ -86,7 +86,7 @@ impl Imports {
     }
 
     /// Fails the imports whose engines take too long to install the state. The installation itself continues.
-    fn expire(&mut self, cx: &mut Context, replicas: &Groups) {
+    fn expire(&mut self, cx: &mut Context, replicas: &ReplicaTable) {
         let (now, wait_max) = (cx.now, cx.config.snapshot_timeout * INSTALL_TIMEOUTS);
         let installs = |group| {
             let engine = replicas.index.get(group).and_then(|&slot| replicas[slot].engine.as_ref());

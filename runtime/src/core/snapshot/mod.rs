@@ -47,7 +47,7 @@ pub(super) struct Snapshots {
     /// Groups whose logs are too long; each at most once.
     compactions: VecDeque<Slot>,
     /// The slot that was last checked because the disk is full.
-    compact_hand: Slot,
+    compact_cursor: Slot,
     /// Pending compaction requests. Bounded by `REQUESTS_MAX`.
     requests: VecDeque<CompactionRequest>,
     imports: Imports,
@@ -76,7 +76,7 @@ impl Snapshots {
             floors: Floors::default(),
             expiry: Expiry::new(u64::MAX),
             compactions: VecDeque::new(),
-            compact_hand: 0,
+            compact_cursor: 0,
             requests: VecDeque::new(),
             imports: Imports::default(),
         }
@@ -99,7 +99,7 @@ impl Snapshots {
 
     /// Whether a snapshot is waiting for space in the log.
     pub(super) fn has_work(&self) -> bool {
-        self.saving.iter().any(Saving::has_work) || self.receiving.wants_room()
+        self.saving.iter().any(Saving::has_work) || self.receiving.needs_batch_space()
     }
 
     /// Whether a move of a replica has to wait for a snapshot that is being saved, received or exported.

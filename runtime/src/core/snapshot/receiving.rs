@@ -29,7 +29,7 @@ use super::streams::Sink;
 use super::{SnapshotView, Snapshots};
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::{CoreId, LinkId, Slot};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
@@ -59,10 +59,10 @@ pub(super) struct Incoming {
     share: Share,
     received: u64,
     /// Bytes that were acknowledged to the sender.
-    told: u64,
+    acknowledged: u64,
     checksum: u32,
     /// For an in-memory state machine: the progress of writing the snapshot to the log.
-    log: Option<InLog>,
+    log: Option<LogProgress>,
     /// For a state machine with its own storage: the batch that records the members.
     members_in: Option<BatchSeq>,
     /// The last chunk was received.
@@ -74,7 +74,7 @@ pub(super) struct Incoming {
 
 /// The progress of writing a snapshot to the log.
 #[derive(Debug)]
-struct InLog {
+struct LogProgress {
     /// Chunks that have yet to be recorded. Bounded by the sender's window.
     waiting: VecDeque<Bytes>,
     /// Bytes recorded.
@@ -83,7 +83,7 @@ struct InLog {
     envelope_bytes: u64,
 }
 
-impl InLog {
+impl LogProgress {
     /// The number of recorded bytes, excluding the envelope.
     fn taken(&self) -> u64 {
         self.recorded.saturating_sub(self.envelope_bytes)
@@ -110,7 +110,7 @@ impl Incoming {
         };
         // Only written bytes are acknowledged. Waiting for the last acknowledgement also applies the rate limit to
         // snapshots that are smaller than the window.
-        let written = self.sink.written(self.received).is_ok() && self.told == self.received;
+        let written = self.sink.written(self.received).is_ok() && self.acknowledged == self.received;
         self.complete && recorded && written
     }
 }
@@ -130,7 +130,7 @@ struct Installing {
 /// Reports that a snapshot has replaced a replica's state machine, which had applied entries up to `before`.
 fn note_installed(
     cx: &mut Context,
-    replicas: &Groups,
+    replicas: &ReplicaTable,
     links: &mut Links,
     slot: Slot,
     sender: Sender,
@@ -144,7 +144,7 @@ fn note_installed(
 }
 
 /// The final response to a transfer that has ended.
-struct FinalAnswer {
+struct FinalResponse {
     sender: Sender,
     begin: SnapshotBegin,
     said: Said,
@@ -152,7 +152,7 @@ struct FinalAnswer {
 }
 
 /// Maximum number of final responses that are kept for retransmission.
-const FINAL_ANSWERS_MAX: usize = 64;
+const FINAL_RESPONSES_MAX: usize = 64;
 
 /// The snapshots that are being received.
 #[derive(Default)]
@@ -164,13 +164,13 @@ pub(super) struct Receiving {
     reservations: Reservations,
     /// Shared with imports.
     budget: Budget,
-    /// Final responses, kept until their senders would have timed out. Bounded by `FINAL_ANSWERS_MAX`.
-    final_answers: Vec<FinalAnswer>,
+    /// Final responses, kept until their senders would have timed out. Bounded by `FINAL_RESPONSES_MAX`.
+    final_responses: Vec<FinalResponse>,
 }
 
 impl Receiving {
     /// Whether a transfer is waiting for space in a batch.
-    pub(in crate::core) fn wants_room(&self) -> bool {
+    pub(in crate::core) fn needs_batch_space(&self) -> bool {
         let unrecorded = |incoming: &Incoming| incoming.log.as_ref().is_some_and(|log| !log.waiting.is_empty());
         self.incoming.iter().any(|incoming| unrecorded(incoming) || incoming.needs_members())
     }
@@ -195,7 +195,7 @@ impl Receiving {
 
     /// The number of bytes received so far in a transfer, and their checksum.
     pub(super) fn received(&self, link: LinkId, transfer: TransferId) -> Option<(u64, u32)> {
-        self.find(link, transfer).map(|place| (self.incoming[place].received, self.incoming[place].checksum))
+        self.find(link, transfer).map(|index| (self.incoming[index].received, self.incoming[index].checksum))
     }
 
     /// Detaches transfers and slot requests from a connection that has closed.
@@ -223,7 +223,7 @@ fn reminder_interval(config: &CoreConfig) -> Duration {
 
 impl Snapshots {
     /// Sends the final response to a transfer, and keeps it in case the sender is unreachable now.
-    fn send_final_answer(
+    fn send_final_response(
         &mut self,
         cx: &mut Context,
         links: &mut Links,
@@ -239,16 +239,16 @@ impl Snapshots {
             begin.group,
             &SnapshotAnswer { transfer: begin.transfer, said },
         );
-        let answered = &mut self.receiving.final_answers;
-        if answered.len() == FINAL_ANSWERS_MAX {
+        let answered = &mut self.receiving.final_responses;
+        if answered.len() == FINAL_RESPONSES_MAX {
             answered.remove(0);
         }
-        answered.push(FinalAnswer { sender, begin, said, at: cx.now });
+        answered.push(FinalResponse { sender, begin, said, at: cx.now });
     }
 
     /// Resends responses to a core that is reachable again. The responses, and the accompanying Raft replies, may have been lost,
     /// and the transfers would time out without them.
-    pub(in crate::core) fn answer_again(
+    pub(in crate::core) fn resend_responses(
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
@@ -260,26 +260,26 @@ impl Snapshots {
         if planted(Bug::AnsweredOnce) {
             return;
         }
-        self.receiving.reservations.report_again(links, node);
-        for place in 0..self.receiving.incoming.len() {
-            let incoming = &self.receiving.incoming[place];
+        self.receiving.reservations.resend_reports(links, node);
+        for index in 0..self.receiving.incoming.len() {
+            let incoming = &self.receiving.incoming[index];
             if incoming.sender.node == node {
-                let taken = incoming.told;
-                self.answer_snapshot(cx, links, place, Said::Taken(taken));
+                let taken = incoming.acknowledged;
+                self.send_status(cx, links, index, Said::Taken(taken));
             }
         }
         let timeout = cx.config.snapshot_timeout * INSTALL_TIMEOUTS;
-        self.receiving.final_answers.retain(|answered| answered.at.after(timeout) > now);
+        self.receiving.final_responses.retain(|answered| answered.at.after(timeout) > now);
 
-        let there = |answered: &mut FinalAnswer| {
+        let there = |answered: &mut FinalResponse| {
             answered.sender.node == node && links.core_hosting(node, answered.begin.group) == core
         };
-        let again: Vec<FinalAnswer> = self.receiving.final_answers.extract_if(.., there).collect();
-        for FinalAnswer { sender, begin, said, .. } in again {
+        let again: Vec<FinalResponse> = self.receiving.final_responses.extract_if(.., there).collect();
+        for FinalResponse { sender, begin, said, .. } in again {
             let slot = replicas.index.get(&begin.group).copied();
             let here = slot.filter(|&slot| {
-                let held = &replicas[slot];
-                held.runs() && held.raft.replica() == begin.to && held.raft.term() == begin.term
+                let replica = &replicas[slot];
+                replica.runs() && replica.raft.replica() == begin.to && replica.raft.term() == begin.term
             });
             // The disk may have lost the snapshot since. The protocol would then treat it as installed, with an empty state
             // machine.
@@ -305,44 +305,44 @@ impl Snapshots {
     }
 
     pub(super) fn end_receiving_of(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
-        while let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.slot == slot) {
-            self.fail_receiving(view, place);
+        while let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.slot == slot) {
+            self.fail_receiving(view, index);
         }
-        while let Some(place) = self.receiving.installing.iter().position(|installing| installing.slot == slot) {
-            let Installing { sender, begin, .. } = self.receiving.installing.swap_remove(place);
-            self.send_final_answer(view.cx, view.links, sender, begin, Said::Failed);
+        while let Some(index) = self.receiving.installing.iter().position(|installing| installing.slot == slot) {
+            let Installing { sender, begin, .. } = self.receiving.installing.swap_remove(index);
+            self.send_final_response(view.cx, view.links, sender, begin, Said::Failed);
         }
     }
 
     pub(super) fn end_stalled_receiving(&mut self, view: &mut SnapshotView<'_>, now: Instant) {
         self.remind_senders(view.cx, view.links, now);
         let timeout = view.cx.config.snapshot_timeout;
-        while let Some(place) =
+        while let Some(index) =
             self.receiving.incoming.iter().position(|incoming| incoming.progress_at.after(timeout) <= now)
         {
-            self.fail_receiving(view, place);
+            self.fail_receiving(view, index);
         }
     }
 
-    fn fail_receiving(&mut self, view: &mut SnapshotView<'_>, place: usize) {
-        let Incoming { sender, begin, .. } = self.end_receiving(view.cx, view.replicas, view.wal, place);
-        self.send_final_answer(view.cx, view.links, sender, begin, Said::Failed);
+    fn fail_receiving(&mut self, view: &mut SnapshotView<'_>, index: usize) {
+        let Incoming { sender, begin, .. } = self.end_receiving(view.cx, view.replicas, view.wal, index);
+        self.send_final_response(view.cx, view.links, sender, begin, Said::Failed);
     }
 
     /// Drops a partially received snapshot. The state machine and its log are unchanged.
-    fn end_receiving(&mut self, cx: &Context, replicas: &Groups, wal: &mut Wal, place: usize) -> Incoming {
-        let incoming = self.receiving.incoming.swap_remove(place);
+    fn end_receiving(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &mut Wal, index: usize) -> Incoming {
+        let incoming = self.receiving.incoming.swap_remove(index);
         wal.abandon_snapshot(incoming.begin.group);
         // Otherwise each new attempt would get another window of chunks past the rate limit.
-        self.receiving.budget.charge(cx, incoming.received - incoming.told);
+        self.receiving.budget.charge(cx, incoming.received - incoming.acknowledged);
         if incoming.sink.is_busy() {
             self.stalls.insert(cx, replicas, incoming.slot);
         }
         incoming
     }
 
-    fn answer_snapshot(&mut self, cx: &mut Context, links: &mut Links, place: usize, said: Said) {
-        let incoming = &self.receiving.incoming[place];
+    fn send_status(&mut self, cx: &mut Context, links: &mut Links, index: usize, said: Said) {
+        let incoming = &self.receiving.incoming[index];
         let (sender, group) = (incoming.sender, incoming.begin.group);
         let answer = SnapshotAnswer { transfer: incoming.begin.transfer, said };
         send_snapshot_answer(cx, links, &mut self.imports, sender, group, &answer);
@@ -389,7 +389,7 @@ fn send_snapshot_answer(
 pub(super) fn send_snapshot_report(links: &mut Links, node: NodeId, group: GroupId, answer: &SnapshotAnswer) {
     let mut body = Vec::new();
     answer.write(&mut body);
-    links.send_apart(node, group, FrameKind::SnapshotAnswer, &body);
+    links.send_frame(node, group, FrameKind::SnapshotAnswer, &body);
 }
 
 /// Whether a replica has everything that is in a snapshot up to `position`.

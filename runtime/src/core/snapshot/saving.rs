@@ -89,7 +89,7 @@ impl Snapshots {
             reject_request(view.cx, request, CompactError::NoSnapshot);
             return true;
         };
-        if group.kept.snapshot.is_some_and(|(position, _)| position == base.position) {
+        if group.stored.snapshot.is_some_and(|(position, _)| position == base.position) {
             reject_request(view.cx, request, CompactError::NoSnapshot);
             return true;
         }
@@ -108,14 +108,14 @@ impl Snapshots {
                 return false;
             }
             Ok(Snapshot::None) => {
-                let held = &mut view.replicas[slot];
-                held.kept.refused_at = held.raft.applied();
+                let hosted = &mut view.replicas[slot];
+                hosted.stored.refused_at = hosted.raft.applied();
                 reject_request(view.cx, request, CompactError::NoSnapshot);
                 return true;
             }
             Ok(Snapshot::OnCore(base, source)) => (base, source, false),
             Ok(Snapshot::OfEngine(base, source))
-                if view.replicas[slot].kept.snapshot.is_some_and(|(known, _)| known.index >= base.position.index)
+                if view.replicas[slot].stored.snapshot.is_some_and(|(known, _)| known.index >= base.position.index)
                     || request.as_ref().is_some_and(|request| request.index > base.position.index) =>
             {
                 // Either the log has a snapshot by now that is at least as new, or this snapshot was taken for an earlier request
@@ -153,12 +153,12 @@ impl Snapshots {
                 Ok(false) if saving.progress_at.after(view.cx.config.snapshot_timeout) <= view.cx.now => {
                     tracing::warn!(group = %saving.group, "the state machine returned no snapshot data within snapshot_timeout");
                     self.stalls.insert(view.cx, view.replicas, saving.slot);
-                    let held = &mut view.replicas[saving.slot];
-                    held.kept.refused_at = held.raft.applied();
+                    let replica = &mut view.replicas[saving.slot];
+                    replica.stored.refused_at = replica.raft.applied();
                     end_saving(view.cx, view.wal, saving, CompactError::NoSnapshot);
                 }
                 Ok(false) => self.saving.push(saving),
-                Ok(true) => self.name_snapshot(view, saving),
+                Ok(true) => self.commit_snapshot(view, saving),
                 Err(failed) => {
                     let slot = saving.slot;
                     end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
@@ -169,7 +169,7 @@ impl Snapshots {
     }
 
     /// Called when all chunks are recorded. Writes the record that makes the snapshot current and advances the log's base.
-    fn name_snapshot(&mut self, view: &mut SnapshotView<'_>, saving: Saving) {
+    fn commit_snapshot(&mut self, view: &mut SnapshotView<'_>, saving: Saving) {
         let Saving { slot, position, offset, requests, .. } = saving;
         let at_least = requests.iter().map(|request| request.index).max().unwrap_or_default();
         let seq = self.compact_entries(view, slot, position.index, Some((position, offset)), at_least);
@@ -250,7 +250,7 @@ mod tests {
         let mut host = TestHost::new();
         host.cx.machines = Arc::new(machines);
         host.lead_group(1, &[1], &[]);
-        host.take_proposal(Instant(u64::MAX), 0, Bytes::from_static(b"x"), oneshot::channel().0);
+        host.append_proposal(Instant(u64::MAX), 0, Bytes::from_static(b"x"), oneshot::channel().0);
         host.settle(0);
         (Snapshots::new(1), host)
     }

@@ -20,7 +20,7 @@ use super::saving::end_saving;
 use super::{SnapshotView, Snapshots};
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::{Contained, MachineFailed};
 use crate::core::operations::failure::fail_replica;
@@ -58,7 +58,7 @@ const BUSY_BACKOFF_MAX: u32 = 3;
 
 /// A peer that needs a snapshot.
 #[derive(Clone, Copy, Debug)]
-struct Wanted {
+struct WaitingPeer {
     node: NodeId,
     term: Term,
 }
@@ -157,7 +157,7 @@ impl Outgoing {
 
 /// A scheduled notification to the protocol that a peer may lack its snapshot. It has no effect if the peer has caught up.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::core) struct Due {
+pub(in crate::core) struct ScheduledRetry {
     receiver: Receiver,
     at: Instant,
     /// Set if the peer has installed the snapshot.
@@ -167,16 +167,16 @@ pub(in crate::core) struct Due {
 /// The snapshots that are being sent, and the peers that need one.
 pub(super) struct Sending {
     /// Peers that need a snapshot. At most one entry for each peer of each group that is led here.
-    wanted: BTreeMap<(Slot, ReplicaId), Wanted>,
+    wanted: BTreeMap<(Slot, ReplicaId), WaitingPeer>,
     /// The peer that was checked last.
-    hand: (Slot, ReplicaId),
+    cursor: (Slot, ReplicaId),
     /// Oldest first. At most `snapshots_max` per receiving core wait without a slot.
     requests: VecDeque<Request>,
     /// Held while a request waits for one of the node's permits.
     ticket: Option<Ticket>,
     /// At most one for each peer of each group that is led here. `snapshots_max` bounds those that are not being installed.
     outgoing: Vec<Outgoing>,
-    due: Vec<Due>,
+    due: Vec<ScheduledRetry>,
     /// How many transfers to a peer have failed in succession.
     failures: BTreeMap<(Slot, ReplicaId), u32>,
     /// How many snapshots for a peer the log has outrun since the peer last caught up.
@@ -191,7 +191,7 @@ impl Sending {
         let next = seed.rotate_left(17) | 1;
         Sending {
             wanted: BTreeMap::new(),
-            hand: Default::default(),
+            cursor: Default::default(),
             requests: VecDeque::new(),
             ticket: None,
             outgoing: Vec::new(),
@@ -316,8 +316,8 @@ impl Snapshots {
                 out.patience += 1;
             }
         }
-        while let Some(place) = self.sending.outgoing.iter().position(|out| out.deadline(timeout) <= now) {
-            let out = self.sending.outgoing.swap_remove(place);
+        while let Some(index) = self.sending.outgoing.iter().position(|out| out.deadline(timeout) <= now) {
+            let out = self.sending.outgoing.swap_remove(index);
             let Receiver { to, node, .. } = out.receiver;
             tracing::warn!(replica = %to, %node, "a snapshot transfer made no progress within snapshot_timeout; retrying");
             if !out.ended && out.rest.is_empty() && out.taken == out.sent {
@@ -327,8 +327,8 @@ impl Snapshots {
             abort_transfer(view.links, &out);
             self.fail_sending(view.cx, out.receiver, now, 0);
         }
-        while let Some(place) = self.sending.due.iter().position(|due| due.at <= now) {
-            let Due { receiver, catching_up, .. } = self.sending.due.swap_remove(place);
+        while let Some(index) = self.sending.due.iter().position(|due| due.at <= now) {
+            let ScheduledRetry { receiver, catching_up, .. } = self.sending.due.swap_remove(index);
             if view.replicas[receiver.slot].raft.term() == receiver.term {
                 view.replicas.update(view.cx, view.links, receiver.slot, |replica, _| {
                     replica.raft_mut().handle_snapshot_failed(receiver.to)
@@ -356,8 +356,8 @@ impl Snapshots {
         self.sending.forget(view.links, slot);
         self.floors.forget(slot);
         self.receiving.reject_request(view.links, slot);
-        while let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
-            let saving = self.saving.swap_remove(place);
+        while let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
+            let saving = self.saving.swap_remove(index);
             end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
         }
         self.end_receiving_of(view, slot);
@@ -379,7 +379,7 @@ impl Snapshots {
     }
 
     /// Completes a transfer after the peer has received the snapshot.
-    fn finish_sending(&mut self, cx: &mut Context, replicas: &Groups, out: &Outgoing) {
+    fn finish_sending(&mut self, cx: &mut Context, replicas: &ReplicaTable, out: &Outgoing) {
         let receiver = out.receiver;
         cx.counters.snapshots_sent += 1;
         let group = replicas[receiver.slot].raft.group();
@@ -389,7 +389,11 @@ impl Snapshots {
         if !planted(Bug::SnapshotForgotten) {
             let catching_up =
                 Some(CatchingUp { index: out.begin.base.position.index, bytes: out.sent, behind: u64::MAX });
-            self.sending.due.push(Due { receiver, at: cx.now.after(cx.config.snapshot_timeout), catching_up });
+            self.sending.due.push(ScheduledRetry {
+                receiver,
+                at: cx.now.after(cx.config.snapshot_timeout),
+                catching_up,
+            });
         }
     }
 
@@ -399,28 +403,32 @@ impl Snapshots {
         let times = self.sending.failures.entry((receiver.slot, receiver.to)).or_default();
         let backoff = if planted(Bug::OfferedAtOnce) { 0 } else { backoff_max.min(*times) };
         *times += 1;
-        self.sending.due.push(Due { receiver, at: now.after(RETRY_PAUSE * (1 << backoff)), catching_up: None });
+        self.sending.due.push(ScheduledRetry {
+            receiver,
+            at: now.after(RETRY_PAUSE * (1 << backoff)),
+            catching_up: None,
+        });
     }
 }
 
 /// Whether a peer appears to be installing a snapshot: it was sent all chunks, and its core has stopped responding to
 /// heartbeats although the connection is up. Restarting the transfer would release the entries that follow the snapshot that
 /// the peer has just received, so snapshots would be sent over and over.
-fn is_installing(cx: &Context, replicas: &Groups, out: &Outgoing, now: Instant) -> bool {
+fn is_installing(cx: &Context, replicas: &ReplicaTable, out: &Outgoing, now: Instant) -> bool {
     let raft = &replicas[out.receiver.slot].raft;
     let acked = raft.peers().find(|peer| peer.member.replica == out.receiver.to).map(|peer| peer.acked);
     out.ended && acked.is_some_and(|acked| acked.after(cx.config.snapshot_timeout / 2) <= now)
 }
 
 /// Whether a peer lacks entries that this log no longer has, as far as the protocol knows.
-fn needs_snapshot(replicas: &Groups, receiver: Receiver) -> bool {
+fn needs_snapshot(replicas: &ReplicaTable, receiver: Receiver) -> bool {
     let raft = &replicas[receiver.slot].raft;
     let peer = raft.peers().find(|peer| peer.member.replica == receiver.to);
     peer.is_some_and(|peer| peer.needs_snapshot || peer.matched < raft.base().position.index)
 }
 
 /// Whether the replica is still the leader in the term in which the peer needed a snapshot.
-fn still_leads(replicas: &Groups, receiver: Receiver) -> bool {
+fn still_leads(replicas: &ReplicaTable, receiver: Receiver) -> bool {
     let raft = &replicas[receiver.slot].raft;
     raft.role() == Role::Leader && raft.term() == receiver.term
 }

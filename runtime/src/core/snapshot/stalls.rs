@@ -5,7 +5,7 @@
 //! shows when the engine responds again.
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use raftyard_raft::{GroupId, Instant};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub(super) struct Stalls {
-    /// The engines that are taking a snapshot, and since when. A subset of `Groups::snapshots`.
+    /// The engines that are taking a snapshot, and since when. A subset of `ReplicaTable::snapshots`.
     taking: Vec<(Slot, Instant)>,
     /// At most one probe per group. The probe job holds the other reference until it has run.
     probes: BTreeMap<GroupId, Arc<()>>,
@@ -22,13 +22,13 @@ pub(super) struct Stalls {
 
 impl Stalls {
     /// Whether the engine of a replica must not be given snapshot work.
-    pub(super) fn contains(&self, replicas: &Groups, slot: Slot) -> bool {
+    pub(super) fn contains(&self, replicas: &ReplicaTable, slot: Slot) -> bool {
         self.probes.contains_key(&replicas[slot].raft.group())
     }
 
     /// Withholds snapshot work from an engine until it has finished the jobs that it has now. Does nothing for a state
     /// machine that runs on the core.
-    pub(super) fn insert(&mut self, cx: &Context, replicas: &Groups, slot: Slot) {
+    pub(super) fn insert(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) {
         let replica = &replicas[slot];
         if replica.engine.is_some() && !self.contains(replicas, slot) {
             let (group, probe) = (replica.raft.group(), Arc::new(()));
@@ -38,7 +38,7 @@ impl Stalls {
     }
 
     /// Readmits the engines that have responded, and frees the slots of those that take too long to return a snapshot.
-    pub(super) fn update(&mut self, cx: &Context, replicas: &mut Groups) {
+    pub(super) fn update(&mut self, cx: &Context, replicas: &mut ReplicaTable) {
         if self.probes.is_empty() && self.taking.is_empty() && replicas.snapshots.is_empty() {
             return;
         }

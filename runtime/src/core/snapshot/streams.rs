@@ -88,7 +88,7 @@ impl SnapshotSource for EngineSource {
             let state = Arc::clone(&self.state);
             self.jobs.give(self.lane, move || {
                 EngineSource::read(&state, source, bytes_max);
-                Outcome::Stirred
+                Outcome::Woken
             });
         }
         Ok(Some(chunk.unwrap_or_default()))
@@ -101,7 +101,7 @@ impl Drop for EngineSource {
         if source.is_some() {
             self.jobs.give(self.lane, move || {
                 drop(source);
-                Outcome::Stirred
+                Outcome::Woken
             });
         }
     }
@@ -188,7 +188,7 @@ impl EngineWriter {
                 Ok(None) => writing.refused = true,
                 Err(failed) => writing.failed = Some(failed.reason),
             }
-            Outcome::Stirred
+            Outcome::Woken
         });
         EngineWriter { lane, jobs: jobs.clone(), cell: cell.clone(), state }
     }
@@ -200,7 +200,7 @@ impl EngineWriter {
             let state = Arc::clone(&self.state);
             self.jobs.give(self.lane, move || {
                 Writing::write_all(&state);
-                Outcome::Stirred
+                Outcome::Woken
             });
         }
     }
@@ -262,7 +262,7 @@ impl Drop for EngineWriter {
         let state = Arc::clone(&self.state);
         self.jobs.give(self.lane, move || {
             drop(lock(&state).sink.take());
-            Outcome::Stirred
+            Outcome::Woken
         });
     }
 }

@@ -1,7 +1,7 @@
 //! Takes snapshots from state machines, and limits how many engines produce a snapshot at a time.
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Snapshot;
 use crate::core::ids::Slot;
 use crate::core::machine::MachineFailed;
@@ -11,7 +11,7 @@ use raftyard_raft::{Base, Instant};
 /// `snapshots_max` engines produce a snapshot at a time, because each snapshot may be a full copy of an engine's data.
 pub(super) fn snapshot_of(
     cx: &Context,
-    replicas: &mut Groups,
+    replicas: &mut ReplicaTable,
     slot: Slot,
     base: Base,
 ) -> Result<Snapshot, MachineFailed> {
@@ -29,13 +29,13 @@ pub(super) fn snapshot_of(
 }
 
 /// Drops engine snapshots that their requesters did not collect in time, and the snapshot requests of stopped replicas.
-pub(in crate::core) fn drop_forgotten_snapshots(cx: &Context, replicas: &mut Groups, now: Instant) {
+pub(in crate::core) fn drop_forgotten_snapshots(cx: &Context, replicas: &mut ReplicaTable, now: Instant) {
     let timeout = cx.config.snapshot_timeout;
 
     for slot in std::mem::take(&mut replicas.snapshots) {
-        let held = &mut replicas[slot];
-        let (runs, group) = (held.runs(), held.raft.group());
-        let Some(engine) = &mut held.engine else { continue };
+        let replica = &mut replicas[slot];
+        let (runs, group) = (replica.runs(), replica.raft.group());
+        let Some(engine) = &mut replica.engine else { continue };
         if runs && engine.keeps_snapshot(now, timeout) {
             replicas.snapshots.push(slot);
         } else if let Some(source) = engine.drop_snapshot() {

@@ -10,7 +10,7 @@
 use super::receiving::send_snapshot_report;
 use super::{SnapshotView, Snapshots};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
 use crate::wire::{Said, SnapshotAnswer, TransferId};
@@ -31,7 +31,7 @@ pub(super) struct Floors {
     known: BTreeMap<Slot, Floor>,
     sweep_at: Instant,
     /// The slot at which the next sweep starts.
-    hand: Slot,
+    cursor: Slot,
 }
 
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl Snapshots {
     pub(super) fn witness_floor(
         &self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         links: &Links,
         slot: Slot,
@@ -64,7 +64,7 @@ impl Snapshots {
         }
         match replica.raft.leader().map(|leader| leader.node) {
             _ if replica.raft.role() == Role::Leader => {
-                Some(self.floor_as_leader(replicas, slot, own, replica.kept.base))
+                Some(self.floor_as_leader(replicas, slot, own, replica.stored.base))
             }
             // An older leader never reports a floor, and the log must not grow for as long as that node leads.
             Some(leader) if !links.supports(leader, Said::FLOOR_VERSION) => None,
@@ -73,7 +73,7 @@ impl Snapshots {
     }
 
     /// Asks the leader for the floor, at most once per heartbeat interval.
-    pub(super) fn ask_for_floor(&mut self, cx: &Context, replicas: &Groups, links: &mut Links, slot: Slot) {
+    pub(super) fn ask_for_floor(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Links, slot: Slot) {
         let (replica, floor) = (&replicas[slot], self.floors.known.entry(slot).or_default());
         if let Some(leader) = replica.raft.leader().filter(|leader| leader.node != cx.config.node)
             && floor.ask_at <= cx.now
@@ -81,7 +81,7 @@ impl Snapshots {
         {
             floor.ask_at = cx.now.after(cx.config.heartbeat_interval);
             let group = replica.raft.group();
-            let said = Said::FloorQuery { group, base: replica.kept.base };
+            let said = Said::FloorQuery { group, base: replica.stored.base };
             send_snapshot_report(links, leader.node, group, &SnapshotAnswer { transfer: TransferId(0), said });
         }
     }
@@ -89,7 +89,7 @@ impl Snapshots {
     /// Replies to a witness whose log starts after `base`.
     pub(super) fn handle_floor_query(
         &self,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         links: &mut Links,
         witness: NodeId,
         group: GroupId,
@@ -112,7 +112,7 @@ impl Snapshots {
         }
     }
 
-    fn floor_as_leader(&self, replicas: &Groups, slot: Slot, witness: NodeId, base: LogIndex) -> LogIndex {
+    fn floor_as_leader(&self, replicas: &ReplicaTable, slot: Slot, witness: NodeId, base: LogIndex) -> LogIndex {
         let replica = &replicas[slot];
         let raft = &replica.raft;
         let served = raft.peers().filter(|peer| {
@@ -133,8 +133,8 @@ impl Snapshots {
             return;
         }
         let slots: Vec<Slot> =
-            self.floors.known.range(self.floors.hand..).map(|(slot, _)| *slot).take(SWEPT_MAX).collect();
-        self.floors.hand = slots.last().filter(|_| slots.len() == SWEPT_MAX).map_or(0, |last| last + 1);
+            self.floors.known.range(self.floors.cursor..).map(|(slot, _)| *slot).take(SWEPT_MAX).collect();
+        self.floors.cursor = slots.last().filter(|_| slots.len() == SWEPT_MAX).map_or(0, |last| last + 1);
         self.floors.sweep_at = view.cx.now.after(SWEEP_INTERVAL);
         for slot in slots {
             if view.replicas[slot].runs() && view.replicas[slot].is_long(&view.cx.config, false) {

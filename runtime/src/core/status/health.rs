@@ -4,7 +4,7 @@ use super::StatusView;
 use crate::apply::ApplyState;
 use crate::core::apply::ApplyWatch;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
@@ -43,20 +43,20 @@ impl HealthCount {
     }
 
     pub(super) fn count(&mut self, view: &StatusView<'_>, slot: Slot) {
-        let held = &view.replicas[slot];
-        let problem = if held.life.failure().is_some() {
+        let replica = &view.replicas[slot];
+        let problem = if replica.state.failure().is_some() {
             self.0.groups.failed += 1;
             Some(GroupProblem::Failed)
-        } else if held.is_former_member() {
+        } else if replica.is_former_member() {
             self.0.groups.removed += 1;
             Some(GroupProblem::Removed)
-        } else if held.raft.limit() == DiskLoss::Amnesia {
+        } else if replica.raft.limit() == DiskLoss::Amnesia {
             self.0.groups.failed += 1;
             Some(GroupProblem::Lost)
-        } else if held.raft.role() == Role::Leader {
+        } else if replica.raft.role() == Role::Leader {
             self.0.groups.led += 1;
             self.count_followers(view.cx, view.replicas, view.links, slot)
-        } else if held.raft.leader().is_some() {
+        } else if replica.raft.leader().is_some() {
             self.0.groups.followed += 1;
             None
         } else {
@@ -66,21 +66,26 @@ impl HealthCount {
         if let Some(problem) =
             problem.into_iter().chain(self.count_apply_progress(view.replicas, view.watch, slot)).min()
         {
-            let group = UnhealthyGroup { problem, group: held.raft.group() };
+            let group = UnhealthyGroup { problem, group: replica.raft.group() };
             self.0.unhealthy.insert(self.0.unhealthy.partition_point(|worse| *worse < group), group);
             self.0.unhealthy.truncate(UnhealthyGroup::NAMED_MAX);
         }
     }
 
-    fn count_apply_progress(&mut self, replicas: &Groups, watch: &ApplyWatch, slot: Slot) -> Option<GroupProblem> {
-        let (held, state) = (&replicas[slot], watch.state(slot));
-        if !held.runs() {
+    fn count_apply_progress(
+        &mut self,
+        replicas: &ReplicaTable,
+        watch: &ApplyWatch,
+        slot: Slot,
+    ) -> Option<GroupProblem> {
+        let (replica, state) = (&replicas[slot], watch.state(slot));
+        if !replica.runs() {
             return None;
         }
         self.0.apply += ApplyHealth {
             stalled: u64::from(state == ApplyState::Stalled),
             lagging: u64::from(state == ApplyState::Lagging),
-            lag_entries_max: held.apply_lag(),
+            lag_entries_max: replica.apply_lag(),
             waiting_for_max: watch.waiting_for(slot),
             handovers: 0,
         };
@@ -121,7 +126,7 @@ impl HealthCount {
     }
 
     fn peer(&mut self, node: NodeId) -> &mut PeerHealth {
-        let place = self.0.peers.binary_search_by_key(&node, |peer| peer.node).unwrap_or_else(|place| {
+        let index = self.0.peers.binary_search_by_key(&node, |peer| peer.node).unwrap_or_else(|index| {
             let new = PeerHealth {
                 node,
                 connected: false,
@@ -131,9 +136,9 @@ impl HealthCount {
                 replicas_stalled: 0,
                 apply_lag_entries_max: 0,
             };
-            self.0.peers.insert(place, new);
-            place
+            self.0.peers.insert(index, new);
+            index
         });
-        &mut self.0.peers[place]
+        &mut self.0.peers[index]
     }
 }

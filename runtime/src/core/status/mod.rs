@@ -6,7 +6,7 @@ mod health;
 use crate::apply::ApplyState;
 use crate::core::apply::ApplyWatch;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::members::members_without;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
@@ -37,12 +37,12 @@ pub(super) struct StatusQueries {
 struct StatusQuery {
     /// The slot to visit next.
     next: Slot,
-    found: Found,
+    found: QueryResults,
 }
 
 /// A query's results so far, and its reply channel.
 #[derive(Debug)]
-enum Found {
+enum QueryResults {
     Statuses(Only, Vec<GroupStatus>, StatusReply),
     Health(Box<HealthCount>, HealthReply),
 }
@@ -55,10 +55,10 @@ pub(super) struct StatusView<'a> {
     pub(super) watch: &'a ApplyWatch,
 }
 
-impl Found {
+impl QueryResults {
     fn add(&mut self, view: &StatusView<'_>, slot: Slot) {
         match self {
-            Found::Statuses(only, found, _) => {
+            QueryResults::Statuses(only, found, _) => {
                 let status = status_of(view.cx, view.replicas, view.links, slot);
                 if *only == Only::Everybody
                     || is_unhealthy(&status)
@@ -67,20 +67,20 @@ impl Found {
                     found.push(status);
                 }
             }
-            Found::Health(health, _) => health.count(view, slot),
+            QueryResults::Health(health, _) => health.count(view, slot),
         }
     }
 
     fn into_answer(self, outcome: Result<(), Unavailable>) -> Answer {
         match self {
-            Found::Statuses(_, found, reply) => Answer::StatusQuery(reply, outcome.map(|()| found)),
-            Found::Health(health, reply) => Answer::Health(reply, outcome.map(|()| vec![health.0])),
+            QueryResults::Statuses(_, found, reply) => Answer::StatusQuery(reply, outcome.map(|()| found)),
+            QueryResults::Health(health, reply) => Answer::Health(reply, outcome.map(|()| vec![health.0])),
         }
     }
 }
 
 pub(super) fn handle_status_query_of(view: &mut StatusView<'_>, group: GroupId, only: Only, reply: StatusReply) {
-    let mut found = Found::Statuses(only, Vec::new(), reply);
+    let mut found = QueryResults::Statuses(only, Vec::new(), reply);
     if let Some(&slot) = view.replicas.index.get(&group) {
         found.add(view, slot);
     }
@@ -88,10 +88,10 @@ pub(super) fn handle_status_query_of(view: &mut StatusView<'_>, group: GroupId, 
 }
 
 pub(super) fn status_of(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot) -> GroupStatus {
-    let held = &replicas[slot];
+    let replica = &replicas[slot];
     let failure = replicas.failure_of(slot);
-    let mut status = GroupStatus { failure, peers: replicas.peers_of(cx, links, slot), ..held.status() };
-    if held.is_former_member() {
+    let mut status = GroupStatus { failure, peers: replicas.peers_of(cx, links, slot), ..replica.status() };
+    if replica.is_former_member() {
         status.configuration = Arc::new(members_without(&status.configuration, status.replica));
         status.preferred_leader = preferred_leaders(status.group, &status.configuration).next();
     }
@@ -103,7 +103,7 @@ fn is_unhealthy(status: &GroupStatus) -> bool {
     here || status.peers.iter().any(|peer| !peer.is_healthy())
 }
 
-fn has_stalled_replica(replicas: &Groups, watch: &ApplyWatch, slot: Slot, status: &GroupStatus) -> bool {
+fn has_stalled_replica(replicas: &ReplicaTable, watch: &ApplyWatch, slot: Slot, status: &GroupStatus) -> bool {
     let peers = status.peers.iter().map(|peer| replicas.lagging.state(slot, peer.replica));
     peers.chain([watch.state(slot)]).any(|state| state == ApplyState::Stalled)
 }
@@ -113,9 +113,9 @@ impl StatusQueries {
         self.waiting.is_empty()
     }
 
-    pub(super) fn handle(&mut self, cx: &mut Context, replicas: &Groups, only: Only, reply: StatusReply) {
+    pub(super) fn handle(&mut self, cx: &mut Context, replicas: &ReplicaTable, only: Only, reply: StatusReply) {
         let expected = if only == Only::Everybody { replicas.index.len() } else { 0 };
-        self.begin(cx, Found::Statuses(only, Vec::with_capacity(expected), reply));
+        self.begin(cx, QueryResults::Statuses(only, Vec::with_capacity(expected), reply));
     }
 
     pub(super) fn handle_health(
@@ -126,10 +126,10 @@ impl StatusQueries {
         reply: HealthReply,
     ) {
         let health = HealthCount::begin(view, load, disk);
-        self.begin(view.cx, Found::Health(Box::new(health), reply));
+        self.begin(view.cx, QueryResults::Health(Box::new(health), reply));
     }
 
-    fn begin(&mut self, cx: &mut Context, found: Found) {
+    fn begin(&mut self, cx: &mut Context, found: QueryResults) {
         if self.waiting.len() >= QUERIES_MAX {
             return cx.answer(found.into_answer(Err(Unavailable::Overloaded(cx.overload(Limit::Surveys)))));
         }
@@ -156,7 +156,7 @@ impl StatusQueries {
 }
 
 /// The location of a group, as far as this core knows it.
-pub(super) fn locate(cx: &Context, replicas: &Groups, wal: &Wal, group: GroupId) -> GroupLocation {
+pub(super) fn locate(cx: &Context, replicas: &ReplicaTable, wal: &Wal, group: GroupId) -> GroupLocation {
     let here = cx.config.node;
     if replicas.index.contains_key(&group) {
         return GroupLocation::Here { core: cx.config.core };

@@ -6,7 +6,7 @@ use crate::core::host::Host;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::Output;
 use crate::core::transport::Accepted;
-use crate::core::transport::accepted::Speaker;
+use crate::core::transport::accepted::RemoteCore;
 use crate::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES};
 use raftyard_raft::{GroupId, NodeId, Sender};
 use std::collections::VecDeque;
@@ -48,7 +48,7 @@ impl TestHost {
     /// Ends a turn: polls the groups that changed, and sends their messages.
     pub(in crate::core) fn turn(&mut self) {
         self.parts.log.note_progress(&self.parts.cx);
-        self.liveness().idle_groups();
+        self.liveness().check_idle_groups();
         for slot in std::mem::take(&mut self.replicas.dirty) {
             self.replicas[slot].dirty = false;
             self.settle(slot);
@@ -58,11 +58,11 @@ impl TestHost {
             }
             self.parts.replicas.end_poll(&self.parts.cx, slot);
         }
-        self.liveness().answer_requests();
+        self.liveness().respond_to_requests();
     }
 
     /// Delivers the sent frames to `other`. Returns their size in bytes, excluding coalesced heartbeats.
-    pub(in crate::core) fn bring_to(&mut self, other: &mut TestHost) -> usize {
+    pub(in crate::core) fn deliver_to(&mut self, other: &mut TestHost) -> usize {
         let (now, from) = (other.cx.now, Sender { node: self.cx.config.node, keeps_promises: true });
         let link = LinkId::accepted(from.node.0);
         let mut said = 0;
@@ -76,15 +76,15 @@ impl TestHost {
             }
             said += bytes;
             if kind != FrameKind::Messages {
-                let speaker = Speaker { from, core: CoreId(0), cores: 1 };
-                other.liveness().handle_coalescing(now, speaker, &frame).expect("the frame is well-formed");
+                let remote = RemoteCore { from, core: CoreId(0), cores: 1 };
+                other.liveness().handle_coalescing(now, remote, &frame).expect("the frame is well-formed");
                 continue;
             }
             let mut reader = BatchReader::default();
             let mut messages = reader.open(&frame).expect("the frame is well-formed");
             while let Some(message) = messages.read().expect("the frame is well-formed") {
                 let slot = *other.replicas.index.get(&message.group).expect("it is there");
-                let handled = other.update(slot, |held, cx| held.raft.handle_message(cx.now, from, message));
+                let handled = other.update(slot, |replica, cx| replica.raft.handle_message(cx.now, from, message));
                 handled.expect("a message that a replica may send");
             }
         }
@@ -93,7 +93,7 @@ impl TestHost {
 
     /// Advances both hosts to the next heartbeat, and exchanges their frames. Returns the bytes exchanged, excluding coalesced
     /// heartbeats.
-    pub(in crate::core) fn beat_with(&mut self, other: &mut TestHost) -> usize {
+    pub(in crate::core) fn exchange_with(&mut self, other: &mut TestHost) -> usize {
         for host in [&mut *self, other] {
             let interval = host.cx.config.heartbeat_interval;
             let now = host.pass(interval);
@@ -103,9 +103,9 @@ impl TestHost {
         let mut said = 0;
         for _ in 0..3 {
             self.turn();
-            said += self.bring_to(other);
+            said += self.deliver_to(other);
             other.turn();
-            said += other.bring_to(self);
+            said += other.deliver_to(self);
         }
         said
     }

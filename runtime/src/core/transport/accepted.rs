@@ -7,7 +7,7 @@ use raftyard_raft::{Instant, NodeId, Sender};
 
 /// The core of another node that sent a frame.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::core) struct Speaker {
+pub(in crate::core) struct RemoteCore {
     pub(in crate::core) from: Sender,
     pub(in crate::core) core: CoreId,
     /// How many cores its node has; 0 if not known.
@@ -43,14 +43,14 @@ impl Links {
 
     /// Bytes handed to the driver so far on the connection for messages to that core.
     pub(in crate::core) fn sent_to(&self, node: NodeId, core: CoreId) -> u64 {
-        self.out_by_place.get(&(node, core, Purpose::Messages)).map_or(0, |&place| self.out[place].sent_bytes)
+        self.out_by_place.get(&(node, core, Purpose::Messages)).map_or(0, |&index| self.out[index].sent_bytes)
     }
 
     /// The core that dialled an accepted connection.
-    pub(in crate::core) fn speaker(&self, link: LinkId, from: Sender) -> Speaker {
+    pub(in crate::core) fn remote(&self, link: LinkId, from: Sender) -> RemoteCore {
         let core = self.accepted.get(&link).map_or(CoreId(0), |accepted| accepted.core);
         let cores = self.peers.get(&from.node).and_then(|peer| peer.cores);
-        Speaker { from, core, cores: cores.unwrap_or(0) }
+        RemoteCore { from, core, cores: cores.unwrap_or(0) }
     }
 
     /// The core that sends messages over an accepted connection; `None` if the connection is for something else, or is
@@ -72,7 +72,7 @@ impl Links {
 
     /// Whether a node with `cores` cores may open another connection. Each of its cores needs two connections, and one core needs
     /// a third. Twice that number is allowed, because replaced connections may not have closed yet.
-    pub(in crate::core) fn has_place_for(&self, node: NodeId, cores: u16) -> bool {
+    pub(in crate::core) fn has_capacity_for(&self, node: NodeId, cores: u16) -> bool {
         let known = self.accepted.values().filter(|accepted| match accepted.state {
             Accepted::Silent { .. } => false,
             Accepted::Recording { from } | Accepted::Up { from } => from.node == node,

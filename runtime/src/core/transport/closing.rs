@@ -1,6 +1,6 @@
 //! Closes connections without dialling them again.
 
-use super::{Accepted, Dialled, Links, OutLink};
+use super::{Accepted, DialState, Links, OutLink};
 use crate::core::ids::LinkId;
 use crate::core::port::Output;
 use crate::wire::Purpose;
@@ -10,19 +10,19 @@ use std::collections::{BTreeSet, VecDeque};
 impl Links {
     /// Closes all connections and dials none again: the core's log has failed, or the core shuts down.
     pub(in crate::core) fn close_all(&mut self, outputs: &mut VecDeque<Output>) {
-        self.close_but(None, outputs);
+        self.close_except(None, outputs);
         self.peers.clear();
     }
 
     /// Closes all connections except heartbeat connections, which are still dialled again if they break.
-    pub(in crate::core) fn close_all_but_heartbeats(&mut self, outputs: &mut VecDeque<Output>) {
-        self.close_but(Some(Purpose::Heartbeats), outputs);
+    pub(in crate::core) fn close_all_except_heartbeats(&mut self, outputs: &mut VecDeque<Output>) {
+        self.close_except(Some(Purpose::Heartbeats), outputs);
     }
 
     /// The peers and wanted nodes with which no connection is established in either direction.
     pub(super) fn absent(&self) -> BTreeSet<NodeId> {
-        let mut absent: BTreeSet<NodeId> = self.peers.keys().copied().chain(self.wanted.nodes()).collect();
-        for out in self.out.iter().filter(|out| matches!(out.state, Dialled::Up { .. })) {
+        let mut absent: BTreeSet<NodeId> = self.peers.keys().copied().chain(self.unresolved.nodes()).collect();
+        for out in self.out.iter().filter(|out| matches!(out.state, DialState::Up { .. })) {
             absent.remove(&out.node);
         }
         for accepted in self.accepted.values() {
@@ -45,29 +45,29 @@ impl Links {
     /// Stops dialling an absent node. Unless the node is retired, its store id and last incarnation are remembered, so that no
     /// other node can connect under its id.
     pub(in crate::core) fn forget(&mut self, node: NodeId, outputs: &mut VecDeque<Output>) {
-        self.wanted.remove(node);
+        self.unresolved.remove(node);
         self.remembered.extend(self.peers.remove_entry(&node));
         self.remembered.retain(|node, _| !self.retired.contains(*node));
         self.moved.retain(|(of, _), _| *of != node);
         self.retain_dialled(|out| out.node != node, outputs);
     }
 
-    fn close_but(&mut self, kept: Option<Purpose>, outputs: &mut VecDeque<Output>) {
+    fn close_except(&mut self, kept: Option<Purpose>, outputs: &mut VecDeque<Output>) {
         self.retain_dialled(|out| Some(out.purpose) == kept, outputs);
         let closed = self.accepted.extract_if(.., |_, accepted| Some(accepted.purpose) != kept);
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
     }
 
     fn retain_dialled(&mut self, stays: impl Fn(&OutLink) -> bool, outputs: &mut VecDeque<Output>) {
-        let closed = self.out_by_link.extract_if(|_, place| !stays(&self.out[*place]));
+        let closed = self.out_by_link.extract_if(|_, index| !stays(&self.out[*index]));
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
         self.out.retain(stays);
         self.out_by_place.clear();
         self.routes.clear();
-        for (place, out) in self.out.iter().enumerate() {
-            self.out_by_place.insert((out.node, out.core, out.purpose), place);
+        for (index, out) in self.out.iter().enumerate() {
+            self.out_by_place.insert((out.node, out.core, out.purpose), index);
             if let Some(by_link) = self.out_by_link.get_mut(&out.link) {
-                *by_link = place;
+                *by_link = index;
             }
         }
     }

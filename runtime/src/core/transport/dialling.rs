@@ -1,7 +1,7 @@
 //! Dials the cores of other nodes, and dials them again after a back-off when a connection ends.
 
 use super::peers::Peer;
-use super::{BACKOFF_MAX, BACKOFF_MIN, Dialled, HANDSHAKE_TIMEOUT, Links, OutLink};
+use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, OutLink};
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::wire::{BatchWriter, Decoder, Purpose};
@@ -22,8 +22,8 @@ impl Links {
         let purposes: &[Purpose] =
             if carries { &[Purpose::Messages, Purpose::Heartbeats] } else { &[Purpose::Messages] };
         for &purpose in purposes {
-            let place = self.out_link(node, CoreId(0), purpose);
-            self.dial(place, now, outputs);
+            let index = self.out_link(node, CoreId(0), purpose);
+            self.dial(index, now, outputs);
         }
     }
 
@@ -40,7 +40,7 @@ impl Links {
     /// next deadline.
     pub(in crate::core) fn reset_backoff(&mut self, now: Instant, node: NodeId) {
         for out in self.out.iter_mut().filter(|out| out.node == node) {
-            if let Dialled::Resting { until } = &mut out.state {
+            if let DialState::BackingOff { until } = &mut out.state {
                 *until = now.min(*until);
                 out.backoff = BACKOFF_MIN;
             }
@@ -61,14 +61,14 @@ impl Links {
 
     /// The identity of a dialled peer is verified and durable, so messages can be sent.
     pub(in crate::core) fn dialled_up(&mut self, now: Instant, link: LinkId) {
-        if let Some(&place) = self.out_by_link.get(&link) {
-            self.out[place].state = Dialled::Up { since: now };
-            self.out[place].sends_identities = self.supports(self.out[place].node, 7);
+        if let Some(&index) = self.out_by_link.get(&link) {
+            self.out[index].state = DialState::Up { since: now };
+            self.out[index].sends_identities = self.supports(self.out[index].node, 7);
         }
     }
 
     /// The peer and the state of a dialled connection, while it is in use.
-    pub(in crate::core) fn dialled_peer(&self, link: LinkId) -> Option<(NodeId, CoreId, Dialled)> {
+    pub(in crate::core) fn dialled_peer(&self, link: LinkId) -> Option<(NodeId, CoreId, DialState)> {
         let out = &self.out[*self.out_by_link.get(&link)?];
         Some((out.node, out.core, out.state))
     }
@@ -80,26 +80,26 @@ impl Links {
 
     /// The cores that messages can be sent to now.
     pub(in crate::core) fn up(&self) -> Vec<(NodeId, CoreId)> {
-        let up = |out: &&OutLink| out.purpose == Purpose::Messages && matches!(out.state, Dialled::Up { .. });
+        let up = |out: &&OutLink| out.purpose == Purpose::Messages && matches!(out.state, DialState::Up { .. });
         self.out.iter().filter(up).map(|out| (out.node, out.core)).collect()
     }
 
     /// Whether messages can be sent to the core of a node that hosts a group.
     pub(in crate::core) fn reaches(&self, node: NodeId, group: GroupId) -> bool {
         let Some(core) = self.core_hosting(node, group) else { return false };
-        let place = self.out_by_place.get(&(node, core, Purpose::Messages));
+        let index = self.out_by_place.get(&(node, core, Purpose::Messages));
         // A core that was never dialled is dialled with the first message.
-        place.is_none_or(|&place| matches!(self.out[place].state, Dialled::Up { .. }))
+        index.is_none_or(|&index| matches!(self.out[index].state, DialState::Up { .. }))
     }
 
     pub(super) fn out_link(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {
-        let place = self.out.len();
+        let index = self.out.len();
         self.out.push(OutLink {
             node,
             core,
             purpose,
             link: LinkId::dialled(0),
-            state: Dialled::Resting { until: Instant(0) },
+            state: DialState::BackingOff { until: Instant(0) },
             backoff: BACKOFF_MIN,
             decoder: Decoder::default(),
             writer: BatchWriter::default(),
@@ -108,29 +108,29 @@ impl Links {
             spare: None,
             sent_bytes: 0,
         });
-        self.out_by_place.insert((node, core, purpose), place);
-        place
+        self.out_by_place.insert((node, core, purpose), index);
+        index
     }
 
-    pub(super) fn dial(&mut self, place: usize, now: Instant, outputs: &mut VecDeque<Output>) {
+    pub(super) fn dial(&mut self, index: usize, now: Instant, outputs: &mut VecDeque<Output>) {
         self.dialled += 1;
         let link = LinkId::dialled(self.dialled);
-        let out = &mut self.out[place];
+        let out = &mut self.out[index];
         out.link = link;
-        out.state = Dialled::Greeting { until: now.after(HANDSHAKE_TIMEOUT) };
+        out.state = DialState::Handshaking { until: now.after(HANDSHAKE_TIMEOUT) };
         (out.spare, out.sent_bytes) = (Some(Vec::new()), 0);
-        self.out_by_link.insert(link, place);
+        self.out_by_link.insert(link, index);
         outputs.push_back(Output::Dial { link, node: out.node, core: out.core });
     }
 
     /// Resets a connection that has ended, drops what it had to send, and schedules the next dial.
-    pub(super) fn back_off(&mut self, place: usize, now: Instant, pause: Option<Duration>) -> Option<NodeId> {
-        let out = &mut self.out[place];
+    pub(super) fn back_off(&mut self, index: usize, now: Instant, pause: Option<Duration>) -> Option<NodeId> {
+        let out = &mut self.out[index];
         self.out_by_link.remove(&out.link);
         // Only a long-lived connection resets the backoff. If the peer closes the connection after each handshake, this core must
         // not dial in a tight loop.
         let was_up = match out.state {
-            Dialled::Up { since } => {
+            DialState::Up { since } => {
                 if now.since(since) >= BACKOFF_MAX {
                     out.backoff = BACKOFF_MIN;
                 }
@@ -138,7 +138,7 @@ impl Links {
             }
             _ => false,
         };
-        out.state = Dialled::Resting { until: now.after(pause.unwrap_or(out.backoff)) };
+        out.state = DialState::BackingOff { until: now.after(pause.unwrap_or(out.backoff)) };
         out.backoff = (out.backoff * 2).min(BACKOFF_MAX);
         out.decoder = Decoder::default();
         out.writer.abandon();

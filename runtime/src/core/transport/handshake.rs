@@ -1,7 +1,7 @@
 //! Verifies a peer's identity before any of its messages are accepted.
 
 use super::Links;
-use super::starts::share_start;
+use super::incarnations::share_incarnation;
 use crate::core::context::Context;
 use crate::core::ids::LinkId;
 use crate::core::log::Log;
@@ -21,7 +21,7 @@ pub(crate) const HANDSHAKE_BYTES_MAX: usize = 256;
 pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_MAX as usize;
 
 /// The result of comparing a peer's identity with the record in this core's log.
-pub(in crate::core) enum Identity {
+pub(in crate::core) enum PeerCheck {
     Known,
     Recording,
     Foreign,
@@ -66,30 +66,30 @@ impl Links {
         store: StoreId,
         start: Option<Lineage>,
         link: LinkId,
-    ) -> Identity {
-        let Some(peer) = self.peers.get(&node) else { return Identity::Foreign };
+    ) -> PeerCheck {
+        let Some(peer) = self.peers.get(&node) else { return PeerCheck::Foreign };
         if peer.store.is_some_and(|(known, _)| known != store) && !planted(Bug::StoreNotCompared) {
-            return Identity::Foreign;
+            return PeerCheck::Foreign;
         }
-        if let Some(met) = self.outdated(node, start) {
-            return Identity::Outdated(met);
+        if let Some(seen) = self.outdated(node, start) {
+            return PeerCheck::Outdated(seen);
         }
-        let met = peer.start.map(|(met, _)| met);
+        let seen = peer.start.map(|(seen, _)| seen);
         let stored = self.record_store(&mut log.wal, node, store);
         let Some(seq) = stored.and_then(|stored| match start {
-            Some(lineage) => Some(stored.max(self.record_start(&mut log.wal, node, lineage.start)?)),
+            Some(lineage) => Some(stored.max(self.record_incarnation(&mut log.wal, node, lineage.start)?)),
             None => Some(stored),
         }) else {
-            return Identity::Busy;
+            return PeerCheck::Busy;
         };
-        if let Some(lineage) = start.filter(|lineage| Some(lineage.start) != met) {
-            share_start(cx, node, lineage);
+        if let Some(lineage) = start.filter(|lineage| Some(lineage.start) != seen) {
+            share_incarnation(cx, node, lineage);
         }
         if seq <= log.wal.released() {
-            return Identity::Known;
+            return PeerCheck::Known;
         }
         log.durable.push(seq, Waiting::Peer(link));
-        Identity::Recording
+        PeerCheck::Recording
     }
 
     /// Records a node's data directory unless it is already recorded. Returns the batch that holds the record, or `None` if the
@@ -145,11 +145,11 @@ mod tests {
             }
             host.parts.links.identify(&mut host.parts.cx, &mut host.parts.log, NodeId(2), StoreId(store), None, LINK)
         };
-        assert!(matches!(identify(5, false), Identity::Recording));
-        assert!(matches!(identify(5, false), Identity::Recording), "not even for another connection");
-        assert!(matches!(identify(6, false), Identity::Foreign));
-        assert!(matches!(identify(5, true), Identity::Known));
-        assert!(matches!(identify(6, false), Identity::Foreign));
+        assert!(matches!(identify(5, false), PeerCheck::Recording));
+        assert!(matches!(identify(5, false), PeerCheck::Recording), "not even for another connection");
+        assert!(matches!(identify(6, false), PeerCheck::Foreign));
+        assert!(matches!(identify(5, true), PeerCheck::Known));
+        assert!(matches!(identify(6, false), PeerCheck::Foreign));
     }
 
     #[test]

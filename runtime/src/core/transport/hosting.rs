@@ -1,7 +1,7 @@
 //! Tracks which core of another node hosts a group, and finds the connection to that core.
 //! The group id determines the core, unless the group was moved.
 
-use super::{Dialled, Links};
+use super::{DialState, Links};
 use crate::core::ids::CoreId;
 use crate::core::placement::core_of;
 use crate::wire::Purpose;
@@ -22,8 +22,8 @@ impl Links {
 
     /// Whether the connection to the first core of a node is up. Unlike the others, that connection is always dialled.
     pub(in crate::core) fn is_connected(&self, node: NodeId) -> bool {
-        let place = self.out_by_place.get(&(node, CoreId(0), Purpose::Messages));
-        place.is_some_and(|&place| matches!(self.out[place].state, Dialled::Up { .. }))
+        let index = self.out_by_place.get(&(node, CoreId(0), Purpose::Messages));
+        index.is_some_and(|&index| matches!(self.out[index].state, DialState::Up { .. }))
     }
 
     /// The connection for a group's messages to a node.
@@ -38,19 +38,19 @@ impl Links {
 
     #[cold]
     fn cache_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
-        let place = self.route(node, group, Purpose::Messages)?;
+        let index = self.route(node, group, Purpose::Messages)?;
         let cores = self.peers.get(&node)?.cores?;
         let by_core = self.routes.entry(node).or_insert_with(|| vec![None; usize::from(cores)].into());
-        if let Some(cached) = by_core.get_mut(usize::from(self.out[place].core.0)) {
-            *cached = Some(place);
+        if let Some(cached) = by_core.get_mut(usize::from(self.out[index].core.0)) {
+            *cached = Some(index);
         }
-        Some(place)
+        Some(index)
     }
 
     pub(super) fn route(&mut self, node: NodeId, group: GroupId, purpose: Purpose) -> Option<usize> {
         let Some(core) = self.core_hosting(node, group) else {
             if node != self.hello.node && !self.peers.contains_key(&node) {
-                self.wanted.add(node);
+                self.unresolved.add(node);
             }
             return None;
         };
@@ -59,7 +59,7 @@ impl Links {
 
     pub(super) fn link_to(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {
         match self.out_by_place.get(&(node, core, purpose)) {
-            Some(&place) => place,
+            Some(&index) => index,
             // Dialled at the next deadline.
             None => self.out_link(node, core, purpose),
         }

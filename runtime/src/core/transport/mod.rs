@@ -8,14 +8,14 @@ mod dialling;
 pub(super) mod error;
 pub(super) mod handshake;
 mod hosting;
+mod incarnations;
 pub(super) mod peers;
 mod retired;
 mod routing;
 mod sending;
-mod starts;
 #[cfg(test)]
 mod tests;
-mod wanted;
+mod unresolved;
 
 use crate::core::config::CoreConfig;
 use crate::core::ids::{CoreId, LinkId};
@@ -33,10 +33,10 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use sending::put_frame;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
-use wanted::Wanted;
+use unresolved::UnresolvedNodes;
 
 /// Maximum number of accepted connections that have not sent a handshake. Further connections are closed immediately. Identified
-/// connections are limited per node ([`Links::has_place_for`]).
+/// connections are limited per node ([`Links::has_capacity_for`]).
 const UNIDENTIFIED_MAX: usize = 256;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -46,11 +46,11 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of a dialled connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Dialled {
+pub(super) enum DialState {
     /// Down, until it is dialled again.
-    Resting { until: Instant },
+    BackingOff { until: Instant },
     /// Connecting, waiting for the handshake response, or waiting for the peer's identity to be durable.
-    Greeting { until: Instant },
+    Handshaking { until: Instant },
     /// Messages can be sent.
     Up { since: Instant },
 }
@@ -62,7 +62,7 @@ struct OutLink {
     core: CoreId,
     purpose: Purpose,
     link: LinkId,
-    state: Dialled,
+    state: DialState,
     backoff: Duration,
     decoder: Decoder,
     writer: BatchWriter,
@@ -103,7 +103,7 @@ pub(super) struct Links {
     pub(super) peers: BTreeMap<NodeId, Peer>,
     /// The recorded identities of nodes that are not currently peers.
     remembered: BTreeMap<NodeId, Peer>,
-    pub(super) wanted: Wanted,
+    pub(super) unresolved: UnresolvedNodes,
     pub(super) retired: Retired,
     /// When the core last swept for nodes to forget, and which nodes were absent then.
     pub(super) swept: (Instant, BTreeSet<NodeId>),
@@ -164,7 +164,7 @@ impl Links {
         Links {
             peers,
             remembered,
-            wanted: Wanted::default(),
+            unresolved: UnresolvedNodes::default(),
             retired,
             swept: Default::default(),
             out: Vec::new(),
@@ -222,8 +222,8 @@ impl Links {
             self.accepted.insert(link, accepted);
             return;
         }
-        let Some(&place) = self.out_by_link.get(&link) else { return };
-        let out = &mut self.out[place];
+        let Some(&index) = self.out_by_link.get(&link) else { return };
+        let out = &mut self.out[index];
         let hello = Hello { to_node: out.node, to_core: out.core, purpose: out.purpose, ..self.hello };
         let mut body = Vec::new();
         hello.write(&mut body);
@@ -237,8 +237,8 @@ impl Links {
             self.accepted.remove(&link);
             return None;
         }
-        let place = *self.out_by_link.get(&link)?;
-        self.back_off(place, now, None)
+        let index = *self.out_by_link.get(&link)?;
+        self.back_off(index, now, None)
     }
 
     /// Closes a connection. A dialled connection is dialled again later. Returns the node that has become unreachable, as
@@ -255,15 +255,15 @@ impl Links {
             self.accepted.remove(&link);
             return None;
         }
-        let place = *self.out_by_link.get(&link)?;
-        self.back_off(place, now, refused.then_some(BACKOFF_REFUSED))
+        let index = *self.out_by_link.get(&link)?;
+        self.back_off(index, now, refused.then_some(BACKOFF_REFUSED))
     }
 
     /// What a connection is used for.
     pub(super) fn purpose(&self, link: LinkId) -> Option<Purpose> {
         match link.is_accepted() {
             true => self.accepted.get(&link).map(|accepted| accepted.purpose),
-            false => self.out_by_link.get(&link).map(|&place| self.out[place].purpose),
+            false => self.out_by_link.get(&link).map(|&index| self.out[index].purpose),
         }
     }
 
@@ -274,8 +274,8 @@ impl Links {
 
     /// Returns the decoder, unless the connection was closed meanwhile.
     pub(super) fn put_decoder(&mut self, link: LinkId, decoder: Decoder) {
-        if let Some(place) = self.decoder(link) {
-            *place = decoder;
+        if let Some(index) = self.decoder(link) {
+            *index = decoder;
         }
     }
 
@@ -283,18 +283,18 @@ impl Links {
         if link.is_accepted() {
             return self.accepted.get_mut(&link).map(|accepted| &mut accepted.decoder);
         }
-        let place = *self.out_by_link.get(&link)?;
-        Some(&mut self.out[place].decoder)
+        let index = *self.out_by_link.get(&link)?;
+        Some(&mut self.out[index].decoder)
     }
 
     /// Dials the connections whose back-off has ended, and closes those whose handshake has timed out.
     pub(super) fn handle_deadline(&mut self, now: Instant, outputs: &mut VecDeque<Output>) {
-        for place in 0..self.out.len() {
-            match self.out[place].state {
-                Dialled::Resting { until } if until <= now => self.dial(place, now, outputs),
-                Dialled::Greeting { until } if until <= now => {
-                    outputs.push_back(Output::Close(self.out[place].link));
-                    self.back_off(place, now, None);
+        for index in 0..self.out.len() {
+            match self.out[index].state {
+                DialState::BackingOff { until } if until <= now => self.dial(index, now, outputs),
+                DialState::Handshaking { until } if until <= now => {
+                    outputs.push_back(Output::Close(self.out[index].link));
+                    self.back_off(index, now, None);
                 }
                 _ => {}
             }
@@ -311,8 +311,8 @@ impl Links {
     /// When [`handle_deadline`](Links::handle_deadline) is due.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let out = self.out.iter().filter_map(|out| match out.state {
-            Dialled::Resting { until } | Dialled::Greeting { until } => Some(until),
-            Dialled::Up { .. } => None,
+            DialState::BackingOff { until } | DialState::Handshaking { until } => Some(until),
+            DialState::Up { .. } => None,
         });
         let accepted = self.accepted.values().filter_map(|accepted| match accepted.state {
             Accepted::Silent { until } => Some(until),

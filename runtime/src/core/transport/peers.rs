@@ -2,8 +2,8 @@
 
 use super::Links;
 use crate::core::context::{Context, Phase};
-use crate::core::group::Groups;
-use crate::core::group::life::Life;
+use crate::core::group::ReplicaTable;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::CoreId;
 use crate::core::port::Output;
 use crate::mail::Mail;
@@ -36,17 +36,17 @@ pub(in crate::core) struct Peer {
 impl Links {
     /// Whether a node is a peer, or could be added as one.
     pub(in crate::core) fn can_reach(&self, cx: &Context, node: NodeId) -> bool {
-        let can_meet = cx.phase == Phase::Running && node != cx.config.node && !self.retired.contains(node);
-        self.peers.contains_key(&node) || can_meet && (cx.config.peers.contains(&node) || cx.config.directory.has(node))
+        let can_add = cx.phase == Phase::Running && node != cx.config.node && !self.retired.contains(node);
+        self.peers.contains_key(&node) || can_add && (cx.config.peers.contains(&node) || cx.config.directory.has(node))
     }
 
     /// Adds the nodes that groups have tried to reach as peers of all cores, if the nodes can be resolved.
-    pub(in crate::core) fn meet_wanted(&mut self, cx: &mut Context) {
-        for node in self.wanted.take() {
-            if self.meet(cx, node) {
+    pub(in crate::core) fn resolve_pending_peers(&mut self, cx: &mut Context) {
+        for node in self.unresolved.take() {
+            if self.add_peer_if_known(cx, node) {
                 announce_peer(cx, node);
             } else if !self.peers.contains_key(&node) {
-                self.wanted.keep(node);
+                self.unresolved.keep(node);
             }
         }
     }
@@ -57,27 +57,27 @@ impl Links {
     ///
     /// A configured peer is kept until it has accepted this process once. Only a peer's rejection shows a node that it runs on an
     /// empty data directory or an older copy, and the groups that contain that peer may be exactly the groups that were lost.
-    pub(in crate::core) fn forget_unnamed(&mut self, cx: &mut Context, replicas: &Groups) {
+    pub(in crate::core) fn forget_unused_peers(&mut self, cx: &mut Context, replicas: &ReplicaTable) {
         let now = cx.now;
         if now.since(self.swept.0) < cx.settings.election_timeout_max * SWEEP_TIMEOUTS {
             return;
         }
         let absent = self.absent();
-        let mut unnamed = &absent & &self.swept.1;
+        let mut unused = &absent & &self.swept.1;
         self.swept = (now, absent);
         let has_welcomed = |node: &NodeId| self.peers.get(node).is_some_and(|peer| peer.has_welcomed);
-        unnamed.retain(|node| !cx.config.peers.contains(node) || has_welcomed(node));
-        for held in replicas.iter().filter(|held| !matches!(held.life, Life::Vacant)) {
-            if unnamed.is_empty() {
+        unused.retain(|node| !cx.config.peers.contains(node) || has_welcomed(node));
+        for replica in replicas.iter().filter(|replica| !matches!(replica.state, ReplicaState::Vacant)) {
+            if unused.is_empty() {
                 return;
             }
             for member in
-                held.raft.configuration().members().iter().chain(held.raft.committed_configuration().0.members())
+                replica.raft.configuration().members().iter().chain(replica.raft.committed_configuration().0.members())
             {
-                unnamed.remove(&member.node);
+                unused.remove(&member.node);
             }
         }
-        for node in unnamed {
+        for node in unused {
             cx.counters.nodes_forgotten += 1;
             self.forget(node, &mut cx.outputs);
         }
@@ -93,12 +93,12 @@ pub(in crate::core) fn announce_peer(cx: &mut Context, node: NodeId) {
 
 impl Links {
     /// Adds a node to the peers if it can be resolved. Returns false if it cannot be resolved or is already a peer.
-    pub(in crate::core) fn meet(&mut self, cx: &mut Context, node: NodeId) -> bool {
-        let meets = !self.peers.contains_key(&node) && self.can_reach(cx, node);
-        if meets {
+    pub(in crate::core) fn add_peer_if_known(&mut self, cx: &mut Context, node: NodeId) -> bool {
+        let adds = !self.peers.contains_key(&node) && self.can_reach(cx, node);
+        if adds {
             self.add_peer(node, cx.now, &mut cx.outputs);
         }
-        meets
+        adds
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use crate::core::port::Output;
     use crate::core::testing::TestHost;
     use crate::core::transport::Links;
-    use crate::core::transport::handshake::Identity;
+    use crate::core::transport::handshake::PeerCheck;
     use crate::mail::Mail;
     use raftyard_raft::{GroupId, NodeId};
     use raftyard_storage::wal::StoreId;
@@ -127,10 +127,10 @@ mod tests {
         });
         host.deliver();
         host.links.connect(NodeId(9), GroupId(1));
-        host.parts.links.meet_wanted(&mut host.parts.cx);
-        assert!(host.deliver().is_empty() && !host.links.wanted.has_new());
+        host.parts.links.resolve_pending_peers(&mut host.parts.cx);
+        assert!(host.deliver().is_empty() && !host.links.unresolved.has_new());
         found.store(true, Ordering::Relaxed);
-        host.parts.links.meet_wanted(&mut host.parts.cx);
+        host.parts.links.resolve_pending_peers(&mut host.parts.cx);
         let told = host.deliver().into_iter().map(|output| match output {
             Output::Dial { node, .. } => (node, None),
             Output::ToCore { core, mail: Mail::Named { node } } => (node, Some(core)),
@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn absent_node_that_is_in_no_group_is_no_longer_dialled() {
         let mut host = TestHost::with(|config| config.directory = Directory(Some(Arc::new(|_| true))));
-        assert!([7, 8, 9].into_iter().all(|node| host.parts.links.meet(&mut host.parts.cx, NodeId(node))));
+        assert!([7, 8, 9].into_iter().all(|node| host.parts.links.add_peer_if_known(&mut host.parts.cx, NodeId(node))));
         host.parts.links.identify(
             &mut host.parts.cx,
             &mut host.parts.log,
@@ -159,7 +159,7 @@ mod tests {
         let mut dialled = Vec::new();
         for round in 0..6 {
             let now = host.pass(std::time::Duration::from_secs(10));
-            host.parts.links.forget_unnamed(&mut host.parts.cx, &host.parts.replicas);
+            host.parts.links.forget_unused_peers(&mut host.parts.cx, &host.parts.replicas);
             let mut outputs = std::collections::VecDeque::new();
             host.links.handle_deadline(now, &mut outputs);
             dialled.extend(outputs.into_iter().filter_map(|output| match output {
@@ -169,7 +169,7 @@ mod tests {
         }
         assert!(dialled.contains(&8) && !dialled.contains(&9), "{dialled:?}");
         assert!(host.links.peers.keys().map(|node| node.0).eq([3, 7, 8]));
-        assert!(host.parts.links.meet(&mut host.parts.cx, NodeId(9)));
+        assert!(host.parts.links.add_peer_if_known(&mut host.parts.cx, NodeId(9)));
         assert!(matches!(
             host.parts.links.identify(
                 &mut host.parts.cx,
@@ -179,7 +179,7 @@ mod tests {
                 None,
                 LinkId::accepted(2)
             ),
-            Identity::Foreign
+            PeerCheck::Foreign
         ));
     }
 
@@ -191,8 +191,8 @@ mod tests {
         host.links = Links::new(&config, &[(NodeId(9), StoreId(5))], Default::default());
         host.cx.config.directory = config.directory;
         assert!(
-            host.parts.links.meet(&mut host.parts.cx, NodeId(9))
-                && !host.parts.links.meet(&mut host.parts.cx, NodeId(8))
+            host.parts.links.add_peer_if_known(&mut host.parts.cx, NodeId(9))
+                && !host.parts.links.add_peer_if_known(&mut host.parts.cx, NodeId(8))
         );
         assert!(matches!(
             host.parts.links.identify(
@@ -203,7 +203,7 @@ mod tests {
                 None,
                 LinkId::accepted(1)
             ),
-            Identity::Foreign
+            PeerCheck::Foreign
         ));
         assert!(matches!(
             host.parts.links.identify(
@@ -214,7 +214,7 @@ mod tests {
                 None,
                 LinkId::accepted(2)
             ),
-            Identity::Known
+            PeerCheck::Known
         ));
     }
 }

@@ -5,7 +5,7 @@
 //! receives them knows whether it hosts the group.
 
 use super::Links;
-use super::accepted::Speaker;
+use super::accepted::RemoteCore;
 use crate::core::context::Context;
 use crate::core::ids::CoreId;
 use crate::core::placement::core_of;
@@ -19,12 +19,12 @@ const FOLLOWED_UP_MAX: usize = 1 << 14;
 
 impl Links {
     /// Redirects a core that sent a message for a group which this core doesn't host.
-    pub(in crate::core) fn redirect(&mut self, cx: &Context, wal: &Wal, speaker: Speaker, group: GroupId) {
+    pub(in crate::core) fn redirect(&mut self, cx: &Context, wal: &Wal, remote: RemoteCore, group: GroupId) {
         let home = core_of(group, cx.config.cores);
         let moved = wal.moved_to(group).map(|wal| CoreId(wal.0));
         let Some(core) = moved.or((home != cx.config.core).then_some(home)) else { return };
         let body = Redirect { group, core }.encode();
-        self.send_to_core(speaker.from.node, speaker.core, FrameKind::Redirect, &[], &body);
+        self.send_to_core(remote.from.node, remote.core, FrameKind::Redirect, &[], &body);
     }
 
     /// The number of cores of a node, if it is known.
@@ -63,7 +63,7 @@ mod tests {
         host.parts.links.redirect(
             &host.parts.cx,
             &host.parts.log.wal,
-            Speaker { from, core: CoreId(0), cores: 1 },
+            RemoteCore { from, core: CoreId(0), cores: 1 },
             group,
         );
         let sent = host.sent();

@@ -1,6 +1,6 @@
 //! Puts messages and frames into the send buffers, and passes the buffers to the driver.
 
-use super::{Dialled, Links, OutLink};
+use super::{DialState, Links, OutLink};
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::identity::GroupIdentity;
@@ -16,9 +16,9 @@ impl Links {
     /// Puts a message into the send buffer for the core that hosts its group. Returns false if the message was dropped,
     /// because that core is unreachable or the buffer is full.
     pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        let Some(place) = self.message_route(node, message.group) else { return false };
-        let out = &mut self.out[place];
-        if !matches!(out.state, Dialled::Up { .. }) {
+        let Some(index) = self.message_route(node, message.group) else { return false };
+        let out = &mut self.out[index];
+        if !matches!(out.state, DialState::Up { .. }) {
             return false;
         }
         let bytes = BatchWriter::bytes_of(message);
@@ -43,26 +43,26 @@ impl Links {
 
     /// The connection for snapshots to the core that hosts a group, if it is up. It is dialled if there was none yet.
     pub(in crate::core) fn snapshot_link(&mut self, node: NodeId, group: GroupId) -> Option<LinkId> {
-        let place = self.route(node, group, Purpose::Snapshots)?;
-        let out = &self.out[place];
-        matches!(out.state, Dialled::Up { .. }).then_some(out.link)
+        let index = self.route(node, group, Purpose::Snapshots)?;
+        let out = &self.out[index];
+        matches!(out.state, DialState::Up { .. }).then_some(out.link)
     }
 
     /// Puts a frame of a snapshot into the send buffer. A transfer limits its own bytes in flight, so the buffer's
     /// limit doesn't apply.
     pub(in crate::core) fn send_snapshot(&mut self, link: LinkId, kind: FrameKind, payload: &[u8], body: &[u8]) {
-        if let Some(&place) = self.out_by_link.get(&link) {
-            put_frame(&mut self.out[place], kind, payload, body);
+        if let Some(&index) = self.out_by_link.get(&link) {
+            put_frame(&mut self.out[index], kind, payload, body);
         }
     }
 
     /// Sends a frame that is not a batch of messages to the core that hosts a group, in order with the messages.
     /// Returns false if it was dropped.
-    pub(in crate::core) fn send_apart(&mut self, node: NodeId, group: GroupId, kind: FrameKind, body: &[u8]) -> bool {
+    pub(in crate::core) fn send_frame(&mut self, node: NodeId, group: GroupId, kind: FrameKind, body: &[u8]) -> bool {
         self.send_with_payload(node, group, kind, &[], body)
     }
 
-    /// Like [`send_apart`](Links::send_apart), for a frame with a payload.
+    /// Like [`send_frame`](Links::send_frame), for a frame with a payload.
     pub(in crate::core) fn send_with_payload(
         &mut self,
         node: NodeId,
@@ -71,8 +71,8 @@ impl Links {
         payload: &[u8],
         body: &[u8],
     ) -> bool {
-        let Some(place) = self.route(node, group, Purpose::Messages) else { return false };
-        self.put_apart(place, kind, payload, body)
+        let Some(index) = self.route(node, group, Purpose::Messages) else { return false };
+        self.put_in_order(index, kind, payload, body)
     }
 
     /// Like `send_with_payload`, but to a specific core.
@@ -85,16 +85,16 @@ impl Links {
         body: &[u8],
     ) -> bool {
         let known = self.peers.get(&node).and_then(|peer| peer.cores).is_some_and(|cores| core.0 < cores);
-        let place = known.then(|| self.link_to(node, core, Purpose::Messages));
-        place.is_some_and(|place| self.put_apart(place, kind, payload, body))
+        let index = known.then(|| self.link_to(node, core, Purpose::Messages));
+        index.is_some_and(|index| self.put_in_order(index, kind, payload, body))
     }
 
     /// Sends the heartbeats of this node's cores to another node, in one frame if they fit. They are dropped if the previous
     /// heartbeats are still in the send buffer, because the next interval repeats them.
     pub(in crate::core) fn send_heartbeats_to(&mut self, node: NodeId, mark: LogMark, parts: &[HeartbeatPart]) {
-        let Some(&place) = self.out_by_place.get(&(node, MULTIPLEXER, Purpose::Heartbeats)) else { return };
-        let out = &mut self.out[place];
-        if !matches!(out.state, Dialled::Up { .. }) || !out.buffer.is_empty() {
+        let Some(&index) = self.out_by_place.get(&(node, MULTIPLEXER, Purpose::Heartbeats)) else { return };
+        let out = &mut self.out[index];
+        if !matches!(out.state, DialState::Up { .. }) || !out.buffer.is_empty() {
             return;
         }
         let (mark, mut body) = (mark.encode(), Vec::new());
@@ -108,11 +108,11 @@ impl Links {
         put_frame(out, FrameKind::Heartbeats, &mark, &body);
     }
 
-    fn put_apart(&mut self, place: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
-        let out = &mut self.out[place];
+    fn put_in_order(&mut self, index: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
+        let out = &mut self.out[index];
         let bytes = payload.len() + body.len();
         let room = out.buffer.len() + out.writer.open_bytes(&out.buffer) + bytes < self.send_buffer_bytes_max;
-        if !matches!(out.state, Dialled::Up { .. }) || !room {
+        if !matches!(out.state, DialState::Up { .. }) || !room {
             return false;
         }
         out.writer.finish(&mut out.buffer);
@@ -135,11 +135,11 @@ impl Links {
 
     /// The driver returns a buffer that was sent.
     pub(in crate::core) fn handle_sent(&mut self, link: LinkId, mut buffer: Vec<u8>) {
-        let Some(&place) = self.out_by_link.get(&link) else { return };
+        let Some(&index) = self.out_by_link.get(&link) else { return };
         if buffer.capacity() > BUFFER_KEPT_BYTES {
             buffer = Vec::new();
         }
-        self.out[place].spare = Some(buffer);
+        self.out[index].spare = Some(buffer);
     }
 }
 

@@ -25,9 +25,9 @@ pub(in crate::core) struct Coalescing {
     /// Leader: the configuration that the bits below refer to, by member index.
     pub(in crate::core) members: Option<Arc<Configuration>>,
     /// Leader: the members that were asked to coalesce and may consider themselves coalesced (`asked`), and the members that have
-    /// agreed (`seats`).
+    /// agreed (`agreed`).
     pub(in crate::core) asked: u32,
-    pub(in crate::core) seats: u32,
+    pub(in crate::core) agreed: u32,
     /// Leader: the members that know that everything up to `last` is committed.
     pub(in crate::core) commit_known: u32,
     pub(in crate::core) last: LogIndex,
@@ -40,8 +40,8 @@ pub(in crate::core) struct Coalescing {
     /// Follower: the session with the leader's core, and the number of the request that was agreed to.
     pub(in crate::core) session: usize,
     pub(in crate::core) number: u64,
-    /// The value of `Heartbeats::news` when heartbeats were last applied to the replica.
-    pub(in crate::core) told: u64,
+    /// The value of `Heartbeats::generation` when heartbeats were last applied to the replica.
+    pub(in crate::core) synced_at: u64,
     pub(in crate::core) listed: Listed,
 }
 
@@ -49,8 +49,8 @@ impl Replica {
     /// Whether the replica is still in the state in which it was coalesced, or is not coalesced.
     #[inline]
     pub(in crate::core) fn is_coalescing_valid(&self) -> bool {
-        let Replica { raft, coalescing, life, .. } = self;
-        let same = life.runs() && raft.term() == coalescing.term;
+        let Replica { raft, coalescing, state, .. } = self;
+        let same = state.runs() && raft.term() == coalescing.term;
         if coalescing.follows {
             return same && raft.role() == Role::Follower && raft.has_leader() && raft.limit() == DiskLoss::None;
         }
@@ -62,14 +62,14 @@ impl Replica {
     /// appends have told the followers that the leader is alive, and have carried the commit index.
     pub(in crate::core) fn is_replicating_since(&self, last: LogIndex) -> bool {
         let followers = self.raft.configuration().members().len().saturating_sub(1);
-        let coalesced = self.coalescing.seats.count_ones() as usize >= followers;
+        let coalesced = self.coalescing.agreed.count_ones() as usize >= followers;
         self.runs() && self.raft.role() == Role::Leader && coalesced && self.raft.needed_by_none() > last
     }
 
     /// The coalesced followers that know this leader's whole log to be committed, as bits by member index.
     pub(in crate::core) fn commit_known(&self) -> u32 {
         let current = self.coalescing.last == self.raft.last().index || planted(Bug::LastAppendForgotten);
-        if current { self.coalescing.seats & self.coalescing.commit_known } else { 0 }
+        if current { self.coalescing.agreed & self.coalescing.commit_known } else { 0 }
     }
 
     /// Notes that a follower knows all entries up to `last` to be committed.

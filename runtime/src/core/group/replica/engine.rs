@@ -8,7 +8,7 @@ use super::{Replica, complete};
 use crate::core::group::reads::ReadReply;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::jobs::{Jobs, Lane, Outcome};
-use crate::core::machine::engine::{EngineCell, Fed, Fodder};
+use crate::core::machine::engine::{EngineCell, EngineResult, EngineWork};
 use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::group::SnapshotSource;
 use crate::mail::{Answer, ReadAnswer, ReadError, Unavailable};
@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Maximum number of jobs in flight per engine: one running and one queued, so that the engine never waits for its core.
-const FED_MAX: u32 = 2;
+const JOBS_IN_FLIGHT_MAX: u32 = 2;
 
 /// A core's side of an engine.
 pub(in crate::core) struct HostedEngine {
@@ -115,12 +115,12 @@ impl HostedEngine {
         self.quiesced.take().is_some()
     }
 
-    fn give(&mut self, slot: Slot, lane: Lane, jobs: &Jobs, fodder: Fodder) {
+    fn give(&mut self, slot: Slot, lane: Lane, jobs: &Jobs, work: EngineWork) {
         self.busy += 1;
         let cell = self.cell.clone();
         jobs.give(lane, move || {
-            let result = cell.call(|engine| fodder.feed_to(engine));
-            Outcome::Fed { slot, engine: cell, result }
+            let result = cell.call(|engine| work.feed_to(engine));
+            Outcome::Applied { slot, engine: cell, result }
         });
     }
 
@@ -178,8 +178,8 @@ impl HostedEngine {
                 self.snapshot = EngineSnapshot::Wanted;
                 Err(true)
             }
-            under_way => {
-                self.snapshot = under_way;
+            in_progress => {
+                self.snapshot = in_progress;
                 Err(false)
             }
         }
@@ -203,7 +203,7 @@ impl Replica {
             control.take_if(|control| control.is_empty());
         }
         reads.note_age(raft);
-        if engine.busy >= FED_MAX || engine.quiesced.is_some() {
+        if engine.busy >= JOBS_IN_FLIGHT_MAX || engine.quiesced.is_some() {
             // A leader change that was not submitted is detected again by the next call.
             return;
         }
@@ -241,10 +241,10 @@ impl Replica {
                 slot,
                 lane,
                 jobs,
-                Fodder { leader, entries, queries: Vec::new(), applied, makes_snapshot: false },
+                EngineWork { leader, entries, queries: Vec::new(), applied, makes_snapshot: false },
             );
         }
-        engine.give(slot, lane, jobs, Fodder { leader, entries, queries, applied, makes_snapshot });
+        engine.give(slot, lane, jobs, EngineWork { leader, entries, queries, applied, makes_snapshot });
     }
 
     /// Notifies the state machine or the engine that its group has failed.
@@ -259,7 +259,7 @@ impl Replica {
         // If one of the engine's own calls failed, it was already notified and closed.
         jobs.give(Lane::of(self.raft.group()), move || {
             drop(cell.call(|_| Err::<(), _>(failed)));
-            Outcome::Stirred
+            Outcome::Woken
         });
     }
 
@@ -272,13 +272,13 @@ impl Replica {
     }
 
     /// Responds to the requests that an engine job has completed. Returns the deadline of the oldest proposal that was pending.
-    pub(in crate::core) fn take_fed(
+    pub(in crate::core) fn handle_engine_result(
         &mut self,
         now: Instant,
-        fed: Fed,
+        result: EngineResult,
         answers: &mut impl Extend<Answer>,
     ) -> Option<Instant> {
-        let Fed { entries, mut responses, answers: read, applied, durable, snapshot } = fed;
+        let EngineResult { entries, mut responses, answers: read, applied, durable, snapshot } = result;
         let oldest = complete(&mut self.pending, &mut self.control, (&entries[..], &[][..]), &mut responses, answers);
         let engine = self.engine.as_mut()?;
         engine.busy -= 1;

@@ -12,7 +12,7 @@ const LAG_MAX: u64 = 4096;
 
 /// The core's state for a group that it leads.
 #[derive(Debug, Default)]
-pub(in crate::core) struct Led {
+pub(in crate::core) struct LeaderState {
     /// When this replica became the leader; zero if it does not lead.
     pub(in crate::core) since: Instant,
     /// Whether another node is the preferred leader, according to the configuration at index `members`.
@@ -30,18 +30,18 @@ impl Replica {
     /// Whether a member has identified itself as a witness.
     pub(in crate::core) fn knows_as_witness(&self, replica: ReplicaId) -> bool {
         let node = self.raft.configuration().node_of(replica);
-        node.is_some_and(|node| self.led.witnesses & self.followers_on(node) != 0)
+        node.is_some_and(|node| self.leading.witnesses & self.followers_on(node) != 0)
     }
 
-    /// The known witnesses as bits of the current configuration, while `Led::witnesses` still refers to an earlier one.
+    /// The known witnesses as bits of the current configuration, while `LeaderState::witnesses` still refers to an earlier one.
     pub(in crate::core) fn witnesses_after_change(&self) -> u32 {
-        if self.led.witnesses == 0 {
+        if self.leading.witnesses == 0 {
             return 0;
         }
-        let before = self.raft.base_at(self.led.members.max(self.raft.base().position.index));
-        let Some(before) = before.filter(|before| before.configuration_index == self.led.members) else { return 0 };
+        let before = self.raft.base_at(self.leading.members.max(self.raft.base().position.index));
+        let Some(before) = before.filter(|before| before.configuration_index == self.leading.members) else { return 0 };
         let members = before.configuration.members().iter().enumerate();
-        let witnesses = members.filter(|(index, _)| self.led.witnesses & 1 << index != 0);
+        let witnesses = members.filter(|(index, _)| self.leading.witnesses & 1 << index != 0);
         witnesses
             .filter_map(|(_, member)| self.raft.configuration().member_index(member.replica))
             .map(|index| 1 << index)
@@ -51,16 +51,16 @@ impl Replica {
     /// Forgets that `node` is a witness, because it may have restarted with other options. If it still is one, it reports that
     /// again.
     pub(in crate::core) fn forget_witness(&mut self, node: NodeId) {
-        if self.led.witnesses != 0 {
-            let there = self.led.witnesses & self.followers_on(node);
-            self.led.witnesses &= !there;
-            self.led.stale |= there != 0;
+        if self.leading.witnesses != 0 {
+            let there = self.leading.witnesses & self.followers_on(node);
+            self.leading.witnesses &= !there;
+            self.leading.stale |= there != 0;
         }
     }
 
-    /// The members on `node`, as bits of `Led::witnesses`. Zero while that mask refers to another configuration.
+    /// The members on `node`, as bits of `LeaderState::witnesses`. Zero while that mask refers to another configuration.
     pub(in crate::core) fn followers_on(&self, node: NodeId) -> u32 {
-        if self.raft.role() != Role::Leader || self.led.members != self.raft.configuration_index() {
+        if self.raft.role() != Role::Leader || self.leading.members != self.raft.configuration_index() {
             return 0;
         }
         let members = self.raft.configuration().members().iter().enumerate();

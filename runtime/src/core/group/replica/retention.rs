@@ -11,7 +11,7 @@ const HELD_BYTES_MIN: u64 = 1 << 20;
 
 /// The state of a group in the on-disk log.
 #[derive(Debug, Default)]
-pub(in crate::core) struct Kept {
+pub(in crate::core) struct StoredLog {
     /// The index that precedes the first entry of the log.
     pub(in crate::core) base: LogIndex,
     /// Approximate bytes of its entries in the log.
@@ -31,7 +31,7 @@ pub(in crate::core) struct Kept {
     pub(in crate::core) refused_at: LogIndex,
 }
 
-impl Kept {
+impl StoredLog {
     /// Advances the base of a log that ends at `last`, and scales `entry_bytes` accordingly.
     pub(in crate::core) fn begin(&mut self, base: LogIndex, last: LogIndex) {
         let (before, after) = (last.0 - self.base.0, last.0 - base.0);
@@ -58,7 +58,7 @@ impl Replica {
     /// Maximum size of the log while it is held for a peer whose snapshot transfer has earned `allowance` bytes.
     pub(in crate::core) fn held_bytes_max(&self, config: &CoreConfig, allowance: u64) -> u64 {
         let retention = self.retention(config);
-        let threshold = retention.threshold_bytes(self.kept.snapshot.map_or(0, |(_, bytes)| bytes));
+        let threshold = retention.threshold_bytes(self.stored.snapshot.map_or(0, |(_, bytes)| bytes));
         threshold.saturating_add(allowance.max(self.allowance_min(config)))
     }
 
@@ -79,38 +79,38 @@ impl Replica {
     /// Whether the log is due for compaction. On a full disk, any net gain is enough.
     #[inline]
     pub(in crate::core) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
-        let kept = &self.kept;
-        let entries = self.raft.applied().0 - kept.base.0;
-        let snapshot_bytes = kept.snapshot.map_or(0, |(_, bytes)| bytes);
+        let stored = &self.stored;
+        let entries = self.raft.applied().0 - stored.base.0;
+        let snapshot_bytes = stored.snapshot.map_or(0, |(_, bytes)| bytes);
         if entries == 0 || self.is_refused(config) {
             return false;
         }
         if full {
-            return kept.entry_bytes > snapshot_bytes;
+            return stored.entry_bytes > snapshot_bytes;
         }
         if self.options.as_ref().is_some_and(|options| options.compact_by_hand) {
             return false;
         }
-        kept.has_expired || self.exceeds_retention(config)
+        stored.has_expired || self.exceeds_retention(config)
     }
 
     /// Whether the log holds more than twice the amount retained for lagging peers, and the gain of a compaction exceeds the
     /// size of the snapshot that has to be written.
     #[inline]
     pub(in crate::core) fn exceeds_retention(&self, config: &CoreConfig) -> bool {
-        let (kept, retention) = (&self.kept, self.retention(config));
-        let entries = self.raft.applied().0 - kept.base.0;
-        let snapshot_bytes = kept.snapshot.map_or(0, |(_, bytes)| bytes);
-        kept.entry_bytes > retention.threshold_bytes(snapshot_bytes)
-            || (entries > retention.entries.saturating_mul(2) && kept.entry_bytes > snapshot_bytes)
+        let (stored, retention) = (&self.stored, self.retention(config));
+        let entries = self.raft.applied().0 - stored.base.0;
+        let snapshot_bytes = stored.snapshot.map_or(0, |(_, bytes)| bytes);
+        stored.entry_bytes > retention.threshold_bytes(snapshot_bytes)
+            || (entries > retention.entries.saturating_mul(2) && stored.entry_bytes > snapshot_bytes)
     }
 
     /// Whether the state machine recently declined to produce a snapshot.
     fn is_refused(&self, config: &CoreConfig) -> bool {
-        if self.kept.refused_at == LogIndex(0) {
+        if self.stored.refused_at == LogIndex(0) {
             return false;
         }
-        let since = self.raft.applied().0.saturating_sub(self.kept.refused_at.0);
+        let since = self.raft.applied().0.saturating_sub(self.stored.refused_at.0);
         since < self.retained(config, false).max(1) || planted(Bug::NoneForEver)
     }
 
@@ -120,7 +120,7 @@ impl Replica {
             return 0;
         }
         let (retention, last) = (self.retention(config), self.raft.last().index);
-        let average = self.kept.entry_bytes / (last.0 - self.kept.base.0).max(1);
+        let average = self.stored.entry_bytes / (last.0 - self.stored.base.0).max(1);
         retention.entries.min(retention.bytes / average.max(1))
     }
 

@@ -74,7 +74,7 @@ fn requests_wait_for_a_paused_group_and_resume_if_the_move_is_aborted() {
     assert!(propose(&mut lifecycle, &mut host).is_none());
     let moved = depart(&mut lifecycle, &mut host);
     let (waits, id) = (propose(&mut lifecycle, &mut host).expect("it waits"), lifecycle.moves.departures[&GROUP].id);
-    lifecycle.handle_answer_to_move(
+    lifecycle.handle_move_response(
         &mut host.parts.cx,
         &mut host.parts.replicas,
         &host.parts.links,
@@ -84,7 +84,7 @@ fn requests_wait_for_a_paused_group_and_resume_if_the_move_is_aborted() {
     host.deliver();
     assert_eq!(moved.try_recv(), Ok(Err(Unavailable::Stopped.into())));
     assert!(is_awaited(&waits) && host.replicas[0].runs());
-    assert!(matches!(lifecycle.moves.next.pop_front(), Some(Next::Mail(Mail::Propose { .. }))));
+    assert!(matches!(lifecycle.moves.next.pop_front(), Some(PendingStep::Mail(Mail::Propose { .. }))));
 }
 
 #[test]
@@ -114,9 +114,9 @@ fn fully_copied_group_does_not_resume_if_the_destination_is_lost() {
         let (mut lifecycle, mut host) = host();
         let moved = depart(&mut lifecycle, &mut host);
         let waits = propose(&mut lifecycle, &mut host).expect("it waits");
-        host.replicas[0].life = Life::Moving(step);
+        host.replicas[0].state = ReplicaState::Moving(step);
         let id = lifecycle.moves.departures[&GROUP].id;
-        lifecycle.handle_answer_to_move(
+        lifecycle.handle_move_response(
             &mut host.parts.cx,
             &mut host.parts.replicas,
             &host.parts.links,
@@ -141,7 +141,7 @@ fn replacement_request_resumes_after_an_aborted_move() {
     lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links, now);
     assert!(!lifecycle.has_request_for(GROUP), "a paused replica asks nothing");
     let id = lifecycle.moves.departures[&GROUP].id;
-    lifecycle.handle_answer_to_move(
+    lifecycle.handle_move_response(
         &mut host.parts.cx,
         &mut host.parts.replicas,
         &host.parts.links,

@@ -3,7 +3,7 @@
 use super::Replicas;
 use crate::core::context::Context;
 use crate::core::ids::{CoreId, Slot};
-use crate::core::liveness::heartbeats::Session;
+use crate::core::liveness::heartbeats::HeartbeatSession;
 use crate::core::transport::Links;
 use crate::group::PeerStatus;
 use crate::wire::Reluctance;
@@ -11,37 +11,39 @@ use raftyard_raft::NodeId;
 
 impl Replicas {
     /// The heartbeat sessions with other cores.
-    pub(in crate::core) fn sessions(&self) -> &[Session] {
+    pub(in crate::core) fn sessions(&self) -> &[HeartbeatSession] {
         &self.heartbeats.sessions
     }
 
     /// The session with one core of a node.
-    pub(in crate::core) fn session_with_core(&self, node: NodeId, core: CoreId) -> Option<&Session> {
-        self.heartbeats.find(node, core).map(|place| &self.heartbeats.sessions[place])
+    pub(in crate::core) fn session_with_core(&self, node: NodeId, core: CoreId) -> Option<&HeartbeatSession> {
+        self.heartbeats.find(node, core).map(|session_index| &self.heartbeats.sessions[session_index])
     }
 
     /// The session with the core of a node that hosts a group.
-    pub(in crate::core) fn session_for(&self, links: &Links, node: NodeId, slot: Slot) -> Option<&Session> {
-        self.heartbeats.session_with(&self.table, links, node, slot).map(|place| &self.heartbeats.sessions[place])
+    pub(in crate::core) fn session_for(&self, links: &Links, node: NodeId, slot: Slot) -> Option<&HeartbeatSession> {
+        self.heartbeats
+            .session_with(&self.table, links, node, slot)
+            .map(|session_index| &self.heartbeats.sessions[session_index])
     }
 
     /// The status of a group's other members, as far as its leader knows it.
     pub(in crate::core) fn peers_of(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<PeerStatus> {
-        let held = &self.table[slot];
-        let peers = held.raft.peers().map(|peer| {
+        let hosted = &self.table[slot];
+        let peers = hosted.raft.peers().map(|peer| {
             // A new leader has received nothing yet from some members. It counts their silence from its election,
             // because it does not know of contacts before that.
-            let since = if held.led.since.0 == 0 { cx.now } else { held.led.since };
+            let since = if hosted.leading.since.0 == 0 { cx.now } else { hosted.leading.since };
             // Coalesced heartbeats are applied to an idle replica lazily, so the session's last contact counts too.
             let last_contact =
-                peer.acked.max(self.heartbeats.heard_by_heartbeats(&self.table, links, slot, peer.member));
+                peer.acked.max(self.heartbeats.last_coalesced_ack(&self.table, links, slot, peer.member));
             let silent_for = cx.now.since(since.max(last_contact));
             PeerStatus {
                 replica: peer.member.replica,
                 node: peer.member.node,
                 match_index: peer.matched,
                 down_for: (silent_for > cx.settings.election_timeout_max).then_some(silent_for),
-                reachable: links.reaches(peer.member.node, held.raft.group()),
+                reachable: links.reaches(peer.member.node, hosted.raft.group()),
                 pending: peer.needs_snapshot,
             }
         });

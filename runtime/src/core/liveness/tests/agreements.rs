@@ -1,7 +1,7 @@
 //! Which coalescing requests a follower accepts, and which agreements a leader counts.
 
 use super::pair::{FOLLOWER, LEADER, Pair, heartbeat, receive, session};
-use crate::core::group::life::{Life, MoveStep};
+use crate::core::group::state::{MoveStep, ReplicaState};
 use crate::core::ids::CoreId;
 use crate::core::lifecycle::creation::restore_replica;
 use crate::core::machine::{Contained, Machine, OpenedMachine};
@@ -37,9 +37,9 @@ fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() 
     heartbeat(&mut pair.follower);
     let promise = pair.promise();
     pair.tick();
-    let (place, request) = (session(&pair.follower, NodeId(3)), pair.request());
-    pair.follower.liveness().receive_request(place, &request);
-    assert!(!pair.follower.liveness().accept_request(place, &request));
+    let (session_index, request) = (session(&pair.follower, NodeId(3)), pair.request());
+    pair.follower.liveness().receive_request(session_index, &request);
+    assert!(!pair.follower.liveness().accept_request(session_index, &request));
     assert_eq!(pair.promise(), promise);
 }
 
@@ -47,7 +47,7 @@ fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() 
 fn request_to_a_paused_replica_is_neither_accepted_nor_a_heartbeat() {
     let mut pair = Pair::released();
     let promise = pair.promise();
-    pair.follower.replicas[0].life = Life::Moving(MoveStep::Copying);
+    pair.follower.replicas[0].state = ReplicaState::Moving(MoveStep::Copying);
     pair.tick();
     let request = pair.request();
     assert!(!pair.follower_agrees_to(request));
@@ -80,7 +80,7 @@ fn follower_that_is_restricted_after_data_loss_does_not_agree() {
     .expect("the replica opens");
     follower.replicas.exchange(0, reopened);
     let append = Body::Append { previous: LogPosition::default(), commit: LogIndex(0), entries: (&[], &[]) };
-    follower.hear(0, LEADER.0, 1, append);
+    follower.receive_message(0, LEADER.0, 1, append);
     follower.settle(0);
     assert_eq!(follower.replicas[0].raft.leader().map(|leader| leader.node), Some(LEADER));
 
@@ -122,15 +122,17 @@ fn request_from_a_core_that_the_leader_has_left_is_rejected() {
 fn requested() -> (Pair, CoalescedGroup) {
     let mut pair = Pair::released();
     pair.leader.liveness().request_coalescing(0);
-    let place = session(&pair.leader, FOLLOWER);
-    let request =
-        pair.leader.replicas.heartbeats.sessions[place].requests_to_send.pop().expect("the follower is caught up");
+    let session_index = session(&pair.leader, FOLLOWER);
+    let request = pair.leader.replicas.heartbeats.sessions[session_index]
+        .requests_to_send
+        .pop()
+        .expect("the follower is caught up");
     (pair, request)
 }
 
 fn deliver_agreement(pair: &mut Pair, from: NodeId, agreement: CoalescedGroup) {
-    let (now, place) = (pair.leader.cx.now, session(&pair.leader, from));
-    pair.leader.liveness().handle_coalesced(now, place, &agreement);
+    let (now, session_index) = (pair.leader.cx.now, session(&pair.leader, from));
+    pair.leader.liveness().handle_coalesced(now, session_index, &agreement);
 }
 
 #[test]

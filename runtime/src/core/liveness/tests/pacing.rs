@@ -5,7 +5,7 @@ use crate::wire::FrameKind;
 use bytes::Bytes;
 
 fn propose(pair: &mut Pair) {
-    pair.leader.update(0, |held, _| held.raft.propose(Bytes::from_static(b"x"))).expect("the replica leads");
+    pair.leader.update(0, |replica, _| replica.raft.propose(Bytes::from_static(b"x"))).expect("the replica leads");
     pair.leader.turn();
 }
 
@@ -25,9 +25,9 @@ fn leader_of_an_uncoalesced_group_sends_a_heartbeat_in_the_next_interval_if_an_a
 fn coalesced_group_sends_its_commit_index_only_after_an_idle_interval() {
     let mut pair = Pair::coalesced();
     propose(&mut pair);
-    pair.leader.bring_to(&mut pair.follower);
+    pair.leader.deliver_to(&mut pair.follower);
     pair.follower.turn();
-    pair.follower.bring_to(&mut pair.leader);
+    pair.follower.deliver_to(&mut pair.leader);
     let half_interval = pair.leader.cx.config.heartbeat_interval / 2;
     let requests = [(); 2].map(|()| {
         pair.leader.pass(half_interval);
@@ -43,9 +43,9 @@ fn keep_writing(pair: &mut Pair, intervals: usize) {
     for _ in 0..intervals {
         for _ in 0..2 {
             propose(pair);
-            pair.leader.bring_to(&mut pair.follower);
+            pair.leader.deliver_to(&mut pair.follower);
             pair.follower.turn();
-            pair.follower.bring_to(&mut pair.leader);
+            pair.follower.deliver_to(&mut pair.leader);
             pair.leader.turn();
         }
         pair.run(1);
@@ -80,12 +80,12 @@ fn continuously_written_group_sends_heartbeats_if_its_appends_are_lost() {
 
 #[test]
 fn busy_group_is_left_out_of_the_bucket_after_a_reconnection() {
-    let (mut leader, mut follower) = super::at_rest(3);
+    let (mut leader, mut follower) = super::idle_pair(3);
     leader.liveness().end_sessions_with(FOLLOWER);
     follower.liveness().end_sessions_with(LEADER);
     leader.replicas[1].raft.propose(Bytes::new()).expect("the replica leads");
-    leader.beat_with(&mut follower);
-    leader.beat_with(&mut follower);
+    leader.exchange_with(&mut follower);
+    leader.exchange_with(&mut follower);
     let counters = leader.cx.counters;
     assert_eq!((counters.sessions_ended, counters.buckets_narrowed), (1, 1));
 }

@@ -2,7 +2,7 @@
 
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::testing::TestHost;
-use crate::core::transport::accepted::Speaker;
+use crate::core::transport::accepted::RemoteCore;
 use crate::wire::{CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart};
 use raftyard_raft::{GroupId, Instant, NodeId, ReadState, ReplicaId, Role, Sender};
 
@@ -49,7 +49,7 @@ impl Pair {
     /// Runs both cores for a number of heartbeat intervals. All frames arrive.
     pub(super) fn run(&mut self, intervals: u32) {
         for _ in 0..intervals {
-            self.leader.beat_with(&mut self.follower);
+            self.leader.exchange_with(&mut self.follower);
         }
     }
 
@@ -107,10 +107,10 @@ impl Pair {
 
     /// Delivers a request frame to the follower, without ending the follower's turn.
     pub(super) fn deliver_request(&mut self, body: &CoreHeartbeat) {
-        let speaker = Speaker { from: sender(LEADER), core: CoreId(0), cores: 1 };
+        let remote = RemoteCore { from: sender(LEADER), core: CoreId(0), cores: 1 };
         let frame = Frame { kind: FrameKind::CoalesceRequest, payload: &[], body: &body.encode() };
         let now = self.follower.cx.now;
-        self.follower.liveness().handle_coalescing(now, speaker, &frame).expect("the frame is well-formed");
+        self.follower.liveness().handle_coalescing(now, remote, &frame).expect("the frame is well-formed");
     }
 
     /// Delivers a request in the current session, and returns whether the follower agrees.
@@ -122,7 +122,7 @@ impl Pair {
 
     /// Ends the follower's turn, and returns whether it agrees to any group or bucket.
     pub(super) fn follower_sends_agreement(&mut self) -> bool {
-        self.follower.liveness().answer_requests();
+        self.follower.liveness().respond_to_requests();
         let answers = self.follower.sent().into_iter().filter(|frame| frame.kind == FrameKind::CoalesceAnswer);
         let mut answers = answers.map(|frame| CoreHeartbeat::read(&frame.body).expect("the frame is well-formed"));
         answers.any(|answer| !answer.groups.is_empty() || !answer.buckets.is_empty())
@@ -145,7 +145,7 @@ impl Pair {
 
     /// Starts a linearizable read, runs `meanwhile`, and returns whether the leader may serve the read.
     pub(super) fn confirms_read_after(&mut self, meanwhile: impl FnOnce(&mut Pair)) -> bool {
-        let ticket = self.leader.update(0, |held, cx| held.raft.read_index(cx.now)).expect("the replica leads");
+        let ticket = self.leader.update(0, |replica, cx| replica.raft.read_index(cx.now)).expect("the replica leads");
         meanwhile(self);
         self.leader.update(0, |_, _| ());
         matches!(self.leader.replicas[0].raft.read_state(&ticket), ReadState::Ready(_))

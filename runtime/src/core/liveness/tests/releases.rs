@@ -1,7 +1,7 @@
 //! When a core releases a coalesced group, and what the release does on both sides.
 
 use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, receive, session};
-use crate::core::group::life::{Life, MoveStep};
+use crate::core::group::state::{MoveStep, ReplicaState};
 use crate::core::ids::LinkId;
 use crate::core::liveness::coalescing::members_at;
 use crate::core::testing::TestHost;
@@ -12,14 +12,14 @@ use raftyard_raft::{Body, Configuration, Member, MemberChange, NodeId, ReplicaId
 /// Something that happens to a coalesced replica, with a description for failure messages.
 type Change = (&'static str, fn(&mut TestHost));
 
-const FAILS: Change = ("fails", |host| host.stop(0, Life::Failed("test".into()), Unknown::GroupFailed));
+const FAILS: Change = ("fails", |host| host.stop(0, ReplicaState::Failed("test".into()), Unknown::GroupFailed));
 const PAUSES: Change = ("pauses for a move", |host| host.pause(0, MoveStep::Copying));
 
 #[test]
 fn heartbeats_confirm_no_read_after_the_follower_stops_following() {
     let follows_another: Change = ("follows the leader of a later term", |host| {
         let (previous, commit) = (host.replicas[0].raft.last(), host.replicas[0].raft.commit());
-        host.hear(0, 3, 2, Body::Append { previous, commit, entries: (&[], &[]) });
+        host.receive_message(0, 3, 2, Body::Append { previous, commit, entries: (&[], &[]) });
     });
     for (what, change) in [FAILS, PAUSES, follows_another] {
         let mut pair = Pair::coalesced();
@@ -30,7 +30,7 @@ fn heartbeats_confirm_no_read_after_the_follower_stops_following() {
 
 #[test]
 fn follower_campaigns_after_the_leader_stops_leading() {
-    let steps_down: Change = ("steps down", |host| host.update(0, |held, cx| held.raft.step_down(cx.now)));
+    let steps_down: Change = ("steps down", |host| host.update(0, |replica, cx| replica.raft.step_down(cx.now)));
     let loses_track: Change =
         ("looks for the follower on another core", |host| host.liveness().leave_core(0, FOLLOWER));
     for (what, change) in [FAILS, PAUSES, steps_down, loses_track] {
@@ -52,7 +52,9 @@ fn heartbeats_of_a_core_that_the_follower_has_left_confirm_no_read() {
 fn membership_change_releases_the_followers() {
     let mut pair = Pair::coalesced();
     let changes = [MemberChange::AddLearner(Member { replica: ReplicaId(3), node: NodeId(3) })];
-    pair.leader.update(0, |held, _| held.raft.change_membership(&changes, Bytes::new())).expect("the change is valid");
+    pair.leader
+        .update(0, |hosted, _| hosted.raft.change_membership(&changes, Bytes::new()))
+        .expect("the change is valid");
     pair.exchange_heartbeats();
     assert!(!pair.follower_is_coalesced());
 }
@@ -71,7 +73,7 @@ fn release_is_repeated_until_it_is_acknowledged() {
 fn duplicated_release_does_not_end_a_later_agreement() {
     let mut pair = Pair::coalesced();
     pair.follower.pause(0, MoveStep::Copying);
-    pair.follower.replicas[0].life = Life::Running;
+    pair.follower.replicas[0].state = ReplicaState::Running;
     let release = pair.heartbeat_and_reply();
     receive(&mut pair.leader, FOLLOWER, release.clone());
     pair.run(10);
@@ -95,8 +97,8 @@ fn release_from_another_session_is_ignored() {
     let mut pair = Pair::coalesced();
     pair.follower.connect(3);
     heartbeat(&mut pair.follower);
-    let (place, release) = (session(&pair.follower, NodeId(3)), pair.request());
-    pair.follower.liveness().handle_release(place, &release);
+    let (session_index, release) = (session(&pair.follower, NodeId(3)), pair.request());
+    pair.follower.liveness().handle_release(session_index, &release);
     pair.exchange_heartbeats();
     assert_eq!(pair.promise(), pair.fresh_promise());
 }
@@ -148,7 +150,7 @@ fn follower_is_released_however_often_it_was_asked_to_coalesce() {
         (0..repetitions).for_each(|_| pair.leader.liveness().request_coalescing(0));
         let request = pair.request();
         assert!(pair.follower_agrees_to(request));
-        pair.leader.update(0, |held, cx| held.raft.step_down(cx.now));
+        pair.leader.update(0, |replica, cx| replica.raft.step_down(cx.now));
         assert!(pair.follower_campaigns(), "after {repetitions} requests");
     }
 }

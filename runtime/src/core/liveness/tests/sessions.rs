@@ -58,7 +58,7 @@ fn messages_that_are_delayed_for_less_than_an_election_timeout_do_not_end_the_se
 #[test]
 fn follower_campaigns_after_the_leaders_message_connection_closes() {
     let mut pair = Pair::coalesced();
-    pair.follower.liveness().end_session_over(LinkId::accepted(LEADER.0));
+    pair.follower.liveness().handle_link_down(LinkId::accepted(LEADER.0));
     assert!(pair.follower_campaigns());
 }
 
@@ -146,7 +146,7 @@ fn unsent_request_is_dropped_when_its_session_ends() {
         if ends {
             pair.leader.liveness().end_sessions_with(FOLLOWER);
         }
-        pair.leader.liveness().idle_groups();
+        pair.leader.liveness().check_idle_groups();
         assert_eq!(pair.leader.sent().iter().any(|frame| frame.kind == FrameKind::CoalesceRequest), !ends);
     }
 }
@@ -156,7 +156,7 @@ fn first_core_keeps_running_with_a_failed_log_only_if_it_carries_heartbeats_of_o
     for (cores, stops) in [(1, true), (2, false)] {
         let mut host = TestHost::with(|config| config.cores = cores);
         host.cx.phase = Phase::Failed;
-        assert_eq!(host.cx.is_over(), stops, "{cores} cores");
+        assert_eq!(host.cx.has_stopped(), stops, "{cores} cores");
     }
 }
 
@@ -215,8 +215,8 @@ fn processes_of_one_node_use_different_session_ids() {
 fn session_ends_instead_of_sending_an_unbounded_list_of_releases() {
     let mut pair = Pair::coalesced();
     let before = heartbeat(&mut pair.leader);
-    let (place, release) = (session(&pair.leader, FOLLOWER), pair.request());
-    pair.leader.replicas.heartbeats.sessions[place].releases = vec![release; 100_000];
+    let (session_index, release) = (session(&pair.leader, FOLLOWER), pair.request());
+    pair.leader.replicas.heartbeats.sessions[session_index].releases = vec![release; 100_000];
     let after = heartbeat(&mut pair.leader);
     assert_eq!(after.groups.len(), 0);
     assert!(after.own > before.own);

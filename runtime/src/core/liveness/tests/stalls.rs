@@ -38,7 +38,7 @@ fn stalled_leader_sends_no_request() {
         let mut pair = Pair::released();
         pair.leader.liveness().request_coalescing(0);
         pass_timeout(&mut pair.leader, stalled);
-        pair.leader.liveness().idle_groups();
+        pair.leader.liveness().check_idle_groups();
         assert_eq!(sends_request(&mut pair.leader), !stalled);
     }
 }
@@ -48,7 +48,7 @@ fn stalled_leader_requests_no_bucket() {
     for stalled in [false, true] {
         let mut pair = reconnected();
         pass_timeout(&mut pair.leader, stalled);
-        pair.leader.liveness().answer_requests();
+        pair.leader.liveness().respond_to_requests();
         assert_eq!(sends_request(&mut pair.leader), !stalled);
     }
 }
@@ -67,9 +67,9 @@ fn stalled_follower_agrees_to_no_request() {
 fn stalled_follower_agrees_to_no_bucket() {
     for stalled in [false, true] {
         let mut pair = reconnected();
-        pair.leader.liveness().answer_requests();
+        pair.leader.liveness().respond_to_requests();
         pass_timeout(&mut pair.follower, stalled);
-        pair.leader.bring_to(&mut pair.follower);
+        pair.leader.deliver_to(&mut pair.follower);
         assert_eq!(pair.follower_sends_agreement(), !stalled);
     }
 }

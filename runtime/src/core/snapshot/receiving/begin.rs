@@ -1,8 +1,8 @@
 //! Decides whether a snapshot that a sender announces is received.
 
-use super::{InLog, Incoming, has, notify_protocol};
+use super::{Incoming, LogProgress, has, notify_protocol};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::envelope::envelope;
 use crate::core::permits::Permit;
@@ -36,16 +36,16 @@ impl Snapshots {
             }
             return;
         }
-        if let Some(place) = resumed {
+        if let Some(index) = resumed {
             // The transfer resumes on a new connection. The last acknowledgement may have been lost.
-            let incoming = &mut self.receiving.incoming[place];
+            let incoming = &mut self.receiving.incoming[index];
             (incoming.link, incoming.sender, incoming.progress_at) = (Some(link), sender, now);
-            let taken = incoming.told;
-            return self.answer_snapshot(view.cx, view.links, place, Said::Taken(taken));
+            let taken = incoming.acknowledged;
+            return self.send_status(view.cx, view.links, index, Said::Taken(taken));
         }
         match self.begin_receiving(view, now, link, sender, &begin) {
             Ok(incoming) => self.receiving.incoming.push(incoming),
-            Err(said) => self.send_final_answer(view.cx, view.links, sender, begin, said),
+            Err(said) => self.send_final_response(view.cx, view.links, sender, begin, said),
         }
     }
 
@@ -63,17 +63,17 @@ impl Snapshots {
         let slot = self.check_begin(view, now, sender, begin, imported)?;
         let permit = self.take_slot(view, slot, sender, reserved)?;
         let (in_memory, sink) = self.open_sink(view, slot)?;
-        if let Some(place) = self.saving.iter().position(|saving| saving.slot == slot) {
+        if let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
             // The log accepts one snapshot per group at a time, and the received snapshot is newer.
-            let saving = self.saving.swap_remove(place);
+            let saving = self.saving.swap_remove(index);
             end_saving(view.cx, view.wal, saving, crate::mail::CompactError::Overtaken);
         }
         let head = envelope(&begin.base);
         let envelope_bytes = head.len() as u64;
-        let log = in_memory.then(|| InLog { waiting: VecDeque::from([head]), recorded: 0, envelope_bytes });
+        let log = in_memory.then(|| LogProgress { waiting: VecDeque::from([head]), recorded: 0, envelope_bytes });
         let (link, begin, members_in) = (Some(link), begin.clone(), None);
         let without_data = view.replicas[slot].is_witness && !imported;
-        let (received, told, checksum, complete, progress_at) = (0, 0, 0, without_data, now);
+        let (received, acknowledged, checksum, complete, progress_at) = (0, 0, 0, without_data, now);
         Ok(Incoming {
             slot,
             link,
@@ -83,7 +83,7 @@ impl Snapshots {
             _permit: permit,
             share: Share::new(now),
             received,
-            told,
+            acknowledged,
             checksum,
             log,
             members_in,
@@ -170,16 +170,16 @@ impl Snapshots {
     }
 
     /// Whether a replica could not receive a snapshot now even with a slot.
-    pub(super) fn is_blocked(&self, replicas: &Groups, wal: &Wal, slot: Slot) -> bool {
-        replicas[slot].kept.reset_due || wal.is_full() || self.stalls.contains(replicas, slot)
+    pub(super) fn is_blocked(&self, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> bool {
+        replicas[slot].stored.reset_due || wal.is_full() || self.stalls.contains(replicas, slot)
     }
 
     /// If no slot is free, ends one transfer whose connection broke. Its sender may never reconnect.
     pub(super) fn evict_disconnected(&mut self, view: &mut SnapshotView<'_>) {
         if !self.has_free_slot(view.cx)
-            && let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.link.is_none())
+            && let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.link.is_none())
         {
-            self.fail_receiving(view, place);
+            self.fail_receiving(view, index);
         }
     }
 

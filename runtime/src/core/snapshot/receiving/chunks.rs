@@ -1,7 +1,7 @@
 //! Passes the chunks of a snapshot to its sink and the log, and acknowledges them.
 
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::snapshot::saving::{CHUNK_BYTES_MAX, TURN_BYTES_MAX, chunk_bytes_max};
 use crate::core::snapshot::sending::WINDOW_CHUNKS;
@@ -20,8 +20,8 @@ impl Snapshots {
         chunk: SnapshotChunk,
         data: &[u8],
     ) {
-        let Some(place) = self.receiving.find(link, chunk.transfer) else { return };
-        let incoming = &mut self.receiving.incoming[place];
+        let Some(index) = self.receiving.find(link, chunk.transfer) else { return };
+        let incoming = &mut self.receiving.incoming[index];
         if chunk.offset < incoming.received || incoming.without_data {
             return;
         }
@@ -31,15 +31,15 @@ impl Snapshots {
         let in_window = ahead < bytes_max || incoming.sender.node == view.cx.config.node;
         let fits = (1..=CHUNK_BYTES_MAX).contains(&data.len()) && in_window;
         if chunk.offset > incoming.received || incoming.complete || !fits {
-            return self.fail_receiving(view, place);
+            return self.fail_receiving(view, index);
         }
         if let Err(failed) = incoming.sink.write(data) {
             let slot = incoming.slot;
-            self.fail_receiving(view, place);
+            self.fail_receiving(view, index);
             self.fail(view, slot, failed);
             return;
         }
-        let incoming = &mut self.receiving.incoming[place];
+        let incoming = &mut self.receiving.incoming[index];
         incoming.received += data.len() as u64;
         incoming.checksum = crc32c::crc32c_append(incoming.checksum, data);
         incoming.progress_at = now;
@@ -56,13 +56,13 @@ impl Snapshots {
         link: LinkId,
         end: &SnapshotEnd,
     ) {
-        let Some(place) = self.receiving.find(link, end.transfer) else { return };
-        let incoming = &mut self.receiving.incoming[place];
+        let Some(index) = self.receiving.find(link, end.transfer) else { return };
+        let incoming = &mut self.receiving.incoming[index];
         if incoming.without_data {
             return;
         }
         if (end.bytes, end.checksum) != (incoming.received, incoming.checksum) {
-            return self.fail_receiving(view, place);
+            return self.fail_receiving(view, index);
         }
         (incoming.complete, incoming.progress_at) = (true, now);
     }
@@ -70,14 +70,14 @@ impl Snapshots {
     pub(in crate::core) fn handle_snapshot_abort(
         &mut self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &mut Wal,
         link: LinkId,
         transfer: TransferId,
     ) {
         self.receiving.reservations.cancel(link, Some(transfer));
-        if let Some(place) = self.receiving.find(link, transfer) {
-            self.end_receiving(cx, replicas, wal, place);
+        if let Some(index) = self.receiving.find(link, transfer) {
+            self.end_receiving(cx, replicas, wal, index);
         }
     }
 
@@ -99,12 +99,12 @@ impl Snapshots {
                 budget = budget.saturating_sub(chunk.len());
             }
         }
-        self.answer_taken(view);
+        self.acknowledge_written(view);
         self.record_members(view.replicas, view.wal);
         self.imports.finish(view.cx, view.replicas, view.wal);
         let (released, mut installed) = (view.wal.released(), Vec::new());
-        while let Some(place) = self.receiving.incoming.iter().position(|incoming| incoming.is_ready(released)) {
-            let incoming = self.receiving.incoming.swap_remove(place);
+        while let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.is_ready(released)) {
+            let incoming = self.receiving.incoming.swap_remove(index);
             let slot = incoming.slot;
             installed.extend(self.install(view, incoming).then_some(slot));
         }
@@ -113,36 +113,37 @@ impl Snapshots {
     }
 
     /// Acknowledges the bytes that have been written, as far as the rate limit allows.
-    fn answer_taken(&mut self, view: &mut SnapshotView<'_>) {
+    fn acknowledge_written(&mut self, view: &mut SnapshotView<'_>) {
         let shares = self.receiving.incoming.iter_mut().map(|incoming| &mut incoming.share);
         self.receiving.budget.distribute(view.cx, shares);
-        let mut place = 0;
-        while let Some(incoming) = self.receiving.incoming.get_mut(place) {
+        let mut index = 0;
+        while let Some(incoming) = self.receiving.incoming.get_mut(index) {
             if incoming.sink.is_refused() {
                 tracing::warn!(group = %incoming.begin.group, "this replica needs a snapshot, but its engine's `restore` method returned None");
-                self.fail_receiving(view, place);
+                self.fail_receiving(view, index);
                 continue;
             }
             match incoming.taken() {
                 Err(failed) => {
                     let slot = incoming.slot;
-                    self.fail_receiving(view, place);
+                    self.fail_receiving(view, index);
                     self.fail(view, slot, failed);
                     continue;
                 }
-                Ok(taken) if taken > incoming.told => {
+                Ok(taken) if taken > incoming.acknowledged => {
                     // The receiver limits the rate by delaying acknowledgements, which keeps the sender's window closed.
-                    let allowed = self.receiving.budget.take(view.cx, &mut incoming.share, taken - incoming.told);
-                    (incoming.told, incoming.progress_at) = (incoming.told + allowed, view.cx.now);
+                    let allowed =
+                        self.receiving.budget.take(view.cx, &mut incoming.share, taken - incoming.acknowledged);
+                    (incoming.acknowledged, incoming.progress_at) = (incoming.acknowledged + allowed, view.cx.now);
                     if allowed > 0 {
                         // If this report is lost, the next one includes it, or the transfer times out.
-                        let said = Said::Taken(incoming.told);
-                        self.answer_snapshot(view.cx, view.links, place, said);
+                        let said = Said::Taken(incoming.acknowledged);
+                        self.send_status(view.cx, view.links, index, said);
                     }
                 }
                 Ok(_) => {}
             }
-            place += 1;
+            index += 1;
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{Incoming, Installing, note_installed, notify_protocol, reminder_interval, send_snapshot_answer};
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::group::replica::retention::Kept;
+use crate::core::group::ReplicaTable;
+use crate::core::group::replica::retention::StoredLog;
 use crate::core::ids::Slot;
 use crate::core::machine::MachineFailed;
 use crate::core::machine::envelope::empty_envelope;
@@ -18,22 +18,22 @@ use raftyard_storage::wal::{StateChange, Wal};
 impl Snapshots {
     /// Records the members of incoming snapshots for state machines with their own storage. The log stores them as a snapshot
     /// with no state machine data.
-    pub(super) fn record_members(&mut self, replicas: &mut Groups, wal: &mut Wal) {
+    pub(super) fn record_members(&mut self, replicas: &mut ReplicaTable, wal: &mut Wal) {
         while wal.has_room_for(0)
-            && let Some(place) = self.receiving.incoming.iter().position(Incoming::needs_members)
+            && let Some(index) = self.receiving.incoming.iter().position(Incoming::needs_members)
         {
-            let Incoming { slot, begin, .. } = &self.receiving.incoming[place];
+            let Incoming { slot, begin, .. } = &self.receiving.incoming[index];
             let (slot, group, replica, position) = (*slot, begin.group, begin.to, begin.base.position);
             // If the same snapshot arrived before and was not installed, the log already has the members.
-            if replicas[slot].kept.snapshot.is_none_or(|(known, _)| known != position) {
+            if replicas[slot].stored.snapshot.is_none_or(|(known, _)| known != position) {
                 let envelope = empty_envelope(&begin.base);
                 let snapshot = Some((position, envelope.len() as u64));
                 wal.record_chunk(group, replica, position, 0, &envelope);
                 let seq = wal.record_state(group, replica, StateChange { snapshot, ..StateChange::default() });
-                replicas[slot].kept.snapshot = snapshot;
+                replicas[slot].stored.snapshot = snapshot;
                 replicas.note_recorded(slot, seq, 0);
             }
-            self.receiving.incoming[place].members_in = Some(replicas[slot].last_batch);
+            self.receiving.incoming[index].members_in = Some(replicas[slot].last_batch);
         }
     }
 
@@ -48,11 +48,11 @@ impl Snapshots {
         let taken = before != position && group.raft.base().position == position;
         let installs = taken || planted(Bug::SnapshotUnasked);
         if installs {
-            let recorded = group.kept.snapshot.filter(|(known, _)| *known == position);
+            let recorded = group.stored.snapshot.filter(|(known, _)| *known == position);
             let snapshot = log.map(|log| (position, log.recorded)).or(recorded);
-            let kept = Kept { base: position.index, snapshot, reset_due: true, ..Kept::default() };
-            let queued = group.kept.queued;
-            group.kept = Kept { queued, ..kept };
+            let stored = StoredLog { base: position.index, snapshot, reset_due: true, ..StoredLog::default() };
+            let queued = group.stored.queued;
+            group.stored = StoredLog { queued, ..stored };
             let sink = match sink {
                 Sink::OnCore(sink) => sink,
                 Sink::OfEngine(writer) => {
@@ -68,7 +68,7 @@ impl Snapshots {
                 }
             };
             if let Err(failed) = group.install(sink, &begin.base, &mut view.cx.outputs) {
-                self.send_final_answer(view.cx, view.links, sender, begin, Said::Failed);
+                self.send_final_response(view.cx, view.links, sender, begin, Said::Failed);
                 self.fail(view, slot, failed);
                 return false;
             }
@@ -78,11 +78,11 @@ impl Snapshots {
             if sender.node == view.cx.config.node {
                 tracing::warn!(group = %begin.group, "the import was rejected because the replica is not new: it \
                      already has a log, or has lost an earlier log");
-                self.send_final_answer(view.cx, view.links, sender, begin, Said::Failed);
+                self.send_final_response(view.cx, view.links, sender, begin, Said::Failed);
                 return false;
             }
         }
-        self.send_final_answer(view.cx, view.links, sender, begin, Said::Done);
+        self.send_final_response(view.cx, view.links, sender, begin, Said::Done);
         installs
     }
 
@@ -94,12 +94,12 @@ impl Snapshots {
         slot: Slot,
         result: Result<Option<Base>, MachineFailed>,
     ) -> bool {
-        let place = self.receiving.installing.iter().position(|installing| installing.slot == slot);
-        let ended = place.map(|place| self.receiving.installing.swap_remove(place));
+        let index = self.receiving.installing.iter().position(|installing| installing.slot == slot);
+        let ended = index.map(|index| self.receiving.installing.swap_remove(index));
         let said = if result.is_ok() { Said::Done } else { Said::Failed };
         match result {
             Ok(durable) => {
-                view.replicas.update(view.cx, view.links, slot, |held, _| held.end_installation(durable));
+                view.replicas.update(view.cx, view.links, slot, |replica, _| replica.end_installation(durable));
                 if let Some(Installing { sender, begin, applied, .. }) = &ended {
                     note_installed(view.cx, view.replicas, view.links, slot, *sender, begin, *applied);
                 }
@@ -109,7 +109,7 @@ impl Snapshots {
             }
         }
         let Some(Installing { sender, begin, .. }) = ended else { return false };
-        self.send_final_answer(view.cx, view.links, sender, begin, said);
+        self.send_final_response(view.cx, view.links, sender, begin, said);
         said == Said::Done
     }
 

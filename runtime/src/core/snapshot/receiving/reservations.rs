@@ -6,7 +6,7 @@
 
 use super::send_snapshot_report;
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::operations::reads::reject_reads_before_snapshot;
 use crate::core::permits::{Permit, Ticket};
@@ -110,7 +110,7 @@ impl Reservations {
     }
 
     /// Repeats the reports to a node that is reachable again.
-    pub(super) fn report_again(&self, links: &mut Links, node: NodeId) {
+    pub(super) fn resend_reports(&self, links: &mut Links, node: NodeId) {
         self.queue.iter().filter(|entry| entry.node == node).for_each(|entry| entry.report_state(links));
     }
 }
@@ -153,7 +153,7 @@ impl Snapshots {
     }
 
     /// Fails the follower reads that would have to wait for the requested snapshot.
-    fn reject_reads(cx: &mut Context, replicas: &mut Groups, request: &SnapshotBegin) {
+    fn reject_reads(cx: &mut Context, replicas: &mut ReplicaTable, request: &SnapshotBegin) {
         let Some(&slot) = replicas.index.get(&request.group) else { return };
         // A request names no position, but the leader makes it only for a replica that lacks entries.
         let mut snapshot = request.clone();
@@ -165,7 +165,7 @@ impl Snapshots {
     fn check_slot_request(
         &self,
         cx: &mut Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         wal: &Wal,
         begin: &SnapshotBegin,
         renewed: bool,

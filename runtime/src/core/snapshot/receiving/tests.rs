@@ -131,7 +131,7 @@ fn final_response_is_kept_until_the_sender_would_time_out() {
     host.connect(2);
     let timeout = host.cx.config.snapshot_timeout;
     let now = host.pass(timeout * (INSTALL_TIMEOUTS - 1));
-    snapshots.answer_again(
+    snapshots.resend_responses(
         &mut host.parts.cx,
         &mut host.parts.replicas,
         &mut host.parts.links,

@@ -2,7 +2,7 @@
 
 use super::{Outgoing, WINDOW_CHUNKS};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::LinkId;
 use crate::core::machine::{MachineFailed, contain};
 use crate::core::operations::identity::identity_payload;
@@ -12,7 +12,7 @@ use crate::core::transport::Links;
 use crate::wire::{FrameKind, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
 use bytes::Bytes;
 
-pub(super) fn begin_transfer(replicas: &Groups, links: &mut Links, link: LinkId, begin: &SnapshotBegin) {
+pub(super) fn begin_transfer(replicas: &ReplicaTable, links: &mut Links, link: LinkId, begin: &SnapshotBegin) {
     let mut body = Vec::new();
     begin.write(&mut body);
     // Raft messages to an older peer carry no identity, so its snapshots carry none either.
@@ -24,7 +24,7 @@ pub(super) fn begin_transfer(replicas: &Groups, links: &mut Links, link: LinkId,
 /// Resumes a transfer on a new connection, if there is one, and sends all unacknowledged frames again.
 pub(super) fn resume_transfer(
     cx: &mut Context,
-    replicas: &Groups,
+    replicas: &ReplicaTable,
     links: &mut Links,
     out: &mut Outgoing,
     budget: &mut Budget,

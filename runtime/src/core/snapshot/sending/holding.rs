@@ -4,9 +4,9 @@
 //! it ends when the log has grown by more than the peer has received of the snapshot. The log then *outruns* the
 //! snapshot, which is useless from that moment. The next attempt starts after a back-off and may hold more of the log.
 
-use super::{BACKOFF_MAX, Due, RETRY_PAUSE, Receiver, Sending};
+use super::{BACKOFF_MAX, RETRY_PAUSE, Receiver, ScheduledRetry, Sending};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::snapshot::Snapshots;
 use raftyard_raft::planted::{Bug, planted};
@@ -28,7 +28,7 @@ pub(super) struct CatchingUp {
 
 impl Snapshots {
     /// Whether the compaction of a group's log has to wait for a peer.
-    pub(in crate::core::snapshot) fn keeps_log(&self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
+    pub(in crate::core::snapshot) fn keeps_log(&self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let Sending { outgoing, due, outruns, .. } = &self.sending;
         let in_flight = outgoing
             .iter()
@@ -45,14 +45,14 @@ impl Snapshots {
             let doublings = outruns.get(&(slot, to)).map_or(0, |times| DOUBLINGS_MAX.min(*times));
             bytes.saturating_mul(1 << doublings)
         });
-        let fits = |allowance| replica.kept.entry_bytes <= replica.held_bytes_max(&cx.config, allowance);
+        let fits = |allowance| replica.stored.entry_bytes <= replica.held_bytes_max(&cx.config, allowance);
         let allowance = allowances.max().or_else(|| self.prepares_snapshot(cx, replicas, slot).then_some(0));
         allowance.is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
     }
 
     /// Whether a peer waits for a snapshot that the engine is taking or has just taken. A slow engine applies its
     /// backlog right after the snapshot, which must not compact the log before the transfer has started.
-    fn prepares_snapshot(&self, cx: &Context, replicas: &Groups, slot: Slot) -> bool {
+    fn prepares_snapshot(&self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let Sending { wanted, requests, .. } = &self.sending;
         let engine = replicas[slot].engine.as_ref();
         engine.is_some_and(|engine| engine.keeps_snapshot(cx.now, cx.config.snapshot_timeout))
@@ -61,7 +61,7 @@ impl Snapshots {
     }
 
     /// Schedules the next snapshot for a peer whose last snapshot the log has outrun.
-    pub(super) fn back_off_after_outrun(&mut self, cx: &Context, replicas: &Groups, receiver: Receiver) {
+    pub(super) fn back_off_after_outrun(&mut self, cx: &Context, replicas: &ReplicaTable, receiver: Receiver) {
         let (group, replica) = (replicas[receiver.slot].raft.group(), receiver.to);
         tracing::warn!(
             %group, %replica,
@@ -72,14 +72,14 @@ impl Snapshots {
         let times = self.sending.outruns.entry((receiver.slot, receiver.to)).or_default();
         let at = cx.now.after(RETRY_PAUSE * (1 << BACKOFF_MAX.min(*times)));
         *times = times.saturating_add(1);
-        self.sending.due.push(Due { receiver, at, catching_up: None });
+        self.sending.due.push(ScheduledRetry { receiver, at, catching_up: None });
     }
 
     /// Extends the hold by one `snapshot_timeout` if the peer has gained on the log since the last check.
     pub(super) fn check_catching_up(
         &mut self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         now: Instant,
         receiver: Receiver,
         before: CatchingUp,
@@ -88,7 +88,11 @@ impl Snapshots {
             None => drop(self.sending.outruns.remove(&(receiver.slot, receiver.to))),
             Some(behind) if behind < before.behind => {
                 let at = now.after(cx.config.snapshot_timeout.max(RETRY_PAUSE));
-                self.sending.due.push(Due { receiver, at, catching_up: Some(CatchingUp { behind, ..before }) });
+                self.sending.due.push(ScheduledRetry {
+                    receiver,
+                    at,
+                    catching_up: Some(CatchingUp { behind, ..before }),
+                });
             }
             Some(_) => {}
         }
@@ -105,16 +109,16 @@ impl Sending {
 }
 
 /// Whether the log lacks entries that follow a snapshot at `index`.
-pub(super) fn has_outrun(replicas: &Groups, slot: Slot, index: LogIndex) -> bool {
+pub(super) fn has_outrun(replicas: &ReplicaTable, slot: Slot, index: LogIndex) -> bool {
     index < replicas[slot].raft.base().position.index
 }
 
 /// How many entries a peer lacks, if that is more than half of what the log retains for lagging peers.
-fn entries_behind(cx: &Context, replicas: &Groups, receiver: Receiver) -> Option<u64> {
-    let held = &replicas[receiver.slot];
-    let (raft, last) = (&held.raft, held.raft.last().index);
+fn entries_behind(cx: &Context, replicas: &ReplicaTable, receiver: Receiver) -> Option<u64> {
+    let replica = &replicas[receiver.slot];
+    let (raft, last) = (&replica.raft, replica.raft.last().index);
     let matched = raft.peers().find(|peer| peer.member.replica == receiver.to)?.matched;
-    let retained = held.retained(&cx.config, false);
+    let retained = replica.retained(&cx.config, false);
     let behind = last.0 - matched.0;
     (raft.term() == receiver.term && behind > retained / 2).then_some(behind)
 }

@@ -6,9 +6,9 @@
 
 use super::frames::{begin_transfer, send_abort};
 use super::holding::has_outrun;
-use super::{BACKOFF_MAX, Outgoing, Receiver, Wanted, needs_snapshot, still_leads};
+use super::{BACKOFF_MAX, Outgoing, Receiver, WaitingPeer, needs_snapshot, still_leads};
 use crate::core::context::Context;
-use crate::core::group::Groups;
+use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Snapshot;
 use crate::core::ids::LinkId;
 use crate::core::machine::Contained;
@@ -93,7 +93,7 @@ impl Request {
     }
 
     /// Sends the request for the first time, or renews it, if either is due.
-    fn send(&mut self, cx: &Context, replicas: &Groups, links: &mut Links) {
+    fn send(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Links) {
         let now = cx.now;
         if self.stage == Stage::Unsent && (self.has_slot() || !self.slot_first) {
             (self.stage, self.heard_at) = (Stage::Queued, now);
@@ -105,7 +105,7 @@ impl Request {
         begin_transfer(replicas, links, self.link, &self.begin(replicas, Base::initial(members)));
     }
 
-    fn begin(&self, replicas: &Groups, base: Base) -> SnapshotBegin {
+    fn begin(&self, replicas: &ReplicaTable, base: Base) -> SnapshotBegin {
         let Receiver { slot, to, term, .. } = self.receiver;
         let raft = &replicas[slot].raft;
         SnapshotBegin { transfer: self.transfer, group: raft.group(), from: raft.replica(), to, term, base }
@@ -139,7 +139,13 @@ impl Snapshots {
     }
 
     /// Ends the waits that have lasted too long. Returns false if the request has ended.
-    fn check_request(&mut self, cx: &mut Context, replicas: &Groups, links: &mut Links, request: &mut Request) -> bool {
+    fn check_request(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaTable,
+        links: &mut Links,
+        request: &mut Request,
+    ) -> bool {
         let (now, timeout, receiver) = (cx.now, cx.config.snapshot_timeout, request.receiver);
         let slot_expired = request.slot.as_ref().is_some_and(|(_, since)| since.after(timeout) <= now);
         let needed =
@@ -213,7 +219,7 @@ impl Snapshots {
 impl super::Sending {
     /// Queues a peer for a new request.
     pub(super) fn want(&mut self, Receiver { slot, to, node, term }: Receiver) {
-        self.wanted.insert((slot, to), Wanted { node, term });
+        self.wanted.insert((slot, to), WaitingPeer { node, term });
     }
 
     pub(super) const fn next_id(&mut self) -> TransferId {

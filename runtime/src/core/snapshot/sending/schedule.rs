@@ -3,10 +3,10 @@
 use super::frames::{abort_transfer, resume_transfer, send_more};
 use super::holding::has_outrun;
 use super::requests::Request;
-use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, Wanted, needs_snapshot, still_leads};
+use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, WaitingPeer, needs_snapshot, still_leads};
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::group::life::Life;
+use crate::core::group::ReplicaTable;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::snapshot::{SnapshotView, Snapshots};
 use crate::core::transport::Links;
@@ -50,16 +50,16 @@ impl Snapshots {
     }
 
     /// Turns waiting peers into requests, in round-robin order.
-    fn make_requests(&mut self, cx: &Context, replicas: &Groups, links: &mut Links) {
+    fn make_requests(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Links) {
         for _ in 0..self.sending.wanted.len().min(CHECKED_MAX) {
             let free = self.sending.free_slots(&cx.config);
             if free == 0 {
                 return;
             }
-            let after = (Bound::Excluded(self.sending.hand), Bound::Unbounded);
+            let after = (Bound::Excluded(self.sending.cursor), Bound::Unbounded);
             let next = self.sending.wanted.range(after).next().or_else(|| self.sending.wanted.iter().next());
-            let Some((&(slot, to), &Wanted { node, term })) = next else { return };
-            self.sending.hand = (slot, to);
+            let Some((&(slot, to), &WaitingPeer { node, term })) = next else { return };
+            self.sending.cursor = (slot, to);
             if self.make_request(cx, replicas, links, Receiver { slot, to, node, term }, free) {
                 self.sending.wanted.remove(&(slot, to));
             }
@@ -70,13 +70,13 @@ impl Snapshots {
     fn make_request(
         &mut self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         links: &mut Links,
         receiver: Receiver,
         free_slots: usize,
     ) -> bool {
         let group = &replicas[receiver.slot];
-        if matches!(group.life, Life::Moving(_) | Life::Stranded(_)) && !planted(Bug::WaitForgotten) {
+        if matches!(group.state, ReplicaState::Moving(_) | ReplicaState::Stranded(_)) && !planted(Bug::WaitForgotten) {
             // The group is paused for a move to another core. It stays here if the move is abandoned.
             return false;
         }

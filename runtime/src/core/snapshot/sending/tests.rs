@@ -10,7 +10,7 @@ fn leader(bytes: usize) -> (Snapshots, TestHost) {
     let mut host = TestHost::with(|config| config.retain_entries = 2);
     host.lead_group(1, &[1], &[2]);
     for _ in 0..bytes / 50_000 {
-        host.take_proposal(Instant(u64::MAX), 0, Bytes::from(vec![7; 50_000]), oneshot::channel().0);
+        host.append_proposal(Instant(u64::MAX), 0, Bytes::from(vec![7; 50_000]), oneshot::channel().0);
         host.settle(0);
     }
     let last = host.replicas[0].raft.last().index;
@@ -142,7 +142,7 @@ fn slow_installation_does_not_block_other_transfers() {
     host.cx.config.snapshots_max = 1;
     host.connect(3);
     host.lead_group(2, &[1], &[3]);
-    host.take_proposal(Instant(u64::MAX), 1, Bytes::from_static(b"x"), oneshot::channel().0);
+    host.append_proposal(Instant(u64::MAX), 1, Bytes::from_static(b"x"), oneshot::channel().0);
     host.settle(1);
     let last = host.replicas[1].raft.last().index;
     host.replicas[1].raft.compact(last).expect("it is applied");
@@ -165,7 +165,7 @@ fn transfer_is_aborted_if_the_peer_is_not_installing_or_never_finishes() {
             let now = host.pass(host.cx.config.snapshot_timeout);
             if speaks {
                 host.replicas[0].raft.send_heartbeats(now);
-                host.hear(0, 2, 1, Body::HeartbeatAnswer { sent: now, lost: false });
+                host.receive_message(0, 2, 1, Body::HeartbeatAnswer { sent: now, lost: false });
             }
             snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
             host.sent().iter().any(|frame| frame.kind == FrameKind::SnapshotAbort)
@@ -179,7 +179,7 @@ fn transfer_ends_when_the_peer_acknowledges_an_append() {
     let (mut snapshots, mut host) = leader(500_000);
     send(&mut snapshots, &mut host);
     let last = host.replicas[0].raft.last().index;
-    host.hear(0, 2, 1, Body::AppendAccepted { matched: last });
+    host.receive_message(0, 2, 1, Body::AppendAccepted { matched: last });
     let (_, bytes) = send(&mut snapshots, &mut host);
     assert_eq!((bytes, host.cx.counters.snapshots_sent), (0, 1));
     assert!(snapshots.sending.outgoing.is_empty());
@@ -192,11 +192,11 @@ fn log_is_held_after_a_snapshot_only_while_the_peer_catches_up() {
     assert!(snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0));
     answer(&mut snapshots, &mut host, begun[0], Said::Done);
     let timeout = host.cx.config.snapshot_timeout;
-    let kept = [(); 3].map(|()| {
-        let kept = snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0);
+    let stored = [(); 3].map(|()| {
+        let stored = snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0);
         let now = host.pass(timeout);
         snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
-        kept
+        stored
     });
-    assert_eq!(kept, [true, true, false], "the peer accepts no entries after the snapshot");
+    assert_eq!(stored, [true, true, false], "the peer accepts no entries after the snapshot");
 }

@@ -66,8 +66,8 @@ fn core_whose_log_failed_does_not_take_over_a_replica() {
     let (mut lifecycle, mut host) = destination();
     host.cx.phase = Phase::Failed;
     let (reply, moved) = oneshot::channel();
-    let live = Live { held: host.nobody(), mails: Vec::new(), reply };
-    receive(&mut lifecycle, &mut host, FIRST_MOVE, MoveMessage::Live(Box::new(live)));
+    let live = LiveReplica { replica: host.detached_replica(), mails: Vec::new(), reply };
+    receive(&mut lifecycle, &mut host, FIRST_MOVE, MoveMessage::LiveReplica(Box::new(live)));
     host.deliver();
     assert!(lifecycle.next_step().is_none());
     assert_eq!(moved.try_recv(), Ok(Err(Unavailable::WalFailed.into())));
@@ -78,7 +78,12 @@ fn vote_and_restriction_at_the_end_of_the_copy_are_recorded() {
     let (mut lifecycle, mut host) = destination();
     let hard_state = HardState { term: Term(4), vote: Some(ReplicaId(2)) };
     let limit = DiskLoss::Bound(LogPosition { index: LogIndex(9), term: Term(3) });
-    receive(&mut lifecycle, &mut host, FIRST_MOVE, MoveMessage::Entries(Vec::new(), Some(End { hard_state, limit })));
+    receive(
+        &mut lifecycle,
+        &mut host,
+        FIRST_MOVE,
+        MoveMessage::Entries(Vec::new(), Some(FinalState { hard_state, limit })),
+    );
     let recorded = host.log.wal.describe(GROUP).expect("the group has moved in");
     assert_eq!((recorded.hard_state, recorded.limit), (hard_state, limit));
 }

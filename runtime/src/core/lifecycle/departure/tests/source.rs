@@ -17,7 +17,7 @@ fn move_id(lifecycle: &Lifecycle) -> MoveId {
 }
 
 fn answer(lifecycle: &mut Lifecycle, host: &mut TestHost, body: &MoveMessage) {
-    lifecycle.handle_answer_to_move(
+    lifecycle.handle_move_response(
         &mut host.parts.cx,
         &mut host.parts.replicas,
         &host.parts.links,
@@ -49,7 +49,7 @@ fn begin_reading(lifecycle: &mut Lifecycle, host: &mut TestHost) -> (Moved, Fetc
     (moved, *lifecycle.moves.reading.keys().next().expect("the log is being read"))
 }
 
-fn end_of(sent: &[MoveMessage]) -> End {
+fn end_of(sent: &[MoveMessage]) -> FinalState {
     let [MoveMessage::Entries(_, Some(end))] = sent else { panic!("the copy has not ended") };
     *end
 }
@@ -60,7 +60,7 @@ fn copy_of_a_running_group_is_never_declared_complete() {
     let (_moved, read) = begin_reading(&mut lifecycle, &mut host);
     host.write();
     let fetched = host.log.wal.poll_fetched().expect("the read has completed");
-    lifecycle.take_to_move(&mut host.lifecycle_view(), read, fetched.result);
+    lifecycle.handle_move_fetch(&mut host.lifecycle_view(), read, fetched.result);
     assert!(matches!(&messages(&mut host)[..], [MoveMessage::Entries(entries, None)] if entries.len() == 1));
     assert!(host.replicas[0].runs());
 }
@@ -106,7 +106,7 @@ fn answer_to_an_earlier_move_does_not_count_for_the_current_one() {
     let earlier = move_id(&lifecycle);
     answer(&mut lifecycle, &mut host, &MoveMessage::Refused(Unavailable::Stopped));
     let _second = pause(&mut lifecycle, &mut host);
-    lifecycle.handle_answer_to_move(
+    lifecycle.handle_move_response(
         &mut host.parts.cx,
         &mut host.parts.replicas,
         &host.parts.links,
@@ -151,7 +151,7 @@ fn group_is_not_handed_to_a_core_that_failed_after_it_had_moved_in() {
             answer(&mut lifecycle, &mut host, &MoveMessage::Lost);
         }
         lifecycle.moved_out(&host.parts.replicas, GROUP);
-        assert_eq!(matches!(lifecycle.next_step(), Some(Next::Leave(_))), !destination_fails);
+        assert_eq!(matches!(lifecycle.next_step(), Some(PendingStep::Leave(_))), !destination_fails);
     }
 }
 
@@ -161,7 +161,7 @@ fn failed_source_abandons_only_an_incomplete_copy() {
     for step in [MoveStep::Copying, MoveStep::Copied, MoveStep::Arrived, MoveStep::Leaving] {
         let (mut lifecycle, mut host) = follower();
         let moved = pause(&mut lifecycle, &mut host);
-        host.replicas[0].life = Life::Moving(step);
+        host.replicas[0].state = ReplicaState::Moving(step);
         lifecycle.fail_moves(&mut host.parts.cx, &mut host.parts.replicas);
         match messages(&mut host)[..] {
             [MoveMessage::Abandoned] => assert_eq!(step, MoveStep::Copying),
@@ -180,10 +180,10 @@ fn move_is_abandoned_when_the_core_stops_or_the_group_fails_or_is_removed() {
         if why == Unavailable::Stopped {
             host.cx.phase = Phase::Stopping;
         } else if why == Unavailable::GroupFailed {
-            host.stop(0, Life::Failed("test".into()), Unknown::GroupFailed);
+            host.stop(0, ReplicaState::Failed("test".into()), Unknown::GroupFailed);
         } else {
             host.replicas.index.remove(&GROUP);
-            host.stop(0, Life::Vacant, Unknown::GroupRemoved);
+            host.stop(0, ReplicaState::Vacant, Unknown::GroupRemoved);
         }
         assert!(matches!(advance(&mut lifecycle, &mut host)[..], [MoveMessage::Abandoned]));
         assert_eq!(moved.try_recv(), Ok(Err(why.into())));
@@ -194,10 +194,10 @@ fn move_is_abandoned_when_the_core_stops_or_the_group_fails_or_is_removed() {
 fn corrupt_entry_that_a_copy_finds_restricts_the_replica() {
     let (mut lifecycle, mut host) = host();
     let (moved, read) = begin_reading(&mut lifecycle, &mut host);
-    lifecycle.take_to_move(&mut host.lifecycle_view(), read, Err(FetchError::Lost { first: LogIndex(1) }));
+    lifecycle.handle_move_fetch(&mut host.lifecycle_view(), read, Err(FetchError::Lost { first: LogIndex(1) }));
     host.deliver();
     assert_eq!(moved.try_recv(), Ok(Err(Unavailable::GroupFailed.into())));
-    assert!(matches!(lifecycle.next_step(), Some(Next::Lost(0, Loss::From(LogIndex(1))))));
+    assert!(matches!(lifecycle.next_step(), Some(PendingStep::Lost(0, Loss::From(LogIndex(1))))));
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn worst_loss_found_during_a_pause_is_handled_when_the_group_resumes() {
         lifecycle.note_loss(0, first);
         lifecycle.note_loss(0, second);
         answer(&mut lifecycle, &mut host, &MoveMessage::Refused(Unavailable::Stopped));
-        let Some(Next::Lost(0, loss)) = lifecycle.next_step() else { panic!("the loss was forgotten") };
+        let Some(PendingStep::Lost(0, loss)) = lifecycle.next_step() else { panic!("the loss was forgotten") };
         assert_eq!(format!("{loss:?}"), format!("{worst:?}"));
     }
 }

@@ -28,7 +28,7 @@
 //! data may exist on no other node.
 
 use super::Links;
-use super::handshake::Identity;
+use super::handshake::PeerCheck;
 use super::peers::Peer;
 use crate::core::context::Context;
 use crate::core::ids::{CoreId, LinkId};
@@ -56,15 +56,15 @@ impl Links {
         (node, store, boot): (NodeId, StoreId, u64),
         introduction: Introduction,
         link: LinkId,
-    ) -> Identity {
+    ) -> PeerCheck {
         let found = LogMark { start: introduction.start, batch: introduction.opened_at };
         let lineage = introduction.of(boot);
         let is_behind = |peer: &Peer| peer.store.is_some_and(|(known, _)| known == store) && found.lacks(peer.mark);
         if self.peers.get(&node).is_some_and(is_behind) && !planted(Bug::LiveCopyBelieved) {
-            return Identity::Outdated(self.outdated(node, lineage).unwrap_or(found.start));
+            return PeerCheck::Outdated(self.outdated(node, lineage).unwrap_or(found.start));
         }
         let identity = self.identify(cx, log, node, store, lineage, link);
-        if let (Identity::Known | Identity::Recording, Some(peer)) = (&identity, self.peers.get_mut(&node)) {
+        if let (PeerCheck::Known | PeerCheck::Recording, Some(peer)) = (&identity, self.peers.get_mut(&node)) {
             peer.wire_version = introduction.speaks;
         }
         identity
@@ -72,24 +72,24 @@ impl Links {
 
     /// If a node runs on an older copy of its data directory, returns the highest start number to which that applies.
     pub(super) fn outdated(&self, node: NodeId, lineage: Option<Lineage>) -> Option<u64> {
-        let (met, _) = self.peers.get(&node)?.start?;
+        let (seen, _) = self.peers.get(&node)?.start?;
         let lineage = lineage?;
         // A node with an empty directory also lacks the recorded incarnation, so both planted bugs must disable this check. The
         // store id alone detects only a node whose starts have no numbers.
         let believed = planted(Bug::OldCopyBelieved) || planted(Bug::StoreNotCompared);
-        let older = lineage.lacks(met) && !believed;
-        older.then_some(met.number.max(lineage.start.number))
+        let older = lineage.lacks(seen) && !believed;
+        older.then_some(seen.number.max(lineage.start.number))
     }
 
     /// Records a node's incarnation unless it is already recorded. Returns the batch that holds the record, or `None` if the
     /// current batch has no space.
-    pub(super) fn record_start(&mut self, wal: &mut Wal, node: NodeId, start: Incarnation) -> Option<BatchSeq> {
+    pub(super) fn record_incarnation(&mut self, wal: &mut Wal, node: NodeId, start: Incarnation) -> Option<BatchSeq> {
         // The record must not overwrite the record of a retired node with a large id.
         let record = start.record(node).filter(|(id, _)| !self.retired.contains(*id));
         let Some((id, store)) = record else { return Some(BatchSeq(0)) };
         let peer = self.peers.get_mut(&node)?;
-        if let Some((met, seq)) = peer.start
-            && met == start
+        if let Some((seen, seq)) = peer.start
+            && seen == start
         {
             return Some(seq);
         }
@@ -104,7 +104,7 @@ impl Links {
 
 /// Shares a peer's incarnation with the other cores of this node. The peer may be restored from a copy before it connects to
 /// them.
-pub(super) fn share_start(cx: &mut Context, node: NodeId, lineage: Lineage) {
+pub(super) fn share_incarnation(cx: &mut Context, node: NodeId, lineage: Lineage) {
     for core in (0..cx.config.cores).map(CoreId).filter(|core| *core != cx.config.core) {
         cx.outputs.push_back(Output::ToCore { core, mail: Mail::Met { node, lineage: Box::new(lineage) } });
     }
@@ -112,12 +112,18 @@ pub(super) fn share_start(cx: &mut Context, node: NodeId, lineage: Lineage) {
 
 impl Links {
     /// Records a peer's incarnation that another core of this node has seen.
-    pub(in crate::core) fn learn_start(&mut self, cx: &mut Context, wal: &mut Wal, node: NodeId, lineage: Lineage) {
+    pub(in crate::core) fn learn_incarnation(
+        &mut self,
+        cx: &mut Context,
+        wal: &mut Wal,
+        node: NodeId,
+        lineage: Lineage,
+    ) {
         // This core may have forgotten the node while that node was down.
-        self.meet(cx, node);
+        self.add_peer_if_known(cx, node);
         if self.outdated(node, Some(lineage)).is_none() {
             // If the batch has no space, the incarnation is recorded when the peer connects to this core.
-            self.record_start(wal, node, lineage.start);
+            self.record_incarnation(wal, node, lineage.start);
         }
     }
 }
@@ -129,7 +135,7 @@ mod tests {
     use crate::core::testing::TestHost;
     use raftyard_storage::incarnations::BootIds;
 
-    fn meet(host: &mut TestHost, number: u64, boot: u64) -> Identity {
+    fn handshake(host: &mut TestHost, number: u64, boot: u64) -> PeerCheck {
         let lineage = Lineage::new(number, boot, BootIds::UNKNOWN);
         host.parts.links.identify(
             &mut host.parts.cx,
@@ -144,17 +150,17 @@ mod tests {
     #[test]
     fn older_copy_of_a_directory_is_rejected_with_the_recorded_incarnation() {
         let mut host = TestHost::new();
-        meet(&mut host, 7, 70);
-        assert!(matches!(meet(&mut host, 6, 60), Identity::Outdated(7)));
-        assert!(matches!(meet(&mut host, 7, 71), Identity::Outdated(7)), "a copy that was started in its place");
-        assert!(!matches!(meet(&mut host, 8, 80), Identity::Outdated(_)));
-        assert!(matches!(meet(&mut host, 7, 70), Identity::Outdated(8)));
+        handshake(&mut host, 7, 70);
+        assert!(matches!(handshake(&mut host, 6, 60), PeerCheck::Outdated(7)));
+        assert!(matches!(handshake(&mut host, 7, 71), PeerCheck::Outdated(7)), "a copy that was started in its place");
+        assert!(!matches!(handshake(&mut host, 8, 80), PeerCheck::Outdated(_)));
+        assert!(matches!(handshake(&mut host, 7, 70), PeerCheck::Outdated(8)));
     }
 
     #[test]
     fn log_mark_advances_with_other_cores_logs_and_then_stops() {
         let mut host = TestHost::new();
-        meet(&mut host, 7, 70);
+        handshake(&mut host, 7, 70);
         let beat = |host: &mut TestHost| {
             for _ in 0..3 * MARK_LAG {
                 host.parts.log.advance_mark(&mut host.parts.cx);
@@ -172,7 +178,7 @@ mod tests {
     #[test]
     fn peer_incarnation_is_shared_with_all_cores() {
         let mut host = TestHost::with(|config| config.cores = 3);
-        meet(&mut host, 7, 70);
+        handshake(&mut host, 7, 70);
         let told: Vec<_> = host
             .deliver()
             .into_iter()
@@ -183,7 +189,7 @@ mod tests {
             .collect();
         assert_eq!(told.iter().map(|(core, ..)| core.0).collect::<Vec<_>>(), [1, 2]);
         let mut other = TestHost::new();
-        other.parts.links.learn_start(&mut other.parts.cx, &mut other.parts.log.wal, told[0].1, told[0].2);
-        assert!(matches!(meet(&mut other, 6, 60), Identity::Outdated(7)));
+        other.parts.links.learn_incarnation(&mut other.parts.cx, &mut other.parts.log.wal, told[0].1, told[0].2);
+        assert!(matches!(handshake(&mut other, 6, 60), PeerCheck::Outdated(7)));
     }
 }

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 /// The lifecycle state of a replica on this core.
 #[derive(Debug, Default)]
-pub(in crate::core) enum Life {
+pub(in crate::core) enum ReplicaState {
     #[default]
     Running,
     /// The state machine failed or could not be reopened, for this reason. The replica stays stopped until an operator restarts
@@ -46,16 +46,16 @@ pub(in crate::core) enum MoveStep {
     Leaving,
 }
 
-impl Life {
+impl ReplicaState {
     /// Whether the replica takes part in its group.
     pub(in crate::core) const fn runs(&self) -> bool {
-        matches!(self, Life::Running)
+        matches!(self, ReplicaState::Running)
     }
 
     /// The progress of the replica's move, if the replica is paused for one.
     pub(in crate::core) const fn moves(&self) -> Option<MoveStep> {
         match self {
-            Life::Moving(step) => Some(*step),
+            ReplicaState::Moving(step) => Some(*step),
             _ => None,
         }
     }
@@ -63,12 +63,12 @@ impl Life {
     /// Why the replica is not running, if the reason is a failure. A move is not a failure, because it ends shortly.
     pub(in crate::core) fn failure(&self) -> Option<Cow<'_, str>> {
         match self {
-            Life::Running | Life::Moving(_) | Life::Vacant => None,
-            Life::Failed(reason) => Some(reason.into()),
-            Life::Reopening => {
+            ReplicaState::Running | ReplicaState::Moving(_) | ReplicaState::Vacant => None,
+            ReplicaState::Failed(reason) => Some(reason.into()),
+            ReplicaState::Reopening => {
                 Some("the disk lost part of the replica's log; reopening the replica with the remaining entries".into())
             }
-            Life::Stranded(to) => {
+            ReplicaState::Stranded(to) => {
                 Some(format!("core {} failed while the group was moving to it; restart the node", to.0).into())
             }
         }
@@ -81,13 +81,13 @@ mod tests {
 
     #[test]
     fn moving_replica_is_neither_running_nor_failed() {
-        let moves = Life::Moving(MoveStep::Copied);
+        let moves = ReplicaState::Moving(MoveStep::Copied);
         assert!(!moves.runs() && moves.failure().is_none());
     }
 
     #[test]
     fn stranded_replica_reports_the_core_and_the_remedy() {
-        let stranded = Life::Stranded(CoreId(3));
+        let stranded = ReplicaState::Stranded(CoreId(3));
         let text = stranded.failure().expect("it does not run");
         assert!(!stranded.runs() && text.contains("core 3") && text.contains("restart the node"), "{text}");
     }

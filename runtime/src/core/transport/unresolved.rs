@@ -3,12 +3,12 @@
 use raftyard_raft::NodeId;
 
 #[derive(Debug, Default)]
-pub(in crate::core) struct Wanted {
+pub(in crate::core) struct UnresolvedNodes {
     nodes: Vec<NodeId>,
     has_new: bool,
 }
 
-impl Wanted {
+impl UnresolvedNodes {
     /// Adds a node that a message was for.
     pub(super) fn add(&mut self, node: NodeId) {
         if !self.nodes.contains(&node) {
@@ -22,7 +22,7 @@ impl Wanted {
     }
 
     pub(super) fn remove(&mut self, node: NodeId) {
-        self.nodes.retain(|wanted| *wanted != node);
+        self.nodes.retain(|unresolved| *unresolved != node);
     }
 
     /// Whether a node was added since the last call to `take`.
@@ -30,7 +30,7 @@ impl Wanted {
         self.has_new
     }
 
-    /// Removes and returns all nodes. The caller re-adds the nodes that it cannot resolve yet with [keep](Wanted::keep).
+    /// Removes and returns all nodes. The caller re-adds the nodes that it cannot resolve yet with [keep](UnresolvedNodes::keep).
     pub(in crate::core) fn take(&mut self) -> Vec<NodeId> {
         self.has_new = false;
         std::mem::take(&mut self.nodes)

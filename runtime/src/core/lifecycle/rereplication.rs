@@ -9,12 +9,12 @@
 
 use super::Lifecycle;
 use crate::core::context::Context;
-use crate::core::group::Groups;
-use crate::core::group::life::Life;
+use crate::core::group::ReplicaTable;
+use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
-use crate::core::operations::removal::take_removal_of_failed;
+use crate::core::operations::removal::handle_removal_of_failed;
 use crate::mail::RestartError;
 use raftyard_raft::{Body, Instant, LogIndex, Message};
 use std::collections::BTreeMap;
@@ -26,10 +26,10 @@ const SILENT_TIMEOUTS: u32 = 2;
 const WAIT_TIMEOUTS: u32 = 6;
 
 /// The restarts that wait for evidence. At most one per replica.
-pub(super) type Refills = BTreeMap<Slot, Refill>;
+pub(super) type PendingDiscards = BTreeMap<Slot, PendingDiscard>;
 
 #[derive(Debug)]
-pub(super) struct Refill {
+pub(super) struct PendingDiscard {
     /// The last entry that the state machine holds.
     applied: LogIndex,
     /// From this time on, messages count as evidence.
@@ -39,10 +39,10 @@ pub(super) struct Refill {
 
 impl Lifecycle {
     /// Discards the log of a replica whose state machine holds entries only up to `applied`, as soon as that is harmless.
-    pub(in crate::core) fn refill(
+    pub(in crate::core) fn discard_when_safe(
         &mut self,
         cx: &Context,
-        replicas: &Groups,
+        replicas: &ReplicaTable,
         log: &mut Log,
         slot: Slot,
         applied: LogIndex,
@@ -52,52 +52,53 @@ impl Lifecycle {
             [raft.configuration(), raft.committed_configuration().0].map(|members| members.is_voter(raft.replica()));
         let is_needed = votes.contains(&true) && raft.last().index > LogIndex(0);
         // Without a failure, the core is reopening the replica because its log is not intact.
-        let failed_at = self.failed.since(raft.group()).filter(|_| matches!(replicas[slot].life, Life::Failed(_)));
+        let failed_at =
+            self.failed.since(raft.group()).filter(|_| matches!(replicas[slot].state, ReplicaState::Failed(_)));
         let Some(failed_at) = failed_at.filter(|_| is_needed) else { return discard_log(replicas, log, slot) };
         let timeout = cx.settings.election_timeout_max;
         let (counts_from, expires) = (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
-        self.refills.insert(slot, Refill { applied, counts_from, expires });
+        self.discards.insert(slot, PendingDiscard { applied, counts_from, expires });
     }
 
     /// Handles a message for a replica that does not run.
     #[cold]
-    pub(in crate::core) fn take_message_for_stopped(
+    pub(in crate::core) fn handle_message_for_stopped(
         &mut self,
         cx: &mut Context,
-        replicas: &mut Groups,
+        replicas: &mut ReplicaTable,
         log: &mut Log,
         slot: Slot,
         message: &Message<'_>,
     ) {
-        let held = &replicas[slot];
-        if message.to != held.raft.replica() || !matches!(held.life, Life::Failed(_)) {
+        let replica = &replicas[slot];
+        if message.to != replica.raft.replica() || !matches!(replica.state, ReplicaState::Failed(_)) {
             return;
         }
-        let is_evidence = |refill: &Refill| {
-            let can_refill = match message.body {
-                Body::Append { .. } | Body::Heartbeat { .. } => message.term >= held.raft.term(),
+        let is_evidence = |discard: &PendingDiscard| {
+            let can_repair = match message.body {
+                Body::Append { .. } | Body::Heartbeat { .. } => message.term >= replica.raft.term(),
                 // The candidate has everything that this replica has, and this replica will still be able to vote for it.
                 Body::PreVote { last, .. } => {
-                    refill.applied == LogIndex(0) && last.at_least_as_new_as(held.raft.last())
+                    discard.applied == LogIndex(0) && last.at_least_as_new_as(replica.raft.last())
                 }
                 _ => false,
             };
             let witnesses = replicas.failing.get(&message.group).map_or(0, |failing| failing.witnesses);
-            let sender = held.raft.configuration().member_index(message.from);
-            can_refill && cx.now >= refill.counts_from && sender.is_none_or(|index| witnesses & 1 << index == 0)
+            let sender = replica.raft.configuration().member_index(message.from);
+            can_repair && cx.now >= discard.counts_from && sender.is_none_or(|index| witnesses & 1 << index == 0)
         };
-        if self.refills.get(&slot).is_some_and(is_evidence) {
-            self.refills.remove(&slot);
+        if self.discards.get(&slot).is_some_and(is_evidence) {
+            self.discards.remove(&slot);
             discard_log(replicas, log, slot);
         } else if let Body::NotMember { index } = message.body {
-            take_removal_of_failed(cx, replicas, slot, index);
+            handle_removal_of_failed(cx, replicas, slot, index);
         }
     }
 
     /// Rejects the restarts for which no evidence has arrived.
-    pub(in crate::core) fn expire_refills(&mut self, cx: &mut Context, replicas: &mut Groups, now: Instant) {
-        let expired: Vec<_> = self.refills.extract_if(.., |_, refill| refill.expires <= now).collect();
-        for (slot, Refill { applied, .. }) in expired {
+    pub(in crate::core) fn expire_discards(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, now: Instant) {
+        let expired: Vec<_> = self.discards.extract_if(.., |_, discard| discard.expires <= now).collect();
+        for (slot, PendingDiscard { applied, .. }) in expired {
             let raft = &replicas[slot].raft;
             let (group, base) = (raft.group(), raft.base().position.index);
             let remedy = if applied == LogIndex(0) { "" } else { "delete the state machine's files, " };
@@ -109,13 +110,13 @@ impl Lifecycle {
                  again"
             );
             tracing::error!(%group, %reason, "the group was not restarted");
-            replicas[slot].life = Life::Failed(reason);
+            replicas[slot].state = ReplicaState::Failed(reason);
             self.finish_restart(cx, replicas, slot, Err(RestartError::NotOpened));
         }
     }
 }
 
-fn discard_log(replicas: &Groups, log: &mut Log, slot: Slot) {
+fn discard_log(replicas: &ReplicaTable, log: &mut Log, slot: Slot) {
     let (group, replica) = (replicas[slot].raft.group(), replicas[slot].raft.replica());
     tracing::warn!(%group, "the state machine needs entries that were compacted; discarding the log so that the \
          leader re-replicates the group");
