@@ -23,7 +23,9 @@ shift 2
 
 scope=(
     --package raftyard-runtime --no-default-features
-    --file 'runtime/src/core/liveness/**' --file 'runtime/src/core/lifecycle/**' --file runtime/src/core/groups.rs
+    --file 'runtime/src/core/liveness/**' --file 'runtime/src/core/lifecycle/**' --file runtime/src/core/group/replica/coalescing.rs
+    --file 'runtime/src/core/event_loop/{opening,recovery,replacement,moves}.rs' --file runtime/src/core/group/scheduling.rs
+    --file runtime/src/core/operations/failure.rs --file runtime/src/core/operations/removal.rs
 )
 mutants=$(cargo mutants "${scope[@]}" --list --line-col=true --colors never)
 
