@@ -17,6 +17,8 @@ mod host;
 mod identity;
 mod ids;
 pub mod jobs;
+#[cfg(test)]
+mod layering;
 mod leadership;
 mod lifecycle;
 mod liveness;

@@ -6,7 +6,7 @@
 
 use super::frames::{begin_transfer, send_abort};
 use super::holding::has_outrun;
-use super::{BACKOFF_MAX, Outgoing, Receiver, WaitingPeer, needs_snapshot, still_leads};
+use super::{BACKOFF_MAX, Outgoing, Receiver, Sending, WaitingPeer, needs_snapshot, still_leads};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Snapshot;
@@ -216,7 +216,7 @@ impl Snapshots {
     }
 }
 
-impl super::Sending {
+impl Sending {
     /// Queues a peer for a new request.
     pub(super) fn want(&mut self, Receiver { slot, to, node, term }: Receiver) {
         self.wanted.insert((slot, to), WaitingPeer { node, term });

@@ -1,0 +1,227 @@
+//! Checks the structure that ARCHITECTURE.md describes under "A core", by reading the sources.
+//!
+//! A *part* is a folder or a file directly under `core/`. Test code is exempt from all rules.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+/// The parts that hold no logic about groups, from the lowest to the highest, each with the parts that it imports.
+const BASE: &[(&str, &[&str])] = &[
+    ("ids", &[]),
+    ("counters", &[]),
+    ("permits", &[]),
+    ("tracer", &[]),
+    ("machine", &[]),
+    ("placement", &["ids"]),
+    ("config", &["ids", "permits"]),
+    ("jobs", &["ids", "machine"]),
+    ("port", &["ids", "jobs"]),
+    ("context", &["ids", "counters", "tracer", "config", "jobs", "port"]),
+];
+
+/// The other parts, from the lowest to the highest, each with the parts that it imports in addition to [`BASE`].
+const LAYERS: &[(&str, &[&str])] = &[
+    ("group", &[]),
+    ("log", &["group"]),
+    ("transport", &["group", "log"]),
+    ("liveness", &["group", "transport"]),
+    ("operations", &["group", "transport", "liveness"]),
+    ("readers", &["group", "transport", "liveness"]),
+    ("apply", &["group", "log", "transport", "liveness"]),
+    ("requests", &["group", "transport", "liveness", "operations"]),
+    ("admission", &["group", "transport", "liveness", "operations"]),
+    ("consistency", &["group", "transport", "liveness", "operations"]),
+    ("identity", &["group", "transport", "liveness", "operations"]),
+    ("lifecycle", &["group", "log", "transport", "liveness", "operations"]),
+    ("snapshot", &["group", "log", "transport", "liveness", "operations"]),
+    ("leadership", &["group", "transport", "liveness", "apply"]),
+    ("status", &["group", "transport", "liveness", "apply"]),
+];
+
+/// The parts that connect all others. Each may import every part that precedes it.
+const TOP: &[&str] = &["host", "event_loop"];
+
+/// Names that only some parts may use.
+const RESTRICTED: &[(&str, &[&str])] = &[
+    ("Host", &["host", "event_loop"]),
+    // With the key, code could change a replica's Raft state without applying the pending heartbeats first.
+    ("ProtocolKey", &["group", "liveness"]),
+    ("unlock", &["group", "liveness"]),
+];
+
+/// Maximum number of methods of `Host`, apart from those that lend views. A new operation usually belongs to a component.
+const HOST_METHODS_MAX: usize = 20;
+
+/// A source file without its comments and tests.
+struct Source {
+    /// The module's path below `core`.
+    module: Vec<String>,
+    code: String,
+}
+
+impl Source {
+    fn part(&self) -> &str {
+        &self.module[0]
+    }
+
+    fn name(&self) -> String {
+        self.module.join("::")
+    }
+
+    fn words(&self) -> impl Iterator<Item = &str> {
+        self.code.split(|c| !is_in_word(c)).filter(|word| !word.is_empty())
+    }
+
+    /// The other parts to which the file refers, in imports or in qualified paths.
+    fn imports(&self) -> BTreeSet<&str> {
+        let to_core = "super::".repeat(self.module.len());
+        let paths = ["crate::core::", &to_core].map(|prefix| self.code.split(prefix).skip(1).collect::<Vec<_>>());
+        paths.into_iter().flatten().map(first_word).filter(|part| *part != self.part()).collect()
+    }
+
+    /// The types to which the file adds methods. Implementations of traits do not count.
+    fn extended_types(&self) -> impl Iterator<Item = &str> {
+        let headers = self.code.lines().filter(|line| first_word(line) == "impl" && !line.contains(" for "));
+        headers.map(|header| {
+            let after_generics =
+                if header.starts_with("impl<") { header.split_once("> ") } else { header.split_once(' ') };
+            first_word(after_generics.map_or("", |(_, name)| name))
+        })
+    }
+
+    fn defines(&self, name: &str) -> bool {
+        self.words().zip(self.words().skip(1)).any(|(kind, word)| matches!(kind, "struct" | "enum") && word == name)
+    }
+}
+
+fn is_in_word(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
+}
+
+fn first_word(text: &str) -> &str {
+    text.split(|c| !is_in_word(c)).next().unwrap_or_default()
+}
+
+fn sources() -> Vec<Source> {
+    let mut sources = Vec::new();
+    collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/core"), &[], &mut sources);
+    sources
+}
+
+fn collect(folder: &Path, parent: &[String], sources: &mut Vec<Source>) {
+    for entry in fs::read_dir(folder).expect("the sources are readable") {
+        let path = entry.expect("the sources are readable").path();
+        let name = path.file_stem().and_then(|name| name.to_str()).expect("file names are UTF-8");
+        let module: Vec<String> = parent.iter().cloned().chain((name != "mod").then(|| name.to_owned())).collect();
+        if module.is_empty() || matches!(name, "tests" | "testing" | "layering") {
+            continue;
+        }
+        if path.is_dir() {
+            collect(&path, &module, sources);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            let text = fs::read_to_string(&path).expect("the sources are readable");
+            let lines = text.lines().take_while(|line| *line != "mod tests {");
+            let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+            sources.push(Source { module, code: code.join("\n") });
+        }
+    }
+}
+
+/// Every part with all parts that it may import, from the lowest part to the highest.
+fn allowed_imports() -> Vec<(&'static str, Vec<&'static str>)> {
+    let mut parts: Vec<_> = BASE.iter().map(|(part, imports)| (*part, imports.to_vec())).collect();
+    for (part, imports) in LAYERS {
+        parts.push((part, BASE.iter().map(|(base, _)| *base).chain(imports.iter().copied()).collect()));
+    }
+    for part in TOP {
+        parts.push((part, parts.iter().map(|(lower, _)| *lower).collect()));
+    }
+    parts
+}
+
+#[test]
+fn table_of_imports_has_no_cycle() {
+    let mut lower = BTreeSet::new();
+    for (part, imports) in allowed_imports() {
+        assert!(
+            imports.iter().all(|import| lower.contains(import)),
+            "{part} must come after the parts that it imports"
+        );
+        assert!(lower.insert(part), "{part} is listed twice");
+    }
+}
+
+#[test]
+fn parts_import_only_the_parts_in_the_table() {
+    let table = allowed_imports();
+    for source in sources() {
+        let Some((_, allowed)) = table.iter().find(|(part, _)| *part == source.part()) else {
+            panic!("add {} to the table in this file and to ARCHITECTURE.md", source.part());
+        };
+        for import in source.imports() {
+            assert!(allowed.contains(&import), "{} must not import `core::{import}`", source.name());
+        }
+    }
+}
+
+#[test]
+fn table_lists_no_unused_import() {
+    let sources = sources();
+    for (part, imports) in BASE.iter().chain(LAYERS) {
+        let used: BTreeSet<&str> =
+            sources.iter().filter(|source| source.part() == *part).flat_map(Source::imports).collect();
+        for import in *imports {
+            assert!(used.contains(import), "{part} no longer imports {import}; remove the import from the table");
+        }
+    }
+}
+
+#[test]
+fn restricted_names_are_used_only_by_their_parts() {
+    for source in sources() {
+        for (name, _) in RESTRICTED.iter().filter(|(_, parts)| !parts.contains(&source.part())) {
+            assert!(source.words().all(|word| word != *name), "{} must not use `{name}`", source.name());
+        }
+    }
+}
+
+/// This rule also keeps `impl Host` under `host/`, and `impl Core` under `event_loop/`.
+#[test]
+fn methods_are_in_the_module_of_their_type() {
+    let sources = sources();
+    for source in &sources {
+        for name in source.extended_types() {
+            let is_owner = |owner: &Source| source.module.starts_with(&owner.module) && owner.defines(name);
+            assert!(
+                sources.iter().any(is_owner),
+                "{} adds methods to {name}, which another module defines",
+                source.name()
+            );
+        }
+    }
+}
+
+#[test]
+fn host_has_few_methods() {
+    let sources = sources();
+    let operations = sources.iter().filter(|source| source.part() == "host" && source.name() != "host::views");
+    let is_method = |line: &&str| line.starts_with("    ") && line.contains("fn ");
+    let methods = operations.flat_map(|source| source.code.lines()).filter(is_method).count();
+    assert!((1..=HOST_METHODS_MAX).contains(&methods), "Host has {methods} methods");
+}
+
+#[test]
+fn architecture_page_lists_the_same_imports() {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../ARCHITECTURE.md");
+    let page = fs::read_to_string(page).expect("the test runs in the repository");
+    let section =
+        page.split("\n### ").find(|section| section.starts_with("A core")).expect("the page describes a core");
+    for (part, imports) in LAYERS {
+        let is_row = |line: &&str| line.strip_prefix("| `").is_some_and(|cells| first_word(cells) == *part);
+        let row = section.lines().find(is_row).unwrap_or_else(|| panic!("ARCHITECTURE.md has no row for {part}"));
+        let last_cell = row.rsplit('|').nth(1).unwrap_or_default();
+        let listed: Vec<&str> = last_cell.split('`').skip(1).step_by(2).collect();
+        assert_eq!(listed, *imports, "the imports of {part} in ARCHITECTURE.md");
+    }
+}
