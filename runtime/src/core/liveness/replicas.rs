@@ -1,6 +1,6 @@
-//! Every change to a replica's Raft state goes through [`Replicas::update`]. Before the change, pending coalesced heartbeats are applied to the
-//! replica. After the change, its coalescing is revalidated, the core's totals are updated, the replica is queued for polling and
-//! for the next heartbeats, and its next timeout is scheduled.
+//! [`Replicas::update`] is the way to change a replica's Raft state. Before the change, pending coalesced heartbeats are applied
+//! to the replica. After the change, its coalescing is revalidated, the core's totals are updated, the replica is queued for
+//! polling and for the next heartbeats, and its next timeout is scheduled.
 //!
 //! The other functions are for changes that need only some of these steps. Each one documents why.
 

@@ -25,7 +25,7 @@ pub(in crate::core) fn close_engines(cx: &Context, replicas: &ReplicaTable) {
     replicas.slots().for_each(|slot| close_engine(cx, replicas, slot));
 }
 
-/// Closes the engines that were opened after [`Self::close_engines`]. No job may be running, because the core would
+/// Closes the engines that were opened after [`close_engines`]. No job may be running, because the core would
 /// have to wait for its engine.
 pub(in crate::core) fn close_remaining_engines(cx: &Context, replicas: &ReplicaTable) {
     let is_open = |&slot: &Slot| replicas[slot].engine.as_ref().is_some_and(|held| held.cell.open().is_some());

@@ -1,4 +1,5 @@
-//! Snapshots of state machines: sent to peers, received from peers, saved in the log, exported and imported. This folder also compacts logs.
+//! Snapshots of state machines: sent to peers, received from peers, saved in the log, exported and imported. This folder
+//! also compacts logs.
 
 mod budget;
 mod compaction;

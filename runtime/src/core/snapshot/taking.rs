@@ -7,7 +7,7 @@ use crate::core::ids::Slot;
 use crate::core::machine::MachineFailed;
 use raftyard_raft::{Base, Instant};
 
-/// Takes a snapshot of a group's state machine. See [`Replica::snapshot`](super::group::replica::Replica::snapshot). At most
+/// Takes a snapshot of a group's state machine. See `Replica::snapshot`. At most
 /// `snapshots_max` engines produce a snapshot at a time, because each snapshot may be a full copy of an engine's data.
 pub(super) fn snapshot_of(
     cx: &Context,
