@@ -9,10 +9,11 @@ use raftyard_storage::format::segment::{SegmentHeader, decode_header};
 use raftyard_storage::io::{Directory, Disk, FileName, FilePath, SegmentNumber};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StoreId, Wal, WalConfig, read};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
 use raftyard_testkit::wal::image::Image;
 use raftyard_testkit::wal::memory_disk::MemDisk;
-use raftyard_testkit::wal::{Model, Random, Step, WAL, config, entry};
+use raftyard_testkit::wal::{Model, Step, WAL, config, entry};
 use std::sync::OnceLock;
 
 /// A mutated copy of a valid log.
@@ -247,7 +248,7 @@ fn images() -> &'static [Image] {
 }
 
 fn image(seed: u64) -> Image {
-    let mut random = Random(seed);
+    let mut random = Rng::new(seed);
     let mut disk = SimDisk::new();
     let mut model = Model { churns: seed > 0, ..Model::default() };
     for start in 0..2 {

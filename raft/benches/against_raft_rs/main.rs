@@ -14,8 +14,8 @@ mod ours;
 mod theirs;
 
 use bytes::Bytes;
-use raftyard_testkit::allocations;
 use raftyard_testkit::three_replicas::Replicas as Ours;
+use raftyard_testkit::{Rng, allocations};
 use std::time::Instant;
 
 /// raft-rs with each batch proposed as one message.
@@ -83,13 +83,8 @@ fn command() -> Bytes {
 }
 
 fn picks(seed: u64, groups: usize) -> impl Iterator<Item = usize> {
-    let mut state = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1;
-    std::iter::repeat_with(move || {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        ((u128::from(state) * groups as u128) >> 64) as usize
-    })
+    let mut rng = Rng::new(seed);
+    std::iter::repeat_with(move || rng.index(groups))
 }
 
 /// Returns the minimum, the median and the maximum.

@@ -1,6 +1,5 @@
 //! Messages that no correct replica sends. A replica must never panic on any message, and a rejected message must change nothing.
 
-use crate::dice::Dice;
 use crate::harness::cluster::{Cluster, GROUP, fresh, settings};
 use crate::harness::disk::Disk;
 use crate::random_schedules::settle;
@@ -10,40 +9,41 @@ use raftyard_raft::{
     LogPosition, Member, MemberChange, Message, MessageError, NodeId, Raft, ReadTicket, Receipt, ReplicaId, Role,
     Sender, Settings, Term,
 };
+use raftyard_testkit::Rng;
 
 /// Returns a number that is likely to expose a bug: near the replica's own values, or at a limit of the range.
-fn number(dice: &mut Dice) -> u64 {
-    match dice.below(12) {
-        0 => u64::MAX - dice.below(3) as u64,
-        1 => (u64::MAX >> 1).wrapping_add(dice.below(3) as u64).wrapping_sub(1),
+fn number(rng: &mut Rng) -> u64 {
+    match rng.index(12) {
+        0 => u64::MAX - rng.below(3),
+        1 => (u64::MAX >> 1).wrapping_add(rng.below(3)).wrapping_sub(1),
         2 => 0,
-        _ => dice.below(9) as u64,
+        _ => rng.below(9),
     }
 }
 
-fn index(dice: &mut Dice) -> LogIndex {
-    LogIndex(number(dice))
+fn index(rng: &mut Rng) -> LogIndex {
+    LogIndex(number(rng))
 }
 
 /// Returns a random position, often one that is in the replica's log.
-fn position(dice: &mut Dice, raft: &Raft) -> LogPosition {
-    let index = index(dice);
-    let term = raft.entry_term(index).filter(|_| dice.below(4) > 0).unwrap_or_else(|| Term(number(dice)));
-    LogPosition { index, term: if index == LogIndex(0) && dice.below(8) > 0 { Term(0) } else { term } }
+fn position(rng: &mut Rng, raft: &Raft) -> LogPosition {
+    let index = index(rng);
+    let term = raft.entry_term(index).filter(|_| rng.index(4) > 0).unwrap_or_else(|| Term(number(rng)));
+    LogPosition { index, term: if index == LogIndex(0) && rng.index(8) > 0 { Term(0) } else { term } }
 }
 
 /// Returns random entries, which often follow `previous` correctly.
-fn entries(dice: &mut Dice, previous: LogPosition) -> Vec<Entry> {
+fn entries(rng: &mut Rng, previous: LogPosition) -> Vec<Entry> {
     let mut at = previous;
     let mut entries = Vec::new();
-    for _ in 0..dice.below(4) {
-        at.index = if dice.once_in(8) { index(dice) } else { LogIndex(at.index.0.wrapping_add(1)) };
-        at.term = if dice.once_in(6) { Term(number(dice)) } else { Term(at.term.0.max(1)) };
-        let kind = [EntryKind::Command, EntryKind::Empty, EntryKind::Configuration][dice.below(9) / 4];
+    for _ in 0..rng.index(4) {
+        at.index = if rng.one_in(8) { index(rng) } else { LogIndex(at.index.0.wrapping_add(1)) };
+        at.term = if rng.one_in(6) { Term(number(rng)) } else { Term(at.term.0.max(1)) };
+        let kind = [EntryKind::Command, EntryKind::Empty, EntryKind::Configuration][rng.index(9) / 4];
         let data = match kind {
-            EntryKind::Configuration if dice.below(4) > 0 => {
-                let configuration = configurations()[dice.below(4)].clone();
-                ConfigurationEntry { configuration, context: Bytes::new(), forced: dice.once_in(8) }.encode()
+            EntryKind::Configuration if rng.index(4) > 0 => {
+                let configuration = configurations()[rng.index(4)].clone();
+                ConfigurationEntry { configuration, context: Bytes::new(), forced: rng.one_in(8) }.encode()
             }
             _ => Bytes::from_static(b"hostile"),
         };
@@ -64,28 +64,26 @@ fn configurations() -> &'static [Configuration; 4] {
     })
 }
 
-fn body<'a>(dice: &mut Dice, raft: &Raft, previous: LogPosition, entries: &'a [Entry]) -> Body<'a> {
-    let granted = dice.once_in(2);
-    match dice.below(18) {
-        0 => Body::PreVote { last: position(dice, raft), priority: dice.below(3) as u8 },
+fn body<'a>(rng: &mut Rng, raft: &Raft, previous: LogPosition, entries: &'a [Entry]) -> Body<'a> {
+    let granted = rng.one_in(2);
+    match rng.index(18) {
+        0 => Body::PreVote { last: position(rng, raft), priority: rng.index(3) as u8 },
         1 => Body::PreVoteAnswer { granted },
-        2 => Body::Vote { last: position(dice, raft), transfer: granted },
+        2 => Body::Vote { last: position(rng, raft), transfer: granted },
         3 => Body::VoteAnswer { granted },
-        4..8 => Body::Append { previous, commit: index(dice), entries: entries.split_at(entries.len() / 2) },
-        8 | 9 => Body::AppendAccepted { matched: index(dice) },
-        10 => {
-            Body::AppendRejected { rejected: index(dice), last: index(dice), hint: position(dice, raft), lost: granted }
-        }
-        11 => Body::HeartbeatAnswer { sent: Instant(number(dice)), lost: granted },
-        12 => Body::TimeoutNow { last: index(dice) },
-        13 => Body::NotMember { index: index(dice) },
-        14 => Body::ReadRequest { id: number(dice) },
-        15 => Body::ReadAnswer { id: number(dice), index: granted.then(|| index(dice)) },
+        4..8 => Body::Append { previous, commit: index(rng), entries: entries.split_at(entries.len() / 2) },
+        8 | 9 => Body::AppendAccepted { matched: index(rng) },
+        10 => Body::AppendRejected { rejected: index(rng), last: index(rng), hint: position(rng, raft), lost: granted },
+        11 => Body::HeartbeatAnswer { sent: Instant(number(rng)), lost: granted },
+        12 => Body::TimeoutNow { last: index(rng) },
+        13 => Body::NotMember { index: index(rng) },
+        14 => Body::ReadRequest { id: number(rng) },
+        15 => Body::ReadAnswer { id: number(rng), index: granted.then(|| index(rng)) },
         16 => {
-            let configuration = &configurations()[dice.below(4)];
-            Body::Snapshot { last: position(dice, raft), configuration, configuration_index: index(dice) }
+            let configuration = &configurations()[rng.index(4)];
+            Body::Snapshot { last: position(rng, raft), configuration, configuration_index: index(rng) }
         }
-        _ => Body::Heartbeat { commit: index(dice), sent: Instant(number(dice)) },
+        _ => Body::Heartbeat { commit: index(rng), sent: Instant(number(rng)) },
     }
 }
 
@@ -150,16 +148,16 @@ fn kind(body: &Body<'_>) -> usize {
 const KINDS: usize = 14;
 
 /// Calls a random local command on the replica.
-fn command(dice: &mut Dice, raft: &mut Raft, now: Instant, tickets: &mut Vec<ReadTicket>) {
-    let peer = ReplicaId(1 + dice.below(4) as u64);
-    match dice.below(20) {
+fn command(rng: &mut Rng, raft: &mut Raft, now: Instant, tickets: &mut Vec<ReadTicket>) {
+    let peer = ReplicaId(1 + rng.below(4));
+    match rng.index(20) {
         0 => raft.send_heartbeats(now),
         1 | 2 => elect(raft, now),
         3 => drop(raft.propose(Bytes::from_static(b"mine"))),
         4 => tickets.extend(raft.read_index(now)),
         5 => drop(raft.transfer_leadership(now, peer)),
         6 => {
-            let member = Member { replica: ReplicaId(number(dice)), node: NodeId(number(dice)) };
+            let member = Member { replica: ReplicaId(number(rng)), node: NodeId(number(rng)) };
             let replica = member.replica;
             let changes = [
                 MemberChange::AddVoter(member),
@@ -169,23 +167,23 @@ fn command(dice: &mut Dice, raft: &mut Raft, now: Instant, tickets: &mut Vec<Rea
                 MemberChange::Promote(replica),
                 MemberChange::Demote(replica),
             ];
-            let first = dice.below(6);
-            let _ = raft.change_membership(&changes[first..(first + 1 + dice.below(2)).min(6)], Bytes::new());
+            let first = rng.index(6);
+            let _ = raft.change_membership(&changes[first..(first + 1 + rng.index(2)).min(6)], Bytes::new());
         }
-        7 => drop(raft.compact(index(dice))),
+        7 => drop(raft.compact(index(rng))),
         8 => raft.handle_deadline(now),
         9 => drop(raft.campaign(now)),
         10 => drop(raft.campaign(now.max(raft.promise()))),
         11 => raft.handle_snapshot_failed(peer),
         12 => raft.handle_unreachable(peer),
         13 => raft.handle_reachable(peer),
-        14 => raft.set_priority(dice.below(3) as u8),
-        15 if dice.once_in(4) => {
-            let learner = Member { replica: ReplicaId(number(dice)), node: NodeId(number(dice)) };
-            let _ = raft.force_membership(now, vec![learner; dice.below(3)]);
+        14 => raft.set_priority(rng.index(3) as u8),
+        15 if rng.one_in(4) => {
+            let learner = Member { replica: ReplicaId(number(rng)), node: NodeId(number(rng)) };
+            let _ = raft.force_membership(now, vec![learner; rng.index(3)]);
         }
-        16 if dice.once_in(4) => raft.step_down(now),
-        17 => drop(raft.evict(index(dice))),
+        16 if rng.one_in(4) => raft.step_down(now),
+        17 => drop(raft.evict(index(rng))),
         _ => {}
     }
     let _ = raft.lease_read(now);
@@ -196,11 +194,11 @@ fn command(dice: &mut Dice, raft: &mut Raft, now: Instant, tickets: &mut Vec<Rea
 }
 
 /// Polls a replica as its contract requires. `slow` ranges from 0 (an instant disk) to 3.
-fn turn(dice: &mut Dice, raft: &mut Raft, receipts: &mut Vec<Receipt>, slow: usize) {
-    while let Some(persist) = raft.poll_persist(1 + dice.below(1_000)) {
+fn turn(rng: &mut Rng, raft: &mut Raft, receipts: &mut Vec<Receipt>, slow: usize) {
+    while let Some(persist) = raft.poll_persist(1 + rng.index(1_000)) {
         receipts.push(persist.receipt);
     }
-    if dice.below(4) >= slow {
+    if rng.index(4) >= slow {
         for receipt in receipts.drain(..) {
             raft.handle_persisted(receipt);
         }
@@ -214,19 +212,19 @@ fn turn(dice: &mut Dice, raft: &mut Raft, receipts: &mut Vec<Receipt>, slow: usi
     while let Some(fetch) = raft.poll_fetch() {
         // The disk returns garbage too, sometimes for a fetch that was never requested.
         let mut other: Fetch = fetch;
-        (other.first, other.last) = (LogIndex(1), index(dice));
+        (other.first, other.last) = (LogIndex(1), index(rng));
         for fetch in [fetch, other] {
-            match dice.below(3) {
+            match rng.index(3) {
                 0 => raft.handle_fetch_failed(fetch),
                 1 => {
                     let term = raft.entry_term(fetch.first).unwrap_or_default();
                     let previous = LogPosition { index: fetch.first.previous(), term };
-                    raft.handle_fetched(fetch, entries(dice, previous));
+                    raft.handle_fetched(fetch, entries(rng, previous));
                 }
                 _ => {}
             }
         }
-        if dice.once_in(2) {
+        if rng.one_in(2) {
             break;
         }
     }
@@ -240,24 +238,24 @@ fn garbage_never_panics_and_rejected_messages_change_nothing() {
     // Counts the accepted messages by kind and by role.
     let mut taken = [[0u32; 4]; KINDS];
     for seed in 1..=replicas {
-        let mut dice = Dice(seed);
+        let mut rng = Rng::new(seed);
         let mut cluster = start(seed);
         let mut now = cluster.now;
         let raft = cluster.raft(1).unwrap();
         let (mut tickets, mut receipts) = (Vec::new(), Vec::new());
         for _ in 0..200 {
-            let previous = position(&mut dice, raft);
-            let entries = entries(&mut dice, previous);
+            let previous = position(&mut rng, raft);
+            let entries = entries(&mut rng, previous);
             // Mostly use the replica's current or next term, so that it reaches every role.
-            let term = match dice.below(60) {
-                0 => Term(number(&mut dice)),
+            let term = match rng.index(60) {
+                0 => Term(number(&mut rng)),
                 1..16 => Term(raft.term().0.wrapping_add(1)),
                 _ => raft.term(),
             };
-            let to = ReplicaId(1 + u64::from(dice.once_in(20)));
-            let group = if dice.once_in(20) { GroupId(1) } else { GROUP };
-            let from = ReplicaId([2, 3, dice.below(5)][dice.below(3)] as u64);
-            let message = Message { group, from, to, term, body: body(&mut dice, raft, previous, &entries) };
+            let to = ReplicaId(1 + u64::from(rng.one_in(20)));
+            let group = if rng.one_in(20) { GroupId(1) } else { GROUP };
+            let from = ReplicaId([2, 3, rng.index(5)][rng.index(3)] as u64);
+            let message = Message { group, from, to, term, body: body(&mut rng, raft, previous, &entries) };
             let (before, role) = (fingerprint(raft), raft.role());
             if raft.handle_message(now, sender(from.0), message).is_err() {
                 refused += 1;
@@ -265,9 +263,9 @@ fn garbage_never_panics_and_rejected_messages_change_nothing() {
             } else {
                 taken[kind(&message.body)][role as usize] += 1;
             }
-            command(&mut dice, raft, now, &mut tickets);
-            turn(&mut dice, raft, &mut receipts, seed as usize % 4);
-            now.0 += [0, 0, 0, dice.below(90) as u64][dice.below(4)];
+            command(&mut rng, raft, now, &mut tickets);
+            turn(&mut rng, raft, &mut receipts, seed as usize % 4);
+            now.0 += [0, 0, 0, rng.below(90)][rng.index(4)];
         }
     }
     println!("{refused} refused; taken, by kind, as follower, pre-candidate, candidate, leader: {taken:?}");

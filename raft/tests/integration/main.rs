@@ -2,7 +2,6 @@
 //! one subject.
 
 mod data_loss;
-mod dice;
 mod fetching;
 mod harness;
 mod invalid_messages;

@@ -5,8 +5,9 @@ use raftyard_storage::format::record::RecordFault;
 use raftyard_storage::io::{Directory, FileName, IoId, IoOp, IoOutput, WriteMode};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
 use raftyard_storage::wal::{BatchSeq, StateChange, StoreId, Wal, WalConfig, WalError};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{Model, Random, config, entry, open, segment, settle};
+use raftyard_testkit::wal::{Model, config, entry, open, segment, settle};
 
 #[test]
 fn recorded_data_is_recovered() {
@@ -14,7 +15,7 @@ fn recorded_data_is_recovered() {
     let (mut wal, fresh) = open(&mut disk, false).unwrap();
     assert_eq!((fresh.groups.len(), fresh.stats.batches), (0, 0));
     let mut model = Model::default();
-    let mut random = Random(1);
+    let mut random = Rng::new(1);
     for _ in 0..50 {
         for _ in 0..random.below(4) {
             let step = model.next_step(&mut random, 300);
@@ -35,7 +36,7 @@ fn recorded_data_is_recovered() {
 fn segments_roll_over_and_restarts_remove_obsolete_spare_files() {
     let mut disk = SimDisk::new();
     let mut model = Model::default();
-    let mut random = Random(2);
+    let mut random = Rng::new(2);
     let (mut wal, _) = open(&mut disk, false).unwrap();
     let mut released = BatchSeq(0);
     for _ in 0..4 {
@@ -262,14 +263,14 @@ fn volatile_mode_never_claims_that_batches_are_durable() {
     let volatile = WalConfig { mode: WriteMode::Volatile, ..config(false) };
     let (mut wal, _) = Wal::open(&mut disk, volatile, 1).unwrap();
     let mut model = Model::default();
-    let mut random = Random(3);
+    let mut random = Rng::new(3);
     for _ in 0..100 {
         let step = model.next_step(&mut random, 5000);
         model.record(&mut wal, step);
         settle(&mut wal, &mut disk);
     }
-    let mut coin = Random(4);
-    disk.crash(&mut || coin.next());
+    let mut coin = Rng::new(4);
+    disk.crash(&mut || coin.next_u64());
     // Batches are missing, and recovery keeps the intact prefix instead of reporting corruption.
     model.check(&mut disk, BatchSeq(1));
     open(&mut disk, true).unwrap();

@@ -5,8 +5,9 @@ use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::io::{Disk, IoId, IoOp};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StateChange, Wal, WalConfig};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{Model, Random, config, settle};
+use raftyard_testkit::wal::{Model, config, settle};
 
 /// A checkpoint item that is longer than a batch ends in a later batch. Existing logs can have records of the item's
 /// group between the parts, because a startup with a different number of cores used to write them. Recovery must apply
@@ -18,7 +19,7 @@ fn records_between_the_parts_of_a_split_item_are_recovered() {
         let mut disk = SimDisk::new();
         let small = WalConfig { batch_bytes_max: 400, checkpoint_bytes: 20 << 10, ..config(false) };
         let (mut wal, _) = Wal::open(&mut disk, small, 1).unwrap();
-        let (mut model, mut random) = (Model { churns: true, ..Model::default() }, Random(seed));
+        let (mut model, mut random) = (Model { churns: true, ..Model::default() }, Rng::new(seed));
         for _ in 0..150 {
             // Record without checking whether the batch has space.
             amid += u64::from(wal.is_idle() && !wal.has_room());
@@ -44,7 +45,7 @@ fn run_with_slow_write(seed: u64) {
     let mut disk = SimDisk::new();
     let eager = WalConfig { depth: 3, checkpoint_bytes: 4 << 10, spare_segments: 0, ..config(false) };
     let (mut wal, _) = Wal::open(&mut disk, eager, 1).unwrap();
-    let (mut model, mut random) = (Model { churns: true, ..Model::default() }, Random(seed));
+    let (mut model, mut random) = (Model { churns: true, ..Model::default() }, Rng::new(seed));
     let (mut lingers, mut ends): (Option<IoId>, u32) = (None, 0);
     while ends < 100 {
         for _ in 0..random.below(4) {

@@ -9,8 +9,9 @@ use raftyard_storage::aligned::AlignedBuf;
 use raftyard_storage::io::{Directory, Disk, FileId, IoError, IoId, IoOp, IoOutput, IoResult, WriteMode};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{BatchSeq, Recovered, Wal, WalConfig};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{Model, Random, config, state};
+use raftyard_testkit::wal::{Model, config, state};
 use std::collections::BTreeSet;
 
 /// A durability rule to break.
@@ -35,7 +36,7 @@ enum Sabotage {
 struct Run {
     disk: SimDisk,
     plant: Sabotage,
-    random: Random,
+    random: Rng,
     depth: usize,
     /// The maximum number of steps that are recorded per round.
     steps: u64,
@@ -97,7 +98,7 @@ impl Run {
         Run {
             disk: SimDisk::new(),
             plant,
-            random: Random(seed),
+            random: Rng::new(seed),
             depth: 1 + (seed % 3) as usize,
             steps: 60,
             collects_eagerly: false,
@@ -137,7 +138,7 @@ impl Run {
         if self.collects_eagerly {
             config = WalConfig { checkpoint_bytes: 40 << 10, spare_segments: 0, reserve_segments: 0, ..config };
         }
-        let seed = self.random.next();
+        let seed = self.random.next_u64();
         match Wal::open(self, config, seed) {
             Err(error) if self.left != u64::MAX => return Err(format!("refused: {error}")),
             Err(_) => {}
@@ -220,8 +221,8 @@ impl Run {
 
     fn end(&mut self) {
         let mut coins = self.random.clone();
-        self.random.next();
-        let mut coin = || coins.next();
+        self.random.next_u64();
+        let mut coin = || coins.next_u64();
         // Apply the late writes of earlier processes at the worst moment, when this process can no longer overwrite
         // them.
         while self.disk.late_writes() > 0 && coin() & 3 > 0 {
@@ -299,8 +300,8 @@ fn checkpoint_does_not_restore_an_entry_from_a_torn_batch() {
         let [_, second, third] = batches[..] else { continue };
         disk.complete(second).unwrap();
         disk.complete(third).unwrap();
-        let mut random = Random(seed);
-        disk.crash(&mut || random.next());
+        let mut random = Rng::new(seed);
+        disk.crash(&mut || random.next_u64());
         let (held, _) = state(&mut disk).unwrap();
         assert_eq!(held.groups[0].entries.len() as u64, before, "seed {seed}");
     }

@@ -8,8 +8,9 @@ use raftyard_storage::io::{
 };
 use raftyard_storage::manifest::{ClusterId, Manifest};
 use raftyard_storage::wal::{StoreId, Wal, WalConfig};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{Model, Random, config};
+use raftyard_testkit::wal::{Model, config};
 use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::os::fd::{AsFd as _, FromRawFd as _};
@@ -130,7 +131,7 @@ fn log_is_recovered_in_every_write_mode() {
         let directory = directory();
         let config = |initialised| WalConfig { mode, depth, ..config(initialised) };
         let mut model = Model::default();
-        let mut random = Random(5);
+        let mut random = Rng::new(5);
         let mut disk = device(&directory);
         let (mut wal, _) = Wal::open(&mut disk, config(false), 7).unwrap();
         for _ in 0..200 {
@@ -254,7 +255,7 @@ fn reused_buffer_is_written_with_its_current_contents() {
     let mut disks = directories.each_ref().map(device);
     let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(1)) };
     let files = disks.each_mut().map(|disk| file(disk.execute(IoOp::Create(path)).unwrap()));
-    let mut random = Random(5);
+    let mut random = Rng::new(5);
     let mut buffers: Vec<AlignedBuf> = (0..12).map(|_| AlignedBuf::zeroed(BLOCK_BYTES)).collect();
     for round in 0..2000_u32 {
         let (at, disk) = (random.below(12) as usize, usize::from(random.below(8) == 0));

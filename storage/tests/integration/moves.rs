@@ -6,7 +6,8 @@ use raftyard_raft::{DiskLoss, Entry, GroupId, LogIndex, ReplicaId};
 use raftyard_storage::io::{BLOCK_BYTES, Disk, FilePath, IoError, IoId, IoOp, IoResult, WalId};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{Recovered, Settled, StateChange, Wal, WalConfig, WalError, move_groups};
-use raftyard_testkit::wal::{Random, config, configuration, entry};
+use raftyard_testkit::Rng;
+use raftyard_testkit::wal::{config, configuration, entry};
 use std::collections::BTreeMap;
 
 /// A disk that stops working after `left` operations, to simulate a crash.
@@ -47,7 +48,7 @@ struct Recorded {
 struct Node {
     disk: CrashingDisk,
     initialised: bool,
-    random: Random,
+    random: Rng,
     groups: BTreeMap<GroupId, Recorded>,
     moved: u64,
     /// The number of times that startup had to complete or roll back a move.
@@ -81,7 +82,7 @@ impl Node {
     fn open(&mut self) -> Result<Vec<Wal>, WalError> {
         let mut opened = Vec::new();
         for wal in 0..LOGS {
-            let seed = self.random.next();
+            let seed = self.random.next_u64();
             opened.push(Wal::open(&mut self.disk, wal_config(wal, self.initialised), seed)?);
         }
         let settled = Settled::compare(&opened.iter().map(|(wal, _)| wal.places()).collect::<Vec<_>>());
@@ -171,7 +172,7 @@ impl Node {
         let reported = self.groups.get_mut(&group).unwrap();
         let replica = reported.replica;
         let next = 1 + reported.entries.len() as u64;
-        let data = vec![self.random.next() as u8; self.random.below(6000) as usize];
+        let data = vec![self.random.next_u64() as u8; self.random.below(6000) as usize];
         reported.entries.push(entry(1, next, &data));
         wal.record_group(group, replica, None, (&reported.entries[next as usize - 1..], &[]));
         if self.random.below(4) == 0 && next > reported.base + 2 {
@@ -192,8 +193,8 @@ impl Node {
 
     fn end(&mut self) {
         let mut coins = self.random.clone();
-        self.random.next();
-        let mut coin = || coins.next();
+        self.random.next_u64();
+        let mut coin = || coins.next_u64();
         if coin() & 3 == 0 { self.disk.disk.kill(&mut coin) } else { self.disk.disk.crash(&mut coin) }
     }
 }
@@ -202,7 +203,7 @@ fn node(seed: u64) -> Node {
     Node {
         disk: CrashingDisk { disk: SimDisk::new(), left: 0 },
         initialised: false,
-        random: Random(seed),
+        random: Rng::new(seed),
         groups: BTreeMap::new(),
         moved: 0,
         interrupted: 0,

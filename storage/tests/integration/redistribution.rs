@@ -8,8 +8,9 @@ use raftyard_storage::manifest::{ClusterId, Manifest};
 use raftyard_storage::redistribute::{Plan, RedistributeError, clear_copies, redistribute};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
 use raftyard_storage::wal::{Settled, StateChange, StoreId, Wal, WalConfig};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{Random, config, configuration, entry, settle};
+use raftyard_testkit::wal::{config, configuration, entry, settle};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -149,20 +150,20 @@ fn every_log_learns_the_latest_startup_of_a_peer() {
 
 #[test]
 fn interrupted_redistribution_completes_with_any_number_of_logs() {
-    let mut random = Random(77);
+    let mut random = Rng::new(77);
     for (before, after) in [(1, 3), (3, 1), (2, 3), (4, 2)] {
         for end in 1.. {
             let mut disk = CrashingDisk { disk: bootstrapped(before), left: end };
             let first = spread(&mut disk, after);
             let intact = first.is_ok();
             let mut coins = random.clone();
-            random.next();
-            disk.disk.crash(&mut || coins.next());
+            random.next_u64();
+            disk.disk.crash(&mut || coins.next_u64());
             disk.left = 1 + random.below(400);
             let number = 1 + random.below(4) as u16;
             // The second attempt may crash too.
             let _ = spread(&mut disk, number);
-            disk.disk.crash(&mut || coins.next());
+            disk.disk.crash(&mut || coins.next_u64());
             disk.left = u64::MAX;
             let number = if random.below(2) == 0 { after } else { 1 + random.below(4) as u16 };
             spread(&mut disk, number).unwrap_or_else(|error| panic!("{before} to {after}, end {end}: {error}"));
@@ -178,7 +179,7 @@ fn interrupted_redistribution_completes_with_any_number_of_logs() {
 /// removal durable. Otherwise, a power failure could bring back part of a log, which would be unreadable.
 #[test]
 fn removed_logs_do_not_come_back_after_a_failed_fsync() {
-    let mut random = Random(5);
+    let mut random = Rng::new(5);
     for after in 0.. {
         for _ in 0..8 {
             let mut disk = bootstrapped(3);
@@ -188,7 +189,7 @@ fn removed_logs_do_not_come_back_after_a_failed_fsync() {
             }
             disk.kill(&mut || 1);
             spread(&mut disk, 1).unwrap();
-            disk.crash(&mut || random.next());
+            disk.crash(&mut || random.next_u64());
             let manifest = Manifest::load(&mut disk).unwrap().unwrap();
             clear_copies(&mut disk, &manifest).unwrap_or_else(|error| panic!("sync {after}: {error}"));
             check(&mut disk, 1);

@@ -13,8 +13,9 @@ use raftyard_storage::wal::tools::{
     DumpFilter, Dumped, Fault, Finding, SegmentState, Verification, dump, inspect, verify,
 };
 use raftyard_storage::wal::{BatchSeq, StateChange, Wal, WalConfig, WalError, read};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{Model, Random, WAL, entry, segment, settle};
+use raftyard_testkit::wal::{Model, WAL, entry, segment, settle};
 use std::ops::ControlFlow;
 
 const REPLICA: ReplicaId = ReplicaId(1);
@@ -275,7 +276,7 @@ fn concurrent_writes_are_not_reported_as_corruption() {
         disk: SimDisk,
         wal: Wal,
         model: Model,
-        random: Random,
+        random: Rng,
         busy: bool,
     }
     impl Disk for WrittenConcurrently {
@@ -294,7 +295,7 @@ fn concurrent_writes_are_not_reported_as_corruption() {
         let config = WalConfig { checkpoint_bytes: 64 << 10, spare_segments: 1, ..fixture::config(false) };
         let (wal, _) = Wal::open(&mut disk, config, seed).unwrap();
         let model = Model { churns: true, ..Model::default() };
-        let mut live = WrittenConcurrently { disk, wal, model, random: Random(seed), busy: true };
+        let mut live = WrittenConcurrently { disk, wal, model, random: Rng::new(seed), busy: true };
         for _ in 0..200 {
             live.execute(IoOp::List(Directory::Wal(WAL))).unwrap();
         }

@@ -4,6 +4,7 @@
 pub mod image;
 pub mod memory_disk;
 
+use crate::Rng;
 use bytes::Bytes;
 use raftyard_raft::{
     Configuration, DiskLoss, Entry, EntryKind, GroupId, HardState, LogIndex, LogPosition, Member, NodeId, ReplicaId,
@@ -109,22 +110,6 @@ pub fn entry(term: u64, index: u64, data: &[u8]) -> Entry {
     Entry { term: Term(term), index: LogIndex(index), kind, data: Bytes::copy_from_slice(data) }
 }
 
-/// A deterministic pseudorandom number generator.
-#[derive(Clone)]
-pub struct Random(pub u64);
-
-impl Random {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let x = (self.0 >> 33) ^ self.0;
-        x.wrapping_mul(0xff51_afd7_ed55_8ccd) >> 29
-    }
-
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-}
-
 /// One step of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -218,13 +203,12 @@ impl Model {
     }
 
     /// Returns a random step that is valid in the current state.
-    pub fn next_step(&self, random: &mut Random, data_bytes: u64) -> Step {
+    pub fn next_step(&self, random: &mut Rng, data_bytes: u64) -> Step {
         let group = GroupId(1 + random.below(3));
         let Some(known) = self.now.groups.iter().find(|g| g.group == group) else { return Step::Create(group) };
-        let some_index =
-            |random: &mut Random| LogIndex(known.base.index.0 + 1 + random.below(known.entries.len() as u64));
+        let some_index = |random: &mut Rng| LogIndex(known.base.index.0 + 1 + random.below(known.entries.len() as u64));
         match random.below(if self.churns { 16 } else { 8 }) {
-            0 => return Step::Peer(NodeId(1 + random.below(3)), StoreId(u128::from(random.next()))),
+            0 => return Step::Peer(NodeId(1 + random.below(3)), StoreId(u128::from(random.next_u64()))),
             8..=10 if known.entries.len() > 6 => return Step::Compact(group, some_index(random)),
             11 if !known.entries.is_empty() => {
                 let bytes = vec![u8::try_from(random.below(256)).unwrap(); random.below(3000) as usize];
@@ -256,14 +240,14 @@ impl Model {
     }
 
     /// Returns a step that replaces a random group's log with a newer snapshot.
-    pub fn reset(&self, random: &mut Random) -> Option<Step> {
+    pub fn reset(&self, random: &mut Rng) -> Option<Step> {
         let held = self.now.groups.get(random.below(4) as usize)?;
         let index = LogIndex(held.last().index.0.saturating_sub(2).max(held.base.index.0) + 1 + random.below(4));
         Some(Step::Reset(held.group, LogPosition { index, term: Term(held.last().term.0 + 1) }))
     }
 
     /// Returns a step that restricts a random group, either with an unreachable bound or with amnesia.
-    pub fn limit(&self, random: &mut Random) -> Option<Step> {
+    pub fn limit(&self, random: &mut Rng) -> Option<Step> {
         let held = self.now.groups.get(random.below(4) as usize)?;
         let bound = LogPosition { index: LogIndex(1), term: Term(1000 + random.below(3)) };
         let limit = if random.below(3) == 0 { DiskLoss::Amnesia } else { DiskLoss::Bound(bound) };

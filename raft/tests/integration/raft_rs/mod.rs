@@ -29,7 +29,7 @@ mod translate;
 
 use totals::Totals;
 
-const DICE_SALT: u64 = 0x0AC1E;
+const RNG_STREAM: u64 = 0x0AC1E;
 
 const SCHEDULES: u64 = 500;
 

@@ -4,13 +4,13 @@
 //! completes, which also releases its persisted messages. raft-rs picks its election timeout with an unseeded generator, so the
 //! test overwrites the timeout after every call.
 
-use crate::dice::Dice;
 use crate::raft_rs::packet::{Packet, Wire};
 use crate::raft_rs::replica::{BEAT_NANOS, Disk, ELECTION_TIMEOUT_NANOS, Kind, Polled, Replica, View};
 use crate::raft_rs::translate::{entry_to_ours, entry_to_theirs};
 use raft::eraftpb::{self, ConfState};
 use raft::{Config, Error, GetEntriesContext, RaftState, RawNode, ReadState, Ready, StateRole, Storage, StorageError};
 use raftyard_raft::{Entry, HardState, Instant, LogIndex, LogPosition, ReplicaId, Term};
+use raftyard_testkit::Rng;
 use std::collections::VecDeque;
 
 /// The duration of a tick.
@@ -34,7 +34,7 @@ pub(crate) struct Theirs {
     commit: u64,
     writes: VecDeque<Write>,
     ticked: Instant,
-    dice: Dice,
+    rng: Rng,
     /// The read indexes that raft-rs has confirmed.
     pub(crate) reads: Vec<ReadState>,
 }
@@ -72,7 +72,7 @@ impl Theirs {
             commit: 0,
             writes: VecDeque::new(),
             ticked: Instant(0),
-            dice: Dice::salted(0, crate::raft_rs::DICE_SALT),
+            rng: Rng::stream(0, crate::raft_rs::RNG_STREAM),
             reads: Vec::new(),
         }
     }
@@ -84,7 +84,7 @@ impl Theirs {
         let timeout = node.raft.randomized_election_timeout();
         let result = call(node);
         let changed = before != (node.raft.term, node.raft.state, node.raft.leader_id);
-        let timeout = if changed { ELECTION_TICKS + self.dice.below(ELECTION_TICKS) } else { timeout };
+        let timeout = if changed { ELECTION_TICKS + self.rng.index(ELECTION_TICKS) } else { timeout };
         node.raft.set_randomized_election_timeout(timeout);
         result
     }
@@ -164,9 +164,9 @@ impl Replica for Theirs {
         let quiet = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, Store { hard, entries, members }, &quiet);
         self.node = Some(node.expect("a disk that was written by raft-rs opens"));
-        self.dice = Dice::salted(seed, crate::raft_rs::DICE_SALT);
+        self.rng = Rng::stream(seed, crate::raft_rs::RNG_STREAM);
         self.ticked = now;
-        let timeout = ELECTION_TICKS + self.dice.below(ELECTION_TICKS);
+        let timeout = ELECTION_TICKS + self.rng.index(ELECTION_TICKS);
         self.node.as_mut().expect("it has just started").raft.set_randomized_election_timeout(timeout);
     }
 

@@ -12,7 +12,7 @@ use std::fmt::Write as _;
 
 /// Performs one random action. The replica is usually polled afterwards, but sometimes its turn continues with further actions.
 pub(crate) fn act(s: &mut Schedule) {
-    let touched = match s.dice.below(424) {
+    let touched = match s.rng.index(424) {
         0..176 => deliver(s),
         176..262 => act_on_replica(s, Schedule::persisted),
         262..292 => propose(s),
@@ -36,7 +36,7 @@ pub(crate) fn act(s: &mut Schedule) {
         382..384 => return pause(s),
         384..386 => return part(s),
         386 => act_on_replica(s, |s, id| {
-            let priority = s.dice.below(3) as u8;
+            let priority = s.rng.index(3) as u8;
             s.promises.prefer(id, priority);
             s.touch(id, |cluster| cluster.raft(id).expect("it is up").set_priority(priority));
         }),
@@ -48,7 +48,7 @@ pub(crate) fn act(s: &mut Schedule) {
         _ => return disk_faults::lose_data(s),
     };
     if let Some(id) = touched
-        && s.dice.below(4) > 0
+        && s.rng.index(4) > 0
     {
         s.turn(id);
     }
@@ -69,7 +69,7 @@ fn propose(s: &mut Schedule) -> Option<usize> {
     let id = s.leader()?;
     let mut data = String::new();
     let _ = write!(data, "{}", s.step);
-    data.push_str(&"x".repeat(s.dice.below(100)));
+    data.push_str(&"x".repeat(s.rng.index(100)));
     let transfers = s.raft(id).is_some_and(|raft| raft.transferee().is_some());
     let proposed = s.touch(id, |cluster| cluster.propose(id, &data));
     assert!(!transfers || proposed.is_err(), "{id} takes proposals while it gives its leadership away");
@@ -84,7 +84,7 @@ pub(crate) fn beat(s: &mut Schedule) -> Option<usize> {
 }
 
 pub(crate) fn campaign(s: &mut Schedule, id: usize) {
-    let (now, stops) = (s.cluster.time(id), s.dice.once_in(4));
+    let (now, stops) = (s.cluster.time(id), s.rng.one_in(4));
     let campaigns = s.touch(id, |cluster| {
         let raft = cluster.raft(id).expect("it is up");
         if stops {
@@ -99,7 +99,7 @@ pub(crate) fn campaign(s: &mut Schedule, id: usize) {
 }
 
 fn link(s: &mut Schedule, id: usize) {
-    let (peer, stands) = (ReplicaId(1 + s.dice.below(REPLICAS) as u64), s.dice.once_in(2));
+    let (peer, stands) = (ReplicaId(1 + s.rng.index(REPLICAS) as u64), s.rng.one_in(2));
     s.touch(id, |cluster| {
         let raft = cluster.raft(id).expect("it is up");
         if stands { raft.handle_reachable(peer) } else { raft.handle_unreachable(peer) }
@@ -109,15 +109,15 @@ fn link(s: &mut Schedule, id: usize) {
 fn crash_or_restart(s: &mut Schedule) {
     let down: Vec<usize> =
         s.cluster.ids().filter(|id| s.cluster.replica(*id).exists && s.raft(*id).is_none()).collect();
-    if !down.is_empty() && s.dice.once_in(2) {
-        let id = down[s.dice.below(down.len())];
+    if !down.is_empty() && s.rng.one_in(2) {
+        let id = down[s.rng.index(down.len())];
         return restart(s, id, LogIndex(0));
     }
-    if s.dice.below(12) < s.fault_level
+    if s.rng.index(12) < s.fault_level
         && let Some(id) = s.pick_running()
     {
         let applied = crash(s, id);
-        if s.dice.once_in(3) {
+        if s.rng.one_in(3) {
             restart(s, id, applied);
         }
     }
@@ -127,7 +127,7 @@ fn crash_or_restart(s: &mut Schedule) {
 pub(crate) fn crash(s: &mut Schedule, id: usize) -> LogIndex {
     let applied = s.raft(id).expect("it is up").applied();
     let writes = s.cluster.writes(id);
-    let kept = s.dice.below(writes + 1);
+    let kept = s.rng.index(writes + 1);
     if s.cluster.crash(id, kept) {
         // The sender of the lost snapshot must be notified. It is unknown here, so notify every replica.
         let others: Vec<usize> = s.cluster.ids().filter(|other| s.raft(*other).is_some()).collect();
@@ -143,16 +143,16 @@ pub(crate) fn crash(s: &mut Schedule, id: usize) -> LogIndex {
 pub(crate) fn restart(s: &mut Schedule, id: usize, applied: LogIndex) {
     let disk = &s.cluster.replica(id).disk;
     let (base, last, most) = (disk.machine.position.index, disk.last(), applied);
-    let kept = LogIndex(base.0 + s.dice.below(most.0.saturating_sub(base.0) as usize + 1) as u64);
+    let kept = LogIndex(base.0 + s.rng.index(most.0.saturating_sub(base.0) as usize + 1) as u64);
     s.totals.add(Event::AppliedKept, usize::from(kept > base));
     s.totals.add(Event::MachineAhead, usize::from(kept > last));
-    let paged = if s.dice.once_in(2) { LogIndex(s.dice.below(last.0 as usize + 1) as u64) } else { LogIndex(0) };
+    let paged = if s.rng.one_in(2) { LogIndex(s.rng.index(last.0 as usize + 1) as u64) } else { LogIndex(0) };
     s.totals.add(Event::RestartedPaged, usize::from(paged > base));
     let promises = s.settings.leases && s.cluster.replica(id).keeps_promises;
     s.totals.add(if promises { Event::RestartedWithPromise } else { Event::ForgotPromise }, 1);
     s.notified &= !(1 << id);
     s.promises.started(id);
-    let with_machine = s.dice.once_in(2);
+    let with_machine = s.rng.one_in(2);
     s.cluster.start(id, Start { applied: kept, paged, with_machine });
 }
 
@@ -182,25 +182,25 @@ fn change(s: &mut Schedule) {
     for change in &changes {
         count_change(s, change);
     }
-    if s.dice.below(4) > 0 {
+    if s.rng.index(4) > 0 {
         s.turn(id);
     }
 }
 
 /// Returns random changes, which may be invalid. New replicas may skip ids, but never reuse one.
 fn changes(s: &mut Schedule, configuration: &Configuration) -> Vec<MemberChange> {
-    let mut next = configuration.highest_replica().0 as usize + s.dice.below(4) / 3;
-    let count = [1, 1, 1, 2, 2, 3, 4][s.dice.below(7)];
+    let mut next = configuration.highest_replica().0 as usize + s.rng.index(4) / 3;
+    let count = [1, 1, 1, 2, 2, 3, 4][s.rng.index(7)];
     let learners: Vec<Member> = configuration.learners().collect();
     let members = configuration.members();
     let change = |_| {
         next += 1;
-        let old = members[s.dice.below(members.len())].replica;
-        match s.dice.below(10) {
+        let old = members[s.rng.index(members.len())].replica;
+        match s.rng.index(10) {
             0..3 if next <= REPLICAS => MemberChange::AddVoter(member(next)),
             3 if next <= REPLICAS => MemberChange::AddLearner(member(next)),
             4 if next <= REPLICAS => MemberChange::AddVoterWhenCaughtUp(member(next)),
-            5 if !learners.is_empty() => MemberChange::Promote(learners[s.dice.below(learners.len())].replica),
+            5 if !learners.is_empty() => MemberChange::Promote(learners[s.rng.index(learners.len())].replica),
             5 | 6 => MemberChange::Demote(old),
             9 => MemberChange::PreferLeader(old),
             _ => MemberChange::Remove(old),
@@ -234,8 +234,8 @@ fn join(s: &mut Schedule) {
     };
     let id = match missing.iter().find(wanted) {
         Some(id) => *id,
-        None if missing.is_empty() || s.dice.below(6) > 0 => return,
-        None => missing[s.dice.below(missing.len())],
+        None if missing.is_empty() || s.rng.index(6) > 0 => return,
+        None => missing[s.rng.index(missing.len())],
     };
     s.totals.add(Event::Joined, 1);
     s.cluster.join(id);
@@ -245,14 +245,14 @@ pub(crate) fn transfer(s: &mut Schedule) -> Option<usize> {
     let id = s.leader()?;
     let (now, raft) = (s.cluster.time(id), s.raft(id)?);
     let members = raft.configuration().members().to_vec();
-    let to = members[s.dice.below(members.len())].replica;
+    let to = members[s.rng.index(members.len())].replica;
     let begun = s.touch(id, |cluster| cluster.raft(id).expect("it leads").transfer_leadership(now, to));
     s.totals.add(Event::TransferStarted, usize::from(begun.is_ok()));
     Some(id)
 }
 
 fn read(s: &mut Schedule) -> Option<usize> {
-    let id = if s.dice.once_in(2) { s.leader()? } else { s.pick_running()? };
+    let id = if s.rng.one_in(2) { s.leader()? } else { s.pick_running()? };
     s.reads.begin(&mut s.cluster, id);
     Some(id)
 }
@@ -260,7 +260,7 @@ fn read(s: &mut Schedule) -> Option<usize> {
 fn compact(s: &mut Schedule, id: usize) {
     let raft = s.raft(id).expect("it is up");
     let (base, applied) = (raft.base().position.index, raft.applied());
-    let index = LogIndex(base.0 + s.dice.below((applied.0 - base.0) as usize + 1) as u64);
+    let index = LogIndex(base.0 + s.rng.index((applied.0 - base.0) as usize + 1) as u64);
     match s.cluster.compact(id, index) {
         Ok(()) => s.totals.add(Event::Compacted, usize::from(index > base)),
         Err(error) => {
@@ -273,10 +273,10 @@ fn compact(s: &mut Schedule, id: usize) {
 /// Reports a failed snapshot to its sender. Occasionally the report is false.
 fn report_snapshot(s: &mut Schedule) -> Option<usize> {
     let (from, to) = match s.failed.len() {
-        0 if s.dice.once_in(4) => (s.leader()?, 1 + s.dice.below(REPLICAS)),
+        0 if s.rng.one_in(4) => (s.leader()?, 1 + s.rng.index(REPLICAS)),
         0 => return None,
         count => {
-            let place = s.dice.below(count);
+            let place = s.rng.index(count);
             s.failed.remove(place)
         }
     };
@@ -287,20 +287,20 @@ fn report_snapshot(s: &mut Schedule) -> Option<usize> {
 }
 
 fn pause(s: &mut Schedule) {
-    if s.dice.below(12) >= s.fault_level {
+    if s.rng.index(12) >= s.fault_level {
         return;
     }
-    let id = if s.dice.once_in(2) { s.leader() } else { s.pick_running() };
+    let id = if s.rng.one_in(2) { s.leader() } else { s.pick_running() };
     if let Some(id) = id {
-        s.paused[id] = s.step + 1 + s.dice.below(80) as u32;
+        s.paused[id] = s.step + 1 + s.rng.index(80) as u32;
         s.totals.add(Event::Paused, 1);
     }
 }
 
 fn part(s: &mut Schedule) {
-    if s.dice.below(12) < s.fault_level {
-        let side = s.dice.next() as u32;
-        s.side = (side, s.step + 1 + s.dice.below(80) as u32);
+    if s.rng.index(12) < s.fault_level {
+        let side = s.rng.next_u64() as u32;
+        s.side = (side, s.step + 1 + s.rng.index(80) as u32);
         s.totals.add(Event::Partitioned, 1);
     }
 }
@@ -329,7 +329,7 @@ pub(crate) fn flush(s: &mut Schedule, rounds: usize) {
 
 /// Drops a leader's appends, but not its heartbeats, for long enough that it steps down.
 fn stall(s: &mut Schedule) {
-    let Some(id) = s.leader().filter(|_| s.dice.once_in(3)) else { return };
+    let Some(id) = s.leader().filter(|_| s.rng.one_in(3)) else { return };
     s.mute = Some(id);
     let pause = s.settings.election_timeout_min.as_nanos() as usize / 4;
     for _ in 0..60 {

@@ -11,12 +11,12 @@ use raftyard_raft::{
 
 /// Evicts some of a replica's entries from memory, sometimes including unapplied entries.
 pub(crate) fn evict(s: &mut Schedule, id: usize) {
-    if s.dice.once_in(4) {
+    if s.rng.one_in(4) {
         s.touch(id, |cluster| cluster.raft(id).expect("it is up").evict_unapplied());
         return;
     }
     let most = s.raft(id).expect("it is up").applied().0 as usize;
-    let upto = LogIndex(s.dice.below(most + 3) as u64);
+    let upto = LogIndex(s.rng.index(most + 3) as u64);
     let freed = s.touch(id, |cluster| cluster.raft(id).expect("it is up").evict(upto));
     s.totals.add(Event::Evicted, usize::from(freed > 0));
 }
@@ -28,11 +28,11 @@ pub(crate) fn fetch(s: &mut Schedule) -> Option<usize> {
     if asking.is_empty() {
         return None;
     }
-    let id = asking[s.dice.below(asking.len())];
+    let id = asking[s.rng.index(asking.len())];
     let fetches = &s.cluster.replica(id).fetches;
-    let place = s.dice.below(fetches.len());
+    let place = s.rng.index(fetches.len());
     let fetch = fetches[place].0;
-    if s.dice.below(12) < s.fault_level.min(3) {
+    if s.rng.index(12) < s.fault_level.min(3) {
         s.touch(id, |cluster| {
             cluster.replicas[id - 1].fetches.remove(place);
             cluster.raft(id).expect("it is up").handle_fetch_failed(fetch);
@@ -40,7 +40,7 @@ pub(crate) fn fetch(s: &mut Schedule) -> Option<usize> {
         s.totals.add(Event::FetchFailed, 1);
         return Some(id);
     }
-    let count = if s.dice.once_in(2) { 1 + s.dice.below(3) } else { usize::MAX };
+    let count = if s.rng.one_in(2) { 1 + s.rng.index(3) } else { usize::MAX };
     let before = s.raft(id).map_or(0, Raft::log_bytes);
     let found = s.touch(id, |cluster| cluster.fetched(id, place, count));
     let held = s.raft(id).is_some_and(|raft| raft.log_bytes() > before);
@@ -57,7 +57,7 @@ pub(crate) fn lose_data(s: &mut Schedule) {
         return;
     }
     let mut applied = crash(s, id);
-    let all = s.dice.once_in(6);
+    let all = s.rng.one_in(6);
     let initial = s.cluster.base_at(LogIndex(0)).configuration;
     let disk = &mut s.cluster.replicas[id - 1].disk;
     if all {
@@ -67,14 +67,14 @@ pub(crate) fn lose_data(s: &mut Schedule) {
     } else {
         let before = disk.entries.len();
         let former = disk.former();
-        if s.dice.once_in(2) && former > 0 {
+        if s.rng.one_in(2) && former > 0 {
             let replaced = (1..=former).find(|back| disk.replaces(*back));
-            let back = 1 + s.dice.below(former);
+            let back = 1 + s.rng.index(former);
             disk.lose_writes(replaced.unwrap_or(back));
             let stale = disk.entries.iter().any(|entry| disk.lost.iter().any(|lost| lost.index == entry.index));
             s.totals.add(Event::LostMiddle, usize::from(stale));
         } else {
-            disk.lose_after(LogIndex(disk.base.position.index.0 + s.dice.below(before + 1) as u64));
+            disk.lose_after(LogIndex(disk.base.position.index.0 + s.rng.index(before + 1) as u64));
         }
         s.totals.add(Event::LostEntries, 1);
     }
@@ -83,7 +83,7 @@ pub(crate) fn lose_data(s: &mut Schedule) {
         let kept = crate::harness::packet::list((&disk.entries, &[]));
         trace.push(format!("    the disk of {id} keeps [{kept}] and is limited: {:?}", disk.limit));
     }
-    if s.dice.below(3) > 0 {
+    if s.rng.index(3) > 0 {
         restart(s, id, applied);
     }
 }

@@ -7,44 +7,43 @@ use raftyard_raft::{Raft, Role};
 
 pub(crate) fn race_lease(s: &mut Schedule) {
     let Some(old) = s.leader() else { return };
-    if s.dice.once_in(2) {
+    if s.rng.one_in(2) {
         beat(s);
         s.turn(old);
         flush(s, 2);
     }
-    let transfers = s.dice.once_in(3);
+    let transfers = s.rng.one_in(3);
     if transfers {
         transfer(s);
         s.turn(old);
-        let rounds = s.dice.below(2);
+        let rounds = s.rng.index(2);
         flush(s, rounds);
     }
-    if s.dice.once_in(2) {
+    if s.rng.one_in(2) {
         s.reads.begin(&mut s.cluster, old);
         s.turn(old);
     }
     s.check();
     // Partition the old leader, sometimes together with other replicas.
-    let same_side = s.dice.next() as u32 & s.dice.next() as u32;
-    s.side =
-        (1 << old | same_side & if s.dice.once_in(3) { u32::MAX } else { 0 }, s.step + 1 + s.dice.below(40) as u32);
+    let same_side = s.rng.next_u64() as u32 & s.rng.next_u64() as u32;
+    s.side = (1 << old | same_side & if s.rng.one_in(3) { u32::MAX } else { 0 }, s.step + 1 + s.rng.index(40) as u32);
     let others: Vec<usize> = s.cluster.ids().filter(|id| s.side.0 & (1 << id) == 0 && s.raft(*id).is_some()).collect();
     if others.is_empty() {
         return;
     }
-    if s.dice.once_in(4) {
+    if s.rng.one_in(4) {
         for id in &others {
             let applied = crash(s, *id);
             restart(s, *id, applied);
         }
     }
-    for _ in 0..1 + s.dice.below(4) {
-        let rival = others[s.dice.below(others.len())];
+    for _ in 0..1 + s.rng.index(4) {
+        let rival = others[s.rng.index(others.len())];
         if s.raft(rival).is_none() || !s.is_awake(rival) {
             continue;
         }
         // The rival either campaigns early and is rejected, or waits until its promise has expired.
-        if s.dice.below(3) > 0
+        if s.rng.index(3) > 0
             && let Some(promise) = s.raft(rival).map(Raft::promise)
         {
             s.wait_until(rival, promise);

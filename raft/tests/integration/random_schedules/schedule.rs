@@ -6,12 +6,12 @@ use super::events::{Event, Totals};
 use super::promises::Promises;
 use super::reads::{self, Reads};
 use super::view::View;
-use crate::dice::Dice;
 use crate::harness::clock::Clock;
 use crate::harness::cluster::{Cluster, member};
 use crate::harness::disk::Disk;
 use crate::harness::packet::Packet;
 use raftyard_raft::{Body, Configuration, DiskLoss, Instant, Member, Message, Raft, ReplicaId, Role, Settings, Term};
+use raftyard_testkit::Rng;
 use std::collections::HashSet;
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ const NETWORK_MAX: usize = 250;
 
 pub(crate) struct Schedule {
     pub(crate) cluster: Cluster,
-    pub(crate) dice: Dice,
+    pub(crate) rng: Rng,
     pub(crate) settings: Settings,
     pub(crate) totals: Totals,
     pub(crate) reads: Reads,
@@ -51,22 +51,22 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     pub(crate) fn new(seed: u64, traced: bool) -> Schedule {
-        let mut dice = Dice::salted(seed, 0x5EED);
-        let size = [1, 2, 3, 3, 3, 3, 4, 5][dice.below(8)];
-        let learners = [0, 0, 1][dice.below(3)];
+        let mut rng = Rng::stream(seed, 0x5EED);
+        let size = [1, 2, 3, 3, 3, 3, 4, 5][rng.index(8)];
+        let learners = [0, 0, 1][rng.index(3)];
         let settings = Settings {
             election_timeout_min: Duration::from_nanos(10_000),
             election_timeout_max: Duration::from_nanos(20_000),
-            append_bytes_max: 1 << dice.below(10),
-            inflight_appends_max: 1 + dice.below(3),
-            inflight_bytes_max: 1 << dice.below(10),
+            append_bytes_max: 1 << rng.index(10),
+            inflight_appends_max: 1 + rng.index(3),
+            inflight_bytes_max: 1 << rng.index(10),
             uncommitted_bytes_max: 1_000,
-            leases: dice.once_in(2),
-            clock_drift_max_ppm: [1_000, 50_000, 200_000][dice.below(3)],
+            leases: rng.one_in(2),
+            clock_drift_max_ppm: [1_000, 50_000, 200_000][rng.index(3)],
         };
         // Stay a thousandth inside the bound, to allow for rounding to whole nanoseconds.
         let drift = i64::from(settings.clock_drift_max_ppm) - 999;
-        let clocks: Vec<Clock> = (0..REPLICAS).map(|_| clock(&mut dice, drift)).collect();
+        let clocks: Vec<Clock> = (0..REPLICAS).map(|_| clock(&mut rng, drift)).collect();
         let with_learners: Vec<_> = (1..=size).map(member).collect();
         let configuration =
             Configuration::with_learners(with_learners, (size + 1..=size + learners).map(member).collect());
@@ -74,18 +74,18 @@ impl Schedule {
         let known = |place: usize| (place < size + learners).then(|| Disk::fresh(configuration.clone()));
         let mut cluster = Cluster::with_clocks((0..REPLICAS).map(known).collect(), &clocks, settings.clone(), seed);
         cluster.trace = traced.then(Vec::new);
-        cluster.reads_early = dice.once_in(2);
-        let loses_data = dice.once_in(3);
-        cluster.persist = (1 << dice.below(10), 1 + dice.below(3));
+        cluster.reads_early = rng.one_in(2);
+        let loses_data = rng.one_in(3);
+        cluster.persist = (1 << rng.index(10), 1 + rng.index(3));
         for replica in &mut cluster.replicas {
-            replica.keeps_promises = dice.below(5) > 0;
+            replica.keeps_promises = rng.index(5) > 0;
         }
         Schedule {
             // Vary the fault intensity, so that both short and long logs occur.
-            fault_level: dice.below(12).min(dice.below(12)),
-            pace: [10, 50, 100, 300][dice.below(4)],
+            fault_level: rng.index(12).min(rng.index(12)),
+            pace: [10, 50, 100, 300][rng.index(4)],
             cluster,
-            dice,
+            rng,
             settings,
             totals: Totals::new(),
             reads: Reads::default(),
@@ -105,7 +105,7 @@ impl Schedule {
     /// Performs one random action and checks the result.
     pub(crate) fn run_step(&mut self, step: u32) {
         self.step = step;
-        if self.dice.once_in(2) {
+        if self.rng.one_in(2) {
             self.pass(self.pace);
         }
         actions::act(self);
@@ -122,10 +122,10 @@ impl Schedule {
 
     /// Advances the time by up to twice `nanos`, and lets most replicas with an expired deadline handle it.
     pub(crate) fn pass(&mut self, nanos: usize) {
-        self.cluster.now.0 += self.dice.below(2 * nanos) as u64;
+        self.cluster.now.0 += self.rng.index(2 * nanos) as u64;
         for id in self.cluster.ids() {
             let due = self.raft(id).and_then(Raft::deadline).is_some_and(|deadline| deadline <= self.cluster.time(id));
-            if due && self.is_awake(id) && self.dice.below(3) > 0 {
+            if due && self.is_awake(id) && self.rng.index(3) > 0 {
                 self.deadline(id);
             }
         }
@@ -156,7 +156,7 @@ impl Schedule {
     /// Picks a replica that is running and not paused.
     pub(crate) fn pick_running(&mut self) -> Option<usize> {
         let up: Vec<usize> = self.cluster.ids().filter(|id| self.is_awake(*id) && self.raft(*id).is_some()).collect();
-        (!up.is_empty()).then(|| up[self.dice.below(up.len())])
+        (!up.is_empty()).then(|| up[self.rng.index(up.len())])
     }
 
     /// Picks a leader, occasionally a stale one.
@@ -164,7 +164,7 @@ impl Schedule {
         let leads = |id: &usize| self.is_awake(*id) && self.raft(*id).is_some_and(|r| r.role() == Role::Leader);
         let mut leaders: Vec<usize> = self.cluster.ids().filter(leads).collect();
         leaders.sort_by_key(|id| self.raft(*id).map(|raft| std::cmp::Reverse(raft.term())));
-        let place = if self.dice.once_in(8) { self.dice.below(leaders.len().max(1)) } else { 0 };
+        let place = if self.rng.one_in(8) { self.rng.index(leaders.len().max(1)) } else { 0 };
         leaders.get(place).copied()
     }
 
@@ -185,8 +185,8 @@ impl Schedule {
             return None;
         }
         // Too much reordering and nothing ever succeeds.
-        let late = self.dice.below(12) < self.fault_level;
-        let place = if late { self.dice.below(passing.len()) } else { 0 };
+        let late = self.rng.index(12) < self.fault_level;
+        let place = if late { self.rng.index(passing.len()) } else { 0 };
         self.totals.add(Event::Late, usize::from(place > 0));
         Some(self.cluster.network.remove(passing[place]))
     }
@@ -195,14 +195,14 @@ impl Schedule {
     pub(crate) fn deliver(&mut self, packet: Packet) -> Option<usize> {
         let body = packet.message().body;
         let muted = matches!(body, Body::Append { .. }) && self.mute == Some(packet.from());
-        if muted || self.dice.below(40) < self.fault_level {
+        if muted || self.rng.index(40) < self.fault_level {
             self.totals.add(Event::Lost, 1);
             self.lost(&packet);
             return None;
         }
         let rare = matches!(body, Body::TimeoutNow { .. } | Body::Snapshot { .. } | Body::Vote { transfer: true, .. });
         if self.cluster.network.len() < NETWORK_MAX
-            && self.dice.below(if rare { 4 } else { 40 }) < self.fault_level.min(3)
+            && self.rng.index(if rare { 4 } else { 40 }) < self.fault_level.min(3)
         {
             self.cluster.network.push(packet.clone());
             self.totals.add(Event::Duplicated, 1);
@@ -442,8 +442,8 @@ impl Schedule {
     }
 }
 
-fn clock(dice: &mut Dice, drift: i64) -> Clock {
+fn clock(rng: &mut Rng, drift: i64) -> Clock {
     let drift = drift.max(0);
-    let ppm = [-drift, drift, dice.below(2 * drift as usize + 1) as i64 - drift, 0][dice.below(4)];
-    Clock { offset: [0, dice.below(1_000_000) as u64][dice.below(2)], ppm }
+    let ppm = [-drift, drift, rng.index(2 * drift as usize + 1) as i64 - drift, 0][rng.index(4)];
+    Clock { offset: [0, rng.below(1_000_000)][rng.index(2)], ppm }
 }

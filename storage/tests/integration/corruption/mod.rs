@@ -10,10 +10,11 @@ use raftyard_raft::{DiskLoss, Entry, GroupId, HardState, LogIndex, LogPosition, 
 use raftyard_storage::io::{BLOCK_BYTES, Directory, Disk, FilePath, IoId, IoOp, IoResult};
 use raftyard_storage::sim::{SECTOR_BYTES, SimDisk};
 use raftyard_storage::wal::{RecoveredGroup, StoreId, Wal, WalConfig, WalError, read};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
 use raftyard_testkit::wal::image::{Change, Image, change};
 use raftyard_testkit::wal::memory_disk::MemDisk;
-use raftyard_testkit::wal::{Model, Random, Step, config, entry};
+use raftyard_testkit::wal::{Model, Step, config, entry};
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Mutex;
@@ -103,7 +104,7 @@ impl Writer {
         assert!(self.wal.as_ref().unwrap().is_closed());
     }
 
-    fn random_batch(&mut self, random: &mut Random, steps: u64) {
+    fn random_batch(&mut self, random: &mut Rng, steps: u64) {
         let wal = self.wal.as_mut().unwrap();
         for _ in 0..steps {
             let step = match random.below(24) {
@@ -176,7 +177,7 @@ fn long() -> (Image, Vec<Change>) {
     let mut log = Writer::new(small);
     log.model.churns = true;
     let mut past = Vec::new();
-    let mut random = Random(3);
+    let mut random = Rng::new(3);
     log.start();
     log.batch(&[1, 2, 3, 5, 9].map(|group| Step::Create(GroupId(group))));
     log.batch(&[write(1, 1, 1, 3), write(2, 1, 1, 2), write(3, 1, 1, 2)]);
@@ -218,7 +219,7 @@ fn long() -> (Image, Vec<Change>) {
 
 /// Builds a log with several startups and random records.
 fn random(seed: u64) -> Image {
-    let mut random = Random(seed);
+    let mut random = Rng::new(seed);
     let mut log = Writer::new(WalConfig { depth: 1 + (seed % 3) as usize, ..config(false) });
     log.model.churns = !seed.is_multiple_of(4);
     for _ in 0..2 + random.below(3) {

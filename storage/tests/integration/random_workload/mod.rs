@@ -13,8 +13,9 @@ use raftyard_raft::{
 use raftyard_storage::io::{BLOCK_BYTES, Disk, IoError, IoId, IoOp, IoResult};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{BatchSeq, StateChange, StoreId, Wal, WalConfig};
+use raftyard_testkit::Rng;
 use raftyard_testkit::wal as fixture;
-use raftyard_testkit::wal::{GroupState, Random, configuration, entry, first_difference};
+use raftyard_testkit::wal::{GroupState, configuration, entry, first_difference};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -32,7 +33,7 @@ struct PendingSnapshot {
 
 struct Run {
     disk: SimDisk,
-    random: Random,
+    random: Rng,
     groups: u64,
     model: Model,
     /// The expected state if the log ends with the given batch.
@@ -81,7 +82,7 @@ impl Disk for Run {
 
 impl Run {
     fn new(seed: u64) -> Run {
-        let mut random = Random(seed);
+        let mut random = Rng::new(seed);
         Run {
             disk: SimDisk::new(),
             groups: 2 + random.below(40),
@@ -123,7 +124,7 @@ impl Run {
     /// guarantee was violated.
     fn start(&mut self, operations: u64) -> Result<(), String> {
         self.left = operations;
-        let (config, seed) = (self.config(), self.random.next());
+        let (config, seed) = (self.config(), self.random.next_u64());
         match Wal::open(self, config, seed) {
             Err(error) if self.left != ENDED => return Err(format!("refused: {error}")),
             Err(_) => {}
@@ -142,10 +143,10 @@ impl Run {
             }
         }
         let mut coins = self.random.clone();
-        self.random.next();
+        self.random.next_u64();
         match self.random.below(3) {
-            0 => self.disk.kill(&mut || coins.next()),
-            _ => self.disk.crash(&mut || coins.next()),
+            0 => self.disk.kill(&mut || coins.next_u64()),
+            _ => self.disk.crash(&mut || coins.next_u64()),
         }
         Ok(())
     }
@@ -233,7 +234,7 @@ impl Run {
         let heavy = held.entries.iter().map(|entry| entry.data.len()).sum::<usize>() > 200_000;
         match self.random.below(24) {
             0 => {
-                let (node, store) = (NodeId(1 + self.random.below(9)), StoreId(self.random.next().into()));
+                let (node, store) = (NodeId(1 + self.random.below(9)), StoreId(self.random.next_u64().into()));
                 wal.record_peer(node, store);
                 self.model.peers.insert(node, store);
             }

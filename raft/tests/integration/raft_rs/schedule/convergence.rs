@@ -26,7 +26,7 @@ impl Schedule {
             }
             // Propose again occasionally, in case the leader that accepted the command was deposed.
             if let Some(id) = settled
-                && (proposed == LogIndex::MAX || self.dice.once_in(20))
+                && (proposed == LogIndex::MAX || self.rng.one_in(20))
             {
                 self.propose(id);
                 proposed = LogIndex(self.group.replica(id).view().map_or(0, |view| view.last.index.0));
@@ -50,8 +50,8 @@ impl Schedule {
         (0..30).for_each(|_| self.fault_free_round());
         let Some(leader) = self.agreed_leader() else { panic!("a converged group has no leader") };
         let others: Vec<usize> = self.group.ids().filter(|id| *id != leader).collect();
-        let (to, now) = (others[self.dice.below(others.len())], self.group.now);
-        if self.dice.once_in(2) {
+        let (to, now) = (others[self.rng.index(others.len())], self.group.now);
+        if self.rng.one_in(2) {
             // The target must first receive the entries that it lacks.
             self.propose(leader);
         }
