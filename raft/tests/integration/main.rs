@@ -1,5 +1,6 @@
 //! The integration tests of the Raft protocol. `harness` is the simulated group that most of them use. Each other module tests
 //! one subject.
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod data_loss;
 mod fetching;
