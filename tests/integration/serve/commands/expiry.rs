@@ -27,7 +27,7 @@ fn a_lock_outlives_leaders_whose_clocks_differ() {
         assert_alive(&nodes, "old", 100_000, since);
         let (mut client, later) = (nodes.leader().1, Instant::now());
         assert_eq!(client.request_all(&["set lock a nx ex 15", "set lock b nx ex 15"]), ["+OK", "$-1"]);
-        (0..3).for_each(|index| nodes.kill(index));
+        nodes.kill_together(&[(first + 1) % 3, (first + 2) % 3]);
         (0..3).for_each(|index| nodes.start_node(index));
         assert_alive(&nodes, "old", 100_000, since);
         assert_alive(&nodes, "lock", 15_000, later);
