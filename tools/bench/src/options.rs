@@ -407,4 +407,31 @@ mod tests {
         }
         assert!(positive_duration("0ms").is_err());
     }
+
+    #[test]
+    fn durations_accept_leading_zeroes_and_up_to_one_day() {
+        for (text, millis) in [
+            ("007s", 7_000),
+            ("0000000000000000000000001m", 60_000),
+            ("1000ms", 1_000),
+            ("1001ms", 1_001),
+            ("86400000ms", 86_400_000),
+            ("86400s", 86_400_000),
+            ("1440m", 86_400_000),
+        ] {
+            assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_invalid_duration_is_reported_with_the_rule_that_it_breaks() {
+        for (texts, rule) in [
+            (&["0", "1h", "1S", "1M", "1us", "+1s", " 1s", "1m30s", "18446744073709551615s1000ms"][..], "ms, s or m"),
+            (&["ms", "86400001ms", "1441m", "18446744073709551615s", "18446744073709551615ms"], "at most 24 hours"),
+        ] {
+            for text in texts {
+                assert!(duration(text).expect_err(text).ends_with(rule), "{text}");
+            }
+        }
+    }
 }

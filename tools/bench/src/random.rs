@@ -51,6 +51,7 @@ mod tests {
         };
         assert_eq!(take(1), take(1));
         assert_ne!(take(1), take(2));
+        assert_eq!(Random::new(0).next(), 0xe220_a839_7b1d_cdaf, "`--seed` must select the same load in every release");
     }
 
     #[test]

@@ -37,5 +37,6 @@ mod tests {
         for (value, text) in [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")] {
             assert_eq!(thousands(value), text);
         }
+        assert_eq!(thousands(u64::MAX), "18,446,744,073,709,551,615");
     }
 }

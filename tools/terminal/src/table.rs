@@ -54,4 +54,21 @@ mod tests {
         table.row(["longer".to_owned(), thousands(12)]);
         assert_eq!(table.to_string(), "name            n\na       1,234,567\nlonger         12\n");
     }
+
+    #[test]
+    fn empty_cells_spaces_and_non_ascii_text_keep_their_alignment() {
+        let mut table = Table::new(["zone", "state", "n"]);
+        assert_eq!(table.to_string(), "zone  state  n\n");
+        table.row(["Zürich", "up, drained", ""].map(str::to_owned));
+        table.row(["", " a  b ", "10"].map(str::to_owned));
+        let lines = ["zone          state   n", "Zürich  up, drained    ", "              a  b   10"];
+        assert_eq!(table.to_string(), lines.join("\n") + "\n");
+    }
+
+    #[test]
+    fn long_cells_are_not_wrapped() {
+        let mut table = Table::new(["a", "b"]);
+        table.row(["c".to_owned(), "word ".repeat(200)]);
+        assert_eq!(table.to_string(), format!("a  {:>1000}\nc  {}\n", "b", "word ".repeat(200)));
+    }
 }
