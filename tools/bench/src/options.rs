@@ -359,19 +359,13 @@ fn positive_duration(text: &str) -> Result<Duration, String> {
 
 /// Parses a whole number with a unit. The maximum is one day, so that sums of durations cannot overflow.
 fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    let millis_a_unit = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        _ => return Err("must be a whole number followed by a unit: ms, s or m".to_owned()),
-    };
-    let millis = number.parse::<u64>().ok().and_then(|n| n.checked_mul(millis_a_unit));
-    match millis {
-        Some(millis) if millis <= 86_400_000 => Ok(Duration::from_millis(millis)),
-        _ => Err("must be a whole number, and at most 24 hours".to_owned()),
+    // Other units would allow durations below one millisecond. Sums such as `1m30s` can make `humantime` panic on
+    // overflow.
+    if !matches!(text.trim_start_matches(|c: char| c.is_ascii_digit()), "ms" | "s" | "m") {
+        return Err("must be a whole number followed by a unit: ms, s or m".to_owned());
     }
+    let duration = humantime::parse_duration(text).ok().filter(|duration| *duration <= Duration::from_hours(24));
+    duration.ok_or_else(|| "must be a whole number, and at most 24 hours".to_owned())
 }
 
 /// Serialises a path lossily, so that a path that is not UTF-8 cannot prevent the report of a finished run.

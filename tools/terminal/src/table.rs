@@ -1,5 +1,7 @@
 //! Tables for a terminal.
 
+use comfy_table::CellAlignment;
+use comfy_table::presets::NOTHING;
 use std::fmt;
 
 /// Rows of cells under a header. The first column is left-aligned and the others are right-aligned. Each column is as
@@ -28,18 +30,15 @@ impl<const N: usize> fmt::Display for Table<N> {
     }
 }
 
-/// Writes lines as a [`Table`] does. All lines must have the same number of cells, at least one.
-pub fn write_columns<'a>(f: &mut fmt::Formatter<'_>, lines: impl Iterator<Item = &'a [String]> + Clone) -> fmt::Result {
-    let width = |column: usize| lines.clone().map(|cells| cells[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<_> = (0..lines.clone().next().map_or(0, <[_]>::len)).map(width).collect();
-    for cells in lines {
-        write!(f, "{:<width$}", cells[0], width = widths[0])?;
-        for (cell, width) in cells.iter().zip(&widths).skip(1) {
-            write!(f, "  {cell:>width$}")?;
-        }
-        writeln!(f)?;
+/// Writes lines of cells in the layout of a [`Table`].
+pub fn write_columns<'a>(f: &mut fmt::Formatter<'_>, lines: impl Iterator<Item = &'a [String]>) -> fmt::Result {
+    let mut table = comfy_table::Table::new();
+    table.load_style(NOTHING).add_rows(lines);
+    for (index, column) in table.column_iter_mut().enumerate() {
+        let (gap, alignment) = if index == 0 { (0, CellAlignment::Left) } else { (2, CellAlignment::Right) };
+        column.set_padding((gap, 0)).set_cell_alignment(alignment);
     }
-    Ok(())
+    writeln!(f, "{table}")
 }
 
 #[cfg(test)]
