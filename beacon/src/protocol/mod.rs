@@ -24,7 +24,6 @@ pub use admission::Trouble;
 pub(crate) use durable::{Durable, Guarded, Store, StoreId};
 pub(crate) use follower::HeartbeatError;
 pub(crate) use leader::{NotPublished, PublishId};
-pub(crate) use random::Random;
 pub(crate) use refusal::Refusal;
 
 use super::configuration::{Configuration, Stamp, Term};
@@ -32,6 +31,7 @@ use super::member::MemberId;
 use super::wire::raft::{HBeat, ReqVote};
 use admission::Admission;
 use leader::Leading;
+use random::Random;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

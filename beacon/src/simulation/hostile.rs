@@ -6,26 +6,27 @@ use super::seeds;
 use super::world::id;
 use crate::configuration::{Configuration, Stamp, Term};
 use crate::member::MemberId;
-use crate::protocol::{Durable, Protocol, Random, Settings, StoreId};
+use crate::protocol::{Durable, Protocol, Settings, StoreId};
 use crate::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
 use bytes::Bytes;
+use raftyard_testkit::Rng;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 const MESSAGES: usize = 500;
 
-struct Liar(Random);
+struct Liar(Rng);
 
 impl Liar {
     fn pick<T: Clone>(&mut self, from: &[T]) -> T {
-        from[self.0.next() as usize % from.len()].clone()
+        from[self.0.index(from.len())].clone()
     }
 
     /// Returns a number that is usually close to `near`, and occasionally extreme.
     fn number(&mut self, near: i32) -> i32 {
         let offset = self.pick(&[-1, 0, 0, 0, 1, 1, 2]);
         let absurd = self.pick(&[i32::MIN, -1, 0, i32::MAX, Term::MAX.get(), Term::MAX.get() + 1]);
-        if self.0.next().is_multiple_of(20) { absurd } else { near.saturating_add(offset) }
+        if self.0.one_in(20) { absurd } else { near.saturating_add(offset) }
     }
 
     fn name(&mut self) -> String {
@@ -53,7 +54,7 @@ impl Liar {
         let Stamp { term, version } = protocol.durable().configuration.stamp;
         let near = protocol.durable().term.get();
         let from = self.member();
-        match self.0.next() % 6 {
+        match self.0.below(6) {
             0 => {
                 let (term, leader_id, version) = (self.number(near), self.name(), self.number(version.get()));
                 let config = Bytes::from_static(self.pick(&[&b""[..], b"x: 1\n", &[0xff; 2000]]));
@@ -66,7 +67,7 @@ impl Liar {
                     candidate_id: self.name(),
                     last_term: self.number(term.get()),
                     last_version: self.number(version.get()),
-                    timestamp: self.0.next() as i64,
+                    timestamp: self.0.next_u64() as i64,
                     store: self.store(),
                     ..ReqVote::default()
                 };
@@ -116,7 +117,7 @@ fn follows_an_honest_leader(protocol: &mut Protocol, mut now: Duration, seed: u6
 fn member_never_regresses_and_recovers_after_arbitrary_messages() {
     let mut led = 0;
     for seed in seeds() {
-        let mut liar = Liar(Random::new(seed));
+        let mut liar = Liar(Rng::new(seed));
         let settings = Settings {
             id: id(1),
             url: "one:1".to_owned(),
@@ -133,7 +134,7 @@ fn member_never_regresses_and_recovers_after_arbitrary_messages() {
         let mut protocol = Protocol::new(settings, Durable::fresh(StoreId(NonZeroU64::MIN)), seed, now);
         let mut last = (Term::default(), Stamp::default());
         for _ in 0..MESSAGES {
-            now += liar.0.between(Duration::ZERO, Duration::from_millis(300));
+            now += liar.0.micros(0, 300_000);
             liar.tell(&mut protocol, now, &mut checks);
             protocol.handle_time(now);
             let next = (protocol.durable().term, protocol.durable().configuration.stamp);

@@ -96,15 +96,15 @@ fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Me
     world.run_for(Duration::from_secs(1));
     let may_wipe = ours >= 3 && world.chance(300);
     let mut wiped = !may_wipe;
-    world.loss = [0, 20, 200][world.random.next() as usize % 3];
-    world.delay_max = Duration::from_millis([5, 100, 1200][world.random.next() as usize % 3]);
+    world.loss = [0, 20, 200][world.random.index(3)];
+    world.delay_max = Duration::from_millis([5, 100, 1200][world.random.index(3)]);
     (world.unanswered, world.varies_limits) = (100, true);
     let end = world.now + STORM;
     while world.now < end {
-        let step = world.random.between(Duration::from_millis(1), Duration::from_millis(800));
+        let step = world.random.micros(1_000, 800_000);
         world.run_for(step);
-        let at = members[world.random.next() as usize % members.len()].clone();
-        match world.random.next() % 16 {
+        let at = members[world.random.index(members.len())].clone();
+        match world.random.below(16) {
             0 | 1 => world.publish(&at),
             2..=4 => {
                 let leading = members.iter().find(|at| is_leading(world, at));
@@ -112,7 +112,7 @@ fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Me
             }
             5 | 6 if world.is_up(&at) && Some(&at) != steady => world.kill(&at),
             7 if world.is_up(&at) => {
-                let (after, is_durable) = (world.random.next() % 3, world.chance(500));
+                let (after, is_durable) = (world.random.below(3), world.chance(500));
                 world.kill_in_save(&at, after, is_durable);
                 met.deaths_in_save += 1;
             }

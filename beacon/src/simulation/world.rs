@@ -5,8 +5,9 @@ use super::go::GoMember;
 use crate::configuration::{Configuration, Stamp, Term};
 use crate::history::History;
 use crate::member::MemberId;
-use crate::protocol::{Durable, Guarded, Output, Protocol, PublishId, Random, Settings, Store, StoreId};
+use crate::protocol::{Durable, Guarded, Output, Protocol, PublishId, Settings, Store, StoreId};
 use crate::wire::raft::{HBeat, HBeatReturn, ReqVote, ReqVoteReturn};
+use raftyard_testkit::Rng;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
@@ -101,7 +102,7 @@ enum Event {
 /// The complete state of a simulation.
 pub(super) struct World {
     pub(super) now: Duration,
-    pub(super) random: Random,
+    pub(super) random: Rng,
     pub(super) checks: Checks,
     /// Probability of losing a message, in thousandths.
     pub(super) loss: u64,
@@ -138,7 +139,7 @@ impl World {
         };
         World {
             now: Duration::ZERO,
-            random: Random::new(seed),
+            random: Rng::new(seed),
             checks: Checks::new(ours + go),
             loss: 0,
             delay_max: Duration::from_millis(5),
@@ -159,7 +160,7 @@ impl World {
     }
 
     pub(super) fn chance(&mut self, of_thousand: u64) -> bool {
-        self.random.next() % 1000 < of_thousand
+        self.random.below(1000) < of_thousand
     }
 
     pub(super) fn is_up(&self, at: &MemberId) -> bool {
@@ -179,7 +180,7 @@ impl World {
         let others: BTreeSet<_> = self.seats.keys().filter(|other| *other != at).cloned().collect();
         self.stores += 1;
         let store = StoreId(NonZeroU64::new(self.stores).expect("counted from 1"));
-        let seed = self.random.next();
+        let seed = self.random.next_u64();
         let configuration_bytes_max = if self.varies_limits { [SMALL, 1 << 10][seed as usize % 2] } else { 1 << 10 };
         let now = self.now;
         let seat = self.seats.get_mut(at).expect("a member");
@@ -299,7 +300,7 @@ impl World {
                     seat.counted.push(configuration.stamp);
                     seat.history.as_ref().expect("it runs").add(configuration);
                 }
-                Output::Published(id, _) if self.unanswered > 0 && self.random.next() % 1000 < self.unanswered => {
+                Output::Published(id, _) if self.unanswered > 0 && self.random.below(1000) < self.unanswered => {
                     self.checks.unanswered(id);
                 }
                 Output::Published(id, result) => self.checks.published(id, result),
@@ -341,7 +342,7 @@ impl World {
         if self.cut.contains(&(from.clone(), to.clone())) || self.chance(loss) {
             return;
         }
-        let after = self.random.between(Duration::from_micros(100), self.delay_max);
+        let after = self.random.micros(100, self.delay_max.as_micros() as u64);
         self.push(after, event);
     }
 

@@ -173,11 +173,10 @@ mod tests {
     #[test]
     fn names_keep_the_order_of_position_and_name_even_if_their_hashes_collide() {
         let (names, mut map, mut model) = (names(), Map::default(), BTreeMap::new());
-        let (mut random, mut colliding_max) = (1_u64, 0);
+        let (mut random, mut colliding_max) = (raftyard_testkit::Rng::new(1), 0);
         for step in 0..3000 {
-            random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let name = &names[(random >> 33) as usize % names.len()][..];
-            let (key, value) = ((position(name), name), (random >> 63 == 0).then_some(step));
+            let name = &names[random.index(names.len())][..];
+            let (key, value) = ((position(name), name), random.one_in(2).then_some(step));
             let old = model.remove(&key);
             model.extend(value.map(|value| (key, value)));
             assert_eq!([map.get(name).copied(), map.get_mut(name).copied(), map.replace(name, value)], [old; 3]);

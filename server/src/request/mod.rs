@@ -281,14 +281,9 @@ mod tests {
 
     #[test]
     fn arbitrary_bytes_yield_requests_or_an_error() {
-        let mut state = 1u32;
+        let (mut random, alphabet) = (raftyard_testkit::Rng::new(1), b"*$:\r\n\r\n\r\n0123 -ax\xff");
         for _ in 0..20_000 {
-            let bytes: Vec<u8> = (0..40)
-                .map(|_| {
-                    state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-                    b"*$:\r\n\r\n\r\n0123 -ax\xff"[(state >> 16) as usize % 18]
-                })
-                .collect();
+            let bytes: Vec<u8> = (0..40).map(|_| alphabet[random.index(alphabet.len())]).collect();
             assert_eq!(read(&bytes, 1), read(&bytes, 40), "{:?}", String::from_utf8_lossy(&bytes));
         }
     }

@@ -3,7 +3,7 @@
 use super::super::demand::Demand;
 use super::super::keys::Value;
 use super::*;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use raftyard_testkit::Rng;
 
 /// Each capital letter stands for a random key, field, value or number.
 const SHAPES: &str = "set K V;set K V px N;set K V nx get;setex K N V;getset K V;getdel K;mset K V K V;msetnx K V K V;\
@@ -11,22 +11,18 @@ const SHAPES: &str = "set K V;set K V px N;set K V nx get;setex K N V;getset K V
     hset K F V;hset K F V F V F V;hsetnx K F V;hdel K F F;hincrby K F N;hincrbyfloat K F 1e300;rename K K;\
     renamenx K K;copy K K;copy K K replace";
 
-struct Random(DefaultHasher);
+/// Generates random commands.
+struct Generator(Rng);
 
-impl Random {
-    fn below(&mut self, bound: usize) -> usize {
-        bound.hash(&mut self.0);
-        self.0.finish() as usize % bound
-    }
-
+impl Generator {
     fn words(&mut self) -> Vec<String> {
         let shapes: Vec<_> = SHAPES.split(';').collect();
-        let shape = shapes[self.below(shapes.len())];
+        let shape = shapes[self.0.index(shapes.len())];
         let word = |word: &str| match word {
-            "K" => format!("{{k}}{}", "x".repeat(300 * self.below(5))),
-            "F" => "f".repeat(200 * self.below(4)),
-            "V" => "7".repeat(self.below(40).pow(2)),
-            "N" => (1 + self.below(60).pow(2)).to_string(),
+            "K" => format!("{{k}}{}", "x".repeat(300 * self.0.index(5))),
+            "F" => "f".repeat(200 * self.0.index(4)),
+            "V" => "7".repeat(self.0.index(40).pow(2)),
+            "N" => (1 + self.0.index(60).pow(2)).to_string(),
             word => word.to_owned(),
         };
         shape.split(' ').map(word).collect()
@@ -39,13 +35,13 @@ impl Random {
         let new = |operation, arguments: &[&[u8]]| {
             Draft::new(operation, redis_keyslot(b"k"), arguments.iter().copied(), None)
         };
-        match self.below(100) {
+        match self.0.index(100) {
             0 => (new(Operation::Flush, &[]), false),
             1..5 => (new(Operation::Watch, &[calls[0][1].as_bytes()]), false),
             5..10 => {
                 let mut text: String =
                     calls.iter().map(|words| format!("redis.pcall('{}') ", words.join("', '"))).collect();
-                text += ["", "string.rep('', 2e9)"][self.below(2)];
+                text += ["", "string.rep('', 2e9)"][self.0.index(2)];
                 (new(Operation::ExtendedCall, &[b"eval", text.as_bytes(), b"1", b"k"]), false)
             }
             10..40 => {
@@ -79,8 +75,7 @@ fn recount(keys: &Keys) -> usize {
 #[test]
 fn the_size_is_exact_and_never_grows_by_more_than_the_demand() {
     for seed in 0..20_u64 {
-        let (mut random, mut m, mut now) = (Random(DefaultHasher::new()), Machine::new(), 1);
-        seed.hash(&mut random.0);
+        let (mut random, mut m, mut now) = (Generator(Rng::new(seed)), Machine::new(), 1);
         for step in 0..400 {
             let (draft, sets_ttl) = random.draft();
             let mut demand = Demand::of(&draft);
@@ -90,7 +85,7 @@ fn the_size_is_exact_and_never_grows_by_more_than_the_demand() {
                 demand.add_copies(largest);
             }
             let bound = m.keys.size() + demand.data_bytes + demand.bookkeeping_bytes + demand.script_bytes;
-            now += random.below(50) as Time;
+            now += random.0.below(50) as Time;
             m.change(&draft.stamp(now, 0), step);
             assert_eq!(m.keys.size(), recount(&m.keys), "seed {seed}, step {step}");
             assert!(sets_ttl || m.keys.size() <= bound, "seed {seed}, step {step}: {demand:?}");
