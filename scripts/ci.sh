@@ -83,7 +83,7 @@ for target in x86_64-unknown-linux-musl aarch64-unknown-linux-gnu; do
     fi
 done
 tree=$(cargo tree -p raftyard --no-default-features --edges normal --prefix none --locked)
-for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua redis-protocol raft raft-engine slog; do
+for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua crc16 comfy-table humantime raft raft-engine slog; do
     if grep -q "^$crate " <<<"$tree"; then
         echo "the library alone pulls in $crate" >&2
         exit 1

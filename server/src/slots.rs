@@ -7,6 +7,20 @@ use std::ops::RangeInclusive;
 /// The number of slots in a cluster, as the protocol defines it.
 pub(super) const SLOTS: u16 = 16384;
 
+/// Returns the hash slot of a key, as the Redis Cluster specification defines it.
+///
+/// Replicas and clients must agree on the result, so it must never change.
+pub(super) fn key_slot(key: &[u8]) -> u16 {
+    crc16::State::<crc16::XMODEM>::calculate(hash_tag(key).unwrap_or(key)) % SLOTS
+}
+
+/// Returns the bytes between the first `{` and the next `}`, unless there are none.
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
+    let length = rest.iter().position(|byte| *byte == b'}')?;
+    (length > 0).then(|| &rest[..length])
+}
+
 /// How the slots are divided among groups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Slots {
@@ -57,6 +71,25 @@ impl Slots {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_first_hash_tag_determines_the_slot_and_only_if_it_is_not_empty() {
+        for (key, slot) in [
+            ("", 0),
+            ("123456789", 12739),
+            ("foo", 12182),
+            ("{foo}", 12182),
+            ("a{foo}b{bar}", 12182),
+            ("}{foo}}", 12182),
+            ("{{foo}}", 13308),
+            ("{}{foo}", 2263),
+            ("{foo", 13308),
+            ("foo{", 7673),
+            ("foo}", 15679),
+        ] {
+            assert_eq!(key_slot(key.as_bytes()), slot, "{key}");
+        }
+    }
 
     #[test]
     fn every_slot_is_in_one_group_and_groups_are_of_one_size() {

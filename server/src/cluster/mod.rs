@@ -7,6 +7,7 @@ mod map;
 pub(super) use config::config;
 pub(super) use info::info;
 
+use crate::slots::key_slot;
 use super::commands::client::Job;
 use super::connection::Work;
 use super::front::Front;
@@ -16,7 +17,6 @@ use super::session::{help, unknown_subcommand};
 use super::slots::SLOTS;
 use map::{Endpoint, Map};
 use raftyard_beacon::Address;
-use redis_protocol::redis_keyslot;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ pub(super) fn plan(front: Arc<Front>, core: Option<u16>, request: Request<'_>) -
         (b"INFO", 2) => describe(front, move |map| map.state(own)),
         (b"MYID", 2) => Work::Done(Reply::text(own.id())),
         (b"HELP", 2) => Work::Done(help(SUBCOMMANDS)),
-        (b"KEYSLOT", 3) => Work::Done(Reply::Integer(redis_keyslot(request.get(2).unwrap_or_default()).into())),
+        (b"KEYSLOT", 3) => Work::Done(Reply::Integer(key_slot(request.get(2).unwrap_or_default()).into())),
         (b"COUNTKEYSINSLOT", 3) => match slot() {
             Some(slot) => Work::Job(Job::keys_in_slot(slot, None)),
             None => Work::Done(Reply::error("ERR Invalid slot")),

@@ -330,6 +330,6 @@ mod tests {
 
     #[test]
     fn clients_cannot_access_the_clock_mark() {
-        assert_ne!(bucket_of(redis_protocol::redis_keyslot(MARK_KEY)), bucket_of(MARK_SLOT));
+        assert_ne!(bucket_of(crate::slots::key_slot(MARK_KEY)), bucket_of(MARK_SLOT));
     }
 }

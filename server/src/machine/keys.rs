@@ -3,12 +3,12 @@
 //! The current time comes from the commands in the log, so all replicas agree on which keys exist. An expired key
 //! immediately counts as missing. Each command removes a few expired keys from memory.
 
+use crate::slots::key_slot;
 use super::answer::{Outcome, Refusal, WRONG_TYPE, keep, overwrite, value};
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
 use super::map::Map;
 use super::size::{self, Fields};
 use bytes::Bytes;
-use redis_protocol::redis_keyslot;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -366,7 +366,7 @@ impl Keys {
     pub(super) fn flush(&mut self) {
         let old = std::mem::replace(self, Keys { now: self.now, ..Keys::new() });
         self.replace(bucket_of(MARK_SLOT), MARK_KEY, old.get(MARK_SLOT, MARK_KEY).cloned());
-        for (key, token) in old.buckets[WATCHES].iter().filter(|(key, _)| old.get(redis_keyslot(key), key).is_none()) {
+        for (key, token) in old.buckets[WATCHES].iter().filter(|(key, _)| old.get(key_slot(key), key).is_none()) {
             self.replace(WATCHES, key, Some(token.clone()));
         }
     }

@@ -5,13 +5,13 @@ mod overwrites;
 mod renames;
 mod slow_scripts;
 
+use crate::slots::key_slot;
 use super::answer::{is_late, reply};
 use super::calls::{short_form, table};
 use super::command::{Draft, Operation, Rules, encode, tick};
 use super::keys::Time;
 use super::*;
 use crate::reply::{OK, Reply};
-use redis_protocol::redis_keyslot;
 
 fn command(now: Time, words: &[&str]) -> Bytes {
     draft(words).stamp(now, 0)
@@ -30,7 +30,7 @@ fn line(now: Time, line: &str) -> Bytes {
 }
 
 fn on_k(operation: Operation, now: Time, arguments: &[&[u8]]) -> Bytes {
-    encode(operation, redis_keyslot(b"k"), now, arguments.iter().copied())
+    encode(operation, key_slot(b"k"), now, arguments.iter().copied())
 }
 
 #[track_caller]

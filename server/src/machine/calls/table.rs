@@ -1,5 +1,6 @@
 //! All commands that clients can send.
 
+use crate::slots::key_slot;
 use super::expiry::{self, Unit};
 use super::{Context, Words, hashes, keys, ping, select, strings, time, type_of};
 use crate::machine::answer::{Outcome, Refusal};
@@ -7,7 +8,6 @@ use crate::machine::command::{NO_SLOT, Operation, Rules};
 use crate::machine::keys::NEVER;
 use crate::machine::script;
 use Action::{Add, Client, Eval, Expire, Node, Plain, Run, Set, SetFor, With};
-use redis_protocol::redis_keyslot;
 
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
@@ -285,7 +285,7 @@ impl Spec {
 
     /// The slot of all its keys, or [`NO_SLOT`].
     pub(crate) fn slot(&self, words: Words<'_>) -> Result<u16, Refusal> {
-        let mut slots = self.keys_in(words).map(redis_keyslot);
+        let mut slots = self.keys_in(words).map(key_slot);
         let slot = slots.next().unwrap_or(NO_SLOT);
         if slots.all(|other| other == slot) { Ok(slot) } else { Err(CROSS_SLOT.into()) }
     }

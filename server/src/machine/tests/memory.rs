@@ -33,7 +33,7 @@ impl Generator {
         let calls: Vec<_> = (0..5).map(|_| self.words()).collect();
         let sets_ttl = |calls: &[Vec<String>]| calls.iter().any(|words| words[0] == "pexpire");
         let new = |operation, arguments: &[&[u8]]| {
-            Draft::new(operation, redis_keyslot(b"k"), arguments.iter().copied(), None)
+            Draft::new(operation, key_slot(b"k"), arguments.iter().copied(), None)
         };
         match self.0.index(100) {
             0 => (new(Operation::Flush, &[]), false),
