@@ -231,6 +231,10 @@ impl Cluster {
         }
     }
 
+    pub(super) fn nodes(&self) -> &[Node] {
+        &self.nodes
+    }
+
     /// Returns the handle of a group's replica on a node. Both indexes are zero-based.
     pub(super) fn handle(&self, node: u16, group: u32) -> &GroupHandle {
         &self.handles[usize::from(node) * self.groups as usize + group as usize]

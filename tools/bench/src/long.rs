@@ -51,8 +51,8 @@ pub(super) struct Period {
 }
 
 /// The sources of a long run's samples.
-pub(super) struct Monitor<'a> {
-    pub(super) disk: &'a mut DiskMeter,
+pub(super) struct Monitor<'a, 'nodes> {
+    pub(super) disk: &'a mut DiskMeter<'nodes>,
     pub(super) ledger: &'a Ledger,
     /// The number of operations that the client has had acknowledged.
     pub(super) acknowledged: &'a AtomicU64,
@@ -66,7 +66,7 @@ struct Counters {
     snapshots: u64,
 }
 
-impl Monitor<'_> {
+impl Monitor<'_, '_> {
     /// Samples a load that starts now. Returns after the last period, or when the sender of `stop` is dropped. Also
     /// returns the bytes that were written in the meantime.
     pub(super) fn run(self, plan: Plan, stop: &Receiver<()>) -> (LongRun, Written) {

@@ -58,7 +58,7 @@ pub(super) struct Measured {
 
 /// The measurements that are possible only if the nodes run in this process.
 struct Probe<'a> {
-    disk: DiskMeter,
+    disk: DiskMeter<'a>,
     ledger: &'a Ledger,
 }
 
@@ -88,7 +88,7 @@ impl Run<'_> {
         if let Some(settled) = settled {
             client.history = History::bounded(args.groups, settled);
         }
-        let disk = DiskMeter::new((1..=args.nodes).map(|node| self.data.of_node(node.into())));
+        let disk = DiskMeter::new(cluster.nodes(), (1..=args.nodes).map(|node| self.data.of_node(node.into())));
         let measured = self.measure(&mut client, Some(Probe { disk, ledger: &ledger }))?;
         let (mut history, stale_reads) = (client.history, client.backend.stale_reads());
 
