@@ -1,4 +1,7 @@
 //! Reads a beacon's settings from environment variables: the Go package's variables, and `RAFTYARD_` variables for the rest.
+//!
+//! This module does not use clap or a configuration crate. Programs that link the library call it without a command line,
+//! and its error type, which names the setting and the remedy, is public API.
 
 use super::config::{BeaconConfig, BeaconConfigError, ServiceName, TlsFiles};
 use super::member::{Address, AddressError, MemberId, MemberIdError};

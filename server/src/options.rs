@@ -1,5 +1,10 @@
 //! The options of `raftyard serve`, from flags, `RAFTYARD_` variables and a TOML file. All three use the same names,
 //! and they take precedence in that order.
+//!
+//! The sources are merged here, because clap's `env` feature and layering crates such as figment keep only the value
+//! with the highest precedence. This module also needs the overridden values: it validates the whole file, and it warns
+//! when one password replaces another. In addition, an error must never show a password, and variables are normalized
+//! as [`variable_text`] describes.
 
 mod cluster;
 mod keys;

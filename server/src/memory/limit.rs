@@ -1,4 +1,7 @@
 //! Parses `maxmemory`, and finds out how much memory the process may use.
+//!
+//! Crates that parse sizes read `mb` as a million bytes, or read both `m` and `mb` as 2^20 bytes. Redis distinguishes the
+//! two units, so this module has its own parser.
 
 use super::UNLIMITED;
 use rustix::process::{Resource, getrlimit};

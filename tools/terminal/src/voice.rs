@@ -1,6 +1,10 @@
 //! A non-blocking writer for the output and the log of a running node or beacon member. A dedicated thread does the
 //! writing, and messages are dropped if its queue is full. Neither a full disk nor a stalled terminal may stop or block
 //! the caller.
+//!
+//! `tracing-appender` does not meet that requirement. If its queue is still full at exit, it prints a complaint to
+//! standard output, which blocks forever when both outputs go to the same stalled pipe. It also panics if its thread
+//! cannot be started.
 
 use std::io::{self, Write};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};

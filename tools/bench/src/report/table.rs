@@ -1,4 +1,7 @@
 //! The report for a terminal.
+//!
+//! The columns have fixed widths, so that all sections and all runs line up. A long cell extends its own line only. The
+//! shared table printer would widen the whole column instead.
 
 use super::compare::letter;
 use super::sections::{Row, row};

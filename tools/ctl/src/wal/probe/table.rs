@@ -1,4 +1,6 @@
 //! Formats the measurements for a terminal.
+//!
+//! The columns have fixed widths, and some headings span three columns. The shared table printer supports neither.
 
 use super::Report;
 use super::cell::{Cell, DEPTHS, MODES, SIZES, mode_name};
