@@ -16,7 +16,7 @@ mod connection;
 mod credentials;
 mod files;
 mod front;
-mod leave;
+mod handover;
 mod machine;
 mod membership;
 mod memory;

@@ -13,7 +13,7 @@ use super::tls::Tls;
 use super::{ServeArgs, ServeError, leave};
 use raftyard_node::{CoreLost, Node, NodeOptions, OpenError};
 use raftyard_terminal::interrupt::Signals;
-use raftyard_terminal::voice::Voice;
+use raftyard_terminal::log_writer::Voice;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::ffi::OsString;
 use std::io;
@@ -209,7 +209,7 @@ impl Process<'_> {
                 () = membership.maintain(node) => {}
             }
             membership.set_phase(self.closing_phase());
-            leave::leave(node, membership).await;
+            handover::leave(node, membership).await;
         });
         Ok(())
     }

@@ -15,7 +15,7 @@ use raftyard_ctl::wal::{self, Wal};
 #[cfg(feature = "serve")]
 use raftyard_server::{CertsArgs, OperatorCommand, ServeArgs, StatusArgs};
 use raftyard_terminal::exit::{self, CommandError};
-use raftyard_terminal::voice::Voice;
+use raftyard_terminal::log_writer::Voice;
 use raftyard_terminal::{complain, log_level, password};
 use std::ffi::OsString;
 use std::process::ExitCode;

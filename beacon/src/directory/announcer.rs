@@ -4,7 +4,7 @@
 //! compare-and-swap, and reads again after a conflict. Publishing a configuration without the nodes' lines removes those lines.
 //! Each node watches its own line and restores it, after a delay that grows with the rank of its id.
 
-use super::place::{Place, read, write};
+use super::node_address::{Place, read, write};
 use super::{LOOK_INTERVAL, TlsFiles};
 use crate::client::{Client, ClientError};
 use crate::configuration::Stamp;

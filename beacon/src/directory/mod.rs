@@ -2,9 +2,9 @@
 //! Host names are resolved on a dedicated thread that may block, and are resolved again whenever a core reconnects.
 
 mod announcer;
-mod place;
+mod node_address;
 
-pub use place::{Place, PlaceError};
+pub use node_address::{Place, PlaceError};
 
 use super::config::TlsFiles;
 use super::handle::Beacon;

@@ -16,7 +16,7 @@ mod election;
 mod follower;
 mod leader;
 mod random;
-mod refusal;
+mod rejection;
 #[cfg(test)]
 mod rules;
 
@@ -24,7 +24,7 @@ pub use admission::Trouble;
 pub(crate) use durable::{Durable, Guarded, Store, StoreId};
 pub(crate) use follower::HeartbeatError;
 pub(crate) use leader::{NotPublished, PublishId};
-pub(crate) use refusal::Refusal;
+pub(crate) use rejection::Refusal;
 
 use super::configuration::{Configuration, Stamp, Term};
 use super::member::MemberId;

@@ -7,7 +7,7 @@
 //! `scripts/beacon.sh seeds`). A failure prints its seed.
 
 mod checks;
-mod go;
+mod go_member;
 mod hostile;
 mod scenarios;
 mod schedule;

@@ -1,7 +1,7 @@
 //! The simulated members, the network between them, and a shared clock.
 
 use super::checks::Checks;
-use super::go::GoMember;
+use super::go_member::GoMember;
 use crate::configuration::{Configuration, Stamp, Term};
 use crate::history::History;
 use crate::member::MemberId;

@@ -4,7 +4,7 @@ mod limit;
 
 use crate::options::Options;
 use limit::Limiter;
-use raftyard_terminal::voice::Voice;
+use raftyard_terminal::log_writer::Voice;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};

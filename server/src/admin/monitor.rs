@@ -2,7 +2,7 @@
 //! they put no load on the cores.
 
 use super::certificates::Certificates;
-use super::journal::Journal;
+use super::problem_log::Journal;
 use super::sample::{Sample, Samples};
 use super::status::{CertificateRow, Phase, Space, Status};
 use super::systemd::Systemd;

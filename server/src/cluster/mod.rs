@@ -7,7 +7,6 @@ mod map;
 pub(super) use config::config;
 pub(super) use info::info;
 
-use crate::slots::key_slot;
 use super::commands::client::Job;
 use super::connection::Work;
 use super::front::Front;
@@ -15,6 +14,7 @@ use super::reply::Reply;
 use super::request::Request;
 use super::session::{help, unknown_subcommand};
 use super::slots::SLOTS;
+use crate::slots::key_slot;
 use map::{Endpoint, Map};
 use raftyard_beacon::Address;
 use std::str::FromStr;

@@ -84,7 +84,7 @@ fn call_nanos(keys: &Keys, slot: u16, call: Command<'_>) -> usize {
     match spec.name {
         "hgetall" | "hkeys" | "hvals" => values.map(listing).sum(),
         "hget" | "hmget" => values.map(|value| picking(value, &words[2..])).sum(),
-        "setrange" => values.map(copying).sum::<usize>().max(super::demand::range_end(&words) / BYTES_PER_NANO),
+        "setrange" => values.map(copying).sum::<usize>().max(super::resources::range_end(&words) / BYTES_PER_NANO),
         // A transaction copies the values that its commands return.
         "append" | "getrange" | "mget" | "get" | "getex" | "getdel" | "getset" => values.map(copying).sum(),
         "hset" | "hmset" | "hsetnx" | "hdel" | "hincrby" | "hincrbyfloat" => values.map(unsharing).sum(),

@@ -3,11 +3,11 @@
 //! The current time comes from the commands in the log, so all replicas agree on which keys exist. An expired key
 //! immediately counts as missing. Each command removes a few expired keys from memory.
 
-use crate::slots::key_slot;
 use super::answer::{Outcome, Refusal, WRONG_TYPE, keep, overwrite, value};
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
 use super::map::Map;
 use super::size::{self, Fields};
+use crate::slots::key_slot;
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -1,6 +1,5 @@
 //! Lists a group's keys incrementally.
 
-use crate::slots::key_slot;
 use super::answer::{Outcome, Refusal, SYNTAX, integer, keep, list};
 use super::calls::Words;
 use super::clock::{MARK_KEY, MARK_SLOT};
@@ -8,6 +7,7 @@ use super::glob::Glob;
 use super::keys::{Kept, Keys, WATCHES, bucket_of};
 use super::map::POSITION_BITS;
 use super::number::parse_integer;
+use crate::slots::key_slot;
 
 /// Bits of a cursor within a group: the bucket, and the position in it.
 pub(crate) const CURSOR_BITS: u32 = POSITION_BITS + WATCHES.ilog2();
@@ -82,9 +82,8 @@ pub(super) fn keys(keys: &Keys, mut cursor: u64, options: Words<'_>) -> Outcome 
 /// Lists up to `count` keys of a slot. Without `count`, returns the number of keys.
 pub(super) fn slot(keys: &Keys, slot: u16, count: Option<u64>) -> Outcome {
     let bucket = bucket_of(slot);
-    let found = keys.buckets[bucket]
-        .iter()
-        .filter(|(key, kept)| is_visible(keys, bucket, key, kept) && key_slot(key) == slot);
+    let found =
+        keys.buckets[bucket].iter().filter(|(key, kept)| is_visible(keys, bucket, key, kept) && key_slot(key) == slot);
     match count {
         Some(count) => list(found.take(count as usize).map(|(key, _)| keep(&[key]))),
         None => Ok(integer(found.count())),

@@ -5,13 +5,13 @@ mod overwrites;
 mod renames;
 mod slow_scripts;
 
-use crate::slots::key_slot;
 use super::answer::{is_late, reply};
 use super::calls::{short_form, table};
 use super::command::{Draft, Operation, Rules, encode, tick};
 use super::keys::Time;
 use super::*;
 use crate::reply::{OK, Reply};
+use crate::slots::key_slot;
 
 fn command(now: Time, words: &[&str]) -> Bytes {
     draft(words).stamp(now, 0)

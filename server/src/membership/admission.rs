@@ -4,7 +4,7 @@
 //! its former id. The listed node with the lowest id bootstraps the cluster, but only after all listed nodes have
 //! reported that they are empty. No new cluster is created while any of them might still belong to an existing cluster.
 
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::protocol::{Failure, Founding, Identity};
 use super::random;
 use super::topology::{Id, NodeRecord, Topology, list};

@@ -1,6 +1,6 @@
 //! The coordinator's decisions: whether an operator's change is allowed, and which topology results from it. Pure.
 
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
 use super::{Phase, compatibility};

@@ -3,7 +3,7 @@
 //! A replica on such a node stops at the first unknown command, so it would count as a copy without being one.
 
 use super::Membership;
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::protocol::Identity;
 use super::topology::{EXTENDED_LEVEL, Id, METER_LEVEL};
 use crate::machine::command::Rules;

@@ -35,7 +35,7 @@ pub(super) struct Record {
     pub(super) topology: Option<Arc<Topology>>,
     /// Whether the node has logs and has created the groups of which it is an initial member.
     pub(super) created: bool,
-    /// See [`marks`](super::marks).
+    /// See [`rollback_guard`](super::rollback_guard).
     #[serde(default)]
     pub(super) marks: Vec<u64>,
 }

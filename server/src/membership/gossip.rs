@@ -1,7 +1,7 @@
 //! Asks the other nodes for their reports.
 
 use super::client::Client;
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::protocol::{Failure, Report, Request, Sender};
 use super::{Membership, TICK};
 use raftyard_beacon::Address;

@@ -240,7 +240,7 @@ pub(crate) struct Report {
     pub(super) silent: BTreeSet<Id>,
     /// The address of a cluster member that contacted this node while this node was empty.
     pub(super) called_by: Option<Ports>,
-    /// The last of the [`marks`](super::marks) on its disk.
+    /// The last of the [`rollback_guard`](super::rollback_guard) on its disk.
     pub(super) mark: Option<u64>,
     /// Absent in the reports of earlier releases.
     pub(super) memory: Option<Arc<crate::memory::Report>>,

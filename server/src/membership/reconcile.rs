@@ -5,7 +5,7 @@
 //! current state. Each step is safe by itself, so an outdated topology only causes extra work.
 
 use super::Phase;
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::protocol::Lead;
 use super::steps::{Group, Step};
 use super::topology::{Id, Topology};

@@ -1,6 +1,6 @@
 //! Decides which nodes a recovery removes, and from which replicas the groups continue. Pure.
 
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Replica};
 use super::topology::Id;
 use raftyard_node::{Configuration, GroupStatus, Member, NodeId, RoleName};

@@ -3,7 +3,7 @@
 //! A log does not record which entries are committed. A node therefore applies its logs only after it has started and
 //! the leaders have sent their commit indexes.
 
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::{Membership, TICK};
 use raftyard_node::{GroupStatus, LogIndex, Node};
 use std::collections::BTreeMap;
@@ -78,8 +78,8 @@ fn left_to_wait_for(knowledge: &Knowledge) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::cluster_state::Knowledge;
     use super::super::data_dir::Record;
-    use super::super::knowledge::Knowledge;
     use super::super::protocol::Identity;
     use super::super::steps::tests::status;
     use super::super::topology::Topology;

@@ -1,6 +1,6 @@
 //! The cluster status that operators see.
 
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Report};
 use super::topology::{Id, METER_LEVEL, NodeRecord, NodeState, Topology};
 use super::{Phase, View, compatibility};

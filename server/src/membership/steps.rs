@@ -25,7 +25,7 @@ pub(super) struct Group<'a> {
     pub(super) agreeing: &'a [Id],
     /// The commit index of a moment ago. A learner that has reached it has caught up.
     pub(super) committed: LogIndex,
-    /// Whether other nodes may get a replica or a vote. See [`marks`](super::marks).
+    /// Whether other nodes may get a replica or a vote. See [`rollback_guard`](super::rollback_guard).
     pub(super) may_share: bool,
 }
 

@@ -50,7 +50,7 @@ pub(super) struct NodeRecord {
     pub(super) disk: Option<u64>,
     /// The id in the node's settings.
     pub(super) asked: Option<Id>,
-    /// See [`marks`](super::marks).
+    /// See [`rollback_guard`](super::rollback_guard).
     pub(super) mark: Option<u64>,
     pub(super) state: NodeState,
 }

@@ -1,6 +1,6 @@
 //! What a node knows of its cluster at one moment.
 
-use super::knowledge::Knowledge;
+use super::cluster_state::Knowledge;
 use super::protocol::{Failure, Lead, Report};
 use super::topology::{Id, copies_expected};
 use crate::nodes::Ports;

@@ -7,19 +7,19 @@
 
 #![forbid(unsafe_code)]
 
+mod baseline;
 mod bounded;
 mod cluster;
 mod data_dir;
 mod disk;
 mod environment;
-mod floor;
 mod histogram;
 mod ledger;
 mod load;
 mod local;
-mod long;
+mod long_run;
 mod options;
-mod paced;
+mod paced_baseline;
 mod ports;
 #[cfg(test)]
 mod ports_tests;

@@ -1,6 +1,6 @@
 //! The benchmark's flags, their bounds and their defaults.
 
-use super::floor::TOLERANCE_PERCENT;
+use super::baseline::TOLERANCE_PERCENT;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
 use raftyard_node::NodeConfig;

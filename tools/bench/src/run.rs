@@ -2,17 +2,17 @@
 //! results.
 
 use super::BenchError;
+use super::baseline::{Floor, FloorMeter};
 use super::bounded::{Findings, Settled};
 use super::cluster::Cluster;
 use super::data_dir::DataDir;
 use super::disk::{DiskMeter, Written};
 use super::environment::{self, Environment};
-use super::floor::{Floor, FloorMeter};
 use super::ledger::Ledger;
 use super::load::{Backend, Client, History, Measurement, Plan};
 use super::local::Local;
-use super::long::{LongRun, Monitor};
-use super::paced::{PacedFloor, PacedMeter};
+use super::long_run::{LongRun, Monitor};
+use super::paced_baseline::{PacedFloor, PacedMeter};
 use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
 use super::target::{Target, TargetError, Topology};

@@ -9,6 +9,7 @@ pub mod beacon_file;
 pub mod exit;
 pub mod html;
 pub mod interrupt;
+pub mod log_writer;
 pub mod memory;
 pub mod numbers;
 pub mod password;
@@ -17,7 +18,6 @@ pub mod stdout;
 pub mod table;
 #[cfg(feature = "beacon")]
 pub mod toml_file;
-pub mod voice;
 
 use std::io::Write;
 use tracing::level_filters::LevelFilter;

@@ -3,23 +3,23 @@
 //! A command reserves its [`Demand`] from before it is proposed until it has been applied. It waits if the reservations
 //! of other commands block it, and it is rejected only if the stored data leaves no space for it.
 
-mod gate;
+mod maintenance;
+mod semaphore;
 mod startup;
-mod upkeep;
 
-pub(super) use upkeep::maintain;
+pub(super) use maintenance::maintain;
 
 use super::store::Group;
 use crate::machine::answer::{OUT_OF_MEMORY, Refusal, reply};
 use crate::machine::command::{Draft, Operation, encode};
-use crate::machine::demand::Demand;
+use crate::machine::resources::Demand;
 use crate::memory::{Memory, UNLIMITED};
 use crate::reply::Reply;
 use futures_lite::future::or;
 use futures_timer::Delay;
-use gate::{Gate, Permit};
 use raftyard_node::default_core_of;
 use raftyard_node::{GroupId, NodeConfig, ReadMode};
+use semaphore::{Gate, Permit};
 use startup::Startup;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,12 +1,12 @@
 //! All commands that clients can send.
 
-use crate::slots::key_slot;
 use super::expiry::{self, Unit};
 use super::{Context, Words, hashes, keys, ping, select, strings, time, type_of};
 use crate::machine::answer::{Outcome, Refusal};
 use crate::machine::command::{NO_SLOT, Operation, Rules};
 use crate::machine::keys::NEVER;
 use crate::machine::script;
+use crate::slots::key_slot;
 use Action::{Add, Client, Eval, Expire, Node, Plain, Run, Set, SetFor, With};
 
 pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";

@@ -1,7 +1,7 @@
 //! The accounting of memory and time.
 
-use super::super::demand::Demand;
 use super::super::keys::Value;
+use super::super::resources::Demand;
 use super::*;
 use raftyard_testkit::Rng;
 
@@ -32,9 +32,8 @@ impl Generator {
     fn draft(&mut self) -> (Draft, bool) {
         let calls: Vec<_> = (0..5).map(|_| self.words()).collect();
         let sets_ttl = |calls: &[Vec<String>]| calls.iter().any(|words| words[0] == "pexpire");
-        let new = |operation, arguments: &[&[u8]]| {
-            Draft::new(operation, key_slot(b"k"), arguments.iter().copied(), None)
-        };
+        let new =
+            |operation, arguments: &[&[u8]]| Draft::new(operation, key_slot(b"k"), arguments.iter().copied(), None);
         match self.0.index(100) {
             0 => (new(Operation::Flush, &[]), false),
             1..5 => (new(Operation::Watch, &[calls[0][1].as_bytes()]), false),

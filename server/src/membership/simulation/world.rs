@@ -2,8 +2,8 @@
 
 use super::group::{Group, Replica};
 use crate::membership::admission::{self, Admission};
+use crate::membership::cluster_state::Knowledge;
 use crate::membership::data_dir::Record;
-use crate::membership::knowledge::Knowledge;
 use crate::membership::protocol::{self, Change, Failure, Identity};
 use crate::membership::reconcile::{self, Action};
 use crate::membership::topology::{Id, NodeState, Topology};

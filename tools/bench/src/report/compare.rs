@@ -3,7 +3,7 @@
 
 use super::sections::{Row, cell, row};
 use super::{Report, ratio};
-use crate::floor::spread_percent;
+use crate::baseline::spread_percent;
 use crate::stages::STAGES;
 use raftyard_terminal::numbers::figure;
 

@@ -2,7 +2,7 @@
 
 use super::{Comparison, Report, page};
 use crate::BenchError;
-use crate::floor::TOLERANCE_PERCENT;
+use crate::baseline::TOLERANCE_PERCENT;
 use crate::options::BenchArgs;
 use crate::stages::STAGES;
 use std::fs::File;

@@ -2,7 +2,7 @@
 
 use super::sections::{Row, cell, row};
 use super::{Report, ratio};
-use crate::long::{MIB, Period};
+use crate::long_run::{MIB, Period};
 use raftyard_terminal::numbers::figure;
 
 /// Maximum number of periods in the table. The JSON report and the charts contain all periods.

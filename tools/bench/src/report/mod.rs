@@ -13,13 +13,13 @@ pub(super) mod table;
 pub(super) use compare::Comparison;
 pub(super) use config::Config;
 
+use super::baseline::{Floor, Pair};
 use super::disk::Written;
 use super::environment::Environment;
-use super::floor::{Floor, Pair};
 use super::histogram::Latency;
 use super::load::{History, Interval};
-use super::long::LongRun;
-use super::paced::PacedFloor;
+use super::long_run::LongRun;
+use super::paced_baseline::PacedFloor;
 use super::run::Measured;
 use super::stages::{Stage, StageRecorders, Traced};
 use super::sweep::Sweep;
@@ -204,7 +204,7 @@ pub(super) fn ratio(value: f64, base: f64) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::floor::Quantiles;
+    use crate::baseline::Quantiles;
     use crate::load::{self, Answer};
     use crate::options::BenchArgs;
     use raftyard_node::LogIndex;

@@ -5,7 +5,7 @@ use super::chart::{self, Scale, Series};
 use super::compare::letter;
 use super::sections::{Row, row};
 use super::{Comparison, Point, Report};
-use crate::long::{MIB, Period};
+use crate::long_run::{MIB, Period};
 use crate::stages::{STAGES, Stage};
 use crate::sweep::Step;
 use raftyard_terminal::html::escape;

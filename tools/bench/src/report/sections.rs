@@ -1,7 +1,7 @@
 //! The tables and warnings of one run as plain text, for use by both the terminal table and the HTML report.
 
 use super::Report;
-use crate::floor::{Pair, Probes, TOLERANCE_PERCENT};
+use crate::baseline::{Pair, Probes, TOLERANCE_PERCENT};
 use crate::histogram::Latency;
 use crate::options::DurabilityArg;
 use crate::stages::STAGES;

@@ -10,8 +10,8 @@ use raftyard_beacon::{
 use raftyard_terminal::beacon_file::{self, FileError};
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::interrupt::Signals;
+use raftyard_terminal::log_writer::Voice;
 use raftyard_terminal::stdout::say;
-use raftyard_terminal::voice::Voice;
 use std::fmt::Write;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};

@@ -1,8 +1,8 @@
 //! `raftyard wal inspect`.
 
 use super::WalCommandError;
+use super::format::{at, groups};
 use super::target::{Found, Target};
-use super::words::{at, groups};
 use clap::Args;
 use raftyard_raft::{DiskLoss, NodeId};
 use raftyard_storage::format::segment::BatchPlace;

@@ -3,11 +3,11 @@
 //! The commands use `raftyard_storage::wal::tools` and print its results. They open a log's files read-only.
 
 mod dump;
+mod format;
 mod inspect;
 mod probe;
 mod target;
 mod verify;
-mod words;
 
 use clap::Subcommand;
 use probe::ProbeError;

@@ -1,9 +1,9 @@
 //! `raftyard wal verify`.
 
 use super::WalCommandError;
+use super::format::{at, groups};
 use super::inspect::{describe, whose};
 use super::target::Target;
-use super::words::{at, groups};
 use clap::Args;
 use raftyard_node::GroupId;
 use raftyard_storage::wal::tools::{Fault, Finding, Verification, VerifyStep, verify};

@@ -1,6 +1,6 @@
-//! The functions through which `library.lua` and a [marked](super::marks) script are charged.
+//! The functions through which `library.lua` and a [marked](super::instrument) script are charged.
 
-use super::{Meter, NUMBER_STEPS, marks};
+use super::{Meter, NUMBER_STEPS, instrument};
 use crate::machine::script::{Budget, compile, precompile};
 use mlua::chunk::ChunkMode;
 use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Nil, Result, Table, Value};
@@ -36,7 +36,7 @@ pub(in crate::machine::script) fn install(lua: &Lua, budget: &Budget, guarded: &
     exports.add("concat", concat)?;
     exports.add("shift", shift)?;
     let join: Function = lua.load(&LIBRARY[..]).set_mode(ChunkMode::Binary).call(&exports.table)?;
-    compile(lua, &marks::mark(guarded))?.call((exports.table.raw_get::<Function>("store")?, join))
+    compile(lua, &instrument::mark(guarded))?.call((exports.table.raw_get::<Function>("store")?, join))
 }
 
 /// Call this after the sandbox has captured the libraries. Otherwise mlua would search them on every error, and a

@@ -5,8 +5,8 @@
 //! case that they allow. The costs are chosen so that no step takes much more than 100 ns.
 
 mod hashing;
+mod instrument;
 mod library;
-mod marks;
 
 pub(super) use library::install;
 
@@ -78,10 +78,10 @@ impl Meter<'_> {
     pub(super) fn compile(self, text: &[u8]) -> Result<()> {
         self.seen.replace(Seen { code_bytes: CODE_BYTES * text.len(), ..Seen::default() });
         let (mut jumps, mut words) = (0, 0);
-        for (_, token) in marks::tokens(text) {
+        for (_, token) in instrument::tokens(text) {
             self.budget.charge(TOKEN_STEPS)?;
             jumps += usize::from(matches!(token, b"and" | b"or" | b"elseif" | b"break"));
-            words += usize::from(token.len() > 2 || marks::is_name(token));
+            words += usize::from(token.len() > 2 || instrument::is_name(token));
             let constant = match token {
                 [b'"' | b'\'', plain @ .., _] if !plain.contains(&b'\\') => self.lua.create_string(plain)?,
                 [b'"' | b'\'' | b'[', _, ..] => {
@@ -90,7 +90,7 @@ impl Meter<'_> {
                     let Ok(chunk) = compile(self.lua, &[b"return ", token].concat()) else { break };
                     chunk.call(())?
                 }
-                _ if marks::is_name(token) => self.lua.create_string(token)?,
+                _ if instrument::is_name(token) => self.lua.create_string(token)?,
                 _ => continue,
             };
             self.made(&constant)?;

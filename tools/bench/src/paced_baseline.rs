@@ -3,7 +3,7 @@
 //! A disk and a CPU that are idle between writes respond more slowly than they do to back-to-back writes. A baseline of
 //! back-to-back writes would attribute that delay to Raftyard.
 
-use super::floor::Quantiles;
+use super::baseline::Quantiles;
 use super::load::Schedule;
 use super::options::{Arrivals, BenchArgs};
 use super::random::Random;

@@ -2,9 +2,9 @@
 
 use super::calls::Calls;
 use super::data_dir::Record;
-use super::marks::Marks;
 use super::protocol::{Failure, Identity, Lead, Report, Sender};
 use super::replay::Replay;
+use super::rollback_guard::Marks;
 use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology};
 use super::{Phase, random};
 use crate::nodes::{Nodes, Ports};

@@ -2,9 +2,9 @@
 
 use super::admission::{self, Admission};
 use super::client::Access;
+use super::cluster_state::Knowledge;
 use super::data_dir::{DataDir, Record};
 use super::exports::Exports;
-use super::knowledge::Knowledge;
 use super::protocol::{Founding, Identity, Report};
 use super::topology::{Id, LEVEL, Topology, list};
 use super::{Membership, Phase, TICK, lock};
