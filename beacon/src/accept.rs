@@ -127,7 +127,7 @@ impl Connected for Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.caller.leave();
+        self.caller.mark_closed();
     }
 }
 

@@ -47,22 +47,22 @@ pub(super) struct Caller(Mutex<State>);
 #[derive(Debug)]
 struct State {
     /// When the connection was accepted or its last call finished.
-    rests_since: Instant,
+    idle_since: Instant,
     has_called: bool,
     /// Number of calls in flight, excluding watches.
     calls: usize,
     watches: usize,
     /// After a call to the members' service, the connection counts as a member's until this time.
     member_until: Option<Instant>,
-    must_go: bool,
-    has_gone: bool,
+    is_evicted: bool,
+    is_closed: bool,
     /// Woken when the connection is evicted.
     waker: Option<Waker>,
 }
 
 /// The kind of a call, which determines how well its connection is protected from eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum CallKind {
     /// Any call to the members' service.
     Member,
     /// Waits for a newer configuration.
@@ -75,7 +75,7 @@ pub(super) enum Purpose {
 #[derive(Debug)]
 pub(super) struct Call {
     caller: Arc<Caller>,
-    purpose: Purpose,
+    call_kind: CallKind,
 }
 
 impl Callers {
@@ -83,20 +83,20 @@ impl Callers {
     pub(super) fn admit(&mut self) -> Option<Arc<Caller>> {
         let max = (self.connections_max)();
         if self.connected.len() >= max {
-            self.connected.retain(|caller| !caller.lock().has_gone);
+            self.connected.retain(|caller| !caller.lock().is_closed);
         }
         let is_full = self.connected.len() >= max;
         if is_full && !self.close_one() {
             return None;
         }
         let caller = Arc::new(Caller(Mutex::new(State {
-            rests_since: Instant::now(),
+            idle_since: Instant::now(),
             has_called: false,
             calls: 0,
             watches: 0,
             member_until: None,
-            must_go: false,
-            has_gone: false,
+            is_evicted: false,
+            is_closed: false,
             waker: None,
         })));
         self.connected.push(Arc::clone(&caller));
@@ -106,14 +106,15 @@ impl Callers {
     /// Evicts the connection with the lowest priority. Returns `false` if none can be evicted.
     pub(super) fn close_one(&mut self) -> bool {
         let now = Instant::now();
-        let needs: Vec<_> = self.connected.iter().map(|caller| caller.lock().need(now)).collect();
+        let needs: Vec<_> = self.connected.iter().map(|caller| caller.lock().priority(now)).collect();
         // When fresh connections exceed their share, treat them as idle, so that a flood cannot evict the watchers.
-        let fresh = needs.iter().filter(|need| **need == Some(Need::Fresh)).count();
+        let fresh = needs.iter().filter(|priority| **priority == Some(Priority::Fresh)).count();
         let is_flood = fresh > (self.connections_max)() / FRESH_SHARE;
-        let needs = needs.into_iter().enumerate().filter_map(|(place, need)| {
-            let need = need.map(|need| if need == Need::Fresh && is_flood { Need::Silent } else { need })?;
+        let needs = needs.into_iter().enumerate().filter_map(|(place, priority)| {
+            let priority = priority
+                .map(|priority| if priority == Priority::Fresh && is_flood { Priority::Silent } else { priority })?;
             // Evict the newest watcher. Otherwise each reconnecting watcher would evict another, which would reconnect in turn.
-            Some((need, if need == Need::Watch { usize::MAX - place } else { place }, place))
+            Some((priority, if priority == Priority::Watch { usize::MAX - place } else { place }, place))
         });
         let Some((.., place)) = needs.min() else { return false };
         self.connected.remove(place).close();
@@ -125,13 +126,13 @@ impl Callers {
         let now = Instant::now();
         self.connected.retain(|caller| {
             let state = caller.lock();
-            let is_silent = !state.has_called && now.duration_since(state.rests_since) >= SILENCE_MAX;
-            let has_gone = state.has_gone;
+            let is_silent = !state.has_called && now.duration_since(state.idle_since) >= SILENCE_MAX;
+            let is_closed = state.is_closed;
             drop(state);
             if is_silent {
                 caller.close();
             }
-            !is_silent && !has_gone
+            !is_silent && !is_closed
         });
     }
 }
@@ -150,7 +151,7 @@ impl Drop for Callers {
 
 /// The priority of an evictable connection, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Need {
+enum Priority {
     Silent,
     Watch,
     Fresh,
@@ -158,15 +159,15 @@ enum Need {
 
 impl State {
     /// Returns `None` if the connection must not be evicted.
-    fn need(&self, now: Instant) -> Option<Need> {
+    fn priority(&self, now: Instant) -> Option<Priority> {
         if self.calls > 0 || self.member_until.is_some_and(|until| now < until) {
             return None;
         }
-        let is_fresh = now.duration_since(self.rests_since) < GRACE;
+        let is_fresh = now.duration_since(self.idle_since) < GRACE;
         Some(match (self.watches, is_fresh) {
-            (0, true) => Need::Fresh,
-            (0, false) => Need::Silent,
-            _ => Need::Watch,
+            (0, true) => Priority::Fresh,
+            (0, false) => Priority::Silent,
+            _ => Priority::Watch,
         })
     }
 }
@@ -175,7 +176,7 @@ impl Caller {
     /// Fails if the connection has been evicted. Otherwise registers the task to be woken on eviction.
     pub(super) fn check(&self, context: &Context<'_>) -> io::Result<()> {
         let mut state = self.lock();
-        if state.must_go {
+        if state.is_evicted {
             return Err(ErrorKind::ConnectionAborted.into());
         }
         if state.waker.as_ref().is_none_or(|waker| !waker.will_wake(context.waker())) {
@@ -185,14 +186,14 @@ impl Caller {
     }
 
     /// Records that the connection is closed.
-    pub(super) fn leave(&self) {
-        self.lock().has_gone = true;
+    pub(super) fn mark_closed(&self) {
+        self.lock().is_closed = true;
     }
 
     fn close(&self) {
         let waker = {
             let mut state = self.lock();
-            state.must_go = true;
+            state.is_evicted = true;
             state.waker.take()
         };
         if let Some(waker) = waker {
@@ -201,11 +202,11 @@ impl Caller {
     }
 
     /// Counts a call as in flight until the returned guard is dropped.
-    pub(super) fn begin(self: &Arc<Caller>, purpose: Purpose) -> Call {
+    pub(super) fn start_call(self: &Arc<Caller>, call_kind: CallKind) -> Call {
         let mut state = self.lock();
         state.has_called = true;
-        *state.count(purpose) += 1;
-        Call { caller: Arc::clone(self), purpose }
+        *state.count(call_kind) += 1;
+        Call { caller: Arc::clone(self), call_kind }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -214,18 +215,18 @@ impl Caller {
 }
 
 impl State {
-    fn count(&mut self, purpose: Purpose) -> &mut usize {
-        if purpose == Purpose::Watch { &mut self.watches } else { &mut self.calls }
+    fn count(&mut self, call_kind: CallKind) -> &mut usize {
+        if call_kind == CallKind::Watch { &mut self.watches } else { &mut self.calls }
     }
 }
 
 impl Drop for Call {
     fn drop(&mut self) {
         let mut state = self.caller.lock();
-        *state.count(self.purpose) -= 1;
-        state.rests_since = Instant::now();
-        if self.purpose == Purpose::Member {
-            state.member_until = Some(state.rests_since + MEMBER_REST);
+        *state.count(self.call_kind) -= 1;
+        state.idle_since = Instant::now();
+        if self.call_kind == CallKind::Member {
+            state.member_until = Some(state.idle_since + MEMBER_REST);
         }
     }
 }
@@ -234,8 +235,8 @@ impl Drop for Call {
 mod tests {
     use super::*;
 
-    fn must_go(caller: &Caller) -> bool {
-        caller.lock().must_go
+    fn is_evicted(caller: &Caller) -> bool {
+        caller.lock().is_evicted
     }
 
     fn callers(connections: usize) -> (Callers, Vec<Arc<Caller>>) {
@@ -247,33 +248,33 @@ mod tests {
     #[test]
     fn eviction_takes_idle_connections_first_and_spares_members_and_active_calls() {
         let (mut callers, one) = callers(4);
-        drop(one[0].begin(Purpose::Member));
-        let watches = [one[1].begin(Purpose::Watch), one[3].begin(Purpose::Watch)];
-        one[2].lock().rests_since -= GRACE;
+        drop(one[0].start_call(CallKind::Member));
+        let watches = [one[1].start_call(CallKind::Watch), one[3].start_call(CallKind::Watch)];
+        one[2].lock().idle_since -= GRACE;
         let fifth = callers.admit().expect("the silent one goes");
-        let asks = fifth.begin(Purpose::Other);
-        assert_eq!([0, 1, 2, 3].map(|place| must_go(&one[place])), [false, false, true, false]);
+        let asks = fifth.start_call(CallKind::Other);
+        assert_eq!([0, 1, 2, 3].map(|place| is_evicted(&one[place])), [false, false, true, false]);
         let sixth = callers.admit().expect("who watches last goes");
-        assert_eq!([0, 1, 3].map(|place| must_go(&one[place])), [false, false, true]);
+        assert_eq!([0, 1, 3].map(|place| is_evicted(&one[place])), [false, false, true]);
         // The sixth connection is fresh and may be about to call, so the watcher is evicted first.
         let seventh = callers.admit().expect("the other one who watches goes");
-        assert!(must_go(&one[1]) && !must_go(&sixth));
-        let (_sixth, _seventh) = (sixth.begin(Purpose::Other), seventh.begin(Purpose::Member));
+        assert!(is_evicted(&one[1]) && !is_evicted(&sixth));
+        let (_sixth, _seventh) = (sixth.start_call(CallKind::Other), seventh.start_call(CallKind::Member));
         assert!(callers.admit().is_none(), "no connection can be evicted");
         drop((asks, watches));
-        fifth.leave();
+        fifth.mark_closed();
         callers.admit().expect("a connection was closed");
     }
 
     #[test]
     fn connection_without_a_call_is_closed_after_the_timeout() {
         let (mut callers, one) = callers(3);
-        drop(one[0].begin(Purpose::Other));
+        drop(one[0].start_call(CallKind::Other));
         for silent in &one[..2] {
-            silent.lock().rests_since -= SILENCE_MAX;
+            silent.lock().idle_since -= SILENCE_MAX;
         }
         callers.close_silent();
-        assert_eq!([0, 1, 2].map(|place| must_go(&one[place])), [false, true, false]);
+        assert_eq!([0, 1, 2].map(|place| is_evicted(&one[place])), [false, true, false]);
         assert_eq!(callers.connected.len(), 2);
     }
 }

@@ -135,7 +135,7 @@ pub(super) enum Failure {
 
 impl Failure {
     /// Returns whether the call definitely had no effect: it was never sent, or it was rejected before it was processed.
-    pub(super) fn is_harmless(&self) -> bool {
+    pub(super) fn had_no_effect(&self) -> bool {
         let Failure::Status(status) = self else { return false };
         if is_planted(Bug::BrokenIsRefused) {
             return true;
@@ -207,10 +207,10 @@ impl Client {
             let reply = match self.send(config.clone(), replaces) {
                 Ok(reply) => reply,
                 Err(failure) if replaces.is_some() && failure.is_unknown_call() => {
-                    self.pass_over()?;
+                    self.switch_to_leader()?;
                     continue;
                 }
-                Err(failure) if failure.is_harmless() => return Err(self.error(&failure).into()),
+                Err(failure) if failure.had_no_effect() => return Err(self.error(&failure).into()),
                 Err(Failure::Silent(waited)) => {
                     return Err(self.unknown(&format!("no reply within {waited:?}")).into());
                 }
@@ -225,7 +225,7 @@ impl Client {
                     return Err(ReplaceError::Outdated { current: stamp(current)? });
                 }
                 Some(Outcome::NotLeader(leader)) if !leader.leader_url.is_empty() => {
-                    self.turn_to(&leader.leader_url)?;
+                    self.switch_to(&leader.leader_url)?;
                 }
                 Some(Outcome::NotLeader(_)) => return Err(ClientError::NoLeader { address }.into()),
                 Some(Outcome::Unknown(message)) => return Err(ClientError::Unknown { address, message }.into()),
@@ -238,14 +238,14 @@ impl Client {
 
     /// Finds the leader through the status call. A member of an earlier release does not implement `Replace`, so it cannot
     /// redirect that call.
-    fn pass_over(&mut self) -> Result<(), ReplaceError<ClientError>> {
+    fn switch_to_leader(&mut self) -> Result<(), ReplaceError<ClientError>> {
         let asked = self.address.clone();
         let leader = self.status()?.leader_url.ok_or_else(|| ClientError::NoLeader { address: asked.clone() })?;
-        self.turn_to(&leader)?;
+        self.switch_to(&leader)?;
         if self.address == asked { Err(ReplaceError::Unsupported) } else { Ok(()) }
     }
 
-    fn turn_to(&mut self, leader: &str) -> Result<(), ClientError> {
+    fn switch_to(&mut self, leader: &str) -> Result<(), ClientError> {
         self.address = leader.parse()?;
         self.channel = connect(&self.runtime, &self.address, self.tls.as_ref())?;
         Ok(())
@@ -320,7 +320,7 @@ impl Client {
     fn explain(&self, status: &Status) -> String {
         let is_transport_failure = causes_of(status).next().is_some();
         let was_connected = !causes_of(status).any(|cause| cause.is::<ConnectError>());
-        let reason = in_words(status);
+        let reason = describe_status(status);
         if self.tls.is_none() && is_transport_failure && was_connected {
             format!("the plaintext connection failed ({TLS_ADVICE}): {reason}")
         } else {
@@ -346,7 +346,7 @@ const TLS_ADVICE: &str = "if the member uses TLS, set RAFTYARD_BEACON_TLS_CERTIF
                           RAFTYARD_BEACON_TLS_KEY and RAFTYARD_BEACON_TLS_AUTHORITY";
 const IMPOSSIBLE: &str = "the reply is invalid";
 
-fn in_words(status: &Status) -> String {
+fn describe_status(status: &Status) -> String {
     // For a connection failure, the useful reason is the last error in the chain.
     let reason = causes_of(status).last().map(|reason| format!(": {reason}")).unwrap_or_default();
     format!("{}{reason}", status.message())

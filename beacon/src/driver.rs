@@ -6,10 +6,10 @@
 use super::config::BeaconConfig;
 use super::configuration::{Configuration, Stamp};
 use super::history::History;
-use super::mailbox::{Mail, MemberAnswer, PublishError, Publisher, ReplaceError};
+use super::mailbox::{Input, MemberAnswer, PublishError, Publisher, ReplaceError};
 use super::member::{Address, MemberId};
 use super::peers::Peers;
-use super::protocol::{Guarded, NotPublished, Output, Protocol, PublishId, Refusal, Role, Trouble};
+use super::protocol::{Guarded, MemberProblem, NotPublished, Output, Protocol, PublishId, Rejection, Role};
 use super::renewal::{self, Renewals};
 use super::status::BeaconStatus;
 use super::store::{Disk, StoreError};
@@ -21,25 +21,25 @@ use tokio::time::Instant;
 const LOG_TARGET: &str = "raftyard::beacon::driver";
 
 /// Minimum interval between two warnings about the same kind of rejection.
-const COMPLAINT_INTERVAL: Duration = Duration::from_secs(30);
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The protocol and the I/O that it drives.
 #[derive(Debug)]
 pub(super) struct Driver {
     pub(super) member: Guarded<Disk>,
     /// The origin of the protocol's clock.
-    pub(super) began: Instant,
+    pub(super) started_at: Instant,
     pub(super) addresses: BTreeMap<MemberId, Address>,
     pub(super) peers: Peers,
     pub(super) renewals: Renewals,
-    pub(super) mail: mpsc::Receiver<Mail>,
+    pub(super) input: mpsc::Receiver<Input>,
     pub(super) status: watch::Sender<BeaconStatus>,
     pub(super) taken: broadcast::Sender<Configuration>,
     pub(super) history: History,
     pub(super) publishes: Publishes,
-    pub(super) complaints: BTreeMap<Refusal, Instant>,
+    pub(super) logged_at: BTreeMap<Rejection, Instant>,
     /// The most recently logged problem.
-    pub(super) trouble: Option<Trouble>,
+    pub(super) trouble: Option<MemberProblem>,
 }
 
 /// The callers that wait for the result of a publication.
@@ -67,38 +67,38 @@ impl Driver {
 
     async fn serve(&mut self, mut stop: tokio::sync::oneshot::Receiver<()>) -> Result<(), StoreError> {
         loop {
-            let deadline = self.began + self.member.protocol().next_deadline();
+            let deadline = self.started_at + self.member.protocol().next_deadline();
             tokio::select! {
                 // This also fires when the beacon's handle is dropped.
                 _ = &mut stop => return Ok(()),
                 () = tokio::time::sleep_until(deadline) => self.turn(Protocol::handle_time)?,
                 tls = renewal::next(&mut self.renewals) => self.peers.renew(&tls),
-                mail = self.mail.recv() => match mail {
-                    Some(mail) => self.handle(mail)?,
+                input = self.input.recv() => match input {
+                    Some(input) => self.handle(input)?,
                     None => return Ok(()),
                 },
             }
         }
     }
 
-    fn handle(&mut self, mail: Mail) -> Result<(), StoreError> {
-        match mail {
+    fn handle(&mut self, input: Input) -> Result<(), StoreError> {
+        match input {
             // Send errors are ignored, because the caller may have gone away.
-            Mail::Heartbeat(beat, reply) => {
+            Input::Heartbeat(beat, reply) => {
                 let _ = reply.send(self.turn(|protocol, now| protocol.handle_heartbeat(now, &beat))?);
             }
-            Mail::Vote(request, reply) => {
+            Input::Vote(request, reply) => {
                 let _ = reply.send(self.turn(|protocol, now| protocol.handle_vote(now, &request))?);
             }
-            Mail::Publish(bytes, publisher) => {
+            Input::Publish(bytes, publisher) => {
                 self.publishes.last += 1;
                 let id = PublishId(self.publishes.last);
                 let replaces = if let Publisher::Of(stamp, _) = &publisher { Some(*stamp) } else { None };
                 self.publishes.waiting.insert(id, publisher);
                 self.turn(|protocol, now| protocol.handle_publish(now, id, replaces, bytes))?;
             }
-            Mail::Answered(from, answer) => self.turn(|protocol, now| match answer {
-                MemberAnswer::Question(answer) => protocol.handle_probe_answer(now, &from, &answer),
+            Input::Answered(from, answer) => self.turn(|protocol, now| match answer {
+                MemberAnswer::Probe(answer) => protocol.handle_probe_answer(now, &from, &answer),
                 MemberAnswer::Heartbeat(sent, answer) => protocol.handle_heartbeat_answer(now, &from, sent, &answer),
                 MemberAnswer::Vote(asked, answer) => protocol.handle_vote_answer(now, &from, asked, &answer),
             })?,
@@ -108,7 +108,7 @@ impl Driver {
 
     /// Passes an input to the protocol, persists its state, and only then executes its outputs.
     fn turn<T>(&mut self, handle: impl FnOnce(&mut Protocol, Duration) -> T) -> Result<T, StoreError> {
-        let now = self.began.elapsed();
+        let now = self.started_at.elapsed();
         let (answer, outputs) = self.member.turn(|protocol| handle(protocol, now))?;
         for output in &outputs {
             if let Output::Taken(configuration) = output {
@@ -116,14 +116,14 @@ impl Driver {
             }
         }
         // Update and log the status before sending any message, so that the members' logs show every leader.
-        self.tell_status();
+        self.publish_status();
         for output in outputs {
-            self.carry_out(output);
+            self.execute(output);
         }
         Ok(answer)
     }
 
-    fn carry_out(&mut self, output: Output) {
+    fn execute(&mut self, output: Output) {
         match output {
             Output::Heartbeat(to, beat) => self.peers.heartbeat(&to, beat),
             Output::Vote(to, request) => self.peers.vote(&to, request),
@@ -137,12 +137,12 @@ impl Driver {
                 let _ = self.taken.send(configuration);
             }
             Output::Published(id, result) => self.answer_publisher(id, result),
-            Output::Troubled(trouble) if self.trouble.as_ref() != Some(&trouble) => {
+            Output::Problem(trouble) if self.trouble.as_ref() != Some(&trouble) => {
                 tracing::warn!(target: LOG_TARGET, "{trouble}");
                 self.trouble = Some(trouble);
             }
-            Output::Troubled(_) => {}
-            Output::Refused(refusal, who) => self.complain(refusal, &who),
+            Output::Problem(_) => {}
+            Output::Refused(rejection, sender) => self.log_rejection(rejection, &sender),
         }
     }
 
@@ -175,16 +175,16 @@ impl Driver {
         Some(self.addresses[member?].to_string())
     }
 
-    fn complain(&mut self, refusal: Refusal, who: &str) {
+    fn log_rejection(&mut self, rejection: Rejection, sender: &str) {
         let now = Instant::now();
-        if self.complaints.get(&refusal).is_none_or(|last| now.duration_since(*last) >= COMPLAINT_INTERVAL) {
-            self.complaints.insert(refusal, now);
-            tracing::warn!(target: LOG_TARGET, ?who, "rejected a message: {}", refusal.explanation());
+        if self.logged_at.get(&rejection).is_none_or(|last| now.duration_since(*last) >= REJECTION_LOG_INTERVAL) {
+            self.logged_at.insert(rejection, now);
+            tracing::warn!(target: LOG_TARGET, who = ?sender, "rejected a message: {}", rejection.explanation());
         }
     }
 
-    fn tell_status(&mut self) {
-        let new = picture(self.member.protocol(), &self.addresses);
+    fn publish_status(&mut self) {
+        let new = build_status(self.member.protocol(), &self.addresses);
         self.status.send_if_modified(|old| {
             if new.role == Role::Leader && (old.role, old.term) != (new.role, new.term) {
                 tracing::info!(target: LOG_TARGET, term = %new.term, "became the leader");
@@ -200,7 +200,7 @@ impl Driver {
 }
 
 /// Builds the public status from the protocol's state.
-pub(super) fn picture(protocol: &Protocol, addresses: &BTreeMap<MemberId, Address>) -> BeaconStatus {
+pub(super) fn build_status(protocol: &Protocol, addresses: &BTreeMap<MemberId, Address>) -> BeaconStatus {
     let leader = protocol.leader().cloned();
     BeaconStatus {
         id: protocol.id().clone(),
@@ -210,7 +210,7 @@ pub(super) fn picture(protocol: &Protocol, addresses: &BTreeMap<MemberId, Addres
         leader,
         configuration: protocol.durable().configuration.clone(),
         trouble: protocol.trouble(),
-        refused: protocol.refusals().iter().map(|(refusal, times)| (refusal.to_string(), *times)).collect(),
+        refused: protocol.refusals().iter().map(|(rejection, times)| (rejection.to_string(), *times)).collect(),
     }
 }
 

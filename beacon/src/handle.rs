@@ -3,10 +3,10 @@
 use super::accept::Port;
 use super::config::{BeaconConfig, BeaconConfigError};
 use super::configuration::{Configuration, Stamp};
-use super::driver::{Driver, Publishes, addresses, picture};
+use super::driver::{Driver, Publishes, addresses, build_status};
 use super::environment::EnvironmentError;
 use super::history::History;
-use super::mailbox::{MAIL_MAX, Mailbox, Publish, Replace};
+use super::mailbox::{INPUTS_MAX, Mailbox, Publish, Replace};
 use super::member::MemberId;
 use super::peers::Peers;
 use super::protocol::{Guarded, Protocol, Role, StoreId};
@@ -123,45 +123,45 @@ impl Beacon {
         let listen = listener.as_ref().map(TcpListener::local_addr).transpose()?;
         let (disk, durable) = Disk::open(&config.data_dir, &config.id, StoreId(random()?))?;
         let runtime = OwnRuntime(Some(Builder::new_current_thread().enable_all().build()?));
-        let (mail, inbox) = mpsc::channel(MAIL_MAX);
-        let began = Instant::now();
+        let (input, inbox) = mpsc::channel(INPUTS_MAX);
+        let started_at = Instant::now();
         let addresses = addresses(&config);
         let protocol = Protocol::new(config.settings(), durable, random()?.get(), Duration::ZERO);
-        let (status, watching) = watch::channel(picture(&protocol, &addresses));
+        let (status, watching) = watch::channel(build_status(&protocol, &addresses));
         let (taken, _) = broadcast::channel(BACKLOG_MAX);
         let history = History::new(protocol.durable().configuration.clone());
         let mailbox =
-            Mailbox { mail: mail.clone(), status: watching, history: history.clone(), holds_places: Arc::default() };
+            Mailbox { input: input.clone(), status: watching, history: history.clone(), requires_text: Arc::default() };
         let service = BeaconService::new(&mailbox);
         let (renewed, renewals) = watch::channel(None);
         let (server, peers) = {
             // Sockets are bound to the runtime on which they are created.
             let _on_runtime = runtime.enter();
             let refused = |error| StartBeaconError::TlsRefused { error: io::Error::other(error) };
-            let peers = Peers::new(&config, tls.as_ref(), mail).map_err(refused)?;
+            let peers = Peers::new(&config, tls.as_ref(), input).map_err(refused)?;
             let server = |listener: TcpListener| -> Result<Server, StartBeaconError> {
                 let port = Port::new(listener.try_clone()?, tls.clone())?;
                 Ok(Server { port, listener, service, renewals: renewals.clone() })
             };
             let server = listener.map(server).transpose()?;
             if let Some((files, tls)) = config.tls.clone().zip(tls) {
-                runtime.spawn(renewal::look(files, tls, renewed));
+                runtime.spawn(renewal::poll_files(files, tls, renewed));
             }
             (server, peers)
         };
         let beacon_taken = taken.downgrade();
         let driver = Driver {
             member: Guarded::new(protocol, disk),
-            began,
+            started_at,
             addresses,
             peers,
             renewals,
-            mail: inbox,
+            input: inbox,
             status,
             taken,
             history,
             publishes: Publishes::default(),
-            complaints: BTreeMap::new(),
+            logged_at: BTreeMap::new(),
             trouble: None,
         };
         let (stop, stopped) = oneshot::channel();
@@ -220,8 +220,8 @@ impl Beacon {
     }
 
     /// Records that nodes announce their addresses in the configuration. Remote clients may then publish only UTF-8 text.
-    pub(super) fn hold_places(&self) {
-        self.mailbox.holds_places.store(true, Ordering::Relaxed);
+    pub(super) fn require_text(&self) {
+        self.mailbox.requires_text.store(true, Ordering::Relaxed);
     }
 
     /// Returns the beacon's gRPC services, so that you can add them to your own server.
@@ -248,10 +248,10 @@ impl Beacon {
     /// # Errors
     /// Fails if the beacon had already stopped because of a disk error.
     pub fn shutdown(mut self) -> Result<(), BeaconLost> {
-        self.end()
+        self.stop_and_join()
     }
 
-    fn end(&mut self) -> Result<(), BeaconLost> {
+    fn stop_and_join(&mut self) -> Result<(), BeaconLost> {
         drop(self.stop.take());
         let Some(thread) = self.thread.take() else { return Ok(()) };
         let ended = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -264,7 +264,7 @@ impl Drop for Beacon {
         if std::thread::panicking() {
             return drop(self.stop.take());
         }
-        if let Err(lost) = self.end() {
+        if let Err(lost) = self.stop_and_join() {
             tracing::error!(target: LOG_TARGET, "{lost}");
         }
     }
@@ -297,7 +297,7 @@ fn run(
     server: Option<Server>,
     stopped: oneshot::Receiver<()>,
 ) -> Result<(), StoreError> {
-    leave_core();
+    reset_affinity();
     let _span = tracing::error_span!("beacon", member = %driver.member.protocol().id()).entered();
     runtime.block_on(async {
         let (ended, end) = oneshot::channel::<()>();
@@ -314,7 +314,7 @@ fn run(
 
 /// Resets the thread's CPU affinity to that of the process's main thread. A thread inherits the affinity of its creator, which
 /// may be pinned to a core's CPU. The beacon would then have to compete with that core.
-fn leave_core() {
+fn reset_affinity() {
     let process = rustix::process::getpid();
     if let Err(error) = sched_getaffinity(Some(process)).and_then(|cpus| sched_setaffinity(None, &cpus)) {
         tracing::debug!(target: LOG_TARGET, "cannot reset the CPU affinity of the beacon's thread: {error}");

@@ -65,14 +65,24 @@ mod wire;
 pub use client::{Client, ClientError, StatusReport, Watched};
 pub use config::{BeaconConfig, BeaconConfigError, ServiceName, TlsFiles};
 pub use configuration::{Configuration, Stamp, StampError, Term, Version};
-pub use directory::{Directory, Place, PlaceError};
+pub use directory::{Directory, NodeAddress, NodeAddressError};
 pub use environment::{EnvironmentError, Setting, variable_text};
 pub use handle::{Beacon, BeaconLost, StartBeaconError};
 pub use mailbox::{Publish, PublishError, Replace, ReplaceError};
 pub use member::{Address, AddressError, MemberId, MemberIdError};
-pub use protocol::{Role, Trouble};
+pub use protocol::{MemberProblem, Role};
 pub use service::{BeaconService, OperatorService, RaftService, RaftsService, Services};
 pub use status::BeaconStatus;
-pub use store::{StateDamage, StoreError};
+pub use store::{StateCorruption, StoreError};
 pub use subscription::Subscription;
 pub use tls::TlsError;
+
+/// The former name of [`NodeAddress`].
+#[doc(hidden)]
+#[deprecated(note = "renamed to `NodeAddress`")]
+pub type Place = NodeAddress;
+
+// The former names of enums are re-exports, because `use Enum::Variant` does not work through a type alias. Rust cannot
+// deprecate a re-export.
+#[doc(hidden)]
+pub use {MemberProblem as Trouble, NodeAddressError as PlaceError, StateCorruption as StateDamage};

@@ -13,11 +13,11 @@ use std::sync::atomic::AtomicBool;
 use tokio::sync::{mpsc, watch};
 
 /// Capacity of the queue to the beacon's thread. When it is full, messages from members wait, and publications are rejected.
-pub(super) const MAIL_MAX: usize = 256;
+pub(super) const INPUTS_MAX: usize = 256;
 
 /// A request to the beacon's thread.
 #[derive(Debug)]
-pub(super) enum Mail {
+pub(super) enum Input {
     Heartbeat(HBeat, tokio::sync::oneshot::Sender<Result<HBeatReturn, HeartbeatError>>),
     Vote(ReqVote, tokio::sync::oneshot::Sender<ReqVoteReturn>),
     Publish(Bytes, Publisher),
@@ -36,7 +36,7 @@ pub(super) enum Publisher {
 /// A response from another member.
 #[derive(Debug)]
 pub(super) enum MemberAnswer {
-    Question(HBeatReturn),
+    Probe(HBeatReturn),
     Heartbeat(Stamp, HBeatReturn),
     Vote(Term, ReqVoteReturn),
 }
@@ -134,26 +134,26 @@ pub type Replace = Pending<Result<Stamp, ReplaceError>>;
 /// Sends requests to the beacon's thread, and reads the beacon's status.
 #[derive(Clone, Debug)]
 pub(super) struct Mailbox {
-    pub(super) mail: mpsc::Sender<Mail>,
+    pub(super) input: mpsc::Sender<Input>,
     pub(super) status: watch::Receiver<BeaconStatus>,
     /// Invariant: a configuration is added here before it appears in `status`.
     pub(super) history: History,
     /// Whether nodes announce their addresses in the configuration.
-    pub(super) holds_places: Arc<AtomicBool>,
+    pub(super) requires_text: Arc<AtomicBool>,
 }
 
 impl Mailbox {
     /// Returns `None` if the beacon has stopped.
     pub(super) async fn heartbeat(&self, beat: HBeat) -> Option<Result<HBeatReturn, HeartbeatError>> {
         let (reply, answer) = tokio::sync::oneshot::channel();
-        self.mail.send(Mail::Heartbeat(beat, reply)).await.ok()?;
+        self.input.send(Input::Heartbeat(beat, reply)).await.ok()?;
         answer.await.ok()
     }
 
     /// Returns `None` if the beacon has stopped.
     pub(super) async fn vote(&self, request: ReqVote) -> Option<ReqVoteReturn> {
         let (reply, answer) = tokio::sync::oneshot::channel();
-        self.mail.send(Mail::Vote(request, reply)).await.ok()?;
+        self.input.send(Input::Vote(request, reply)).await.ok()?;
         answer.await.ok()
     }
 
@@ -174,7 +174,7 @@ impl Mailbox {
     }
 
     fn submit(&self, bytes: Bytes, publisher: Publisher) -> Result<(), PublishError> {
-        self.mail.try_send(Mail::Publish(bytes, publisher)).map_err(|error| match error {
+        self.input.try_send(Input::Publish(bytes, publisher)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => PublishError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => PublishError::Ended,
         })

@@ -124,14 +124,14 @@ impl Address {
             Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
             Err(_) if host == "localhost" => Ipv4Addr::LOCALHOST.into(),
             // The name is not resolved yet, so its address family is unknown.
-            Err(_) => everywhere(),
+            Err(_) => wildcard(),
         };
         SocketAddr::new(ip, self.port)
     }
 }
 
 /// Returns the wildcard address. An IPv6 socket also accepts IPv4, unless `bindv6only` is set or the host has no IPv6.
-fn everywhere() -> IpAddr {
+fn wildcard() -> IpAddr {
     let only = std::fs::read_to_string("/proc/sys/net/ipv6/bindv6only");
     if only.is_ok_and(|only| only.trim() == "0") { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 }

@@ -19,7 +19,7 @@ pub(super) const WATCH_MAX: Duration = Duration::from_secs(20);
 
 /// Identifies the configuration that a watch response must carry. [`service`](super::service) adds its bytes to the response.
 #[derive(Clone, Debug)]
-pub(super) struct Watching(pub(super) History, pub(super) Stamp);
+pub(super) struct WatchedStamp(pub(super) History, pub(super) Stamp);
 
 /// Implements the operator service.
 #[derive(Clone, Debug)]
@@ -27,8 +27,8 @@ pub(super) struct OperatorEndpoint(pub(super) Mailbox);
 
 impl OperatorEndpoint {
     /// Rejects a binary configuration if nodes discover each other through this beacon, because it cannot hold their addresses.
-    fn refuse(&self, config: &[u8]) -> Option<Response<PublishReply>> {
-        let is_refused = self.0.holds_places.load(Ordering::Relaxed) && std::str::from_utf8(config).is_err();
+    fn reject(&self, config: &[u8]) -> Option<Response<PublishReply>> {
+        let is_refused = self.0.requires_text.load(Ordering::Relaxed) && std::str::from_utf8(config).is_err();
         let why = "the configuration must be text (UTF-8), because nodes announce their addresses in it";
         is_refused.then(|| Response::new(PublishReply { outcome: Some(Outcome::Refused(why.to_owned())) }))
     }
@@ -55,8 +55,8 @@ impl Operator for OperatorEndpoint {
 
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishReply>, Status> {
         let config = request.into_inner().config;
-        if let Some(refusal) = self.refuse(&config) {
-            return Ok(refusal);
+        if let Some(rejection) = self.reject(&config) {
+            return Ok(rejection);
         }
         Ok(reply(self.0.publish(config).await.map_err(ReplaceError::from)))
     }
@@ -65,8 +65,8 @@ impl Operator for OperatorEndpoint {
         let ReplaceRequest { config, replaces } = request.into_inner();
         let replaces = replaces.and_then(|stamp| Stamp::new(stamp.term, stamp.version));
         let replaces = replaces.ok_or_else(|| Status::invalid_argument("the term or version is out of range"))?;
-        if let Some(refusal) = self.refuse(&config) {
-            return Ok(refusal);
+        if let Some(rejection) = self.reject(&config) {
+            return Ok(rejection);
         }
         Ok(reply(self.0.replace(replaces, config).await))
     }
@@ -88,7 +88,7 @@ impl Operator for OperatorEndpoint {
         let mut answer = Response::new(WatchReply { term: term.get(), version: version.get(), config: Bytes::new() });
         // Omit the bytes if the client has already seen this configuration.
         if stamp > seen || seen == Stamp::default() {
-            answer.extensions_mut().insert(Watching(self.0.history.clone(), stamp));
+            answer.extensions_mut().insert(WatchedStamp(self.0.history.clone(), stamp));
         }
         Ok(answer)
     }

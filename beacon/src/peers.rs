@@ -2,7 +2,7 @@
 
 use super::config::{BeaconConfig, ServiceName};
 use super::configuration::{Stamp, Term};
-use super::mailbox::{Mail, MemberAnswer};
+use super::mailbox::{Input, MemberAnswer};
 use super::member::{Address, MemberId};
 use super::tls::Tls;
 use super::wire::raft::{HBeat, ReqVote};
@@ -28,7 +28,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct Peers {
     links: BTreeMap<MemberId, Link>,
-    mailbox: mpsc::Sender<Mail>,
+    mailbox: mpsc::Sender<Input>,
     /// A call is abandoned after this time. The protocol sends it again.
     call_timeout: Duration,
     heartbeat: PathAndQuery,
@@ -44,7 +44,7 @@ struct Link {
 
 impl Peers {
     /// Must be called inside the runtime that will run the calls. Connections are established on first use.
-    pub(super) fn new(config: &BeaconConfig, tls: Option<&Tls>, mailbox: mpsc::Sender<Mail>) -> Result<Peers, Error> {
+    pub(super) fn new(config: &BeaconConfig, tls: Option<&Tls>, mailbox: mpsc::Sender<Input>) -> Result<Peers, Error> {
         let call_timeout = config.election_timeout_min / 2;
         let link = |address: &Address| {
             let channel = endpoint(address, tls, call_timeout)?.connect_lazy();
@@ -87,7 +87,7 @@ impl Peers {
         let sent = Stamp::new(beat.term, beat.version);
         self.call(to, self.heartbeat.clone(), beat, move |answer| match sent {
             Some(sent) => MemberAnswer::Heartbeat(sent, answer),
-            None => MemberAnswer::Question(answer),
+            None => MemberAnswer::Probe(answer),
         });
     }
 
@@ -116,7 +116,7 @@ impl Peers {
             drop(permit);
             match answered {
                 // The beacon may have stopped in the meantime.
-                Ok(Ok(answer)) => drop(mailbox.send(Mail::Answered(to, wrap(answer))).await),
+                Ok(Ok(answer)) => drop(mailbox.send(Input::Answered(to, wrap(answer))).await),
                 Ok(Err(status)) => tracing::debug!(target: LOG_TARGET, member = %to, %status, "a call failed"),
                 Err(_) => tracing::debug!(target: LOG_TARGET, member = %to, "a call timed out"),
             }

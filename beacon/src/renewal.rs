@@ -19,7 +19,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) type Renewals = watch::Receiver<Option<Tls>>;
 
 /// Polls the TLS files until all receivers are dropped.
-pub(super) async fn look(files: TlsFiles, mut held: Tls, renewed: watch::Sender<Option<Tls>>) {
+pub(super) async fn poll_files(files: TlsFiles, mut held: Tls, renewed: watch::Sender<Option<Tls>>) {
     while !renewed.is_closed() {
         tokio::time::sleep(LOOK_INTERVAL).await;
         match Tls::read(&files) {

@@ -3,10 +3,10 @@
 //! The members' service is available under the names of both Go packages that use this protocol. A vote request that cannot be
 //! decoded gets a normal denial, because the Go package treats an error as a member that is down.
 
-use super::callers::{Caller, Purpose};
+use super::callers::{CallKind, Caller};
 use super::config::BeaconConfig;
 use super::mailbox::Mailbox;
-use super::operator::{OperatorEndpoint, Watching};
+use super::operator::{OperatorEndpoint, WatchedStamp};
 use super::watch_body::WatchBody;
 use super::wire::operator::operator_server::OperatorServer;
 use super::wire::raft::raft_server::{Raft, RaftServer};
@@ -54,7 +54,7 @@ impl BeaconService {
         }
     }
 
-    fn answer(&mut self, mut request: http::Request<Body>) -> Answering {
+    fn answer(&mut self, mut request: http::Request<Body>) -> ResponseFuture {
         if request.uri().path().starts_with(OPERATOR) {
             let answer = self.operator.call(request);
             return Box::pin(async move { Ok(with_configuration(answer.await?)) });
@@ -79,7 +79,7 @@ impl BeaconService {
 
 /// Replaces the body of a watch response with a body that streams the configuration.
 fn with_configuration(mut answer: http::Response<Body>) -> http::Response<Body> {
-    let Some(Watching(history, stamp)) = answer.extensions_mut().remove() else { return answer };
+    let Some(WatchedStamp(history, stamp)) = answer.extensions_mut().remove() else { return answer };
     match WatchBody::new(history, stamp) {
         Some(body) => answer.map(|_| Body::new(body)),
         None => Status::aborted("the configuration was replaced during the request; try again").into_http(),
@@ -87,29 +87,29 @@ fn with_configuration(mut answer: http::Response<Body>) -> http::Response<Body> 
 }
 
 /// Classifies a call. The class determines which connections are evicted when there are too many.
-fn purpose(path: &str) -> Purpose {
+fn call_kind(path: &str) -> CallKind {
     match path {
-        WATCH => Purpose::Watch,
-        path if path.starts_with(RAFT) || path.starts_with(TWIN) => Purpose::Member,
-        _ => Purpose::Other,
+        WATCH => CallKind::Watch,
+        path if path.starts_with(RAFT) || path.starts_with(TWIN) => CallKind::Member,
+        _ => CallKind::Other,
     }
 }
 
-type Answering = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<http::Response<Body>, Infallible>> + Send>>;
 
 impl Service<http::Request<Body>> for BeaconService {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Answering {
+    fn call(&mut self, request: http::Request<Body>) -> ResponseFuture {
         // Calls through the application's server have no `Caller`, because that server manages its own connections.
         let caller = request.extensions().get::<Arc<Caller>>();
-        let Some(call) = caller.map(|caller| caller.begin(purpose(request.uri().path()))) else {
+        let Some(call) = caller.map(|caller| caller.start_call(call_kind(request.uri().path()))) else {
             return self.answer(request);
         };
         let answer = self.answer(request);
@@ -142,13 +142,13 @@ macro_rules! named {
         impl Service<http::Request<Body>> for $name {
             type Response = http::Response<Body>;
             type Error = Infallible;
-            type Future = Answering;
+            type Future = ResponseFuture;
 
             fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
                 self.0.poll_ready(context)
             }
 
-            fn call(&mut self, request: http::Request<Body>) -> Answering {
+            fn call(&mut self, request: http::Request<Body>) -> ResponseFuture {
                 self.0.call(request)
             }
         }
@@ -209,7 +209,7 @@ impl Raft for RaftEndpoint {
     async fn request_vote(&self, request: Request<ReqVote>) -> Result<Response<ReqVoteReturn>, Status> {
         let answer = self.0.vote(request.into_inner()).await;
         // A stopped beacon denies every vote.
-        let refusal = || ReqVoteReturn { term: self.0.status.borrow().term.get(), vote_granted: false, store: 0 };
-        Ok(Response::new(answer.unwrap_or_else(refusal)))
+        let rejection = || ReqVoteReturn { term: self.0.status.borrow().term.get(), vote_granted: false, store: 0 };
+        Ok(Response::new(answer.unwrap_or_else(rejection)))
     }
 }

@@ -2,7 +2,7 @@
 
 use super::configuration::{Configuration, Term};
 use super::member::MemberId;
-use super::protocol::{Role, Trouble};
+use super::protocol::{MemberProblem, Role};
 use std::collections::BTreeMap;
 
 /// The status of one member at one point in time.
@@ -21,7 +21,7 @@ pub struct BeaconStatus {
     /// The member's current configuration.
     pub configuration: Configuration,
     /// The problem, if any, that prevents the member from voting and from becoming leader.
-    pub trouble: Option<Trouble>,
+    pub trouble: Option<MemberProblem>,
     /// The number of rejected messages, by reason.
     pub refused: BTreeMap<String, u64>,
 }

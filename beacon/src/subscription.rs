@@ -34,7 +34,7 @@ impl Subscription {
                 Some(current) => Ok(current),
                 None => self.newer.recv().await,
             };
-            if let Some(next) = self.judge(received) {
+            if let Some(next) = self.handle_received(received) {
                 return next;
             }
         }
@@ -47,7 +47,7 @@ impl Subscription {
                 Some(current) => Ok(current),
                 None => self.newer.blocking_recv(),
             };
-            if let Some(next) = self.judge(received) {
+            if let Some(next) = self.handle_received(received) {
                 return next;
             }
         }
@@ -61,7 +61,7 @@ impl Subscription {
     }
 
     /// Returns the value to yield, or `None` to keep waiting.
-    fn judge(&mut self, received: Result<Configuration, RecvError>) -> Option<Option<Configuration>> {
+    fn handle_received(&mut self, received: Result<Configuration, RecvError>) -> Option<Option<Configuration>> {
         match received {
             Ok(next) if next.stamp > self.seen => {
                 self.seen = next.stamp;

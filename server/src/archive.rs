@@ -21,7 +21,7 @@ pub(super) struct Manifest {
     #[serde(flatten)]
     pub(super) origin: Option<Origin>,
     /// By the index of the group.
-    pub(super) groups: Vec<Sum>,
+    pub(super) groups: Vec<FileChecksum>,
 }
 
 /// When and where a backup was taken. A restore only shows these values.
@@ -65,17 +65,17 @@ impl fmt::Display for Origin {
 
 /// Detects corruption and mixed-up files. It is not a cryptographic signature.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Sum {
+pub(super) struct FileChecksum {
     pub(super) bytes: u64,
     pub(super) sha1: String,
 }
 
-pub(super) fn file_name(place: usize) -> String {
-    format!("group-{place}.state")
+pub(super) fn file_name(group_index: usize) -> String {
+    format!("group-{group_index}.state")
 }
 
 /// The inverse of [`file_name`].
-pub(super) fn place_of(name: &str) -> Option<usize> {
+pub(super) fn index_of(name: &str) -> Option<usize> {
     name.strip_prefix("group-")?.strip_suffix(".state")?.parse().ok()
 }
 
@@ -85,12 +85,12 @@ pub(super) fn staged(data_dir: &Path) -> PathBuf {
 }
 
 /// Copies everything to each of `to`.
-pub(super) fn copy(from: &mut dyn Read, to: &mut [impl Write]) -> io::Result<Sum> {
+pub(super) fn copy(from: &mut dyn Read, to: &mut [impl Write]) -> io::Result<FileChecksum> {
     let (mut buffer, mut sha1, mut bytes) = (vec![0; 256 << 10], Sha1::new(), 0);
     loop {
         let length = from.read(&mut buffer)?;
         if length == 0 {
-            return Ok(Sum { bytes, sha1: sha1.digest().to_string() });
+            return Ok(FileChecksum { bytes, sha1: sha1.digest().to_string() });
         }
         sha1.update(&buffer[..length]);
         to.iter_mut().try_for_each(|to| to.write_all(&buffer[..length]))?;
@@ -99,7 +99,7 @@ pub(super) fn copy(from: &mut dyn Read, to: &mut [impl Write]) -> io::Result<Sum
 }
 
 impl Manifest {
-    pub(super) fn new(groups: Vec<Sum>, origin: Origin) -> Manifest {
+    pub(super) fn new(groups: Vec<FileChecksum>, origin: Origin) -> Manifest {
         Manifest { format: FORMAT, origin: Some(origin), groups }
     }
 

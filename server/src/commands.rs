@@ -11,4 +11,4 @@ mod set_batch;
 mod store;
 mod transaction;
 
-pub(super) use super::machine::calls::shown;
+pub(super) use super::machine::calls::truncate_for_reply;

@@ -11,22 +11,22 @@ use tokio::time::{sleep, timeout};
 const LOG_TARGET: &str = "raftyard::serve::leave";
 
 /// How long the transfers may take.
-const LEAVE_MAX: Duration = Duration::from_secs(5);
+const HANDOVER_MAX: Duration = Duration::from_secs(5);
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long clients are still redirected afterwards, while the other nodes learn who leads.
 const LINGER: Duration = Duration::from_millis(400);
 
-pub(super) async fn leave(node: &Node, membership: &Arc<Membership>) {
+pub(super) async fn transfer_leadership(node: &Node, membership: &Arc<Membership>) {
     let led = |view: Arc<View>| view.groups.iter().filter(|group| group.leader == Some(node.id())).count();
     let before = led(membership.view());
     node.set_draining(true);
     let transfers = async {
-        while node.statuses().await.is_ok_and(|statuses| can_hand_over(&statuses, &membership.ending())) {
+        while node.statuses().await.is_ok_and(|statuses| can_hand_over(&statuses, &membership.shutting_down())) {
             sleep(LOOK_INTERVAL).await;
         }
         before.saturating_sub(led(membership.fresh_view().await))
     };
-    match timeout(LEAVE_MAX, transfers).await {
+    match timeout(HANDOVER_MAX, transfers).await {
         Ok(0) => {}
         Ok(taken) => {
             tracing::info!(

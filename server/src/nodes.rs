@@ -2,7 +2,7 @@
 
 use super::ServeError;
 use super::options::{Cluster, Options, PORT};
-use raftyard_beacon::{Address, AddressError, Beacon, BeaconLost, Directory, Place, TlsFiles};
+use raftyard_beacon::{Address, AddressError, Beacon, BeaconLost, Directory, NodeAddress, TlsFiles};
 use raftyard_node::NodeId;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,9 +32,9 @@ impl Ports {
         Some(Ports { clients, replication })
     }
 
-    pub(super) fn place(&self, cores: Option<u16>) -> Place {
+    pub(super) fn node_address(&self, cores: Option<u16>) -> NodeAddress {
         let address = Address::new(self.clients.host(), self.replication).expect("the host and the port were checked");
-        Place { address, cores, clients: Some(self.clients.clone()) }
+        NodeAddress { address, cores, clients: Some(self.clients.clone()) }
     }
 }
 
@@ -90,7 +90,7 @@ pub(super) struct Nodes {
     pub(super) ports: Ports,
     /// The initial members, which bootstrap the cluster if none of them belongs to one. Empty for a node that only
     /// joins.
-    pub(super) founders: BTreeSet<u64>,
+    pub(super) initial_members: BTreeSet<u64>,
     pub(super) seeds: Vec<Address>,
     /// The other nodes in the list.
     pub(super) peers: BTreeMap<NodeId, Ports>,
@@ -106,12 +106,12 @@ impl Nodes {
     pub(super) fn find(options: &Options, cluster: Cluster) -> Result<Nodes, ServeError> {
         let (asked, ports) = (cluster.own().map(|own| own.0), cluster.own_ports().clone());
         let (mut beacon_listen, mut beacon_tls) = (None, None);
-        let (founders, peers, beacon) = match cluster {
+        let (initial_members, peers, beacon) = match cluster {
             Cluster::Joining { .. } => Default::default(),
             Cluster::Listed { own, mut nodes } => {
-                let founders = nodes.keys().copied().collect();
+                let initial_members = nodes.keys().copied().collect();
                 nodes.remove(&own);
-                (founders, nodes, None)
+                (initial_members, nodes, None)
             }
             Cluster::Beacon { own, ports, all, mut config } => {
                 config.data_dir = options.node.data_dir.join("beacon");
@@ -119,15 +119,16 @@ impl Nodes {
                 (beacon_listen, beacon_tls) = (config.listen, config.tls.clone());
                 let tls = config.tls.clone();
                 let beacon = Arc::new(Beacon::start(*config)?);
-                let directory = Directory::join(&beacon, tls, own, ports.place(Some(options.node.cores)), all.clone());
+                let directory =
+                    Directory::join(&beacon, tls, own, ports.node_address(Some(options.node.cores)), all.clone());
                 (all, BTreeMap::new(), Some((beacon, directory.map_err(ServeError::System)?)))
             }
         };
-        let founders = BTreeSet::into_iter(founders).map(|node| node.0).collect();
+        let initial_members = BTreeSet::into_iter(initial_members).map(|node| node.0).collect();
         Ok(Nodes {
             asked,
             ports,
-            founders,
+            initial_members,
             seeds: options.join.clone(),
             peers,
             beacon_listen,
@@ -142,9 +143,9 @@ impl Nodes {
     }
 
     /// The address that the beacon has discovered for a node.
-    pub(super) fn found(&self, node: u64) -> Option<Ports> {
-        let place = self.beacon().as_ref()?.1.place(NodeId(node))?;
-        Some(Ports { clients: place.clients?, replication: place.address.port() })
+    pub(super) fn discovered(&self, node: u64) -> Option<Ports> {
+        let address = self.beacon().as_ref()?.1.place(NodeId(node))?;
+        Some(Ports { clients: address.clients?, replication: address.address.port() })
     }
 
     /// Describes the problem of this node's beacon member, if the node runs a member that has a problem.

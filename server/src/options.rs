@@ -23,7 +23,7 @@ use raftyard_beacon::{Address, EnvironmentError, MemberId, TlsFiles, variable_te
 use raftyard_node::{NodeConfig, NodeId};
 use raftyard_terminal::beacon_file::FileError;
 use raftyard_terminal::password;
-use raftyard_terminal::toml_file::{self, TomlFileError, plain};
+use raftyard_terminal::toml_file::{self, TomlFileError, to_setting_text};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
@@ -236,7 +236,7 @@ impl Options {
                 if key.is_about_password() && (value.is_bool() || value.is_table()) {
                     return Err(OptionError::NotString { at });
                 }
-                let Some(value) = plain(&value) else { return Err(OptionError::Kind { at }) };
+                let Some(value) = to_setting_text(&value) else { return Err(OptionError::Kind { at }) };
                 options.set(key, &value, at)?;
             }
         }
@@ -275,7 +275,7 @@ impl Options {
     fn parse(&mut self, key: &Key, value: &str, at: Source) -> Result<(), OptionError> {
         let value = value.trim();
         (key.set)(self, value).map_err(|allowed| {
-            if !key.is_about_password() && !password::may_be_in(value) {
+            if !key.is_about_password() && !password::may_contain_password(value) {
                 return OptionError::Value { at, value: value.to_owned(), allowed };
             }
             // The explanation for a list quotes the invalid entry after this phrase.

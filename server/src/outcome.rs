@@ -25,13 +25,13 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Whether a request definitely had no effect because its group is changing leaders. A node without a replica treats
 /// every request in this way, unless it knows a leader that is up.
-pub(super) fn is_between_leaders(failure: &Failure, membership: &Membership, slots: Slots) -> bool {
+pub(super) fn is_changing_leader(failure: &Failure, membership: &Membership, slots: Slots) -> bool {
     use NotProposed::{NoSuchGroup, NotLeader, Superseded, Transferring};
     let own = membership.own();
     match failure {
         &(Failure::Write(slot, ProposeError::NotProposed(NoSuchGroup))
         | Failure::Read(slot, ReadError::Unavailable(Unavailable::NoSuchGroup))) => {
-            Route { membership, slot, place: slots.place(slot) }.elsewhere().is_none()
+            Route { membership, slot, group_index: slots.index_of_slot(slot) }.redirect_to_leader().is_none()
         }
         Failure::Write(_, ProposeError::NotProposed(NotLeader { leader }))
         | Failure::Read(_, ReadError::NotLeader { leader }) => leader.is_none_or(|leader| leader == own),
@@ -46,24 +46,24 @@ pub(super) fn await_leader(
     membership: Arc<Membership>,
     groups: &Groups,
     failure: Failure,
-    began: Instant,
+    started_at: Instant,
 ) -> Boxed<Result<Reply, Failure>> {
     let (Failure::Write(slot, _) | Failure::Read(slot, _)) = failure;
-    let place = groups.store.slots.place(slot);
+    let group_index = groups.store.slots.index_of_slot(slot);
     let group = groups.store.handle(slot).clone();
     Box::pin(async move {
         // Clients follow only a few redirects, so these must not come in quick succession.
-        Delay::new(LEADER_POLL_INTERVAL.saturating_sub(began.elapsed())).await;
-        let route = Route { membership: &membership, slot, place };
+        Delay::new(LEADER_POLL_INTERVAL.saturating_sub(started_at.elapsed())).await;
+        let route = Route { membership: &membership, slot, group_index };
         loop {
             let redirect = match group.status().await {
                 Ok(status) => status.leader.map(|leader| route.moved(leader)),
-                Err(Unavailable::NoSuchGroup) => route.elsewhere(),
+                Err(Unavailable::NoSuchGroup) => route.redirect_to_leader(),
                 Err(_) => break,
             };
             match redirect {
                 Some(redirect) => return Ok(redirect),
-                None if began.elapsed() >= LEADER_WAIT_MAX => break,
+                None if started_at.elapsed() >= LEADER_WAIT_MAX => break,
                 None => Delay::new(LEADER_POLL_INTERVAL).await,
             }
         }
@@ -77,11 +77,11 @@ pub(super) fn redirect(membership: &Membership, request: Request<'_>) -> Option<
     let command = find(request.name()).filter(|command| command.takes(words.len()))?;
     let slot = command.slot(&words).ok().filter(|slot| *slot < SLOTS)?;
     let groups = u16::try_from(membership.view().groups.len()).ok().filter(|groups| *groups > 0)?;
-    Route { membership, slot, place: Slots::new(groups).place(slot) }.elsewhere()
+    Route { membership, slot, group_index: Slots::new(groups).index_of_slot(slot) }.redirect_to_leader()
 }
 
 pub(super) fn of_failure(membership: &Membership, slots: Slots, failure: Failure) -> Reply {
-    let route = |slot| Route { membership, slot, place: slots.place(slot) };
+    let route = |slot| Route { membership, slot, group_index: slots.index_of_slot(slot) };
     match failure {
         Failure::Write(_, ProposeError::Unknown(unknown)) => {
             Reply::error(format!("UNKNOWN the write may or may not have been applied: {unknown}"))
@@ -98,10 +98,10 @@ fn of_write(route: &Route<'_>, error: &NotProposed) -> Reply {
             Reply::error(format!("TRYAGAIN {error}"))
         }
         NotProposed::TooLarge { .. } => Reply::error(format!("ERR {error}")),
-        NotProposed::DiskFull => route.elsewhere_or(format!("ERR {error}")),
+        NotProposed::DiskFull => route.redirect_to_leader_or(format!("ERR {error}")),
         NotProposed::NoSuchGroup => route.to_replica(),
         NotProposed::WalFailed | NotProposed::GroupFailed | NotProposed::ShuttingDown => {
-            route.elsewhere_or(format!("CLUSTERDOWN {error}"))
+            route.redirect_to_leader_or(format!("CLUSTERDOWN {error}"))
         }
     }
 }
@@ -111,7 +111,7 @@ fn of_read(route: &Route<'_>, error: ReadError) -> Reply {
         ReadError::NotLeader { leader } => route.to(leader),
         ReadError::Unavailable(Unavailable::Overloaded(overload)) => Reply::error(format!("TRYAGAIN {overload}")),
         ReadError::Unavailable(Unavailable::NoSuchGroup) => route.to_replica(),
-        ReadError::Unavailable(error) => route.elsewhere_or(format!("CLUSTERDOWN {error}")),
+        ReadError::Unavailable(error) => route.redirect_to_leader_or(format!("CLUSTERDOWN {error}")),
         // A failed read has no effect, so it can always be repeated.
         error => Reply::error(format!("TRYAGAIN {error}")),
     }
@@ -122,7 +122,7 @@ struct Route<'a> {
     membership: &'a Membership,
     slot: u16,
     /// The index of the slot's group.
-    place: usize,
+    group_index: usize,
 }
 
 impl Route<'_> {
@@ -130,7 +130,8 @@ impl Route<'_> {
     fn to(&self, leader: Option<NodeId>) -> Reply {
         let slot = self.slot;
         let Some(leader) = leader else {
-            return self.elsewhere_or(format!("CLUSTERDOWN slot {slot} currently has no leader: try again soon"));
+            return self
+                .redirect_to_leader_or(format!("CLUSTERDOWN slot {slot} currently has no leader: try again soon"));
         };
         if leader == self.membership.own() {
             return Reply::error("TRYAGAIN this node is about to become the leader");
@@ -140,17 +141,17 @@ impl Route<'_> {
 
     fn moved(&self, leader: NodeId) -> Reply {
         let slot = self.slot;
-        Reply::error(match self.membership.client_address(leader, self.place) {
+        Reply::error(match self.membership.client_address(leader, self.group_index) {
             Some(address) => format!("MOVED {slot} {}:{}", bare_host(&address), address.port()),
             None => format!("CLUSTERDOWN slot {slot} is led by node {leader}, whose address is not known yet"),
         })
     }
 
     /// Redirects to another node that is known to be the leader, if this node has no replica that knows the leader.
-    fn elsewhere(&self) -> Option<Reply> {
+    fn redirect_to_leader(&self) -> Option<Reply> {
         let view = self.membership.view();
         let serves = |node: &NodeId| *node != self.membership.own() && view.nodes.get(node).is_some_and(|node| node.up);
-        view.groups.get(self.place)?.leader.filter(serves).map(|leader| self.moved(leader))
+        view.groups.get(self.group_index)?.leader.filter(serves).map(|leader| self.moved(leader))
     }
 
     /// Redirects from a node without a replica to the leader, or otherwise to a replica that is up. That replica learns
@@ -158,14 +159,14 @@ impl Route<'_> {
     fn to_replica(&self) -> Reply {
         let (view, own) = (self.membership.view(), self.membership.own());
         let mut members =
-            view.groups.get(self.place).into_iter().flat_map(|group| &group.members).map(|(node, _)| *node);
+            view.groups.get(self.group_index).into_iter().flat_map(|group| &group.members).map(|(node, _)| *node);
         // Two members that both still lack their replicas must not redirect to each other.
         let is_member = members.clone().any(|node| node == own);
         let replica = members.find(|node| !is_member && view.nodes.get(node).is_some_and(|node| node.up));
-        self.elsewhere().or_else(|| replica.map(|node| self.moved(node))).unwrap_or_else(|| self.to(None))
+        self.redirect_to_leader().or_else(|| replica.map(|node| self.moved(node))).unwrap_or_else(|| self.to(None))
     }
 
-    fn elsewhere_or(&self, error: String) -> Reply {
-        self.elsewhere().unwrap_or_else(|| Reply::error(error))
+    fn redirect_to_leader_or(&self, error: String) -> Reply {
+        self.redirect_to_leader().unwrap_or_else(|| Reply::error(error))
     }
 }

@@ -10,10 +10,10 @@ use super::membership::{DataDir, Membership, Phase, Progress};
 use super::nodes::Nodes;
 use super::options::Options;
 use super::tls::Tls;
-use super::{ServeArgs, ServeError, leave};
+use super::{ServeArgs, ServeError, handover};
 use raftyard_node::{CoreLost, Node, NodeOptions, OpenError};
 use raftyard_terminal::interrupt::Signals;
-use raftyard_terminal::log_writer::Voice;
+use raftyard_terminal::log_writer::LogWriter;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::ffi::OsString;
 use std::io;
@@ -103,7 +103,7 @@ impl Process<'_> {
             tracing::error!(target: LOG_TARGET, "no settings were reloaded: {error}");
         }
         let has_failed = self.admin.check().is_err() || self.membership.nodes().has_ended();
-        !(self.signals.should_end() || self.membership.is_removed() || has_failed)
+        !(self.signals.should_stop() || self.membership.is_removed() || has_failed)
     }
 
     /// The phase to report while the node is being closed. A node that will be reopened must not notify systemd that it
@@ -180,7 +180,7 @@ impl Process<'_> {
 
     fn serve(&self, node: &Arc<Node>, clocks: &Arc<Clocks>) -> Result<(), ServeError> {
         let membership = &self.membership;
-        if !self.wait_for(|| membership.imply(node, &self.options))? {
+        if !self.wait_for(|| membership.derive_topology(node, &self.options))? {
             return Ok(());
         }
         let slots = membership.attach(node)?;
@@ -193,13 +193,13 @@ impl Process<'_> {
         self.server.attach(node, store);
         self.server.listen()?;
         self.admin.set_accepts_clients();
-        Voice::new(io::stdout()).say(format!(
+        LogWriter::new(io::stdout()).send(format!(
             "node {} serves clients at {}\n",
             node.id(),
             membership.nodes().ports.clients
         ));
         let ends = async {
-            while self.poll() && !node.has_ended() && membership.objection().is_none() {
+            while self.poll() && !node.has_ended() && membership.reason_not_to_serve().is_none() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -209,7 +209,7 @@ impl Process<'_> {
                 () = membership.maintain(node) => {}
             }
             membership.set_phase(self.closing_phase());
-            handover::leave(node, membership).await;
+            handover::transfer_leadership(node, membership).await;
         });
         Ok(())
     }

@@ -36,7 +36,7 @@ impl Slots {
     }
 
     /// The division that the id of an existing group implies; `None` if the group does not belong to this program.
-    pub(super) fn found(group: GroupId) -> Option<Slots> {
+    pub(super) fn from_group_id(group: GroupId) -> Option<Slots> {
         let groups = u16::try_from(group.0 >> 32).ok().filter(|groups| (1..=SLOTS).contains(groups))?;
         Some(Slots { groups })
     }
@@ -46,25 +46,25 @@ impl Slots {
     }
 
     /// The index of the group that has a slot.
-    pub(super) fn place(self, slot: u16) -> usize {
+    pub(super) fn index_of_slot(self, slot: u16) -> usize {
         usize::from(slot) * usize::from(self.groups) / usize::from(SLOTS)
     }
 
     /// The slots of a group.
-    pub(super) fn range(self, place: usize) -> RangeInclusive<u16> {
-        let begin = |place: usize| (place * usize::from(SLOTS)).div_ceil(usize::from(self.groups)) as u16;
-        begin(place)..=begin(place + 1) - 1
+    pub(super) fn range(self, group_index: usize) -> RangeInclusive<u16> {
+        let begin = |group_index: usize| (group_index * usize::from(SLOTS)).div_ceil(usize::from(self.groups)) as u16;
+        begin(group_index)..=begin(group_index + 1) - 1
     }
 
     /// The inverse of [`group`](Slots::group).
-    pub(super) fn place_of(self, group: GroupId) -> Option<usize> {
-        let place = group.0.checked_sub(self.group(0).0)?;
-        (place <= u64::from(self.groups)).then_some(place as usize)
+    pub(super) fn index_of(self, group: GroupId) -> Option<usize> {
+        let group_index = group.0.checked_sub(self.group(0).0)?;
+        (group_index <= u64::from(self.groups)).then_some(group_index as usize)
     }
 
     /// The id of the group at an index. The index after the last group with slots belongs to the topology group.
-    pub(super) fn group(self, place: usize) -> GroupId {
-        GroupId(u64::from(self.groups) << 32 | (place as u64 + 1))
+    pub(super) fn group(self, group_index: usize) -> GroupId {
+        GroupId(u64::from(self.groups) << 32 | (group_index as u64 + 1))
     }
 }
 
@@ -92,20 +92,23 @@ mod tests {
     }
 
     #[test]
-    fn every_slot_is_in_one_group_and_groups_are_of_one_size() {
+    fn every_slot_is_in_one_group_and_groups_have_equal_sizes() {
         for groups in [1, 2, 3, 7, 64, 1000, SLOTS - 1, SLOTS] {
             let slots = Slots::new(groups);
             let mut next = 0;
-            for place in 0..usize::from(groups) {
-                let range = slots.range(place);
+            for group_index in 0..usize::from(groups) {
+                let range = slots.range(group_index);
                 assert_eq!(*range.start(), next);
-                assert!(range.clone().all(|slot| slots.place(slot) == place), "{groups} groups, {place}");
+                assert!(
+                    range.clone().all(|slot| slots.index_of_slot(slot) == group_index),
+                    "{groups} groups, {group_index}"
+                );
                 assert!(range.len().abs_diff(usize::from(SLOTS / groups)) <= 1);
-                assert_eq!(Slots::found(slots.group(place)), Some(slots));
+                assert_eq!(Slots::from_group_id(slots.group(group_index)), Some(slots));
                 next = range.end() + 1;
             }
             assert_eq!(next, SLOTS);
         }
-        assert_eq!(Slots::found(GroupId(7)), None);
+        assert_eq!(Slots::from_group_id(GroupId(7)), None);
     }
 }

@@ -2,7 +2,7 @@
 
 use clap::Command;
 use clap_complete::Shell;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use std::io;
 use std::path::Path;
 
@@ -10,7 +10,7 @@ pub(super) fn completions(mut program: Command, shell: Shell) -> io::Result<()> 
     // Buffer the script, because the generator panics on a broken pipe.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut program, "raftyard", &mut script);
-    say(&String::from_utf8_lossy(&script))
+    print(&String::from_utf8_lossy(&script))
 }
 
 /// Writes the pages of all commands into a directory, or prints the first one.
@@ -18,7 +18,7 @@ pub(super) fn man(program: Command, directory: Option<&Path>) -> io::Result<()> 
     let Some(directory) = directory else {
         let mut page = Vec::new();
         clap_mangen::Man::new(program.disable_help_subcommand(true)).render(&mut page)?;
-        return say(&String::from_utf8_lossy(&page));
+        return print(&String::from_utf8_lossy(&page));
     };
     std::fs::create_dir_all(directory)
         .and_then(|()| clap_mangen::generate_to(program, directory))

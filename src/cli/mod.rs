@@ -15,8 +15,8 @@ use raftyard_ctl::wal::{self, Wal};
 #[cfg(feature = "serve")]
 use raftyard_server::{CertsArgs, OperatorCommand, ServeArgs, StatusArgs};
 use raftyard_terminal::exit::{self, CommandError};
-use raftyard_terminal::log_writer::Voice;
-use raftyard_terminal::{complain, log_level, password};
+use raftyard_terminal::log_writer::LogWriter;
+use raftyard_terminal::{log_level, password, print_error};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use tracing::level_filters::LevelFilter;
@@ -71,8 +71,8 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
         Err(mut error) if error.use_stderr() && !is_bare_help(&error) => {
-            password::hide_in(&mut error, &arguments);
-            complain(&one_line(&error));
+            password::redact(&mut error, &arguments);
+            print_error(&one_line(&error));
             return ExitCode::from(exit::USAGE);
         }
         Err(help) => {
@@ -88,7 +88,7 @@ pub(crate) fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(()) => {}
         #[cfg(feature = "serve")]
         Err(error) if raftyard_server::exit_as_json(error) => {}
-        Err(error) => log.say(format!("raftyard {name}: {error}\n")),
+        Err(error) => log.send(format!("raftyard {name}: {error}\n")),
     }
     log.finish();
     result.map_or_else(|error| ExitCode::from(error.exit_code()), |()| ExitCode::SUCCESS)
@@ -128,17 +128,17 @@ fn is_bare_help(error: &clap::Error) -> bool {
 fn one_line(error: &clap::Error) -> String {
     let text = error.to_string();
     let mut paragraphs = text.split("\n\n");
-    let what = paragraphs.next().unwrap_or_default().replacen("error:", "raftyard:", 1);
+    let problem = paragraphs.next().unwrap_or_default().replacen("error:", "raftyard:", 1);
     let similar = |tip: &&str| tip.contains("similar");
     let advice = paragraphs.find_map(|paragraph| paragraph.trim_start().strip_prefix("tip:").filter(similar));
-    let line = format!("{what}; {}", advice.unwrap_or("see --help for usage"));
+    let line = format!("{problem}; {}", advice.unwrap_or("see --help for usage"));
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Starts logging warnings to standard error. A `serve` node uses a logger with more settings.
-fn start_log(command: &Command) -> Voice {
-    let voice = Voice::new(std::io::stderr());
-    let log = voice.clone();
+fn start_log(command: &Command) -> LogWriter {
+    let writer = LogWriter::new(std::io::stderr());
+    let log = writer.clone();
     let level = match command {
         // A backup may recover a copy of a node. The library's warnings about that would be false for the node itself.
         #[cfg(feature = "serve")]
@@ -153,14 +153,14 @@ fn start_log(command: &Command) -> Voice {
             .with_max_level(log_level().unwrap_or(level))
             .init(),
     }
-    voice
+    writer
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn refusal(arguments: &[&str]) -> String {
+    fn rejection(arguments: &[&str]) -> String {
         let arguments = ["raftyard"].iter().chain(arguments);
         one_line(&Cli::try_parse_from(arguments).expect_err("must be rejected"))
     }
@@ -204,7 +204,7 @@ mod tests {
             (&["wal", "dump", ".", "--from-seq", "first"], "--from-seq"),
             (&["wal", "dump", ".", "--entries=-1"], "--entries"),
         ] {
-            let line = refusal(arguments);
+            let line = rejection(arguments);
             assert!(line.contains(names) && !line.contains('\n'), "{arguments:?}: {line}");
             assert!(line.starts_with("raftyard: "), "{line}");
         }
@@ -218,7 +218,7 @@ mod tests {
             (&["bench", "--groups", "0"], "--help"),
             (&["bench", "--groups"], "--help"),
         ] {
-            let line = refusal(arguments);
+            let line = rejection(arguments);
             assert!(line.contains(meant), "{arguments:?}: {line}");
         }
     }

@@ -4,7 +4,7 @@
 //! compare-and-swap, and reads again after a conflict. Publishing a configuration without the nodes' lines removes those lines.
 //! Each node watches its own line and restores it, after a delay that grows with the rank of its id.
 
-use super::node_address::{Place, read, write};
+use super::node_address::{NodeAddress, read, write};
 use super::{LOOK_INTERVAL, TlsFiles};
 use crate::client::{Client, ClientError};
 use crate::configuration::Stamp;
@@ -46,7 +46,7 @@ pub(super) struct Announcer {
     beacon: Weak<Beacon>,
     tls: Option<TlsFiles>,
     node: NodeId,
-    place: Place,
+    place: NodeAddress,
     /// The nodes whose announcements are accepted.
     nodes: BTreeSet<NodeId>,
     seen: Option<Stamp>,
@@ -61,46 +61,46 @@ impl Announcer {
         beacon: &Arc<Beacon>,
         tls: Option<TlsFiles>,
         node: NodeId,
-        place: Place,
+        place: NodeAddress,
         nodes: BTreeSet<NodeId>,
     ) -> Announcer {
         Announcer { beacon: Arc::downgrade(beacon), tls, node, place, nodes, seen: None, due: None, failures: 0 }
     }
 
     /// Announces this node if that is due. Returns the other nodes' addresses if the configuration has changed.
-    pub(super) fn look(&mut self) -> Option<BTreeMap<NodeId, Place>> {
+    pub(super) fn poll(&mut self) -> Option<BTreeMap<NodeId, NodeAddress>> {
         let status = self.beacon.upgrade()?.status();
-        let mut places = None;
+        let mut node_addresses = None;
         if self.seen != Some(status.configuration.stamp) {
             self.seen = Some(status.configuration.stamp);
-            let mut told = read(&String::from_utf8_lossy(&status.configuration.bytes));
-            told.retain(|node, _| self.nodes.contains(node));
-            let is_known = told.get(&self.node) == Some(&self.place);
+            let mut announced = read(&String::from_utf8_lossy(&status.configuration.bytes));
+            announced.retain(|node, _| self.nodes.contains(node));
+            let is_known = announced.get(&self.node) == Some(&self.place);
             // Keep an earlier deadline, because frequent publications would otherwise postpone the announcement forever.
-            self.due = (!is_known).then(|| self.due.unwrap_or_else(|| Instant::now() + self.turn()));
+            self.due = (!is_known).then(|| self.due.unwrap_or_else(|| Instant::now() + self.stagger()));
             // Never override this node's own address with the announced copy.
-            told.remove(&self.node);
-            places = Some(told);
+            announced.remove(&self.node);
+            node_addresses = Some(announced);
         }
         if self.due.is_some_and(|due| due <= Instant::now())
             && let Some(leader) = status.leader_url
         {
             match self.announce(&leader) {
                 Ok(()) => self.failures = 0,
-                Err(error) => self.complain(&error),
+                Err(error) => self.log_failure(&error),
             }
             // Schedule a retry. It is cancelled if the announcement appears in the configuration first.
-            self.due = Some(Instant::now() + SPREAD + LOOK_INTERVAL + self.turn());
+            self.due = Some(Instant::now() + SPREAD + LOOK_INTERVAL + self.stagger());
         }
-        places
+        node_addresses
     }
 
     /// Returns this node's delay. Staggering the nodes reduces conflicts between their announcements.
-    fn turn(&self) -> Duration {
+    fn stagger(&self) -> Duration {
         SPREAD * self.nodes.range(..self.node).count() as u32 / 4
     }
 
-    fn complain(&mut self, error: &AnnounceError) {
+    fn log_failure(&mut self, error: &AnnounceError) {
         self.failures += 1;
         if self.failures % (10 * FAILURES_QUIET) == FAILURES_QUIET {
             tracing::warn!(target: LOG_TARGET, "cannot announce this node's address to the other nodes: {error}");
@@ -127,11 +127,11 @@ impl Announcer {
         if read(text).get(&self.node) == Some(&self.place) {
             return Ok(());
         }
-        let told = write(text, self.node, &self.place);
-        match client.replace(configuration.stamp, told.clone()) {
+        let announced = write(text, self.node, &self.place);
+        match client.replace(configuration.stamp, announced.clone()) {
             // The leader is too old for compare-and-swap. Publish unconditionally, because otherwise this node could not be
             // found until the upgrade is complete. This can overwrite a concurrent publication.
-            Err(ReplaceError::Unsupported) => drop(client.publish(told)?),
+            Err(ReplaceError::Unsupported) => drop(client.publish(announced)?),
             replaced => drop(replaced?),
         }
         Ok(())

@@ -4,7 +4,7 @@
 mod announcer;
 mod node_address;
 
-pub use node_address::{Place, PlaceError};
+pub use node_address::{NodeAddress, NodeAddressError};
 
 use super::config::TlsFiles;
 use super::handle::Beacon;
@@ -29,17 +29,17 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// background while the node runs.
 #[derive(Debug)]
 pub struct Directory {
-    known: Arc<Known>,
+    known: Arc<AddressTable>,
     /// Dropping this stops the thread.
     _stop: Sender<()>,
 }
 
 #[derive(Debug, Default)]
-struct Known(RwLock<BTreeMap<NodeId, Entry>>);
+struct AddressTable(RwLock<BTreeMap<NodeId, Entry>>);
 
 #[derive(Debug)]
 struct Entry {
-    place: Place,
+    place: NodeAddress,
     /// The most recently resolved addresses of the host.
     ips: Vec<IpAddr>,
     /// Set when a core asks for the address, so that the host name is resolved again.
@@ -49,7 +49,7 @@ struct Entry {
 }
 
 impl Entry {
-    fn new(place: Place) -> Entry {
+    fn new(place: NodeAddress) -> Entry {
         let ips = place.address.host().trim_matches(['[', ']']).parse().into_iter().collect();
         Entry { place, ips, wanted: AtomicBool::new(true), is_other: false }
     }
@@ -60,11 +60,11 @@ impl Directory {
     ///
     /// # Errors
     /// Fails if the background thread cannot be started.
-    pub fn fixed(places: BTreeMap<NodeId, Place>) -> io::Result<Directory> {
-        Directory::start(places, None)
+    pub fn fixed(node_addresses: BTreeMap<NodeId, NodeAddress>) -> io::Result<Directory> {
+        Directory::start(node_addresses, None)
     }
 
-    /// Creates a `Directory` that announces this node's [`Place`] through a beacon and discovers the other nodes in the
+    /// Creates a `Directory` that announces this node's [`NodeAddress`] through a beacon and discovers the other nodes in the
     /// same way.
     ///
     /// Only announcements from the nodes in `nodes` are accepted. `tls` must be the TLS files that the beacon was started with.
@@ -81,37 +81,39 @@ impl Directory {
         beacon: &Arc<Beacon>,
         tls: Option<TlsFiles>,
         node: NodeId,
-        place: Place,
+        place: NodeAddress,
         nodes: BTreeSet<NodeId>,
     ) -> io::Result<Directory> {
-        beacon.hold_places();
-        let places = BTreeMap::from([(node, place.clone())]);
-        Directory::start(places, Some(Announcer::new(beacon, tls, node, place, nodes)))
+        beacon.require_text();
+        let node_addresses = BTreeMap::from([(node, place.clone())]);
+        Directory::start(node_addresses, Some(Announcer::new(beacon, tls, node, place, nodes)))
     }
 
-    fn start(places: BTreeMap<NodeId, Place>, announcer: Option<Announcer>) -> io::Result<Directory> {
-        let entries = places.into_iter().map(|(node, place)| (node, Entry::new(place))).collect();
-        let known = Arc::new(Known(RwLock::new(entries)));
+    fn start(node_addresses: BTreeMap<NodeId, NodeAddress>, announcer: Option<Announcer>) -> io::Result<Directory> {
+        let entries = node_addresses.into_iter().map(|(node, place)| (node, Entry::new(place))).collect();
+        let known = Arc::new(AddressTable(RwLock::new(entries)));
         let (stop, stopped) = channel();
         let kept = Arc::clone(&known);
-        std::thread::Builder::new().name("directory".to_owned()).spawn(move || keep(&kept, announcer, &stopped))?;
+        std::thread::Builder::new()
+            .name("directory".to_owned())
+            .spawn(move || run_directory(&kept, announcer, &stopped))?;
         Ok(Directory { known, _stop: stop })
     }
 
     /// Sets the addresses of additional nodes, such as nodes that were added to a running cluster. Each call replaces
     /// the addresses from the previous call. If the fixed list or the beacon also has an address for a node, that
-    /// address takes precedence over the address in `places`.
-    pub fn set_others(&self, places: BTreeMap<NodeId, Place>) {
+    /// address takes precedence over the address in `node_addresses`.
+    pub fn set_others(&self, node_addresses: BTreeMap<NodeId, NodeAddress>) {
         let mut known = self.known.0.write().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|node, entry| !entry.is_other || places.get(node) == Some(&entry.place));
-        for (node, place) in places {
+        known.retain(|node, entry| !entry.is_other || node_addresses.get(node) == Some(&entry.place));
+        for (node, place) in node_addresses {
             known.entry(node).or_insert_with(|| Entry { is_other: true, ..Entry::new(place) });
         }
     }
 
-    /// Returns a node's [`Place`], if known. Host names are returned as they were given, not as IP addresses.
+    /// Returns a node's [`NodeAddress`], if known. Host names are returned as they were given, not as IP addresses.
     #[must_use]
-    pub fn place(&self, node: NodeId) -> Option<Place> {
+    pub fn place(&self, node: NodeId) -> Option<NodeAddress> {
         self.known.0.read().unwrap_or_else(PoisonError::into_inner).get(&node).map(|entry| entry.place.clone())
     }
 }
@@ -132,10 +134,10 @@ impl Resolver for Directory {
 }
 
 /// The directory's thread.
-fn keep(known: &Known, mut announcer: Option<Announcer>, stopped: &Receiver<()>) {
+fn run_directory(known: &AddressTable, mut announcer: Option<Announcer>, stopped: &Receiver<()>) {
     loop {
-        if let Some(places) = announcer.as_mut().and_then(Announcer::look) {
-            known.replace(places);
+        if let Some(node_addresses) = announcer.as_mut().and_then(Announcer::poll) {
+            known.replace(node_addresses);
         }
         known.look_up();
         if stopped.recv_timeout(LOOK_INTERVAL) != Err(RecvTimeoutError::Timeout) {
@@ -144,11 +146,11 @@ fn keep(known: &Known, mut announcer: Option<Announcer>, stopped: &Receiver<()>)
     }
 }
 
-impl Known {
+impl AddressTable {
     /// Stores the announced addresses. A node that is no longer listed keeps its entry, because its address may still be valid.
-    fn replace(&self, places: BTreeMap<NodeId, Place>) {
+    fn replace(&self, node_addresses: BTreeMap<NodeId, NodeAddress>) {
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        for (node, place) in places {
+        for (node, place) in node_addresses {
             if known.get(&node).is_none_or(|entry| entry.is_other || entry.place != place) {
                 tracing::info!(target: LOG_TARGET, %node, %place, "found");
                 known.insert(node, Entry::new(place));
@@ -189,7 +191,7 @@ mod tests {
 
     #[test]
     fn set_others_replaces_earlier_entries_but_not_the_fixed_list() {
-        let at = |node, port| (NodeId(node), format!("127.0.0.1:{port}").parse::<Place>().expect("a place"));
+        let at = |node, port| (NodeId(node), format!("127.0.0.1:{port}").parse::<NodeAddress>().expect("a place"));
         let directory = Directory::fixed([at(1, 10)].into()).expect("a thread");
         let ports = || [1, 2, 3].map(|node| directory.address(NodeId(node), CoreId(0)).map(|found| found.port()));
         directory.set_others([at(1, 11), at(2, 20), at(3, 30)].into());
@@ -200,9 +202,9 @@ mod tests {
 
     #[test]
     fn cores_use_consecutive_ports_and_host_names_are_resolved() {
-        let place = |text: &str| text.parse::<Place>().expect(text);
-        let places = [(NodeId(1), place("10.0.0.1:100 cores=2")), (NodeId(2), place("localhost:200"))];
-        let directory = Directory::fixed(places.into()).expect("a thread");
+        let place = |text: &str| text.parse::<NodeAddress>().expect(text);
+        let node_addresses = [(NodeId(1), place("10.0.0.1:100 cores=2")), (NodeId(2), place("localhost:200"))];
+        let directory = Directory::fixed(node_addresses.into()).expect("a thread");
         assert_eq!(directory.address(NodeId(1), CoreId(1)), Some("10.0.0.1:101".parse().expect("an address")));
         assert_eq!(directory.address(NodeId(1), CoreId(2)), None, "it has two cores");
         assert_eq!(directory.address(NodeId(3), CoreId(0)), None);

@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 /// A node's addresses and core count. The text form is `10.0.0.1:16379 cores=2 clients=10.0.0.1:6379`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct NodeAddress {
     /// The address on which the node's first core listens for other nodes. Each further core uses the next port.
     pub address: Address,
     /// The node's number of cores, if known.
@@ -17,9 +17,9 @@ pub struct Place {
     pub clients: Option<Address>,
 }
 
-/// The text is not a valid [`Place`].
+/// The text is not a valid [`NodeAddress`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PlaceError {
+pub enum NodeAddressError {
     /// One of the addresses is invalid.
     #[error(transparent)]
     Address(#[from] AddressError),
@@ -28,7 +28,7 @@ pub enum PlaceError {
     Cores(String),
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for NodeAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.address)?;
         if let Some(cores) = self.cores {
@@ -41,17 +41,17 @@ impl fmt::Display for Place {
     }
 }
 
-impl FromStr for Place {
-    type Err = PlaceError;
+impl FromStr for NodeAddress {
+    type Err = NodeAddressError;
 
     /// Unknown words are ignored, so that later releases can add fields.
-    fn from_str(text: &str) -> Result<Place, PlaceError> {
+    fn from_str(text: &str) -> Result<NodeAddress, NodeAddressError> {
         let (address, rest) = text.split_once(' ').unwrap_or((text, ""));
-        let mut place = Place { address: address.parse()?, cores: None, clients: None };
+        let mut place = NodeAddress { address: address.parse()?, cores: None, clients: None };
         for word in rest.split_whitespace() {
             if let Some(cores) = word.strip_prefix("cores=") {
                 let number = cores.parse().ok().filter(|cores| *cores > 0);
-                place.cores = Some(number.ok_or_else(|| PlaceError::Cores(cores.to_owned()))?);
+                place.cores = Some(number.ok_or_else(|| NodeAddressError::Cores(cores.to_owned()))?);
             } else if let Some(clients) = word.strip_prefix("clients=") {
                 place.clients = Some(clients.parse()?);
             }
@@ -67,12 +67,12 @@ const PREFIX: &str = "raftyard-";
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Parses the nodes' addresses from a beacon's configuration.
-pub(super) fn read(configuration: &str) -> BTreeMap<NodeId, Place> {
+pub(super) fn read(configuration: &str) -> BTreeMap<NodeId, NodeAddress> {
     configuration.trim_start_matches(BYTE_ORDER_MARK).lines().filter_map(read_line).collect()
 }
 
 /// Parses one node's line. It is a key if the configuration is a YAML map, and a comment otherwise.
-fn read_line(line: &str) -> Option<(NodeId, Place)> {
+fn read_line(line: &str) -> Option<(NodeId, NodeAddress)> {
     let (node, place) = line.strip_prefix("# ").unwrap_or(line).strip_prefix(PREFIX)?.split_once(": ")?;
     Some((NodeId(node.parse().ok()?), place.trim().trim_matches('"').parse().ok()?))
 }
@@ -81,7 +81,7 @@ fn read_line(line: &str) -> Option<(NodeId, Place)> {
 ///
 /// The line goes before all other content. The end of a YAML text reveals little about what may follow it, whereas the start
 /// shows whether a key is allowed there. A comment is always allowed.
-pub(super) fn write(configuration: &str, node: NodeId, place: &Place) -> String {
+pub(super) fn write(configuration: &str, node: NodeId, place: &NodeAddress) -> String {
     let (mark, text) = match configuration.strip_prefix(BYTE_ORDER_MARK) {
         Some(text) => (&configuration[..BYTE_ORDER_MARK.len_utf8()], text),
         None => ("", configuration),
@@ -92,7 +92,7 @@ pub(super) fn write(configuration: &str, node: NodeId, place: &Place) -> String 
         // Drop the empty map. It has no content, and no key could be added next to it.
         lines.clear();
     }
-    let (at, is_map) = top(&lines, node);
+    let (at, is_map) = insert_position(&lines, node);
     let (before, after) = (lines[..at].concat(), lines[at..].concat());
     let end = if before.is_empty() || before.ends_with('\n') { "" } else { "\n" };
     // The key may already be in use for something that is not an address.
@@ -103,7 +103,7 @@ pub(super) fn write(configuration: &str, node: NodeId, place: &Place) -> String 
 }
 
 /// Returns the index at which to insert a node's line, and whether that position is in a map with unindented keys.
-fn top(lines: &[&str], node: NodeId) -> (usize, bool) {
+fn insert_position(lines: &[&str], node: NodeId) -> (usize, bool) {
     let mut has_key = false;
     for (at, line) in lines.iter().enumerate() {
         // Keep the nodes sorted by id where possible.
@@ -134,7 +134,7 @@ fn begins_with_key(line: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn place(text: &str) -> Place {
+    fn place(text: &str) -> NodeAddress {
         text.parse().expect(text)
     }
 
@@ -183,17 +183,17 @@ mod tests {
     fn announcement_preserves_every_byte_of_the_published_text() {
         let (old, new) = (place("a:1 cores=2"), place("b:2"));
         for (text, is_map) in TEXTS {
-            let told = write(&write(text, NodeId(1), &old), NodeId(1), &new);
-            assert_eq!(read(&told), BTreeMap::from([(NodeId(1), new.clone())]), "{text:?}");
+            let announced = write(&write(text, NodeId(1), &old), NodeId(1), &new);
+            assert_eq!(read(&announced), BTreeMap::from([(NodeId(1), new.clone())]), "{text:?}");
             let line = format!("{}raftyard-1: \"b:2\"\n", if is_map { "" } else { "# " });
-            let (before, after) = told.split_once(&line).unwrap_or_else(|| panic!("{text:?}: {told:?}"));
+            let (before, after) = announced.split_once(&line).unwrap_or_else(|| panic!("{text:?}: {announced:?}"));
             let is_first = before
                 .trim_start_matches(BYTE_ORDER_MARK)
                 .lines()
                 .all(|line| line.is_empty() || line.starts_with('#') || line == "---");
-            assert!(is_first, "{told:?}");
+            assert!(is_first, "{announced:?}");
             let rest = format!("{before}{after}");
-            assert!(rest == text || rest == format!("{text}\n") && after.is_empty(), "{text:?}: {told:?}");
+            assert!(rest == text || rest == format!("{text}\n") && after.is_empty(), "{text:?}: {announced:?}");
         }
     }
 

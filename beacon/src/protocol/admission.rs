@@ -7,7 +7,7 @@
 //! majorities of two leaders have in common. As a result, the first startup of a cluster needs every member to be reachable
 //! once.
 
-use super::{Output, Protocol, Refusal, State, StoreId};
+use super::{Output, Protocol, Rejection, State, StoreId};
 use crate::configuration::Configuration;
 use crate::member::MemberId;
 use crate::wire::raft::{HBeat, HBeatReturn};
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// A problem that prevents a member from voting and from becoming leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum MemberProblem {
     /// On its first startup, a member needs a reply from every other member. The listed members have not replied yet.
     Waiting(Vec<MemberId>),
     /// Another member has recorded a different data directory for this member's id. Either the original directory was
@@ -28,10 +28,10 @@ pub enum Trouble {
     },
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for MemberProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Trouble::Waiting(others) => {
+            MemberProblem::Waiting(others) => {
                 let others = others.iter().map(MemberId::as_str).collect::<Vec<_>>().join(", ");
                 write!(
                     f,
@@ -40,7 +40,7 @@ impl fmt::Display for Trouble {
                 )?;
                 write!(f, "make sure that their member lists include this member")
             }
-            Trouble::Forgetful { by } => write!(
+            MemberProblem::Forgetful { by } => write!(
                 f,
                 "member {by} has recorded a different data directory for this member. Use the original directory, or \
                  remove this member and add one with a new id. Until then, this member follows the leader but cannot \
@@ -71,31 +71,31 @@ impl Admission {
 
 impl Protocol {
     /// Returns the problem, if any, that prevents this member from voting and leading.
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn trouble(&self) -> Option<MemberProblem> {
         if self.durable.admitted {
             return None;
         }
         if let Some(by) = &self.admission.refused_by {
-            return Some(Trouble::Forgetful { by: by.clone() });
+            return Some(MemberProblem::Forgetful { by: by.clone() });
         }
-        Some(Trouble::Waiting(self.settings.others.difference(&self.admission.consents).cloned().collect()))
+        Some(MemberProblem::Waiting(self.settings.others.difference(&self.admission.consents).cloned().collect()))
     }
 
     /// Probes the members that have not yet consented to this member's admission.
-    pub(super) fn introduce(&mut self, now: Duration) {
+    pub(super) fn probe_for_admission(&mut self, now: Duration) {
         if self.durable.admitted || now < self.admission.ask_at {
             return;
         }
         self.admission.ask_at = now + self.settings.heartbeat_interval;
         for other in self.settings.others.difference(&self.admission.consents) {
-            self.outputs.push(Output::Heartbeat(other.clone(), self.question()));
+            self.outputs.push(Output::Heartbeat(other.clone(), self.probe_request()));
         }
         self.admit_if_known();
     }
 
     /// Builds a probe, which is a heartbeat with a negative term. No implementation follows such a term, and each replies with
     /// its own term.
-    pub(super) fn question(&self) -> HBeat {
+    pub(super) fn probe_request(&self) -> HBeat {
         HBeat {
             term: -1,
             leader_id: self.settings.id.to_string(),
@@ -107,22 +107,23 @@ impl Protocol {
 
     /// Replies to a probe with the current term. If the sender is a member that was not seen before, its directory id is
     /// recorded first.
-    pub(super) fn answer_question(&mut self, now: Duration, question: &HBeat) -> HBeatReturn {
-        let asker = self.other(&question.leader_id);
+    pub(super) fn answer_probe(&mut self, now: Duration, request: &HBeat) -> HBeatReturn {
+        let asker = self.other(&request.leader_id);
         match &asker {
-            Some(asker) => drop(self.is_recognised(asker, question.store)),
+            Some(asker) => drop(self.is_recognised(asker, request.store)),
             // Anonymous probes are allowed.
-            None if question.leader_id.is_empty() => {}
-            None => self.refuse(Refusal::Stranger, &question.leader_id),
+            None if request.leader_id.is_empty() => {}
+            None => self.reject(Rejection::NotMember, &request.leader_id),
         }
         let remembered = asker.and_then(|asker| self.durable.stores.get(&asker).copied());
-        let heard = self.heard.is_some_and(|heard| now < heard + self.settings.election_timeout_min);
+        let last_contact =
+            self.last_contact.is_some_and(|last_contact| now < last_contact + self.settings.election_timeout_min);
         HBeatReturn {
             term: self.durable.term.get(),
             success: false,
             store: self.durable.store.to_wire(),
             remembered: remembered.map_or(0, StoreId::to_wire),
-            hears_leader: matches!(self.state, State::Leading(_)) || heard,
+            hears_leader: matches!(self.state, State::Leading(_)) || last_contact,
         }
     }
 
@@ -143,7 +144,7 @@ impl Protocol {
             }
             self.admit_if_known();
         }
-        self.count_consent(now, from, answer);
+        self.count_pre_vote(now, from, answer);
     }
 
     fn admit_if_known(&mut self) {
@@ -160,7 +161,7 @@ impl Protocol {
         let stores = &self.durable.stores;
         let mut removed = stores.iter().filter(|(other, _)| !self.settings.others.contains(*other));
         if !stores.contains_key(member) && removed.any(|(_, known)| known.to_wire() == store) {
-            self.refuse(Refusal::RemovedMember, member.as_str());
+            self.reject(Rejection::RemovedMember, member.as_str());
             return false;
         }
         self.is_recognised(member, store)
@@ -169,18 +170,18 @@ impl Protocol {
     /// Like [`recognise`](Protocol::recognise), but also reports a mismatch.
     pub(super) fn is_recognised(&mut self, member: &MemberId, store: u64) -> bool {
         let recognised = self.recognise(member, store);
-        if let Err(refusal) = recognised {
-            self.refuse(refusal, member.as_str());
+        if let Err(rejection) = recognised {
+            self.reject(rejection, member.as_str());
         }
         recognised.is_ok()
     }
 
     /// Checks that a member's directory id matches the recorded id. The first id seen for a member is recorded.
-    pub(super) fn recognise(&mut self, member: &MemberId, store: u64) -> Result<(), Refusal> {
+    pub(super) fn recognise(&mut self, member: &MemberId, store: u64) -> Result<(), Rejection> {
         let store = StoreId::from_wire(store);
         match self.durable.stores.get(member) {
             Some(known) if Some(*known) == store => Ok(()),
-            Some(_) => Err(Refusal::OtherStore),
+            Some(_) => Err(Rejection::OtherStore),
             None => {
                 if let Some(store) = store {
                     self.durable.stores.insert(member.clone(), store);

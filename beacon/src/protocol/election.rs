@@ -1,6 +1,6 @@
 //! Elections: pre-vote probes, requesting votes, and granting votes.
 
-use super::{Output, Protocol, Refusal, State};
+use super::{Output, Protocol, Rejection, State};
 use crate::configuration::{Stamp, Term, Version};
 use crate::member::MemberId;
 use crate::wire::raft::{HBeatReturn, ReqVote, ReqVoteReturn};
@@ -14,28 +14,28 @@ impl Protocol {
         self.leader = None;
         self.retry_later(now);
         if let Some(trouble) = self.trouble() {
-            return self.outputs.push(Output::Troubled(trouble));
+            return self.outputs.push(Output::Problem(trouble));
         }
         let consents = BTreeSet::from([self.settings.id.clone()]);
         self.state = State::Probing { consents, highest: self.durable.term, beyond: BTreeMap::new() };
         for other in &self.settings.others {
-            self.outputs.push(Output::Heartbeat(other.clone(), self.question()));
+            self.outputs.push(Output::Heartbeat(other.clone(), self.probe_request()));
         }
-        self.campaign_if_welcome(now);
+        self.campaign_if_majority_consents(now);
     }
 
     /// Schedules the next attempt at a random time, so that competing candidates diverge. The delay is shorter than the
     /// election timeout, because it is already known that there is no leader.
     fn retry_later(&mut self, now: Duration) {
         let min = self.settings.election_timeout_min;
-        self.patience_ends = now + self.random.between(min / 4, min);
+        self.election_deadline = now + self.random.between(min / 4, min);
     }
 
     /// Counts a probe response as consent if its sender has no leader, and tracks the highest term, which the election must
     /// exceed.
-    pub(super) fn count_consent(&mut self, now: Duration, from: &MemberId, answer: &HBeatReturn) {
-        let Ok(term) = self.believe(answer.term) else {
-            self.refuse(Refusal::NumberTooHigh, from.as_str());
+    pub(super) fn count_pre_vote(&mut self, now: Duration, from: &MemberId, answer: &HBeatReturn) {
+        let Ok(term) = self.validate_term(answer.term) else {
+            self.reject(Rejection::NumberTooHigh, from.as_str());
             return self.catch_up(now, from, answer.term);
         };
         let State::Probing { consents, highest, .. } = &mut self.state else { return };
@@ -43,7 +43,7 @@ impl Protocol {
         if !answer.hears_leader {
             consents.insert(from.clone());
         }
-        self.campaign_if_welcome(now);
+        self.campaign_if_majority_consents(now);
     }
 
     /// Adopts a term that `believe` rejected as too far ahead, once a majority has reported such a term.
@@ -56,13 +56,13 @@ impl Protocol {
         }
     }
 
-    fn campaign_if_welcome(&mut self, now: Duration) {
+    fn campaign_if_majority_consents(&mut self, now: Duration) {
         let State::Probing { consents, highest, .. } = &self.state else { return };
         if consents.len() < self.settings.majority() {
             return;
         }
         let Some(term) = highest.next() else {
-            return self.refuse(Refusal::NumberTooHigh, self.settings.id.clone().as_str());
+            return self.reject(Rejection::NumberTooHigh, self.settings.id.clone().as_str());
         };
         let last_leader = self.durable.leader.clone();
         self.enter(now, term);
@@ -90,9 +90,9 @@ impl Protocol {
     /// Handles a vote request. Even an invalid request gets a normal response, because the Go package treats an error as a
     /// member that is down.
     pub(crate) fn handle_vote(&mut self, now: Duration, request: &ReqVote) -> ReqVoteReturn {
-        let judged = self.judge(now, request);
-        if let Err(refusal) = judged {
-            self.refuse(refusal, &request.candidate_id);
+        let judged = self.check_vote_request(now, request);
+        if let Err(rejection) = judged {
+            self.reject(rejection, &request.candidate_id);
         }
         ReqVoteReturn {
             term: self.durable.term.get(),
@@ -101,27 +101,27 @@ impl Protocol {
         }
     }
 
-    fn judge(&mut self, now: Duration, request: &ReqVote) -> Result<(), Refusal> {
+    fn check_vote_request(&mut self, now: Duration, request: &ReqVote) -> Result<(), Rejection> {
         let candidate = self.sender(&request.candidate_id)?;
-        let term = self.believe(request.term)?;
+        let term = self.validate_term(request.term)?;
         let last =
             Stamp { term: number(request.last_term, Term::new)?, version: number(request.last_version, Version::new)? };
         self.recognise(&candidate, request.store)?;
         if term < self.durable.term {
-            return Err(Refusal::OldTerm);
+            return Err(Rejection::OldTerm);
         }
         if term > self.durable.term {
             self.enter(now, term);
         }
         if !self.durable.admitted {
-            return Err(Refusal::NotAdmitted);
+            return Err(Rejection::NotAdmitted);
         }
         let is_other = |member: &Option<MemberId>| member.as_ref().is_some_and(|member| *member != candidate);
         if is_other(&self.durable.vote) || is_other(&self.durable.leader) {
-            return Err(Refusal::VoteGiven);
+            return Err(Rejection::VoteGiven);
         }
         if last < self.durable.configuration.stamp {
-            return Err(Refusal::OldConfiguration);
+            return Err(Rejection::OldConfiguration);
         }
         if self.durable.vote.is_none() {
             self.durable.vote = Some(candidate);
@@ -133,7 +133,7 @@ impl Protocol {
 
     /// Handles the response to a vote request that was sent in term `asked`.
     pub(crate) fn handle_vote_answer(&mut self, now: Duration, from: &MemberId, asked: Term, answer: &ReqVoteReturn) {
-        if !self.still_counts(now, from, answer.store, answer.term) {
+        if !self.is_current_response(now, from, answer.store, answer.term) {
             return;
         }
         if let State::Campaigning { votes } = &mut self.state
@@ -154,19 +154,19 @@ impl Protocol {
     }
 
     /// Validates the sender id of a request.
-    pub(super) fn sender(&self, id: &str) -> Result<MemberId, Refusal> {
+    pub(super) fn sender(&self, id: &str) -> Result<MemberId, Rejection> {
         if id.is_empty() {
-            return Err(Refusal::Malformed);
+            return Err(Rejection::Malformed);
         }
         if id == self.settings.id.as_str() {
-            return Err(Refusal::OwnId);
+            return Err(Rejection::OwnId);
         }
-        self.other(id).ok_or(Refusal::Stranger)
+        self.other(id).ok_or(Rejection::NotMember)
     }
 }
 
 /// Validates a term or version from the wire.
-pub(super) fn number<T>(raw: i32, new: impl Fn(i32) -> Option<T>) -> Result<T, Refusal> {
-    let refusal = if raw < 0 { Refusal::Malformed } else { Refusal::NumberTooHigh };
-    new(raw).ok_or(refusal)
+pub(super) fn number<T>(raw: i32, new: impl Fn(i32) -> Option<T>) -> Result<T, Rejection> {
+    let rejection = if raw < 0 { Rejection::Malformed } else { Rejection::NumberTooHigh };
+    new(raw).ok_or(rejection)
 }

@@ -1,7 +1,7 @@
 //! Handling of a leader's heartbeats.
 
 use super::election::number;
-use super::{Protocol, Refusal, State};
+use super::{Protocol, Rejection, State};
 use crate::config::BeaconConfig;
 use crate::configuration::{Configuration, Stamp, Term, Version};
 use crate::planted::{Bug, is_planted};
@@ -14,7 +14,7 @@ pub(crate) enum HeartbeatError {
     #[error("leaderId is empty: a heartbeat must name its leader")]
     NoLeader,
     #[error("{0:?} is not a member: add this id to the setting CLUSTER on every member, or correct the sender's id")]
-    Stranger(String),
+    NotMember(String),
     #[error("two members have the id {0:?}: give one of them a different id")]
     OwnId(String),
     #[error(
@@ -35,14 +35,16 @@ impl Protocol {
     /// The heartbeat cannot come from a valid leader. It has not changed the durable state.
     pub(crate) fn handle_heartbeat(&mut self, now: Duration, beat: &HBeat) -> Result<HBeatReturn, HeartbeatError> {
         if beat.term < 0 {
-            return Ok(self.answer_question(now, beat));
+            return Ok(self.answer_probe(now, beat));
         }
         let sender = self.sender(&beat.leader_id);
-        let term = self.believe(beat.term);
+        let term = self.validate_term(beat.term);
         let version = number(beat.version, Version::new);
         let (leader, term, version) = match (sender, term, version) {
             (Ok(leader), Ok(term), Ok(version)) => (leader, term, version),
-            (Err(refusal), ..) | (_, Err(refusal), _) | (.., Err(refusal)) => return Err(self.reject(refusal, beat)),
+            (Err(rejection), ..) | (_, Err(rejection), _) | (.., Err(rejection)) => {
+                return Err(self.reject_heartbeat(rejection, beat));
+            }
         };
         // Accept any size that a leader can publish. The local `configuration_bytes_max` limits only this member's
         // publications.
@@ -53,14 +55,14 @@ impl Protocol {
             BeaconConfig::CONFIGURATION_BYTES_MAX
         };
         if bytes > max {
-            self.refuse(Refusal::Malformed, leader.as_str());
+            self.reject(Rejection::Malformed, leader.as_str());
             return Err(HeartbeatError::TooLarge { bytes, max });
         }
         if !self.is_recognised(&leader, beat.store) {
             return Err(HeartbeatError::OtherStore(leader.to_string()));
         }
         if term < self.durable.term {
-            self.refuse(Refusal::OldTerm, leader.as_str());
+            self.reject(Rejection::OldTerm, leader.as_str());
             return Ok(self.answer(false));
         }
         if term > self.durable.term {
@@ -68,7 +70,7 @@ impl Protocol {
         }
         if self.durable.leader.as_ref().is_some_and(|known| *known != leader) {
             // A leader that runs the Go package moves on to the next term when it is rejected with its own term.
-            self.refuse(Refusal::SecondLeader, leader.as_str());
+            self.reject(Rejection::SecondLeader, leader.as_str());
             return Ok(self.answer(false));
         }
         if self.durable.leader.is_none() {
@@ -76,13 +78,13 @@ impl Protocol {
             self.is_unsaved = true;
         }
         self.follow(now, Some(leader));
-        self.heard = Some(now);
+        self.last_contact = Some(now);
         self.wait_for_leader(now);
         let stamp = Stamp { term, version };
         if self.is_stuck(now, stamp)
             && let Some(next) = term.next()
         {
-            self.refuse(Refusal::Contradicted, beat.leader_id.as_str());
+            self.reject(Rejection::Contradicted, beat.leader_id.as_str());
             self.enter(now, next);
             return Ok(self.answer(false));
         }
@@ -96,8 +98,8 @@ impl Protocol {
     /// Returns whether the leader has sent only stamps older than this member's for a whole election timeout. In that case,
     /// either the stored configuration was forged in the leader's name, or the leader restarted and lost its state. This member
     /// would ignore the leader's publications until the next term.
-    fn is_stuck(&mut self, now: Duration, said: Stamp) -> bool {
-        if said >= self.durable.configuration.stamp {
+    fn is_stuck(&mut self, now: Duration, claimed: Stamp) -> bool {
+        if claimed >= self.durable.configuration.stamp {
             self.contradicted = None;
             return false;
         }
@@ -116,13 +118,13 @@ impl Protocol {
         }
     }
 
-    fn reject(&mut self, refusal: Refusal, beat: &HBeat) -> HeartbeatError {
-        self.refuse(refusal, &beat.leader_id);
+    fn reject_heartbeat(&mut self, rejection: Rejection, beat: &HBeat) -> HeartbeatError {
+        self.reject(rejection, &beat.leader_id);
         // The name is untrusted, so truncate it to the maximum length of a member id.
         let name = || beat.leader_id.chars().take(crate::MemberId::BYTES_MAX).collect();
-        match refusal {
-            Refusal::Stranger => HeartbeatError::Stranger(name()),
-            Refusal::OwnId => HeartbeatError::OwnId(name()),
+        match rejection {
+            Rejection::NotMember => HeartbeatError::NotMember(name()),
+            Rejection::OwnId => HeartbeatError::OwnId(name()),
             _ if beat.leader_id.is_empty() => HeartbeatError::NoLeader,
             _ => HeartbeatError::Number { term: beat.term, version: beat.version },
         }

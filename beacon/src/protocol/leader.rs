@@ -1,7 +1,7 @@
 //! The leader's logic: it sends its configuration to all members, tracks which members have it, and publishes new
 //! configurations.
 
-use super::{Output, Protocol, Refusal, State};
+use super::{Output, Protocol, Rejection, State};
 use crate::configuration::{Configuration, Stamp, Version};
 use crate::member::MemberId;
 use crate::planted::{Bug, is_planted};
@@ -41,19 +41,19 @@ pub(super) struct Leading {
     others: BTreeMap<MemberId, Progress>,
     /// The publication that is waiting for a majority. Only one is in flight, so that a majority stores each confirmed
     /// configuration before the next replaces it.
-    current: Option<Publishing>,
+    current: Option<PendingPublish>,
     waiting: VecDeque<WaitingPublish>,
 }
 
 #[derive(Debug)]
 struct Progress {
-    heard: Duration,
+    last_contact: Duration,
     /// The newest stamp that the member has stored durably.
     taken: Stamp,
 }
 
 #[derive(Debug)]
-struct Publishing {
+struct PendingPublish {
     id: PublishId,
     stamp: Stamp,
     give_up_at: Duration,
@@ -81,7 +81,7 @@ impl Protocol {
         assert!(self.durable.leader.is_none(), "a term has one leader");
         self.durable.leader = Some(self.settings.id.clone());
         self.leader = Some(self.settings.id.clone());
-        let progress = || Progress { heard: now, taken: Stamp::default() };
+        let progress = || Progress { last_contact: now, taken: Stamp::default() };
         let others = self.settings.others.iter().map(|other| (other.clone(), progress())).collect();
         self.state = State::Leading(Leading { beat_at: now, others, current: None, waiting: VecDeque::new() });
         // Restamp the configuration with this term before announcing the leadership. Otherwise an earlier leader's publication
@@ -91,15 +91,15 @@ impl Protocol {
         // safe, because the higher term already makes the stamp newer.
         let version = if stamp.version.get() > Version::MAX.get() / 2 { Version::default() } else { stamp.version };
         self.take(Configuration { stamp: Stamp { term, version }, bytes });
-        self.beat(now);
+        self.broadcast_heartbeat(now);
     }
 
     /// Handles the leader's timers. Steps down if a majority has not responded within the minimum election timeout.
-    pub(super) fn lead_on(&mut self, now: Duration) {
+    pub(super) fn handle_leader_timers(&mut self, now: Duration) {
         let State::Leading(leading) = &mut self.state else { return };
         let silence_max = self.settings.election_timeout_min;
-        let heard = leading.others.values().filter(|other| now < other.heard + silence_max).count();
-        if heard + 1 < self.settings.majority() {
+        let last_contact = leading.others.values().filter(|other| now < other.last_contact + silence_max).count();
+        if last_contact + 1 < self.settings.majority() {
             return self.follow(now, None);
         }
         if let Some(late) = leading.current.take_if(|current| now >= current.give_up_at) {
@@ -109,13 +109,13 @@ impl Protocol {
             self.outputs.push(Output::Published(late.id, Err(NotPublished::Overloaded)));
         }
         if now >= leading.beat_at {
-            self.beat(now);
+            self.broadcast_heartbeat(now);
         }
         self.publish_next(now);
     }
 
     /// Sends the configuration to all other members. This message is also the heartbeat.
-    fn beat(&mut self, now: Duration) {
+    fn broadcast_heartbeat(&mut self, now: Duration) {
         let State::Leading(leading) = &mut self.state else { return };
         leading.beat_at = now + self.settings.heartbeat_interval;
         let Configuration { stamp, bytes } = &self.durable.configuration;
@@ -140,19 +140,19 @@ impl Protocol {
         sent: Stamp,
         answer: &HBeatReturn,
     ) {
-        if !self.still_counts(now, from, answer.store, answer.term) {
+        if !self.is_current_response(now, from, answer.store, answer.term) {
             return;
         }
         let State::Leading(leading) = &mut self.state else { return };
         let progress = leading.others.get_mut(from).expect("only members are asked");
-        progress.heard = now;
+        progress.last_contact = now;
         if answer.success {
             // A response to a heartbeat from an earlier term cannot confirm a current publication, because its stamp is lower.
             progress.taken = progress.taken.max(sent);
             self.confirm(now);
         } else {
             // Only count the rejection. A leader steps down for a higher term, not for a rejection.
-            self.refuse(Refusal::HeartbeatRefused, from.as_str());
+            self.reject(Rejection::HeartbeatRejected, from.as_str());
         }
     }
 
@@ -191,9 +191,9 @@ impl Protocol {
                 None => NotPublished::Exhausted,
                 Some(version) => {
                     let stamp = Stamp { version, ..last };
-                    leading.current = Some(Publishing { id, stamp, give_up_at });
+                    leading.current = Some(PendingPublish { id, stamp, give_up_at });
                     self.take(Configuration { stamp, bytes });
-                    self.beat(now);
+                    self.broadcast_heartbeat(now);
                     return self.confirm(now);
                 }
             };

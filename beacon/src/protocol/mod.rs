@@ -20,11 +20,11 @@ mod rejection;
 #[cfg(test)]
 mod rules;
 
-pub use admission::Trouble;
+pub use admission::MemberProblem;
 pub(crate) use durable::{Durable, Guarded, Store, StoreId};
 pub(crate) use follower::HeartbeatError;
 pub(crate) use leader::{NotPublished, PublishId};
-pub(crate) use rejection::Refusal;
+pub(crate) use rejection::Rejection;
 
 use super::configuration::{Configuration, Stamp, Term};
 use super::member::MemberId;
@@ -73,9 +73,9 @@ pub(crate) enum Output {
     /// The result of a publication.
     Published(PublishId, Result<Stamp, NotPublished>),
     /// The election timeout expired, but this member is not allowed to campaign.
-    Troubled(Trouble),
+    Problem(MemberProblem),
     /// A rejection that needs an operator's attention, with its reason and the sender's id.
-    Refused(Refusal, String),
+    Refused(Rejection, String),
 }
 
 /// A member's current role and its state.
@@ -118,14 +118,14 @@ pub(crate) struct Protocol {
     /// The leader, if this member has had recent contact with it.
     leader: Option<MemberId>,
     /// When the last heartbeat from a leader arrived.
-    heard: Option<Duration>,
+    last_contact: Option<Duration>,
     /// Since when the leader has sent only stamps that are older than this member's.
     contradicted: Option<Duration>,
     /// The election deadline.
-    patience_ends: Duration,
+    election_deadline: Duration,
     admission: Admission,
     random: Random,
-    refusals: BTreeMap<Refusal, u64>,
+    refusals: BTreeMap<Rejection, u64>,
     outputs: Vec<Output>,
 }
 
@@ -138,9 +138,9 @@ impl Protocol {
             is_unsaved: true,
             state: State::Following,
             leader: None,
-            heard: None,
+            last_contact: None,
             contradicted: None,
-            patience_ends: now,
+            election_deadline: now,
             admission: Admission::new(now),
             random: Random::new(seed),
             refusals: BTreeMap::new(),
@@ -152,10 +152,10 @@ impl Protocol {
 
     /// Handles expired timers. Call this at [`next_deadline`](Protocol::next_deadline) or shortly after it.
     pub(crate) fn handle_time(&mut self, now: Duration) {
-        self.introduce(now);
+        self.probe_for_admission(now);
         match self.state {
-            State::Leading(_) => self.lead_on(now),
-            _ if now >= self.patience_ends => self.probe(now),
+            State::Leading(_) => self.handle_leader_timers(now),
+            _ if now >= self.election_deadline => self.probe(now),
             _ => {}
         }
     }
@@ -163,7 +163,7 @@ impl Protocol {
     pub(crate) fn next_deadline(&self) -> Duration {
         let own = match &self.state {
             State::Leading(leading) => leading.next_deadline(),
-            _ => self.patience_ends,
+            _ => self.election_deadline,
         };
         if self.durable.admitted { own } else { own.min(self.admission.next_deadline()) }
     }
@@ -189,7 +189,7 @@ impl Protocol {
     }
 
     /// Returns the number of rejected messages, by reason.
-    pub(crate) fn refusals(&self) -> &BTreeMap<Refusal, u64> {
+    pub(crate) fn refusals(&self) -> &BTreeMap<Rejection, u64> {
         &self.refusals
     }
 
@@ -204,17 +204,17 @@ impl Protocol {
     /// Resets the election timer to a full, randomised timeout.
     fn wait_for_leader(&mut self, now: Duration) {
         let (min, max) = (self.settings.election_timeout_min, self.settings.election_timeout_max);
-        self.patience_ends = now + self.random.between(min, max);
+        self.election_deadline = now + self.random.between(min, max);
     }
 
     /// Returns whether a response should be processed: its sender is recognised, and its term is valid and not above this
     /// member's. If the term is higher, this member moves to that term instead.
-    fn still_counts(&mut self, now: Duration, from: &MemberId, store: u64, term: i32) -> bool {
+    fn is_current_response(&mut self, now: Duration, from: &MemberId, store: u64, term: i32) -> bool {
         if !self.is_recognised_responder(from, store) {
             return false;
         }
-        match self.believe(term) {
-            Err(_) => self.refuse(Refusal::NumberTooHigh, from.as_str()),
+        match self.validate_term(term) {
+            Err(_) => self.reject(Rejection::NumberTooHigh, from.as_str()),
             Ok(term) if term > self.durable.term => self.enter(now, term),
             Ok(_) => return true,
         }
@@ -223,11 +223,11 @@ impl Protocol {
 
     /// Validates a term from another member. Near the end of the range, only small increases are accepted, because a single
     /// bogus term could otherwise leave no term for the next election, and the cluster would never have a leader again. A
-    /// member that missed more elections accepts the term from a majority ([`count_consent`](Protocol::count_consent)).
-    fn believe(&self, term: i32) -> Result<Term, Refusal> {
-        let said = election::number(term, Term::new)?;
-        let is_near = said.get() - self.durable.term.get() <= STEP_MAX;
-        if said <= Term::MAX || is_near { Ok(said) } else { Err(Refusal::NumberTooHigh) }
+    /// member that missed more elections accepts the term from a majority ([`count_pre_vote`](Protocol::count_pre_vote)).
+    fn validate_term(&self, term: i32) -> Result<Term, Rejection> {
+        let claimed = election::number(term, Term::new)?;
+        let is_near = claimed.get() - self.durable.term.get() <= STEP_MAX;
+        if claimed <= Term::MAX || is_near { Ok(claimed) } else { Err(Rejection::NumberTooHigh) }
     }
 
     /// Moves to a higher term, clears the vote, and becomes a follower.
@@ -238,7 +238,7 @@ impl Protocol {
         self.durable.leader = None;
         self.is_unsaved = true;
         // The previous leader's term is over, so this member no longer objects to an election.
-        self.heard = None;
+        self.last_contact = None;
         self.contradicted = None;
         self.follow(now, None);
     }

@@ -2,8 +2,8 @@
 //! rare schedules is tested in `simulation`.
 
 use super::{
-    Durable, Guarded, HeartbeatError, NotPublished, Output, Protocol, PublishId, Refusal, Role, Settings, Store,
-    StoreId, Trouble,
+    Durable, Guarded, HeartbeatError, MemberProblem, NotPublished, Output, Protocol, PublishId, Rejection, Role,
+    Settings, Store, StoreId,
 };
 use crate::config::BeaconConfig;
 use crate::configuration::{Configuration, Stamp, Term, Version};
@@ -69,7 +69,7 @@ fn vote(candidate: &str, term: i32) -> ReqVote {
     ReqVote { term, candidate_id, last_term: 4, last_version: 7, timestamp: 1, ..ReqVote::default() }
 }
 
-fn beat(leader: &str, term: i32, version: i32, config: &'static [u8]) -> HBeat {
+fn heartbeat(leader: &str, term: i32, version: i32, config: &'static [u8]) -> HBeat {
     HBeat { term, leader_id: leader.to_owned(), version, config: Bytes::from_static(config), store: 0 }
 }
 
@@ -108,10 +108,8 @@ fn member_votes_for_one_candidate_per_term_regardless_of_timestamps() {
 fn election_starts_with_a_probe_and_needs_a_majority_of_all_members() {
     let mut member = member_of(&["2", "3", "4", "5"]);
     member.handle_time(LATE);
-    let questions = heartbeats(member.take_outputs());
-    assert!(
-        questions.len() == 4 && questions.iter().all(|question| question.term == -1 && !question.config.is_empty())
-    );
+    let probes = heartbeats(member.take_outputs());
+    assert!(probes.len() == 4 && probes.iter().all(|request| request.term == -1 && !request.config.is_empty()));
     let answer = HBeatReturn { term: 8, ..HBeatReturn::default() };
     member.handle_probe_answer(LATE, &id("2"), &answer);
     member.handle_probe_answer(LATE, &id("3"), &HBeatReturn { hears_leader: true, ..answer });
@@ -141,23 +139,23 @@ fn election_starts_with_a_probe_and_needs_a_majority_of_all_members() {
 fn probe_returns_the_term_and_changes_nothing() {
     let mut member = member();
     let _ = member.take_unsaved();
-    for question in [beat("2", -1, 0, b"x"), beat("", -1, 0, b""), beat("nobody", i32::MIN, -9, b"")] {
-        let answer = member.handle_heartbeat(LATE, &question).expect("a response");
+    for request in [heartbeat("2", -1, 0, b"x"), heartbeat("", -1, 0, b""), heartbeat("nobody", i32::MIN, -9, b"")] {
+        let answer = member.handle_heartbeat(LATE, &request).expect("a response");
         assert_eq!((answer.success, answer.term, answer.hears_leader), (false, 5, false));
     }
     assert!(!member.take_unsaved() && member.leader().is_none());
-    member.handle_heartbeat(LATE, &beat("2", 5, 0, b"x")).expect("its leader");
-    let answer = member.handle_heartbeat(LATE + SECOND, &beat("3", -1, 0, b"")).expect("a response");
+    member.handle_heartbeat(LATE, &heartbeat("2", 5, 0, b"x")).expect("its leader");
+    let answer = member.handle_heartbeat(LATE + SECOND, &heartbeat("3", -1, 0, b"")).expect("a response");
     assert!(answer.hears_leader, "an election would disturb");
 }
 
 #[test]
 fn heartbeat_rejection_never_carries_a_lower_term() {
     let mut member = member();
-    let answer = member.handle_heartbeat(SECOND, &beat("2", 4, 9, b"x")).expect("a response");
+    let answer = member.handle_heartbeat(SECOND, &heartbeat("2", 4, 9, b"x")).expect("a response");
     assert_eq!((answer.success, answer.term), (false, 5), "its term is over");
-    assert!(member.handle_heartbeat(SECOND, &beat("2", 6, 0, b"x")).expect("a response").success);
-    let second = member.handle_heartbeat(SECOND, &beat("3", 6, 9, b"y")).expect("a response");
+    assert!(member.handle_heartbeat(SECOND, &heartbeat("2", 6, 0, b"x")).expect("a response").success);
+    let second = member.handle_heartbeat(SECOND, &heartbeat("3", 6, 9, b"y")).expect("a response");
     assert_eq!((second.success, second.term), (false, 6), "a second leader of a term has to take the next one");
     assert_eq!(member.leader(), Some(&id("2")));
     assert_eq!(member.durable().configuration.bytes, "x");
@@ -175,11 +173,11 @@ fn a_candidate_with_an_older_configuration_gets_no_vote() {
 fn only_a_newer_non_empty_configuration_is_accepted() {
     let mut member = member();
     for (beat, bytes) in [
-        (beat("2", 5, 0, b""), "old"),
-        (beat("2", 5, 0, b"new"), "new"),
-        (beat("2", 5, 3, b"\xff: no YAML [").clone(), "\u{0}"),
-        (beat("2", 5, 1, b"late"), "\u{0}"),
-        (beat("2", 5, 3, b"other"), "\u{0}"),
+        (heartbeat("2", 5, 0, b""), "old"),
+        (heartbeat("2", 5, 0, b"new"), "new"),
+        (heartbeat("2", 5, 3, b"\xff: no YAML [").clone(), "\u{0}"),
+        (heartbeat("2", 5, 1, b"late"), "\u{0}"),
+        (heartbeat("2", 5, 3, b"other"), "\u{0}"),
     ] {
         assert!(member.handle_heartbeat(SECOND, &beat).expect("a response").success);
         let expected = if bytes == "\u{0}" { &b"\xff: no YAML ["[..] } else { bytes.as_bytes() };
@@ -240,30 +238,30 @@ fn unknown_senders_and_invalid_numbers_change_nothing() {
     let mut member = member();
     let _ = member.take_unsaved();
     let too_high = i32::MAX - (1 << 20) + 1;
-    for (request, refusal) in [
-        (vote("4", 9), Refusal::Stranger),
-        (vote("", 9), Refusal::Malformed),
-        (vote("1", 9), Refusal::OwnId),
-        (vote("2", too_high), Refusal::NumberTooHigh),
-        (vote("2", i32::MAX), Refusal::NumberTooHigh),
-        (vote("2", -1), Refusal::Malformed),
-        (ReqVote { last_term: -1, ..vote("2", 9) }, Refusal::Malformed),
-        (ReqVote { last_version: i32::MAX, ..vote("2", 9) }, Refusal::NumberTooHigh),
+    for (request, rejection) in [
+        (vote("4", 9), Rejection::NotMember),
+        (vote("", 9), Rejection::Malformed),
+        (vote("1", 9), Rejection::OwnId),
+        (vote("2", too_high), Rejection::NumberTooHigh),
+        (vote("2", i32::MAX), Rejection::NumberTooHigh),
+        (vote("2", -1), Rejection::Malformed),
+        (ReqVote { last_term: -1, ..vote("2", 9) }, Rejection::Malformed),
+        (ReqVote { last_version: i32::MAX, ..vote("2", 9) }, Rejection::NumberTooHigh),
     ] {
         let answer = member.handle_vote(SECOND, &request);
         assert_eq!((answer.vote_granted, answer.term), (false, 5), "{request:?}");
         let reported = member.take_outputs();
-        assert!(matches!(&reported[..], [Output::Refused(why, _)] if *why == refusal), "{request:?}: {reported:?}");
+        assert!(matches!(&reported[..], [Output::Refused(why, _)] if *why == rejection), "{request:?}: {reported:?}");
     }
     let error = |beat: HBeat, member: &mut Protocol| member.handle_heartbeat(SECOND, &beat).expect_err("refused");
-    assert_eq!(error(beat("4", 9, 0, b"x"), &mut member), HeartbeatError::Stranger("4".to_owned()));
-    assert_eq!(error(beat("", 9, 0, b"x"), &mut member), HeartbeatError::NoLeader);
-    assert_eq!(error(beat("1", 9, 0, b"x"), &mut member), HeartbeatError::OwnId("1".to_owned()));
+    assert_eq!(error(heartbeat("4", 9, 0, b"x"), &mut member), HeartbeatError::NotMember("4".to_owned()));
+    assert_eq!(error(heartbeat("", 9, 0, b"x"), &mut member), HeartbeatError::NoLeader);
+    assert_eq!(error(heartbeat("1", 9, 0, b"x"), &mut member), HeartbeatError::OwnId("1".to_owned()));
     let number = |term, version| HeartbeatError::Number { term, version };
-    assert_eq!(error(beat("2", too_high, 0, b"x"), &mut member), number(too_high, 0));
-    assert_eq!(error(beat("2", 9, -1, b"x"), &mut member), number(9, -1));
+    assert_eq!(error(heartbeat("2", too_high, 0, b"x"), &mut member), number(too_high, 0));
+    assert_eq!(error(heartbeat("2", 9, -1, b"x"), &mut member), number(9, -1));
     let (bytes, max) = (BeaconConfig::CONFIGURATION_BYTES_MAX + 1, BeaconConfig::CONFIGURATION_BYTES_MAX);
-    let too_large = HBeat { config: vec![b'x'; bytes].into(), ..beat("2", 9, 0, b"") };
+    let too_large = HBeat { config: vec![b'x'; bytes].into(), ..heartbeat("2", 9, 0, b"") };
     assert_eq!(error(too_large, &mut member), HeartbeatError::TooLarge { bytes, max });
     let absurd = HBeatReturn { term: i32::MAX, ..HBeatReturn::default() };
     member.handle_heartbeat_answer(SECOND, &id("2"), stamp(5, 0), &absurd);
@@ -281,8 +279,8 @@ fn leader_steps_down_for_a_higher_term_but_not_for_a_rejection() {
     for term in [6, 3, 0] {
         leader.handle_heartbeat_answer(LATE, &id("2"), stamp(6, 7), &refused(term));
     }
-    assert_eq!(leader.refusals()[&Refusal::HeartbeatRefused], 3, "counted");
-    let rival = leader.handle_heartbeat(LATE, &beat("2", 6, 99, b"x")).expect("a response");
+    assert_eq!(leader.refusals()[&Rejection::HeartbeatRejected], 3, "counted");
+    let rival = leader.handle_heartbeat(LATE, &heartbeat("2", 6, 99, b"x")).expect("a response");
     assert_eq!((rival.success, rival.term), (false, 6));
     assert_eq!((leader.role(), leader.durable().term.get()), (Role::Leader, 6));
     leader.handle_heartbeat_answer(LATE, &id("2"), stamp(6, 7), &refused(7));
@@ -305,7 +303,7 @@ fn leader_steps_down_without_responses_from_a_majority() {
 fn member_that_lost_its_directory_is_notified_and_neither_votes_nor_leads() {
     let fresh = Durable::fresh(StoreId(NonZeroU64::new(9).expect("not zero")));
     let mut forgetful = Protocol::new(settings(&["2", "3"]), fresh, 1, Duration::ZERO);
-    let waiting = |others: &[&str]| Some(Trouble::Waiting(others.iter().map(|other| id(other)).collect()));
+    let waiting = |others: &[&str]| Some(MemberProblem::Waiting(others.iter().map(|other| id(other)).collect()));
     assert_eq!(forgetful.trouble(), waiting(&["2", "3"]));
     let known = |store, remembered| HBeatReturn { store, remembered, ..HBeatReturn::default() };
     forgetful.handle_probe_answer(SECOND, &id("2"), &known(2, 9));
@@ -313,15 +311,15 @@ fn member_that_lost_its_directory_is_notified_and_neither_votes_nor_leads() {
     forgetful.handle_probe_answer(SECOND, &id("3"), &known(3, 0));
     assert_eq!(forgetful.trouble(), waiting(&["3"]), "it doesn't list this member");
     forgetful.handle_probe_answer(SECOND, &id("3"), &known(3, 8));
-    assert_eq!(forgetful.trouble(), Some(Trouble::Forgetful { by: id("3") }));
+    assert_eq!(forgetful.trouble(), Some(MemberProblem::Forgetful { by: id("3") }));
     assert!(!forgetful.handle_vote(SECOND, &vote("2", 6)).vote_granted);
     forgetful.handle_time(LATE);
     assert_eq!(forgetful.role(), Role::Follower);
     // The other members neither grant its requests nor count its acknowledgements.
     let mut other = leader();
     let _ = other.take_outputs();
-    other.handle_heartbeat(LATE, &HBeat { store: 8, ..beat("3", -1, 0, b"") }).expect("a response");
-    let asked = other.handle_heartbeat(LATE, &HBeat { store: 9, ..beat("3", -1, 0, b"") }).expect("a response");
+    other.handle_heartbeat(LATE, &HBeat { store: 8, ..heartbeat("3", -1, 0, b"") }).expect("a response");
+    let asked = other.handle_heartbeat(LATE, &HBeat { store: 9, ..heartbeat("3", -1, 0, b"") }).expect("a response");
     assert_eq!(asked.remembered, 8);
     assert!(!other.handle_vote(LATE, &ReqVote { store: 9, last_term: 9, ..vote("3", 9) }).vote_granted);
     assert_eq!(other.durable().term.get(), 6);
@@ -362,7 +360,7 @@ fn conditional_publication_requires_the_current_stamp() {
 #[test]
 fn follower_accepts_a_configuration_above_its_own_publishing_limit() {
     let mut member = member();
-    assert!(member.handle_heartbeat(SECOND, &beat("2", 6, 0, &[b'x'; 101])).expect("a response").success);
+    assert!(member.handle_heartbeat(SECOND, &heartbeat("2", 6, 0, &[b'x'; 101])).expect("a response").success);
     assert_eq!(member.durable().configuration.bytes.len(), 101, "its own limit is 100");
 }
 
@@ -370,7 +368,9 @@ fn follower_accepts_a_configuration_above_its_own_publishing_limit() {
 fn elections_and_publications_continue_after_the_maximum_term_and_version() {
     let last = Term::MAX.get();
     let mut next = member();
-    assert!(next.handle_heartbeat(SECOND, &beat("2", last, Version::MAX.get(), b"x")).expect("a response").success);
+    assert!(
+        next.handle_heartbeat(SECOND, &heartbeat("2", last, Version::MAX.get(), b"x")).expect("a response").success
+    );
     next.handle_time(LATE);
     for other in ["2", "3"] {
         next.handle_probe_answer(LATE, &id(other), &HBeatReturn { term: last, ..HBeatReturn::default() });
@@ -383,33 +383,33 @@ fn elections_and_publications_continue_after_the_maximum_term_and_version() {
     // A member in the maximum term votes and follows. A member that is far behind accepts the next term only from a majority.
     let mut near = member();
     assert!(near.handle_vote(SECOND, &ReqVote { last_term: last, ..vote("2", last) }).vote_granted);
-    assert!(near.handle_heartbeat(SECOND, &beat("3", last + 1, 1, b"new")).expect("a response").success);
+    assert!(near.handle_heartbeat(SECOND, &heartbeat("3", last + 1, 1, b"new")).expect("a response").success);
     let mut far = member();
-    far.handle_heartbeat(SECOND, &beat("3", last + 1, 1, b"new")).expect_err("a single member is not trusted");
+    far.handle_heartbeat(SECOND, &heartbeat("3", last + 1, 1, b"new")).expect_err("a single member is not trusted");
     far.handle_time(LATE);
     let leads = HBeatReturn { term: last + 1, hears_leader: true, ..HBeatReturn::default() };
     far.handle_probe_answer(LATE, &id("2"), &leads);
     far.handle_probe_answer(LATE, &id("2"), &leads);
     assert_eq!(far.durable().term.get(), 5);
     far.handle_probe_answer(LATE, &id("3"), &leads);
-    assert!(far.handle_heartbeat(LATE, &beat("3", last + 1, 1, b"new")).expect("a response").success);
+    assert!(far.handle_heartbeat(LATE, &heartbeat("3", last + 1, 1, b"new")).expect("a response").success);
 }
 
 #[test]
 fn member_with_a_forged_version_recovers_by_forcing_a_new_term() {
     let mut member = member();
-    let mut say = |millis, version| {
-        let answer = member.handle_heartbeat(SECOND + Duration::from_millis(millis), &beat("2", 6, version, b"x"));
+    let mut send = |millis, version| {
+        let answer = member.handle_heartbeat(SECOND + Duration::from_millis(millis), &heartbeat("2", 6, version, b"x"));
         let answer = answer.expect("a response");
         (answer.success, answer.term)
     };
-    assert_eq!(say(0, 8), (true, 6));
-    assert_eq!(say(1, 2_000_000_000), (true, 6), "a forged heartbeat");
+    assert_eq!(send(0, 8), (true, 6));
+    assert_eq!(send(1, 2_000_000_000), (true, 6), "a forged heartbeat");
     for millis in (150..1_650).step_by(150) {
-        assert_eq!(say(millis, 9), (true, 6), "it may be a reordered heartbeat");
+        assert_eq!(send(millis, 9), (true, 6), "it may be a reordered heartbeat");
     }
-    assert_eq!(say(1_650, 9), (false, 7), "the leader learns that its term is over");
-    assert!(member.handle_heartbeat(4 * SECOND, &beat("3", 7, 10, b"next")).expect("a response").success);
+    assert_eq!(send(1_650, 9), (false, 7), "the leader learns that its term is over");
+    assert!(member.handle_heartbeat(4 * SECOND, &heartbeat("3", 7, 10, b"next")).expect("a response").success);
     assert_eq!(member.durable().configuration.bytes, "next");
 }
 

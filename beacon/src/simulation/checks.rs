@@ -20,7 +20,7 @@ pub(super) struct Checks {
     members: usize,
     /// The newest term and configuration that each member has exposed. A restart must not roll them back.
     newest: BTreeMap<MemberId, (Term, Configuration)>,
-    told: BTreeMap<MemberId, Stamp>,
+    delivered: BTreeMap<MemberId, Stamp>,
     /// For each publication, the publication that it replaced on the leader that published it.
     replaced: BTreeMap<PublishId, Option<PublishId>>,
     pub(super) confirmed: BTreeMap<Stamp, PublishId>,
@@ -52,7 +52,7 @@ impl Checks {
     }
 
     /// Records that a leader accepted `new` in place of `old`.
-    fn took(&mut self, new: PublishId, old: Option<PublishId>) {
+    fn accepted(&mut self, new: PublishId, old: Option<PublishId>) {
         if self.replaced.contains_key(&new) {
             return;
         }
@@ -77,7 +77,7 @@ impl Checks {
     pub(super) fn wiped(&mut self, at: &MemberId) {
         // Keep its votes, because a member with the same id must not contradict them.
         self.newest.remove(at);
-        self.told.remove(at);
+        self.delivered.remove(at);
     }
 
     pub(super) fn after_turn(&mut self, at: &MemberId, protocol: &Protocol) {
@@ -104,7 +104,7 @@ impl Checks {
         assert_eq!(protocol.leader(), Some(at), "a leader knows who leads");
         let new = publication(&configuration.bytes);
         if let Some(new) = new {
-            self.took(new, before.and_then(|(_, old)| publication(&old.bytes)));
+            self.accepted(new, before.and_then(|(_, old)| publication(&old.bytes)));
         }
         if self.leaders.get(term) != Some(at) {
             let voters = self.granted.iter().filter(|(of, candidate, _)| *of == term.get() && candidate == at).count();
@@ -145,7 +145,7 @@ impl Checks {
     }
 
     pub(super) fn taken(&mut self, at: &MemberId, configuration: &Configuration) {
-        let last = self.told.insert(at.clone(), configuration.stamp);
+        let last = self.delivered.insert(at.clone(), configuration.stamp);
         assert!(
             last.is_none_or(|last| last < configuration.stamp),
             "subscribers receive each configuration once, in order"
@@ -162,7 +162,7 @@ impl Checks {
 
     /// The connection broke before the response arrived, so the writer sees only the client's classification of that failure.
     pub(super) fn unanswered(&mut self, id: PublishId) {
-        if Failure::Status(Status::unknown("the connection is closed")).is_harmless() {
+        if Failure::Status(Status::unknown("the connection is closed")).had_no_effect() {
             self.denied(id);
         }
     }

@@ -30,7 +30,7 @@ pub(super) struct GoMember {
     version: i32,
     config: Bytes,
     voted: Option<(String, i64)>,
-    heard: Duration,
+    last_contact: Duration,
     checked: Duration,
 }
 
@@ -45,7 +45,7 @@ impl GoMember {
             version: 0,
             config: Bytes::from_static(b"go: 0\n"),
             voted: None,
-            heard: now,
+            last_contact: now,
             checked: now,
         }
     }
@@ -64,7 +64,7 @@ impl GoMember {
             }
             Role::Follower if now >= self.checked + CHECK_INTERVAL => {
                 self.checked = now;
-                if now >= self.heard + TIMEOUT {
+                if now >= self.last_contact + TIMEOUT {
                     return self.campaign(now);
                 }
             }
@@ -114,7 +114,7 @@ impl GoMember {
         let mut success = beat.term >= self.term;
         if success && self.role == Role::Leader && beat.term == self.term {
             self.role = Role::Follower;
-            self.heard = Duration::ZERO;
+            self.last_contact = Duration::ZERO;
             success = false;
         }
         if success {
@@ -124,7 +124,7 @@ impl GoMember {
             self.version = beat.version;
             self.config = beat.config.clone();
             self.role = Role::Follower;
-            self.heard = now;
+            self.last_contact = now;
         }
         HBeatReturn { term: self.term, success, ..HBeatReturn::default() }
     }
@@ -155,7 +155,7 @@ impl GoMember {
                 // It adopts the term even if that is lower than its own.
                 self.term = answer.term;
                 self.role = Role::Follower;
-                self.heard = Duration::ZERO;
+                self.last_contact = Duration::ZERO;
             }
             _ => {}
         }

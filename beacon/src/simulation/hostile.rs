@@ -15,9 +15,9 @@ use std::time::Duration;
 
 const MESSAGES: usize = 500;
 
-struct Liar(Rng);
+struct Fuzzer(Rng);
 
-impl Liar {
+impl Fuzzer {
     fn pick<T: Clone>(&mut self, from: &[T]) -> T {
         from[self.0.index(from.len())].clone()
     }
@@ -50,7 +50,7 @@ impl Liar {
         HBeatReturn { term, success, store, remembered, hears_leader: self.flag() }
     }
 
-    fn tell(&mut self, protocol: &mut Protocol, now: Duration, checks: &mut Checks) {
+    fn send_message(&mut self, protocol: &mut Protocol, now: Duration, checks: &mut Checks) {
         let Stamp { term, version } = protocol.durable().configuration.stamp;
         let near = protocol.durable().term.get();
         let from = self.member();
@@ -117,7 +117,7 @@ fn follows_an_honest_leader(protocol: &mut Protocol, mut now: Duration, seed: u6
 fn member_never_regresses_and_recovers_after_arbitrary_messages() {
     let mut led = 0;
     for seed in seeds() {
-        let mut liar = Liar(Rng::new(seed));
+        let mut fuzzer = Fuzzer(Rng::new(seed));
         let settings = Settings {
             id: id(1),
             url: "one:1".to_owned(),
@@ -134,8 +134,8 @@ fn member_never_regresses_and_recovers_after_arbitrary_messages() {
         let mut protocol = Protocol::new(settings, Durable::fresh(StoreId(NonZeroU64::MIN)), seed, now);
         let mut last = (Term::default(), Stamp::default());
         for _ in 0..MESSAGES {
-            now += liar.0.micros(0, 300_000);
-            liar.tell(&mut protocol, now, &mut checks);
+            now += fuzzer.0.micros(0, 300_000);
+            fuzzer.send_message(&mut protocol, now, &mut checks);
             protocol.handle_time(now);
             let next = (protocol.durable().term, protocol.durable().configuration.stamp);
             assert!(next.0 >= last.0 && next.1 >= last.1, "seed {seed}: from {last:?} to {next:?}");

@@ -49,7 +49,7 @@ fn cut_off(world: &mut World, at: &MemberId) {
 }
 
 /// Makes the member's election timeout expire now.
-fn hurry(world: &mut World, at: &MemberId) {
+fn expire_election_timeout(world: &mut World, at: &MemberId) {
     world.turn(at, |protocol: &mut Protocol, now| protocol.handle_time(protocol.next_deadline().max(now)));
 }
 
@@ -62,8 +62,8 @@ fn split_vote_is_resolved_to_one_leader() {
         world.kill(&old);
         let rest = others(&world, &old);
         world.run_for(FORGOTTEN);
-        hurry(&mut world, &rest[0]);
-        hurry(&mut world, &rest[1]);
+        expire_election_timeout(&mut world, &rest[0]);
+        expire_election_timeout(&mut world, &rest[1]);
         world.run_for(ELECTION);
         let new = leader(&world).expect("one leads in the end");
         splits += u64::from(term(&world, &new).get() > before.get() + 1);
@@ -107,14 +107,14 @@ fn member_that_crashes_while_voting_does_not_vote_twice() {
         // The vote may or may not be durable, and the candidate gets no response. Another candidate asks right after the
         // restart.
         world.kill_in_save(&rest[1], 0, seed % 2 == 0);
-        hurry(&mut world, &rest[0]);
+        expire_election_timeout(&mut world, &rest[0]);
         world.run_for(Duration::from_millis(20));
         if !world.is_up(&rest[1]) {
             deaths += 1;
             world.start(&rest[1]);
         }
         world.start(&old);
-        hurry(&mut world, &old);
+        expire_election_timeout(&mut world, &old);
         world.run_for(ELECTION);
         leader(&world).expect("one leads in the end");
     }
@@ -137,7 +137,7 @@ fn member_with_a_higher_term_cannot_restore_an_older_configuration() {
             durable.leader = None;
         });
         world.start(&late);
-        hurry(&mut world, &late);
+        expire_election_timeout(&mut world, &late);
         world.run_for(ELECTION);
         let new = leader(&world).expect("one leads in the end");
         let configuration = |at| &world.protocol(at).expect("it is up").durable().configuration;
@@ -157,9 +157,9 @@ fn a_leader_that_dies_is_replaced_within_five_seconds() {
         while leader(&world).is_none() {
             world.run_for(Duration::from_millis(10));
         }
-        let took = world.now - died;
-        assert!(took < Duration::from_secs(5), "seed {seed}: {took:?}");
-        (longest, sum, runs) = (longest.max(took), sum + took, runs + 1);
+        let elapsed = world.now - died;
+        assert!(elapsed < Duration::from_secs(5), "seed {seed}: {elapsed:?}");
+        (longest, sum, runs) = (longest.max(elapsed), sum + elapsed, runs + 1);
     }
     println!("without a leader for {:?} on average, {longest:?} at most", sum / runs);
 }

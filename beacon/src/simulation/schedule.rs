@@ -9,13 +9,13 @@ use std::collections::BTreeSet;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
-const STORM: Duration = Duration::from_secs(40);
+const FAULT_PERIOD: Duration = Duration::from_secs(40);
 /// Long enough for the unluckiest election.
-const CALM: Duration = Duration::from_secs(20);
+const RECOVERY_PERIOD: Duration = Duration::from_secs(20);
 
 /// Counts the events that a campaign must exercise to be meaningful.
 #[derive(Debug, Default)]
-struct Met {
+struct Coverage {
     leaders: u64,
     confirmed: u64,
     deaths_in_save: u64,
@@ -26,39 +26,42 @@ struct Met {
 
 #[test]
 fn cluster_is_safe_under_random_faults_and_converges_afterwards() {
-    let mut met = Met::default();
+    let mut coverage = Coverage::default();
     for seed in seeds() {
         // Prints the seed only if the run panics.
         let printed = PrintSeed(seed);
-        storm_and_calm(seed, &mut met);
+        run_schedule(seed, &mut coverage);
         drop(printed);
     }
-    println!("{met:?}");
-    assert!(met.leaders > 0 && met.confirmed > 0 && met.deaths_in_save > 0 && met.wiped > 0, "{met:?}");
+    println!("{coverage:?}");
+    assert!(
+        coverage.leaders > 0 && coverage.confirmed > 0 && coverage.deaths_in_save > 0 && coverage.wiped > 0,
+        "{coverage:?}"
+    );
 }
 
 #[test]
 fn planted_bugs_are_found() {
     for bug in [Bug::ReplacesAnything, Bug::WatchSkips, Bug::LimitForAll, Bug::BrokenIsRefused] {
         plant(Some(bug));
-        let is_found = |seed: &u64| catch_unwind(|| storm_and_calm(*seed, &mut Met::default())).is_err();
+        let is_found = |seed: &u64| catch_unwind(|| run_schedule(*seed, &mut Coverage::default())).is_err();
         let found = seeds().find(is_found);
         plant(None);
         println!("{bug:?} is found by seed {}", found.unwrap_or_else(|| panic!("{bug:?} is not found")));
     }
 }
 
-fn storm_and_calm(seed: u64, met: &mut Met) {
+fn run_schedule(seed: u64, coverage: &mut Coverage) {
     let size = [3, 5, 3, 4, 3, 2, 3, 1][seed as usize % 8];
     let mut world = World::new(seed, size, 0);
-    storm(&mut world, size, None, met);
+    inject_faults(&mut world, size, None, coverage);
     converge(&mut world);
-    met.confirmed += world.checks.confirmed.len() as u64;
+    coverage.confirmed += world.checks.confirmed.len() as u64;
 }
 
 #[test]
 fn members_keep_their_guarantees_in_a_cluster_with_go_members() {
-    let mut met = Met::default();
+    let mut coverage = Coverage::default();
     for seed in seeds() {
         let printed = PrintSeed(seed);
         let (ours, go) = [(2, 1), (1, 2), (3, 2), (4, 1)][seed as usize % 4];
@@ -66,14 +69,14 @@ fn members_keep_their_guarantees_in_a_cluster_with_go_members() {
         world.checks.is_mixed = true;
         // A Go member that never restarts forgets no vote, and our vote requests never win a second vote from it.
         let steady = (go == 1 && seed / 4 % 2 == 0).then(|| id(ours + 1));
-        storm(&mut world, ours, steady.as_ref(), &mut met);
-        met.confirmed += world.checks.confirmed.len() as u64;
-        met.beside += u64::from(world.checks.leaders_beside > 0);
+        inject_faults(&mut world, ours, steady.as_ref(), &mut coverage);
+        coverage.confirmed += world.checks.confirmed.len() as u64;
+        coverage.beside += u64::from(world.checks.leaders_beside > 0);
         assert!(steady.is_none() || world.checks.leaders_beside == 0, "two of our members led one term");
         drop(printed);
     }
-    println!("{met:?}");
-    assert!(met.leaders > 0 && met.confirmed > 0, "{met:?}");
+    println!("{coverage:?}");
+    assert!(coverage.leaders > 0 && coverage.confirmed > 0, "{coverage:?}");
 }
 
 struct PrintSeed(u64);
@@ -86,7 +89,7 @@ impl Drop for PrintSeed {
     }
 }
 
-fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Met) {
+fn inject_faults(world: &mut World, ours: usize, steady: Option<&MemberId>, coverage: &mut Coverage) {
     let members = world.ids();
     // A member's first startup needs a reply from every other member. Start them one at a time.
     for at in &members {
@@ -99,7 +102,7 @@ fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Me
     world.loss = [0, 20, 200][world.random.index(3)];
     world.delay_max = Duration::from_millis([5, 100, 1200][world.random.index(3)]);
     (world.unanswered, world.varies_limits) = (100, true);
-    let end = world.now + STORM;
+    let end = world.now + FAULT_PERIOD;
     while world.now < end {
         let step = world.random.micros(1_000, 800_000);
         world.run_for(step);
@@ -114,7 +117,7 @@ fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Me
             7 if world.is_up(&at) => {
                 let (after, is_durable) = (world.random.below(3), world.chance(500));
                 world.kill_in_save(&at, after, is_durable);
-                met.deaths_in_save += 1;
+                coverage.deaths_in_save += 1;
             }
             5..=8 if !world.is_up(&at) => world.start(&at),
             9 => cut(world),
@@ -122,7 +125,7 @@ fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Me
             11 if !wiped && world.checks.is_settled() => {
                 world.wipe(&id(1));
                 wiped = true;
-                met.wiped += 1;
+                coverage.wiped += 1;
             }
             12 => world.read(&at),
             13 | 14 => {
@@ -132,7 +135,7 @@ fn storm(world: &mut World, ours: usize, steady: Option<&MemberId>, met: &mut Me
             15 => world.watch(&at),
             _ => {}
         }
-        met.leaders += u64::from(leaders(world) > 0);
+        coverage.leaders += u64::from(leaders(world) > 0);
     }
 }
 
@@ -171,7 +174,7 @@ fn converge(world: &mut World) {
             world.start(&at);
         }
     }
-    world.run_for(CALM);
+    world.run_for(RECOVERY_PERIOD);
     assert_eq!(leaders(world), 1, "one leads when all is calm");
     let members = world.ids();
     let first = world.protocol(&members[0]).expect("it is up");

@@ -33,12 +33,12 @@ pub(super) struct Disk {
 pub(super) struct SharedDisk(Rc<RefCell<Disk>>);
 
 #[derive(Debug)]
-pub(super) struct Died;
+pub(super) struct Crashed;
 
 impl Store for SharedDisk {
-    type Error = Died;
+    type Error = Crashed;
 
-    fn save(&mut self, state: &Durable) -> Result<(), Died> {
+    fn save(&mut self, state: &Durable) -> Result<(), Crashed> {
         let mut disk = self.0.borrow_mut();
         match &mut disk.dies {
             Some((0, is_durable)) => {
@@ -46,7 +46,7 @@ impl Store for SharedDisk {
                     disk.image = Some(state.clone());
                 }
                 disk.dies = None;
-                return Err(Died);
+                return Err(Crashed);
             }
             Some((saves, _)) => *saves -= 1,
             None => {}
@@ -62,7 +62,7 @@ pub(super) enum Member {
     Down,
 }
 
-struct Seat {
+struct SimNode {
     member: Member,
     disk: Rc<RefCell<Disk>>,
     is_go: bool,
@@ -116,7 +116,7 @@ pub(super) struct World {
     /// The configurations that writers have read and will replace with conditional publications.
     read: Vec<(Stamp, Option<PublishId>)>,
     watchers: Vec<Watcher>,
-    seats: BTreeMap<MemberId, Seat>,
+    nodes: BTreeMap<MemberId, SimNode>,
     events: BTreeMap<(Duration, u64), Event>,
     sequence: u64,
     stores: u64,
@@ -129,7 +129,7 @@ pub(super) fn id(number: usize) -> MemberId {
 impl World {
     /// Creates Raftyard members 1 to `ours`, followed by `go` Go members. All members start stopped.
     pub(super) fn new(seed: u64, ours: usize, go: usize) -> World {
-        let seat = |number| Seat {
+        let node = |number| SimNode {
             member: Member::Down,
             disk: Rc::default(),
             is_go: number > ours,
@@ -148,7 +148,7 @@ impl World {
             varies_limits: false,
             read: Vec::new(),
             watchers: Vec::new(),
-            seats: (1..=ours + go).map(|number| (id(number), seat(number))).collect(),
+            nodes: (1..=ours + go).map(|number| (id(number), node(number))).collect(),
             events: BTreeMap::new(),
             sequence: 0,
             stores: 0,
@@ -156,7 +156,7 @@ impl World {
     }
 
     pub(super) fn ids(&self) -> Vec<MemberId> {
-        self.seats.keys().cloned().collect()
+        self.nodes.keys().cloned().collect()
     }
 
     pub(super) fn chance(&mut self, of_thousand: u64) -> bool {
@@ -164,12 +164,12 @@ impl World {
     }
 
     pub(super) fn is_up(&self, at: &MemberId) -> bool {
-        !matches!(self.seats[at].member, Member::Down)
+        !matches!(self.nodes[at].member, Member::Down)
     }
 
     /// Returns the protocol of a running Raftyard member.
     pub(super) fn protocol(&self, at: &MemberId) -> Option<&Protocol> {
-        match &self.seats[at].member {
+        match &self.nodes[at].member {
             Member::Ours(member) => Some(member.protocol()),
             _ => None,
         }
@@ -177,21 +177,21 @@ impl World {
 
     pub(super) fn start(&mut self, at: &MemberId) {
         assert!(!self.is_up(at), "it runs already");
-        let others: BTreeSet<_> = self.seats.keys().filter(|other| *other != at).cloned().collect();
+        let others: BTreeSet<_> = self.nodes.keys().filter(|other| *other != at).cloned().collect();
         self.stores += 1;
         let store = StoreId(NonZeroU64::new(self.stores).expect("counted from 1"));
         let seed = self.random.next_u64();
         let configuration_bytes_max = if self.varies_limits { [SMALL, 1 << 10][seed as usize % 2] } else { 1 << 10 };
         let now = self.now;
-        let seat = self.seats.get_mut(at).expect("a member");
-        seat.life += 1;
-        seat.member = if seat.is_go {
+        let node = self.nodes.get_mut(at).expect("a member");
+        node.life += 1;
+        node.member = if node.is_go {
             Member::Go(GoMember::new(at, &others, now))
         } else {
-            let durable = seat.disk.borrow_mut().image.get_or_insert_with(|| Durable::fresh(store)).clone();
+            let durable = node.disk.borrow_mut().image.get_or_insert_with(|| Durable::fresh(store)).clone();
             self.checks.started(at, &durable);
-            seat.history = Some(History::new(durable.configuration.clone()));
-            seat.counted = vec![durable.configuration.stamp];
+            node.history = Some(History::new(durable.configuration.clone()));
+            node.counted = vec![durable.configuration.stamp];
             let settings = Settings {
                 id: at.clone(),
                 url: format!("{at}:1"),
@@ -204,35 +204,35 @@ impl World {
                 publishes_max: 4,
             };
             let protocol = Protocol::new(settings, durable, seed, now);
-            Member::Ours(Box::new(Guarded::new(protocol, SharedDisk(Rc::clone(&seat.disk)))))
+            Member::Ours(Box::new(Guarded::new(protocol, SharedDisk(Rc::clone(&node.disk)))))
         };
-        let life = seat.life;
+        let life = node.life;
         self.push(Duration::ZERO, Event::Wake { at: at.clone(), life });
     }
 
     pub(super) fn kill(&mut self, at: &MemberId) {
-        let seat = self.seats.get_mut(at).expect("a member");
-        seat.member = Member::Down;
-        seat.disk.borrow_mut().dies = None;
+        let node = self.nodes.get_mut(at).expect("a member");
+        node.member = Member::Down;
+        node.disk.borrow_mut().dies = None;
     }
 
     /// Makes the member crash in an upcoming save: either before the state is durable, or after that but before any output is
     /// sent.
     pub(super) fn kill_in_save(&mut self, at: &MemberId, after: u64, is_durable: bool) {
-        self.seats[at].disk.borrow_mut().dies = Some((after, is_durable));
+        self.nodes[at].disk.borrow_mut().dies = Some((after, is_durable));
     }
 
     /// Kills the member and erases its disk.
     pub(super) fn wipe(&mut self, at: &MemberId) {
         self.kill(at);
-        self.seats[at].disk.borrow_mut().image = None;
+        self.nodes[at].disk.borrow_mut().image = None;
         self.checks.wiped(at);
     }
 
     /// Modifies the durable state of a stopped member.
     pub(super) fn edit_disk(&mut self, at: &MemberId, edit: impl FnOnce(&mut Durable)) {
         assert!(!self.is_up(at), "a running member doesn't look at its disk");
-        edit(self.seats[at].disk.borrow_mut().image.as_mut().expect("it ran before"));
+        edit(self.nodes[at].disk.borrow_mut().image.as_mut().expect("it ran before"));
     }
 
     pub(super) fn publish(&mut self, at: &MemberId) {
@@ -266,25 +266,25 @@ impl World {
     pub(super) fn watch(&mut self, at: &MemberId) {
         self.watchers.push(Watcher { at: at.clone(), life: 0, seen: Stamp::default() });
         for watcher in &mut self.watchers {
-            let seat = &self.seats[&watcher.at];
-            let Some(history) = seat.history.as_ref().filter(|_| matches!(seat.member, Member::Ours(_))) else {
+            let node = &self.nodes[&watcher.at];
+            let Some(history) = node.history.as_ref().filter(|_| matches!(node.member, Member::Ours(_))) else {
                 continue;
             };
             let Some(next) = history.next(watcher.seen) else { continue };
             assert!(next.stamp > watcher.seen, "who watches sees no older one");
             assert_eq!(history.bytes(next.stamp), Some(next.bytes), "it can be sent");
-            if watcher.life == seat.life {
-                let between = seat.counted.iter().filter(|stamp| (watcher.seen..next.stamp).contains(stamp)).count();
+            if watcher.life == node.life {
+                let between = node.counted.iter().filter(|stamp| (watcher.seen..next.stamp).contains(stamp)).count();
                 assert_eq!(between, 1, "who watched missed some at member {}", watcher.at);
             }
-            (watcher.life, watcher.seen) = (seat.life, next.stamp);
+            (watcher.life, watcher.seen) = (node.life, next.stamp);
         }
     }
 
     /// Passes an input to a Raftyard member, and executes its outputs.
     pub(super) fn turn<T>(&mut self, at: &MemberId, handle: impl FnOnce(&mut Protocol, Duration) -> T) -> Option<T> {
         let now = self.now;
-        let Member::Ours(member) = &mut self.seats.get_mut(at).expect("a member").member else { return None };
+        let Member::Ours(member) = &mut self.nodes.get_mut(at).expect("a member").member else { return None };
         let Ok((answer, outputs)) = member.turn(|protocol| handle(protocol, now)) else {
             self.kill(at);
             return None;
@@ -296,15 +296,15 @@ impl World {
                 Output::Vote(to, request) => self.send(at, &to, Call::Vote(request)),
                 Output::Taken(configuration) => {
                     self.checks.taken(at, &configuration);
-                    let seat = self.seats.get_mut(at).expect("a member");
-                    seat.counted.push(configuration.stamp);
-                    seat.history.as_ref().expect("it runs").add(configuration);
+                    let node = self.nodes.get_mut(at).expect("a member");
+                    node.counted.push(configuration.stamp);
+                    node.history.as_ref().expect("it runs").add(configuration);
                 }
                 Output::Published(id, _) if self.unanswered > 0 && self.random.below(1000) < self.unanswered => {
                     self.checks.unanswered(id);
                 }
                 Output::Published(id, result) => self.checks.published(id, result),
-                Output::Refused(..) | Output::Troubled(_) => {}
+                Output::Refused(..) | Output::Problem(_) => {}
             }
         }
         Some(answer)
@@ -332,12 +332,12 @@ impl World {
     }
 
     fn send(&mut self, from: &MemberId, to: &MemberId, call: Call) {
-        let life = self.seats[from].life;
+        let life = self.nodes[from].life;
         let event = Event::Call { from: from.clone(), life, to: to.clone(), call };
-        self.travel(from, to, event);
+        self.schedule_delivery(from, to, event);
     }
 
-    fn travel(&mut self, from: &MemberId, to: &MemberId, event: Event) {
+    fn schedule_delivery(&mut self, from: &MemberId, to: &MemberId, event: Event) {
         let loss = self.loss;
         if self.cut.contains(&(from.clone(), to.clone())) || self.chance(loss) {
             return;
@@ -355,9 +355,9 @@ impl World {
                     self.checks.granted(&to, request.term, &from);
                 }
                 let event = Event::Reply { to: from.clone(), life, from: to.clone(), call, reply };
-                self.travel(&to, &from, event);
+                self.schedule_delivery(&to, &from, event);
             }
-            Event::Reply { to, life, from, call, reply } if self.seats[&to].life == life => {
+            Event::Reply { to, life, from, call, reply } if self.nodes[&to].life == life => {
                 self.take_reply(&to, &from, call, reply);
             }
             Event::Reply { .. } => {}
@@ -366,11 +366,11 @@ impl World {
 
     fn wake(&mut self, at: &MemberId, life: u32) {
         let now = self.now;
-        let seat = self.seats.get_mut(at).expect("a member");
-        if seat.life != life {
+        let node = self.nodes.get_mut(at).expect("a member");
+        if node.life != life {
             return;
         }
-        if let Member::Go(member) = &mut seat.member {
+        if let Member::Go(member) = &mut node.member {
             for (to, call) in member.tick(now) {
                 self.send(at, &to, call);
             }
@@ -386,7 +386,7 @@ impl World {
     }
 
     fn answer(&mut self, from: &MemberId, to: &MemberId, call: &Call) -> Option<Reply> {
-        if let Member::Go(member) = &mut self.seats.get_mut(to).expect("a member").member {
+        if let Member::Go(member) = &mut self.nodes.get_mut(to).expect("a member").member {
             return member.answer(self.now, call);
         }
         match call {
@@ -406,7 +406,7 @@ impl World {
     }
 
     fn take_reply(&mut self, at: &MemberId, from: &MemberId, call: Call, reply: Reply) {
-        if let Member::Go(member) = &mut self.seats.get_mut(at).expect("a member").member {
+        if let Member::Go(member) = &mut self.nodes.get_mut(at).expect("a member").member {
             return member.take_reply(&call, &reply);
         }
         self.turn(at, |protocol, now| match (call, reply) {

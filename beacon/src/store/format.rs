@@ -22,7 +22,7 @@ const HEADER_BYTES: usize = 16;
 
 /// The reason why a beacon's state file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StateDamage {
+pub enum StateCorruption {
     /// The file does not start with the expected magic number.
     #[error("the file is not a beacon state file")]
     Magic,
@@ -67,24 +67,24 @@ pub(super) fn encode(member: &MemberId, durable: &Durable) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn decode(bytes: &[u8]) -> Result<(MemberId, Durable), StateDamage> {
-    let (header, message) = bytes.split_at_checked(HEADER_BYTES).ok_or(StateDamage::Magic)?;
+pub(super) fn decode(bytes: &[u8]) -> Result<(MemberId, Durable), StateCorruption> {
+    let (header, message) = bytes.split_at_checked(HEADER_BYTES).ok_or(StateCorruption::Magic)?;
     if &header[..8] != MAGIC {
-        return Err(StateDamage::Magic);
+        return Err(StateCorruption::Magic);
     }
     let number = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
     if number(8) != VERSION {
-        return Err(StateDamage::Version { found: number(8) });
+        return Err(StateCorruption::Version { found: number(8) });
     }
     if number(12) != crc32c::crc32c(message) {
-        return Err(StateDamage::Checksum);
+        return Err(StateCorruption::Checksum);
     }
-    let state = State::decode(message).map_err(|_| StateDamage::Value { field: "its message" })?;
+    let state = State::decode(message).map_err(|_| StateCorruption::Value { field: "its message" })?;
     parse(state)
 }
 
-fn parse(state: State) -> Result<(MemberId, Durable), StateDamage> {
-    let wrong = |field| StateDamage::Value { field };
+fn parse(state: State) -> Result<(MemberId, Durable), StateCorruption> {
+    let wrong = |field| StateCorruption::Value { field };
     let id = |text: &str, field| text.parse::<MemberId>().map_err(|_| wrong(field));
     let optional = |text: &str, field| if text.is_empty() { Ok(None) } else { id(text, field).map(Some) };
     let store = |number, field| StoreId::from_wire(number).ok_or(wrong(field));
@@ -181,6 +181,6 @@ mod tests {
         let ahead = Configuration { stamp: Stamp::new(8, 0).expect("a stamp"), ..durable.configuration.clone() };
         let impossible = Durable { configuration: ahead, ..durable };
         let refused = decode(&encode(&member, &impossible)).expect_err("ahead of its term");
-        assert_eq!(refused, StateDamage::Value { field: "configuration" });
+        assert_eq!(refused, StateCorruption::Value { field: "configuration" });
     }
 }

@@ -21,7 +21,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-pub use format::StateDamage;
+pub use format::StateCorruption;
 
 const STATE: &str = "state";
 const STATE_NEW: &str = "state.new";
@@ -54,7 +54,7 @@ pub enum StoreError {
         /// The path of the state file.
         path: PathBuf,
         /// The kind of corruption.
-        damage: StateDamage,
+        damage: StateCorruption,
     },
     /// A newer version of Raftyard wrote the state file.
     #[error("{}: the file has format version {found}, which this version of Raftyard cannot read; run the newer version \
@@ -106,7 +106,7 @@ impl Disk {
             Err(error) => return Err(StoreError::File { path, error }),
         };
         let (found, state) = format::decode(&bytes).map_err(|damage| match damage {
-            StateDamage::Version { found } => StoreError::Newer { path, found },
+            StateCorruption::Version { found } => StoreError::Newer { path, found },
             damage => StoreError::Damaged { path, damage },
         })?;
         if found != *member {
@@ -128,7 +128,7 @@ impl Disk {
     }
 
     /// Archives a configuration that is about to be replaced, and removes the oldest archived configurations.
-    fn keep_older(&self, older: &Configuration) -> Result<(), StoreError> {
+    fn archive(&self, older: &Configuration) -> Result<(), StoreError> {
         let directory = self.directory.join(OLDER);
         let failed = |error| StoreError::File { path: directory.clone(), error };
         fs::create_dir_all(&directory).map_err(failed)?;
@@ -153,7 +153,7 @@ impl Store for Disk {
         let new = &state.configuration;
         let is_replaced = |old: &&Configuration| old.bytes != new.bytes && old.bytes != Configuration::NONE;
         if let Some(old) = self.kept.as_ref().filter(is_replaced) {
-            self.keep_older(old)?;
+            self.archive(old)?;
         }
         self.write(Path::new(STATE_NEW), &format::encode(&self.member, state))?;
         let path = self.directory.join(STATE);

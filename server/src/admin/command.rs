@@ -8,7 +8,7 @@ use hyper::{Request, header};
 use hyper_util::rt::TokioIo;
 use raftyard_beacon::Address;
 use raftyard_terminal::interrupt::Interrupt;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use rustls::ClientConfig;
 use serde::Deserialize;
 use serde_json::Value;
@@ -79,8 +79,8 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), StatusError> {
         if args.watch {
             return Ok(client.watch().await?);
         }
-        let (text, ready) = client.look().await?;
-        say(&text)?;
+        let (text, ready) = client.render_status().await?;
+        print(&text)?;
         if ready { Ok(()) } else { Err(StatusError::NotReady) }
     });
     // Don't wait for a name lookup that hangs.
@@ -111,8 +111,8 @@ impl Client<'_> {
         };
         let on_screen = io::stdout().is_terminal() && !self.args.json;
         let (enter, leave) = if on_screen { (ENTER_SCREEN, LEAVE_SCREEN) } else { ("", "") };
-        say(&enter)?;
-        match futures_lite::future::or(interrupted, self.repeat(on_screen)).await.and(say(&leave)) {
+        print(&enter)?;
+        match futures_lite::future::or(interrupted, self.repeat(on_screen)).await.and(print(&leave)) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             result => result,
         }
@@ -122,7 +122,7 @@ impl Client<'_> {
     async fn repeat(&self, on_screen: bool) -> io::Result<()> {
         let mut out = io::stdout();
         loop {
-            let text = match self.look().await {
+            let text = match self.render_status().await {
                 Ok((text, _)) => text,
                 Err(error) if self.args.json => format!("{}\n", serde_json::json!({ "error": error.to_string() })),
                 Err(error) => format!("{error}\n"),
@@ -138,7 +138,7 @@ impl Client<'_> {
     }
 
     /// Returns the text to print, and whether the node is ready.
-    async fn look(&self) -> Result<(String, bool), StatusError> {
+    async fn render_status(&self) -> Result<(String, bool), StatusError> {
         let admin = || self.args.admin.clone();
         let timed_out = |_| StatusError::Unreachable(admin(), io::ErrorKind::TimedOut.into());
         let json = timeout(TIMEOUT, self.fetch()).await.map_err(timed_out)??.unwrap_or_default();

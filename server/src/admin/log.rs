@@ -3,8 +3,8 @@
 mod limit;
 
 use crate::options::Options;
-use limit::Limiter;
-use raftyard_terminal::log_writer::Voice;
+use limit::RateLimiter;
+use raftyard_terminal::log_writer::LogWriter;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -34,13 +34,13 @@ const UNLIMITED: [&str; 4] = [EXIT, "raftyard::serve::process", "raftyard::serve
 
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 static JSON: AtomicBool = AtomicBool::new(false);
-static LIMITER: LazyLock<Mutex<Limiter>> = LazyLock::new(Mutex::default);
+static LIMITER: LazyLock<Mutex<RateLimiter>> = LazyLock::new(Mutex::default);
 
 /// Installs the global logger.
-pub fn start(voice: Voice) {
+pub fn start(writer: LogWriter) {
     let (filter, handle) = reload::Layer::new(filter(None));
     FILTER.get_or_init(|| handle);
-    let lines = tracing_subscriber::fmt::layer().event_format(Lines).with_writer(move || voice.clone());
+    let lines = tracing_subscriber::fmt::layer().event_format(Lines).with_writer(move || writer.clone());
     tracing_subscriber::registry().with(filter).with(lines).init();
 }
 
@@ -64,9 +64,9 @@ pub fn exit_as_json(error: &dyn fmt::Display) -> bool {
 }
 
 /// Logs how many lines were suppressed in the windows that have expired.
-pub(super) fn end_windows() {
-    let ended = limiter().end_windows(Instant::now());
-    for (lines, last) in ended {
+pub(super) fn close_windows() {
+    let expired = limiter().close_windows(Instant::now());
+    for (lines, last) in expired {
         tracing::warn!(target: LOG_TARGET, lines, "suppressed repeated log lines; the last one was: {last}");
     }
 }
@@ -81,7 +81,7 @@ fn filter(level: Option<LevelFilter>) -> Targets {
         .with_target(EXIT, LevelFilter::ERROR)
 }
 
-fn limiter() -> MutexGuard<'static, Limiter> {
+fn limiter() -> MutexGuard<'static, RateLimiter> {
     LIMITER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

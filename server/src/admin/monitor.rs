@@ -2,7 +2,7 @@
 //! they put no load on the cores.
 
 use super::certificates::Certificates;
-use super::problem_log::Journal;
+use super::problem_log::ProblemLog;
 use super::sample::{Sample, Samples};
 use super::status::{CertificateRow, Phase, Space, Status};
 use super::systemd::Systemd;
@@ -102,11 +102,11 @@ impl Monitor {
 
     /// Never returns.
     pub(super) async fn watch(self: Arc<Self>, certificates: Certificates) {
-        let (mut journal, mut systemd, mut query) = (Journal::default(), Systemd::default(), None);
+        let (mut problem_log, mut systemd, mut query) = (ProblemLog::default(), Systemd::default(), None);
         loop {
             let change = futures_lite::future::or(self.changed.notified(), self.complete_startup(&mut query));
             let _ = timeout(INTERVAL, change).await;
-            self.ask_cores(&mut query).await;
+            self.query_cores(&mut query).await;
             let sample = self.sample();
             self.state().samples.push(sample);
             let rows = certificates.rows();
@@ -115,9 +115,9 @@ impl Monitor {
             if status.phase == Phase::Waiting || self.started.elapsed() >= QUIET_START {
                 self.log_start();
             }
-            journal.update(&status, Instant::now());
+            problem_log.update(&status, Instant::now());
             systemd.update(&status, self.check_live().is_ok());
-            log::end_windows();
+            log::close_windows();
         }
     }
 
@@ -136,7 +136,7 @@ impl Monitor {
             if since.elapsed() >= CONNECT_MAX {
                 break;
             }
-            self.ask_cores(query).await;
+            self.query_cores(query).await;
             if query.is_none() && self.is_connected_to_running_peers() {
                 break;
             }
@@ -163,7 +163,7 @@ impl Monitor {
     }
 
     /// A query that times out is kept for the next call, so that queries do not pile up at a hung core.
-    async fn ask_cores(&self, query: &mut Option<HealthQuery>) {
+    async fn query_cores(&self, query: &mut Option<HealthQuery>) {
         if query.is_none() {
             let mut state = self.state();
             *query = state.node.upgrade().map(|node| node.health());
@@ -203,7 +203,7 @@ impl Monitor {
         status.certificates.clone_from(&self.state().certificates);
         status.filesystem = fullest_filesystem(&self.data_dir);
         status.memory = Some(self.membership.memory.summary());
-        status.problems = problems::find(&status, self.silence());
+        status.problems = problems::find(&status, self.query_age());
         status
     }
 
@@ -217,7 +217,7 @@ impl Monitor {
         accepts_clients
             && self.membership.is_ready()
             && self.failed_log().is_none()
-            && self.silence() <= problems::ANSWER_MAX
+            && self.query_age() <= problems::ANSWER_MAX
     }
 
     /// Fails only if a restart would help. It does not fail while the node is loading, or because of problems on other
@@ -225,7 +225,7 @@ impl Monitor {
     pub(super) fn check_live(&self) -> Result<(), &'static str> {
         match self.failed_log() {
             Some(_) => Err("a write-ahead log has failed"),
-            None if self.silence() >= SILENCE_MAX => Err("a core is not responding"),
+            None if self.query_age() >= SILENCE_MAX => Err("a core is not responding"),
             None => Ok(()),
         }
     }
@@ -264,7 +264,7 @@ impl Monitor {
         }
     }
 
-    fn silence(&self) -> Duration {
+    fn query_age(&self) -> Duration {
         self.state().asked.map_or(Duration::ZERO, |asked| asked.elapsed())
     }
 
@@ -275,7 +275,8 @@ impl Monitor {
 
 /// Nodes of the first release do not create the topology group, so their absence from that group is not a problem.
 fn discount_topology(health: &mut Health) {
-    let is_topology = |group| Slots::found(group).is_some_and(|slots| slots.group(slots.groups().into()) == group);
+    let is_topology =
+        |group| Slots::from_group_id(group).is_some_and(|slots| slots.group(slots.groups().into()) == group);
     let Some(index) = health.unhealthy.iter().position(|found| is_topology(found.group)) else { return };
     match health.unhealthy[index].problem {
         GroupProblem::Leaderless => health.groups.leaderless -= 1,

@@ -1,7 +1,7 @@
 //! The status page. It loads no external resources and works without its script, which only refreshes the page.
 
 use super::sample::HISTORY_MAX;
-use super::status::{Moment, Status};
+use super::status::{HistoryPoint, Status};
 use super::tables::{Section, facts, sections};
 use raftyard_terminal::html::escape;
 use raftyard_terminal::numbers::figure;
@@ -26,7 +26,7 @@ The group counts include one group that stores the cluster topology and has no s
 </html>"#;
 
 /// A line in a chart: its name, which is also its CSS class, and its value at each moment.
-type Series = (&'static str, fn(&Moment) -> Option<f64>);
+type Series = (&'static str, fn(&HistoryPoint) -> Option<f64>);
 
 const RATES: [Series; 3] = [
     ("reads", |at| Some(at.reads.per_second)),
@@ -65,9 +65,9 @@ impl fmt::Display for Page<'_> {
 
 fn table(f: &mut Formatter<'_>, section: &Section) -> fmt::Result {
     writeln!(f, r#"<section><h2>{}</h2><div class="table"><table>"#, section.title)?;
-    for (place, cells) in section.lines.iter().enumerate() {
-        let tag = if place == 0 { "th" } else { "td" };
-        let is_failure = place > 0 && section.failures.get(place - 1) == Some(&true);
+    for (index, cells) in section.lines.iter().enumerate() {
+        let tag = if index == 0 { "th" } else { "td" };
+        let is_failure = index > 0 && section.failures.get(index - 1) == Some(&true);
         f.write_str(if is_failure { r#"<tr class="bad">"# } else { "<tr>" })?;
         cells.iter().try_for_each(|cell| write!(f, "<{tag}>{}</{tag}>", escape(cell)))?;
         writeln!(f, "</tr>")?;
@@ -75,7 +75,7 @@ fn table(f: &mut Formatter<'_>, section: &Section) -> fmt::Result {
     writeln!(f, "</table></div></section>")
 }
 
-fn chart(f: &mut Formatter<'_>, title: &str, history: &[Moment], series: &[Series]) -> fmt::Result {
+fn chart(f: &mut Formatter<'_>, title: &str, history: &[HistoryPoint], series: &[Series]) -> fmt::Result {
     let top = series.iter().flat_map(|(_, value)| history.iter().filter_map(value)).fold(1.0, f64::max);
     writeln!(f, "<section><h2>{title}</h2><small>{}</small>", figure(top))?;
     writeln!(f, r#"<svg viewBox="0 0 {HISTORY_MAX} 100" preserveAspectRatio="none" role="img" aria-label="{title}">"#)?;

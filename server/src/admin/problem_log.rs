@@ -1,7 +1,7 @@
 //! Logs a problem when it starts, once per minute while it lasts, and when it is resolved. A flapping problem is logged
 //! less often, but its final state is always logged eventually.
 
-use super::problems::{KINDS, Kind};
+use super::problems::{KINDS, ProblemKind};
 use super::status::{Phase, Status, printable};
 use super::tables::duration;
 use std::time::{Duration, Instant};
@@ -13,15 +13,15 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(super) struct Journal {
+pub(super) struct ProblemLog {
     open: Vec<Entry>,
     was_ready: bool,
 }
 
 struct Entry {
-    kind: &'static Kind,
+    kind: &'static ProblemKind,
     subject: Option<u64>,
-    began: Instant,
+    started_at: Instant,
     seen: Instant,
     /// The last warning.
     logged: Option<(Instant, String)>,
@@ -34,7 +34,7 @@ struct Line {
     text: String,
 }
 
-impl Journal {
+impl ProblemLog {
     pub(super) fn update(&mut self, status: &Status, now: Instant) {
         for Line { problem, subject, resolved, text } in self.lines(status, now) {
             if resolved {
@@ -57,11 +57,11 @@ impl Journal {
             let Some(kind) = KINDS.iter().find(|kind| kind.name == problem.kind) else { continue };
             let known =
                 self.open.iter().position(|entry| (entry.kind.name, entry.subject) == (kind.name, problem.subject));
-            let place = known.unwrap_or_else(|| {
-                self.open.push(Entry { kind, subject: problem.subject, began: now, seen: now, logged: None });
+            let index = known.unwrap_or_else(|| {
+                self.open.push(Entry { kind, subject: problem.subject, started_at: now, seen: now, logged: None });
                 self.open.len() - 1
             });
-            lines.extend(self.open[place].warn(&problem.message, now));
+            lines.extend(self.open[index].warn(&problem.message, now));
         }
         // Only a serving node can determine that a problem is resolved.
         let is_over = |entry: &mut Entry| {
@@ -70,7 +70,7 @@ impl Journal {
         };
         for entry in self.open.extract_if(.., is_over).filter(|entry| entry.logged.is_some()) {
             let ended = (entry.kind.ended)(entry.subject.unwrap_or_default(), status);
-            let lasted = duration((entry.seen - entry.began).as_secs() + 1);
+            let lasted = duration((entry.seen - entry.started_at).as_secs() + 1);
             lines.push(entry.line(true, format!("{ended} (the problem lasted {lasted})")));
         }
         lines
@@ -81,11 +81,13 @@ impl Entry {
     /// The problem still exists. Returns a warning if one is due.
     fn warn(&mut self, message: &str, now: Instant) -> Option<Line> {
         self.seen = now;
-        let lasted = (now - self.began).as_secs();
+        let lasted = (now - self.started_at).as_secs();
         let text = match &self.logged {
             None if lasted >= self.kind.grace_seconds => message.to_owned(),
             Some((at, _)) if now - *at >= REMINDER_INTERVAL => format!("ongoing for {}: {message}", duration(lasted)),
-            Some((at, before)) if now - *at >= PAUSE_MIN && !words(before).eq(words(message)) => message.to_owned(),
+            Some((at, before)) if now - *at >= PAUSE_MIN && !without_numbers(before).eq(without_numbers(message)) => {
+                message.to_owned()
+            }
             _ => return None,
         };
         self.logged = Some((now, message.to_owned()));
@@ -98,7 +100,7 @@ impl Entry {
 }
 
 /// Returns a message without its numbers. A changed reason is worth logging, but a changed count is not.
-fn words(message: &str) -> impl Iterator<Item = char> {
+fn without_numbers(message: &str) -> impl Iterator<Item = char> {
     message.chars().filter(|letter| letter.is_alphabetic())
 }
 
@@ -110,14 +112,14 @@ mod tests {
 
     /// Returns the lines logged over 200 seconds. For each second, `change` modifies a healthy status.
     fn lines(change: impl Fn(u64, &mut Status)) -> Vec<String> {
-        let (mut journal, start) = (Journal::default(), Instant::now());
+        let (mut problem_log, start) = (ProblemLog::default(), Instant::now());
         let lines = (0..200).flat_map(|second| {
             let nodes = vec![NodeRow { node: 3, address: "c:1".to_owned(), up: true, ..NodeRow::default() }];
             let mut status =
                 Status { phase: Phase::Serving, nodes, cores: vec![CoreRow::default()], ..Status::default() };
             change(second, &mut status);
             status.problems = problems::find(&status, Duration::ZERO);
-            journal.lines(&status, start + Duration::from_secs(second))
+            problem_log.lines(&status, start + Duration::from_secs(second))
         });
         lines.map(|line| line.text).collect()
     }

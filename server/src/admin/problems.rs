@@ -9,7 +9,7 @@ use std::time::Duration;
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// A kind of problem.
-pub(super) struct Kind {
+pub(super) struct ProblemKind {
     pub(super) name: &'static str,
     /// How many seconds the problem may last before it is logged, so that routine elections and restarts stay out of
     /// the log.
@@ -18,34 +18,37 @@ pub(super) struct Kind {
     pub(super) ended: fn(u64, &Status) -> String,
 }
 
-const fn kind(name: &'static str, grace_seconds: u64, ended: fn(u64, &Status) -> String) -> Kind {
-    Kind { name, grace_seconds, ended }
+const fn kind(name: &'static str, grace_seconds: u64, ended: fn(u64, &Status) -> String) -> ProblemKind {
+    ProblemKind { name, grace_seconds, ended }
 }
 
-const WAITING: Kind = kind("waiting", 0, |_, _| "the node is no longer waiting".to_owned());
-const LOG_FAILED: Kind = kind("log_failed", 0, |core, _| format!("the log of core {core} has recovered"));
-const CORE_STUCK: Kind = kind("core_stuck", 0, |_, _| "all cores are responding again".to_owned());
-const NO_MAJORITY: Kind = kind("no_majority", 2, |_, _| "every group has a majority again".to_owned());
-const DISK_FULL: Kind = kind("disk_full", 0, |core, _| format!("the disk of core {core} has free space again"));
-const MEMORY_FULL: Kind = kind("memory_full", 0, |_, _| "memory is no longer full".to_owned());
-const GROUPS_FAILED: Kind = kind("groups_failed", 2, |_, _| "all replicas on this node are running again".to_owned());
-const NO_LEADER: Kind = kind("no_leader", 5, |_, _| "every group has a leader again".to_owned());
-const APPLY_STALLED: Kind =
+const WAITING: ProblemKind = kind("waiting", 0, |_, _| "the node is no longer waiting".to_owned());
+const LOG_FAILED: ProblemKind = kind("log_failed", 0, |core, _| format!("the log of core {core} has recovered"));
+const CORE_STUCK: ProblemKind = kind("core_stuck", 0, |_, _| "all cores are responding again".to_owned());
+const NO_MAJORITY: ProblemKind = kind("no_majority", 2, |_, _| "every group has a majority again".to_owned());
+const DISK_FULL: ProblemKind = kind("disk_full", 0, |core, _| format!("the disk of core {core} has free space again"));
+const MEMORY_FULL: ProblemKind = kind("memory_full", 0, |_, _| "memory is no longer full".to_owned());
+const GROUPS_FAILED: ProblemKind =
+    kind("groups_failed", 2, |_, _| "all replicas on this node are running again".to_owned());
+const NO_LEADER: ProblemKind = kind("no_leader", 5, |_, _| "every group has a leader again".to_owned());
+const APPLY_STALLED: ProblemKind =
     kind("apply_stalled", 2, |core, _| format!("the state machines of core {core} have caught up"));
-const PEER_DOWN: Kind = kind("peer_down", 2, |node, status| {
+const PEER_DOWN: ProblemKind = kind("peer_down", 2, |node, status| {
     let is_member = status.nodes.iter().any(|row| row.node == node);
     format!("node {node} {}", if is_member { "is back" } else { "has left the cluster" })
 });
-const UNDER_REPLICATED: Kind = kind("under_replicated", 10, |_, _| "every group has all its replicas again".to_owned());
-const DISK_SLOW: Kind = kind("disk_slow", 0, |core, _| format!("the disk of core {core} is no longer slow"));
-const REPLICAS_BEHIND: Kind = kind("replicas_behind", 10, |node, status| {
+const UNDER_REPLICATED: ProblemKind =
+    kind("under_replicated", 10, |_, _| "every group has all its replicas again".to_owned());
+const DISK_SLOW: ProblemKind = kind("disk_slow", 0, |core, _| format!("the disk of core {core} is no longer slow"));
+const REPLICAS_LAGGING: ProblemKind = kind("replicas_behind", 10, |node, status| {
     let is_up = status.nodes.iter().any(|row| row.node == node && row.up);
     format!("node {node} {}", if is_up { "has caught up" } else { "went down before it caught up" })
 });
-const CERTIFICATE_EXPIRING: Kind = kind("certificate_expiring", 0, |_, _| "the certificates were renewed".to_owned());
+const CERTIFICATE_EXPIRING: ProblemKind =
+    kind("certificate_expiring", 0, |_, _| "the certificates were renewed".to_owned());
 
 /// Worst first.
-pub(super) static KINDS: [Kind; 14] = [
+pub(super) static KINDS: [ProblemKind; 14] = [
     WAITING,
     LOG_FAILED,
     CORE_STUCK,
@@ -58,14 +61,15 @@ pub(super) static KINDS: [Kind; 14] = [
     PEER_DOWN,
     UNDER_REPLICATED,
     DISK_SLOW,
-    REPLICAS_BEHIND,
+    REPLICAS_LAGGING,
     CERTIFICATE_EXPIRING,
 ];
 
 /// The problems that a status shows, worst first. `silence` is how long the cores' health query has been pending.
 pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
     let mut found = Vec::new();
-    let mut add = |kind: Kind, subject, message| found.push(Problem { kind: kind.name.to_owned(), subject, message });
+    let mut add =
+        |kind: ProblemKind, subject, message| found.push(Problem { kind: kind.name.to_owned(), subject, message });
     if let Some(reason) = &status.waiting_for {
         add(WAITING, None, reason.clone());
     }
@@ -98,7 +102,7 @@ pub(super) fn find(status: &Status, silence: Duration) -> Vec<Problem> {
     found
 }
 
-fn find_on_disks(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, String)) {
+fn find_on_disks(status: &Status, add: &mut impl FnMut(ProblemKind, Option<u64>, String)) {
     for row in &status.cores {
         let core = u64::from(row.core);
         if let Some(reason) = &row.log_failure {
@@ -121,7 +125,7 @@ fn find_on_disks(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, String
     }
 }
 
-fn find_in_cluster(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, String)) {
+fn find_in_cluster(status: &Status, add: &mut impl FnMut(ProblemKind, Option<u64>, String)) {
     for (kind, groups, what) in [
         (NO_MAJORITY, status.groups_without_majority, "no majority of voters is up in"),
         (NO_LEADER, status.groups.leaderless, "no leader is known for"),
@@ -142,13 +146,13 @@ fn find_in_cluster(status: &Status, add: &mut impl FnMut(Kind, Option<u64>, Stri
     }
     for row in &status.nodes {
         // A replica can lag and be stalled at the same time.
-        let (node, behind) = (row.node, row.replicas_down + row.replicas_lagging.max(row.replicas_stalled));
+        let (node, lagging) = (row.node, row.replicas_down + row.replicas_lagging.max(row.replicas_stalled));
         if !row.up {
             let address = if row.address.is_empty() { "address unknown" } else { &row.address };
             let state = if row.starting { "starting" } else { "down or unreachable" };
             add(PEER_DOWN, Some(node), format!("node {node} is {state} ({address})"));
-        } else if behind > 0 {
-            add(REPLICAS_BEHIND, Some(node), format!("node {node} is lagging in {}", count(behind, "group")));
+        } else if lagging > 0 {
+            add(REPLICAS_LAGGING, Some(node), format!("node {node} is lagging in {}", count(lagging, "group")));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Turns monotonic counters into rates and quantiles, by comparing them with their values from a few seconds ago.
 
 use super::VERSION;
-use super::status::{BusyGroup, CoreRow, Groups, Moment, NodeRow, Requests, Status, Traffic, UnhealthyGroup};
+use super::status::{BusyGroup, CoreRow, Groups, HistoryPoint, NodeRow, Requests, Status, Traffic, UnhealthyGroup};
 use crate::front::counters::{self, LATENCY_BOUNDS_US, Totals};
 use crate::membership::View;
 use crate::slots::Slots;
@@ -33,7 +33,7 @@ pub(super) struct Sample {
 #[derive(Debug, Default)]
 pub(super) struct Samples {
     window: VecDeque<Sample>,
-    history: VecDeque<Moment>,
+    history: VecDeque<HistoryPoint>,
 }
 
 impl Samples {
@@ -47,13 +47,13 @@ impl Samples {
     /// The figures of a status. The node's phase, readiness, filesystem and problems are left to the caller.
     pub(super) fn status(&self, now: &Sample, own: NodeId, view: &View) -> Status {
         let before = self.window.front().unwrap_or(now);
-        let Moment { reads, writes } = requests_between(before, now);
+        let HistoryPoint { reads, writes } = requests_between(before, now);
         let (nodes, groups_without_majority) = cluster(own, view, &now.health);
         // The cores' figures are as old as the newest sample.
         let elapsed = self.window.back().unwrap_or(now).uptime.saturating_sub(before.uptime);
         let unused = DiskHealth::default();
-        let cores = now.health.cores.iter().enumerate().map(|(place, core)| {
-            core_row(core, before.health.cores.get(place).map_or(&unused, |core| &core.disk), elapsed)
+        let cores = now.health.cores.iter().enumerate().map(|(index, core)| {
+            core_row(core, before.health.cores.get(index).map_or(&unused, |core| &core.disk), elapsed)
         });
         let unhealthy = now.health.unhealthy.iter().map(|found| UnhealthyGroup {
             group: found.group.0,
@@ -152,12 +152,12 @@ fn busiest(health: &Health) -> Vec<BusyGroup> {
 }
 
 fn slots_of(group: GroupId) -> Option<(u16, u16)> {
-    let slots = Slots::found(group)?;
-    let place = slots.place_of(group).filter(|&place| place < usize::from(slots.groups()))?;
-    Some(slots.range(place).into_inner())
+    let slots = Slots::from_group_id(group)?;
+    let index = slots.index_of(group).filter(|&index| index < usize::from(slots.groups()))?;
+    Some(slots.range(index).into_inner())
 }
 
-fn requests_between(before: &Sample, now: &Sample) -> Moment {
+fn requests_between(before: &Sample, now: &Sample) -> HistoryPoint {
     let elapsed = now.uptime.saturating_sub(before.uptime);
     let between = |before: &counters::Requests, now: &counters::Requests| {
         let Traffic { p50_ms, p99_ms, .. } =
@@ -167,7 +167,7 @@ fn requests_between(before: &Sample, now: &Sample) -> Moment {
             [succeeded, redirected, failed.iter().sum()].map(|count| rate(count, elapsed));
         Requests { per_second, errors_per_second, redirects_per_second, p50_ms, p99_ms }
     };
-    Moment {
+    HistoryPoint {
         reads: between(&before.clients.reads, &now.clients.reads),
         writes: between(&before.clients.writes, &now.clients.writes),
     }

@@ -32,7 +32,7 @@ pub(super) struct Status {
     pub(super) busiest: Vec<BusyGroup>,
     pub(super) unhealthy: Vec<UnhealthyGroup>,
     /// The last two minutes, oldest first.
-    pub(super) history: Vec<Moment>,
+    pub(super) history: Vec<HistoryPoint>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -165,7 +165,7 @@ pub(super) struct UnhealthyGroup {
 /// The requests of about one second.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Moment {
+pub(super) struct HistoryPoint {
     pub(super) reads: Requests,
     pub(super) writes: Requests,
 }

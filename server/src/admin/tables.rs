@@ -192,9 +192,9 @@ fn certificates(status: &Status) -> Section {
 
 /// The short number of a group, counted from 1. A group's id also encodes the number of groups, and has up to 14 digits.
 fn group(id: u64) -> String {
-    match Slots::found(GroupId(id)).and_then(|slots| Some((slots.place_of(GroupId(id))?, slots.groups()))) {
-        Some((place, groups)) if place == usize::from(groups) => "topology".to_owned(),
-        Some((place, _)) => (place + 1).to_string(),
+    match Slots::from_group_id(GroupId(id)).and_then(|slots| Some((slots.index_of(GroupId(id))?, slots.groups()))) {
+        Some((group_index, groups)) if group_index == usize::from(groups) => "topology".to_owned(),
+        Some((group_index, _)) => (group_index + 1).to_string(),
         None => id.to_string(),
     }
 }

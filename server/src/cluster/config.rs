@@ -1,6 +1,6 @@
 //! `CONFIG GET`: the node's settings under the names that tools for Redis ask for.
 
-use crate::front::Front;
+use crate::front::Frontend;
 use crate::front::clients::Client;
 use crate::machine::glob::Glob;
 use crate::reply::Reply;
@@ -12,7 +12,7 @@ const SUBCOMMANDS: &[&str] = &["GET", "HELP"];
 /// Maximum size of a request. Each pattern in the request is matched against every name.
 const REQUEST_BYTES_MAX: usize = 4096;
 
-pub(crate) fn config(front: &Front, client: &Client, request: Request<'_>) -> Reply {
+pub(crate) fn config(front: &Frontend, client: &Client, request: Request<'_>) -> Reply {
     match (request.get(1).unwrap_or_default().to_ascii_uppercase().as_slice(), request.len()) {
         (b"GET", _) if request.bytes() > REQUEST_BYTES_MAX => Reply::error(format!(
             "ERR CONFIG GET accepts at most {REQUEST_BYTES_MAX} bytes of patterns: use * to get all settings"
@@ -31,7 +31,7 @@ pub(crate) fn config(front: &Front, client: &Client, request: Request<'_>) -> Re
     }
 }
 
-fn settings(front: &Front, client: &Client) -> Vec<(&'static str, Reply)> {
+fn settings(front: &Frontend, client: &Client) -> Vec<(&'static str, Reply)> {
     let number = |number: usize| Reply::text(number.to_string());
     vec![
         ("appendfsync", Reply::text(if front.durability == Durability::Sync { "always" } else { "no" })),

@@ -1,6 +1,6 @@
 //! `INFO`, by section.
 
-use crate::front::Front;
+use crate::front::Frontend;
 use crate::front::clients::Client;
 use crate::front::counters::Totals;
 use crate::membership::View;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// Client libraries infer from this version which commands exist.
 const REDIS_VERSION: &str = "7.0.0";
 
-type Section = (&'static str, fn(&Facts) -> String);
+type Section = (&'static str, fn(&InfoSources) -> String);
 
 const SECTIONS: [Section; 8] = [
     ("Server", server),
@@ -27,20 +27,20 @@ const SECTIONS: [Section; 8] = [
     ("Keyspace", keyspace),
 ];
 
-struct Facts {
-    front: Arc<Front>,
+struct InfoSources {
+    front: Arc<Frontend>,
     client: Arc<Client>,
     view: Arc<View>,
     totals: Totals,
 }
 
-pub(crate) fn info(front: Arc<Front>, client: Arc<Client>, request: Request<'_>) -> Boxed<Reply> {
+pub(crate) fn info(front: Arc<Frontend>, client: Arc<Client>, request: Request<'_>) -> Boxed<Reply> {
     let asked = |name: &str| request.from(1).any(|asked| asked.eq_ignore_ascii_case(name.as_bytes()));
     let all = request.len() == 1 || ["all", "default", "everything"].into_iter().any(asked);
     let sections: Vec<_> = SECTIONS.into_iter().filter(|(name, _)| all || asked(name)).collect();
     Box::pin(async move {
         let view = front.membership.fresh_view().await;
-        let facts = Facts { totals: front.counters.totals(), front, client, view };
+        let facts = InfoSources { totals: front.counters.totals(), front, client, view };
         let texts: Vec<_> = sections.iter().map(|(name, text)| format!("# {name}\r\n{}", text(&facts))).collect();
         Reply::text(texts.join("\r\n"))
     })
@@ -50,7 +50,7 @@ fn lines(fields: &[(&str, &dyn Display)]) -> String {
     fields.iter().map(|(name, value)| format!("{name}:{value}\r\n")).collect()
 }
 
-fn server(Facts { front, client, .. }: &Facts) -> String {
+fn server(InfoSources { front, client, .. }: &InfoSources) -> String {
     let uptime = front.started.elapsed().as_secs();
     lines(&[
         ("redis_version", &REDIS_VERSION),
@@ -65,7 +65,7 @@ fn server(Facts { front, client, .. }: &Facts) -> String {
     ])
 }
 
-fn clients(Facts { front, totals, .. }: &Facts) -> String {
+fn clients(InfoSources { front, totals, .. }: &InfoSources) -> String {
     lines(&[
         ("connected_clients", &totals.connections),
         ("maxclients", &front.limits.connections_max),
@@ -75,7 +75,7 @@ fn clients(Facts { front, totals, .. }: &Facts) -> String {
     ])
 }
 
-fn memory(Facts { front, .. }: &Facts) -> String {
+fn memory(InfoSources { front, .. }: &InfoSources) -> String {
     let (memory, resident) = (front.membership.memory.summary(), resident_bytes());
     let human = |bytes: u64| format!("{:.2}M", bytes as f64 / f64::from(1 << 20));
     lines(&[
@@ -95,7 +95,7 @@ fn memory(Facts { front, .. }: &Facts) -> String {
     ])
 }
 
-fn stats(Facts { totals, .. }: &Facts) -> String {
+fn stats(InfoSources { totals, .. }: &InfoSources) -> String {
     lines(&[
         ("total_connections_received", &totals.accepted),
         ("total_commands_processed", &totals.reads.outcomes.iter().chain(&totals.writes.outcomes).sum::<u64>()),
@@ -103,7 +103,7 @@ fn stats(Facts { totals, .. }: &Facts) -> String {
     ])
 }
 
-fn replication(Facts { front, view, .. }: &Facts) -> String {
+fn replication(InfoSources { front, view, .. }: &InfoSources) -> String {
     let own = Some(front.membership.own());
     let led = || view.groups.iter().filter(|group| group.leader == own);
     lines(&[
@@ -116,7 +116,7 @@ fn replication(Facts { front, view, .. }: &Facts) -> String {
     ])
 }
 
-fn keyspace(Facts { front, client, .. }: &Facts) -> String {
+fn keyspace(InfoSources { front, client, .. }: &InfoSources) -> String {
     match front.groups().map(|groups| groups.store.keyspace(client.core)) {
         None | Some((0, _)) => String::new(),
         Some((keys, expiring)) => format!("db0:keys={keys},expires={expiring},avg_ttl=0\r\n"),

@@ -42,8 +42,8 @@ pub(super) struct Map<'a> {
 }
 
 /// The endpoint of a group's current or last leader.
-fn master(view: &View, place: usize) -> Option<Endpoint> {
-    let group = view.groups.get(place)?;
+fn master(view: &View, group_index: usize) -> Option<Endpoint> {
+    let group = view.groups.get(group_index)?;
     let mut candidates = group.last_leader.into_iter().chain(group.members.iter().map(|(node, _)| *node));
     let node = candidates.find(|node| view.nodes.contains_key(node))?;
     let core = group.members.iter().find(|(member, _)| *member == node).map(|(_, core)| *core);
@@ -52,16 +52,16 @@ fn master(view: &View, place: usize) -> Option<Endpoint> {
 
 impl<'a> Map<'a> {
     pub(super) fn new(view: &'a View, slots: Slots) -> Map<'a> {
-        let masters = (0..view.groups.len()).filter_map(|place| master(view, place)).collect();
+        let masters = (0..view.groups.len()).filter_map(|group_index| master(view, group_index)).collect();
         let mut map = Map { view, ranges: Vec::new(), masters, master_of: BTreeMap::new(), slots_led: 0 };
-        for (place, group) in view.groups.iter().enumerate() {
-            let Some(master) = master(view, place) else { continue };
+        for (group_index, group) in view.groups.iter().enumerate() {
+            let Some(master) = master(view, group_index) else { continue };
             let is_up = |node| view.nodes.get(&node).is_some_and(|node| node.up);
             let followers = group.members.iter().filter(|(node, _)| *node != master.node && is_up(*node));
             let followers = followers.map(|&(node, _)| Endpoint { node, core: None });
             let replicas = followers.filter(|follower| !map.masters.contains(follower)).collect();
-            map.slots_led += group.leader.map_or(0, |_| slots.range(place).len());
-            map.add(Range { slots: slots.range(place), master, replicas });
+            map.slots_led += group.leader.map_or(0, |_| slots.range(group_index).len());
+            map.add(Range { slots: slots.range(group_index), master, replicas });
         }
         // If the port of a node that follows no group were listed as a master, tools would count the keys of its cores
         // twice.
@@ -97,7 +97,7 @@ impl<'a> Map<'a> {
         };
         let range = |range: &Range| {
             let endpoints = [&range.master].into_iter().chain(&range.replicas).map(endpoint);
-            Reply::List(ends(&range.slots).into_iter().chain(endpoints).collect())
+            Reply::List(bounds(&range.slots).into_iter().chain(endpoints).collect())
         };
         Reply::List(self.ranges.iter().map(range).collect())
     }
@@ -120,7 +120,7 @@ impl<'a> Map<'a> {
             let replicas = self.master_of.iter().filter(|(_, of)| *of == master);
             let replicas = replicas.map(|(replica, _)| describe(*replica, "replica"));
             Reply::Map(vec![
-                ("slots", Reply::List(self.slots_of(*master).flat_map(ends).collect())),
+                ("slots", Reply::List(self.slots_of(*master).flat_map(bounds).collect())),
                 ("nodes", Reply::List([describe(*master, "master")].into_iter().chain(replicas).collect())),
             ])
         };
@@ -181,6 +181,6 @@ impl<'a> Map<'a> {
     }
 }
 
-fn ends(slots: &RangeInclusive<u16>) -> [Reply; 2] {
+fn bounds(slots: &RangeInclusive<u16>) -> [Reply; 2] {
     [*slots.start(), *slots.end()].map(|slot| Reply::Integer(slot.into()))
 }

@@ -9,7 +9,7 @@ pub(super) use info::info;
 
 use super::commands::client::Job;
 use super::connection::Work;
-use super::front::Front;
+use super::front::Frontend;
 use super::reply::Reply;
 use super::request::Request;
 use super::session::{help, unknown_subcommand};
@@ -24,7 +24,7 @@ const SUBCOMMANDS: &[&str] =
     &["SLOTS", "SHARDS", "NODES", "INFO", "MYID", "KEYSLOT", "COUNTKEYSINSLOT", "GETKEYSINSLOT"];
 
 /// Plans `CLUSTER`, sent to the port of `core` or else to the node's.
-pub(super) fn plan(front: Arc<Front>, core: Option<u16>, request: Request<'_>) -> Work {
+pub(super) fn plan(front: Arc<Frontend>, core: Option<u16>, request: Request<'_>) -> Work {
     let own = Endpoint { node: front.membership.own(), core };
     let slot = || number(request, 2).filter(|slot| *slot < SLOTS);
     match (request.get(1).unwrap_or_default().to_ascii_uppercase().as_slice(), request.len()) {
@@ -48,7 +48,7 @@ pub(super) fn plan(front: Arc<Front>, core: Option<u16>, request: Request<'_>) -
 }
 
 /// Uses a view that is newer than the request, because some clients query the cluster only once after a node fails.
-fn describe(front: Arc<Front>, reply: impl FnOnce(&Map<'_>) -> Reply + Send + 'static) -> Work {
+fn describe(front: Arc<Frontend>, reply: impl FnOnce(&Map<'_>) -> Reply + Send + 'static) -> Work {
     Work::Question(Box::pin(async move {
         let view = front.membership.fresh_view().await;
         front.groups().map_or_else(|| front.unavailable(), |groups| reply(&Map::new(&view, groups.store.slots)))

@@ -7,11 +7,11 @@ pub(crate) use crate::machine::calls::table::Topic;
 
 use super::job::Route;
 use super::long_form::{LongForm, rules_for};
-use super::scripts::in_turn;
+use super::scripts::run_throttled;
 use super::transaction::{Transaction, Watches};
 use super::{describe, keyspace};
 use crate::machine::Machine;
-use crate::machine::answer::{Refusal, reply};
+use crate::machine::answer::{ErrorText, reply};
 use crate::machine::calls::table::{Action, Control, Spec, find};
 use crate::machine::calls::{Words, short_form, wrong_arity};
 use crate::machine::clock::wall;
@@ -40,7 +40,7 @@ impl Plan {
         let run = |draft: Draft| reply(Machine::new().change(&draft.stamp(wall(), 0), 0));
         match draft.slot {
             NO_SLOT if gathers => {
-                Plan::Job(Job::alone(draft.bytes(), move |_| async move { Ok(in_turn(|| run(draft)).await) }))
+                Plan::Job(Job::exclusive(draft.bytes(), move |_| async move { Ok(run_throttled(|| run(draft)).await) }))
             }
             NO_SLOT => Plan::Reply(run(draft)),
             _ => Plan::Job(Job::new(store, draft, route, gathers)),
@@ -93,7 +93,7 @@ impl Client {
                 // The `DISCARD` had arguments and is invalid. As in Redis, the following commands still belong to the
                 // transaction.
                 Some(transaction) if self.last_command == "discard" => transaction.abort(),
-                _ => self.refuse(request.name()),
+                _ => self.reject(request.name()),
             }
             Plan::Reply(Reply::error(refusal))
         })
@@ -101,7 +101,7 @@ impl Client {
 
     /// Records that a request was rejected. This aborts the request's transaction, regardless of what the client has
     /// pipelined after the request.
-    pub(crate) fn refuse(&mut self, name: &[u8]) {
+    pub(crate) fn reject(&mut self, name: &[u8]) {
         let action = find(name).map(|spec| spec.action);
         if matches!(action, Some(Action::Client(Control::Watch))) {
             self.watches.fail();
@@ -133,7 +133,7 @@ impl Client {
         self.last_command
     }
 
-    fn plan_words(&mut self, store: &Store, words: Words<'_>) -> Result<Plan, Refusal> {
+    fn plan_words(&mut self, store: &Store, words: Words<'_>) -> Result<Plan, ErrorText> {
         let spec = find(words[0]);
         self.last_command = spec.map_or(NO_COMMAND, |spec| spec.name);
         let spec = spec.ok_or_else(|| describe::unknown(words))?;
@@ -160,7 +160,7 @@ impl Client {
         }
     }
 
-    fn check_database(&mut self, spec: &Spec, words: Words<'_>) -> Result<(), Refusal> {
+    fn check_database(&mut self, spec: &Spec, words: Words<'_>) -> Result<(), ErrorText> {
         if spec.name == "select" {
             self.other_database = words[1] != b"0";
         } else if self.other_database && (spec.writes || spec.keys_in(words).next().is_some()) {
@@ -171,7 +171,7 @@ impl Client {
         Ok(())
     }
 
-    fn call(&mut self, store: &Store, spec: &Spec, words: Words<'_>) -> Result<Plan, Refusal> {
+    fn call(&mut self, store: &Store, spec: &Spec, words: Words<'_>) -> Result<Plan, ErrorText> {
         let slot = spec.slot(words)?;
         let draft = match short_form(spec, slot, words)? {
             Some(draft) => draft,
@@ -206,7 +206,7 @@ impl Client {
         spec: &Spec,
         words: Words<'_>,
         room: usize,
-    ) -> Result<Plan, Refusal> {
+    ) -> Result<Plan, ErrorText> {
         match control {
             Control::Multi => self.transaction = Some(Transaction::default()),
             Control::Discard => drop(self.end_transaction().ok_or("ERR DISCARD without MULTI")?),
@@ -246,7 +246,7 @@ mod tests {
     #[test]
     fn a_discard_rejected_for_overload_still_closes_the_transaction() {
         let mut client = Client { transaction: Some(Transaction::default()), ..Client::new(None, 0) };
-        client.refuse(b"discard");
+        client.reject(b"discard");
         assert_eq!(client.queued(), None);
     }
 }

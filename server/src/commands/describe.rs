@@ -1,8 +1,8 @@
 //! `COMMAND`, from which clients learn where the keys of a request are, and the errors for commands that don't exist.
 
-use crate::machine::answer::{Refusal, SYNTAX};
+use crate::machine::answer::{ErrorText, SYNTAX};
 use crate::machine::calls::table::{Action, Control, GROUPS, Spec, find};
-use crate::machine::calls::{Words, shown, wrong_arity};
+use crate::machine::calls::{Words, truncate_for_reply, wrong_arity};
 use crate::machine::glob::Glob;
 use crate::reply::Reply;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ const NAMES_MAX: usize = 1024;
 const QUOTED_MAX: usize = 4;
 
 /// The Redis features that this server does not support, with their common commands.
-const LEFT_OUT: [(&str, &str); 5] = [
+const UNSUPPORTED: [(&str, &str); 5] = [
     (
         "lists",
         "lpush rpush lpushx rpushx lpop rpop blpop brpop llen lrange lindex linsert lset lrem ltrim lpos lmove \
@@ -29,26 +29,27 @@ const LEFT_OUT: [(&str, &str); 5] = [
     ("publish/subscribe", "publish subscribe unsubscribe psubscribe punsubscribe spublish ssubscribe pubsub"),
 ];
 
-pub(super) fn unknown(words: Words<'_>) -> Refusal {
-    let name = shown(words[0]);
+pub(super) fn unknown(words: Words<'_>) -> ErrorText {
+    let name = truncate_for_reply(words[0]);
     let is_among = |names: &str| names.split(' ').any(|known| known.eq_ignore_ascii_case(&name));
-    if let Some((family, _)) = LEFT_OUT.iter().find(|(_, names)| is_among(names)) {
+    if let Some((family, _)) = UNSUPPORTED.iter().find(|(_, names)| is_among(names)) {
         return format!("ERR unknown command '{name}': Raftyard has strings and hashes, and no {family}").into();
     }
-    let quoted: String = words[1..].iter().take(QUOTED_MAX).map(|word| format!("'{}' ", shown(word))).collect();
+    let quoted: String =
+        words[1..].iter().take(QUOTED_MAX).map(|word| format!("'{}' ", truncate_for_reply(word))).collect();
     format!("ERR unknown command '{name}', with args beginning with: {quoted}").into()
 }
 
-pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> Refusal {
-    format!("ERR unknown subcommand '{}'. Try {command} HELP.", shown(name)).into()
+pub(super) fn unknown_subcommand(command: &str, name: &[u8]) -> ErrorText {
+    format!("ERR unknown subcommand '{}'. Try {command} HELP.", truncate_for_reply(name)).into()
 }
 
 pub(super) fn help(subcommands: &[&'static str]) -> Reply {
     Reply::List(["Subcommands:"].iter().chain(subcommands).copied().map(Reply::Word).collect())
 }
 
-pub(super) fn answer(words: Words<'_>) -> Result<Reply, Refusal> {
-    let subcommand = words.get(1).map_or("info".into(), |word| shown(word).to_ascii_lowercase());
+pub(super) fn answer(words: Words<'_>) -> Result<Reply, ErrorText> {
+    let subcommand = words.get(1).map_or("info".into(), |word| truncate_for_reply(word).to_ascii_lowercase());
     Ok(match (subcommand.as_str(), words.get(2..).unwrap_or_default()) {
         ("count", []) => Reply::Integer(all().count() as i64),
         ("info", names) => Reply::List(named(names)?.map(|entry| entry.map_or(Reply::Missing, Entry::info)).collect()),
@@ -68,7 +69,7 @@ fn all() -> impl Iterator<Item = Entry> {
 }
 
 /// Looks up commands by name. Returns all commands if no name is given.
-fn named(names: Words<'_>) -> Result<impl Iterator<Item = Option<Entry>>, Refusal> {
+fn named(names: Words<'_>) -> Result<impl Iterator<Item = Option<Entry>>, ErrorText> {
     if names.len() > NAMES_MAX {
         return Err(format!("ERR at most {NAMES_MAX} command names are allowed per request").into());
     }
@@ -76,8 +77,8 @@ fn named(names: Words<'_>) -> Result<impl Iterator<Item = Option<Entry>>, Refusa
     Ok(found.chain(all().filter(|_| names.is_empty()).map(Some)))
 }
 
-fn list(filter: Words<'_>) -> Result<Reply, Refusal> {
-    let filter: Vec<_> = filter.iter().map(|word| shown(word).to_ascii_lowercase()).collect();
+fn list(filter: Words<'_>) -> Result<Reply, ErrorText> {
+    let filter: Vec<_> = filter.iter().map(|word| truncate_for_reply(word).to_ascii_lowercase()).collect();
     let mut entries: Vec<_> = all().collect();
     match filter.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => {}
@@ -91,7 +92,7 @@ fn list(filter: Words<'_>) -> Result<Reply, Refusal> {
     Ok(Reply::List(entries.iter().map(|entry| Reply::text(entry.spec.name)).collect()))
 }
 
-fn keys(request: Words<'_>) -> Result<Reply, Refusal> {
+fn keys(request: Words<'_>) -> Result<Reply, ErrorText> {
     let spec = find(request[0]).ok_or("ERR Invalid command specified")?;
     if key_spec(spec).is_none() {
         return Err("ERR The command has no key arguments".into());

@@ -1,7 +1,7 @@
 //! Carries a request to a group and the result back, on any executor. Plain reads and writes do not allocate here.
 
 use super::admission::Reservation;
-use super::store::{Store, is_brief};
+use super::store::{Store, is_transient};
 use crate::machine::answer::{is_late, packed_reply, reply};
 use crate::machine::clock::{Role, wall};
 use crate::machine::command::{Draft, Operation, Rules, Tail};
@@ -51,7 +51,7 @@ pub(crate) enum Access {
     /// Writes enter the log in the order in which they are started.
     Write(u16),
     /// The job starts after all earlier jobs have finished, and no further request is planned until it has finished.
-    Alone,
+    Exclusive,
 }
 
 /// How a command reaches its state machine.
@@ -83,7 +83,7 @@ enum Work {
         slot: u16,
         leader: NodeId,
     },
-    Alone(Box<dyn FnOnce(Arc<Store>) -> Task + Send>),
+    Exclusive(Box<dyn FnOnce(Arc<Store>) -> Task + Send>),
 }
 
 impl Job {
@@ -105,22 +105,22 @@ impl Job {
                 Job { work: Work::Moved { slot: draft.slot, leader }, bytes: 0, gathers: false, writes }
             }
             // This job waits for the connection's earlier requests, so it also benefits from the memory that they free.
-            (None, _) => Job { gathers, writes, ..Job::alone(bytes, move |store| run(store, draft, route)) },
+            (None, _) => Job { gathers, writes, ..Job::exclusive(bytes, move |store| run(store, draft, route)) },
         }
     }
 
-    pub(super) fn alone<F>(bytes: usize, work: impl FnOnce(Arc<Store>) -> F + Send + 'static) -> Job
+    pub(super) fn exclusive<F>(bytes: usize, work: impl FnOnce(Arc<Store>) -> F + Send + 'static) -> Job
     where
         F: Future<Output = Outcome> + Send + 'static,
     {
-        Job { work: Work::Alone(Box::new(|store| Box::pin(work(store)))), bytes, gathers: true, writes: false }
+        Job { work: Work::Exclusive(Box::new(|store| Box::pin(work(store)))), bytes, gathers: true, writes: false }
     }
 
     /// Lists up to `count` keys of a slot. Without `count`, returns the number of keys.
     pub(crate) fn keys_in_slot(slot: u16, count: Option<usize>) -> Job {
         let count = count.map(|count| Tail::Number(count as u64));
         let draft = Draft::new(Operation::SlotKeys, slot, std::iter::empty(), count);
-        Job::alone(0, |store| run(store, draft, Route::Read(ReadMode::Follower)))
+        Job::exclusive(0, |store| run(store, draft, Route::Read(ReadMode::Follower)))
     }
 
     pub(super) fn writing(self) -> Job {
@@ -147,7 +147,7 @@ impl Job {
             Work::Direct { draft, route: Route::Read(_), .. } => Access::Read(draft.slot),
             Work::Direct { draft, .. } => Access::Write(draft.slot),
             Work::Moved { slot, .. } => Access::Write(*slot),
-            Work::Alone(_) => Access::Alone,
+            Work::Exclusive(_) => Access::Exclusive,
         }
     }
 
@@ -180,7 +180,7 @@ impl Job {
         match self.work {
             Work::Direct { draft, route, reservation, .. } => Running::send(store, draft, route, reservation),
             Work::Moved { slot, leader } => Running::failed(Failure::moved(slot, leader)),
-            Work::Alone(work) => Running(State::Task(work(Arc::clone(store)))),
+            Work::Exclusive(work) => Running(State::Task(work(Arc::clone(store)))),
         }
     }
 }
@@ -251,9 +251,9 @@ impl Running {
             }
             State::Read { slot, answer, mode, query } => match ready!(Pin::new(answer).poll(context)) {
                 Ok(answer) if !is_late(&answer.response) => answer.response,
-                Err(error) if !is_brief(error) => return Poll::Ready(Err(Failure::Read(*slot, error))),
+                Err(error) if !is_transient(error) => return Poll::Ready(Err(Failure::Read(*slot, error))),
                 _ => {
-                    self.0 = State::Task(Box::pin(read_again(Arc::clone(store), *slot, *mode, query.clone())));
+                    self.0 = State::Task(Box::pin(retry_read(Arc::clone(store), *slot, *mode, query.clone())));
                     return self.poll(store, context);
                 }
             },
@@ -280,7 +280,7 @@ pub(super) async fn run(store: Arc<Store>, mut draft: Draft, route: Route) -> Ou
 
 /// Retries a read. If the read finds an expired key, the log must first reach the expiry time, so that the key is gone
 /// on all replicas.
-async fn read_again(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) -> Outcome {
+async fn retry_read(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) -> Outcome {
     let group = store.group(slot);
     let mut reads = 0;
     loop {

@@ -2,7 +2,7 @@
 
 use super::job::{self, Job, Route};
 use super::store::{Group, Store};
-use crate::machine::answer::{Refusal, SYNTAX, TOO_MUCH, VALUES_BYTES_MAX, reply};
+use crate::machine::answer::{ErrorText, SYNTAX, TOO_MUCH, VALUES_BYTES_MAX, reply};
 use crate::machine::calls::Words;
 use crate::machine::clock::Role;
 use crate::machine::command::{Draft, Operation, encode};
@@ -21,25 +21,25 @@ const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Creates a job that receives the indexes of the locally led groups. The job fails instead of silently skipping a
 /// group that has no leader.
-fn over_groups<F>(
+fn for_led_groups<F>(
     core: Option<u16>,
     bytes: usize,
     work: impl FnOnce(Arc<Store>, Vec<usize>) -> F + Send + 'static,
 ) -> Job
 where
-    F: Future<Output = Result<Reply, Refusal>> + Send,
+    F: Future<Output = Result<Reply, ErrorText>> + Send,
 {
-    Job::alone(bytes, move |store| async move {
-        let roles: Vec<_> = store.hosted(core).map(|(place, group)| (place, group.role())).collect();
+    Job::exclusive(bytes, move |store| async move {
+        let roles: Vec<_> = store.hosted(core).map(|(group_index, group)| (group_index, group.role())).collect();
         if roles.iter().any(|(_, role)| *role == Role::Unknown) {
             return Ok(Reply::error("CLUSTERDOWN some slots currently have no leader: try again soon"));
         }
-        let led = roles.into_iter().filter(|(_, role)| role.leads()).map(|(place, _)| place).collect();
+        let led = roles.into_iter().filter(|(_, role)| role.leads()).map(|(group_index, _)| group_index).collect();
         Ok(work(store, led).await.unwrap_or_else(Reply::error))
     })
 }
 
-async fn ask(group: &Group, operation: Operation, arguments: Words<'_>) -> Result<Reply, Refusal> {
+async fn ask(group: &Group, operation: Operation, arguments: Words<'_>) -> Result<Reply, ErrorText> {
     let query = encode(operation, 0, group.clock.lock().now(), arguments.iter().copied());
     let answer = group.read(ReadMode::Index, query).await.map_err(|error| format!("TRYAGAIN {error}"))?;
     match reply(answer) {
@@ -49,10 +49,10 @@ async fn ask(group: &Group, operation: Operation, arguments: Words<'_>) -> Resul
 }
 
 pub(super) fn size(core: Option<u16>) -> Job {
-    over_groups(core, 0, |store, led| async move {
+    for_led_groups(core, 0, |store, led| async move {
         let mut sum = 0;
-        for place in led {
-            if let Reply::Integer(count) = ask(&store.groups[place], Operation::Count, &[]).await? {
+        for group_index in led {
+            if let Reply::Integer(count) = ask(&store.groups[group_index], Operation::Count, &[]).await? {
                 sum += count;
             }
         }
@@ -62,7 +62,7 @@ pub(super) fn size(core: Option<u16>) -> Job {
 
 pub(super) fn keys(core: Option<u16>, pattern: &[u8]) -> Job {
     let options = [b"match", pattern, b"count", COUNT_MAX.to_string().as_bytes()].map(<[u8]>::to_vec);
-    over_groups(core, pattern.len(), |store, led| async move {
+    for_led_groups(core, pattern.len(), |store, led| async move {
         let mut scan = Scan::default();
         while scan.step(&store, &led, &options).await? {
             if scan.bytes > VALUES_BYTES_MAX {
@@ -73,11 +73,11 @@ pub(super) fn keys(core: Option<u16>, pattern: &[u8]) -> Job {
     })
 }
 
-pub(super) fn scan(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> {
+pub(super) fn scan(core: Option<u16>, words: Words<'_>) -> Result<Job, ErrorText> {
     let mut scan = Scan { cursor: parse_cursor(words[1])?, ..Scan::default() };
     let count = Step::parse(&words[2..], true)?.count;
     let options: Vec<_> = words[2..].iter().map(|word| word.to_vec()).collect();
-    Ok(over_groups(core, options.iter().map(Vec::len).sum(), move |store, led| async move {
+    Ok(for_led_groups(core, options.iter().map(Vec::len).sum(), move |store, led| async move {
         while scan.step(&store, &led, &options).await? {
             let within_group = scan.cursor.trailing_zeros() < CURSOR_BITS;
             if within_group || scan.found.len() >= count || scan.bytes > VALUES_BYTES_MAX / 2 {
@@ -98,15 +98,16 @@ struct Scan {
 
 impl Scan {
     /// Fetches some keys from the next group. If no group is left, resets the cursor to zero and returns false.
-    async fn step(&mut self, store: &Store, led: &[usize], options: &[Vec<u8>]) -> Result<bool, Refusal> {
-        let Some(&place) = led.iter().find(|place| **place as u64 >= self.cursor >> CURSOR_BITS) else {
+    async fn step(&mut self, store: &Store, led: &[usize], options: &[Vec<u8>]) -> Result<bool, ErrorText> {
+        let Some(&group_index) = led.iter().find(|group_index| **group_index as u64 >= self.cursor >> CURSOR_BITS)
+        else {
             self.cursor = 0;
             return Ok(false);
         };
-        let begin = (place as u64) << CURSOR_BITS;
+        let begin = (group_index as u64) << CURSOR_BITS;
         let within = self.cursor.saturating_sub(begin).to_le_bytes();
         let arguments: Vec<_> = [&within[..]].into_iter().chain(options.iter().map(Vec::as_slice)).collect();
-        let Reply::List(items) = ask(&store.groups[place], Operation::Scan, &arguments).await? else {
+        let Reply::List(items) = ask(&store.groups[group_index], Operation::Scan, &arguments).await? else {
             unreachable!("a scan is answered with a list");
         };
         for item in items {
@@ -128,13 +129,13 @@ pub(super) fn is_flush_mode(options: Words<'_>) -> bool {
     options.len() <= 1 && options.iter().all(|mode| matches!(&mode.to_ascii_lowercase()[..], b"sync" | b"async"))
 }
 
-pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> {
+pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, ErrorText> {
     if !is_flush_mode(&words[1..]) {
         return Err(SYNTAX.into());
     }
-    Ok(over_groups(core, 0, |store, led| async move {
-        for place in led {
-            let slot = *store.slots.range(place).start();
+    Ok(for_led_groups(core, 0, |store, led| async move {
+        for group_index in led {
+            let slot = *store.slots.range(group_index).start();
             let draft = Draft::new(Operation::Flush, slot, std::iter::empty(), None);
             let flushed = job::run(Arc::clone(&store), draft, Route::Write).await;
             flushed.map_err(|_| {
@@ -148,18 +149,18 @@ pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal>
     }))
 }
 
-pub(super) fn wait(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> {
+pub(super) fn wait(core: Option<u16>, words: Words<'_>) -> Result<Job, ErrorText> {
     let wanted = parse_integer(words[1])?;
     let timeout = match parse_integer(words[2]).map_err(|_| "ERR timeout is not an integer or out of range")? {
         ..0 => return Err("ERR timeout is negative".into()),
         0 => WAIT_MAX,
         milliseconds => WAIT_MAX.min(Duration::from_millis(milliseconds as u64)),
     };
-    Ok(over_groups(core, 0, move |store, led| async move {
+    Ok(for_led_groups(core, 0, move |store, led| async move {
         let deadline = Instant::now() + timeout;
         let mut counts = Vec::new();
-        for place in led {
-            counts.push(wait_for_replicas(&store.groups[place], wanted, deadline).await?);
+        for group_index in led {
+            counts.push(wait_for_replicas(&store.groups[group_index], wanted, deadline).await?);
         }
         Ok(Reply::Integer(counts.into_iter().min().unwrap_or(0)))
     }))
@@ -167,7 +168,7 @@ pub(super) fn wait(core: Option<u16>, words: Words<'_>) -> Result<Job, Refusal> 
 
 /// Waits until `wanted` other replicas have all currently committed entries, or until the deadline. Returns how many
 /// replicas have them.
-async fn wait_for_replicas(group: &Group, wanted: i64, deadline: Instant) -> Result<i64, Refusal> {
+async fn wait_for_replicas(group: &Group, wanted: i64, deadline: Instant) -> Result<i64, ErrorText> {
     let mut committed: Option<LogIndex> = None;
     loop {
         let status = group.handle.status().await.map_err(|error| format!("TRYAGAIN {error}"))?;

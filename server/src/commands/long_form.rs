@@ -4,7 +4,7 @@
 //! needs them, so that a cluster that does not use the newer commands can still be downgraded.
 
 use super::store::Store;
-use crate::machine::answer::Refusal;
+use crate::machine::answer::ErrorText;
 use crate::machine::calls::Words;
 use crate::machine::calls::table::{Action, GROUPS, Spec};
 use crate::machine::command::{Draft, Operation, Rules};
@@ -25,7 +25,7 @@ pub(super) struct LongForm<'a> {
 }
 
 impl<'a> LongForm<'a> {
-    pub(super) fn new(store: &Store, spec: &Spec, words: Words<'a>) -> Result<LongForm<'a>, Refusal> {
+    pub(super) fn new(store: &Store, spec: &Spec, words: Words<'a>) -> Result<LongForm<'a>, ErrorText> {
         let script = match spec.action {
             Action::Eval { by_digest } => Some(store.scripts.text(words[1], by_digest)?),
             _ => None,

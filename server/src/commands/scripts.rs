@@ -3,7 +3,7 @@
 
 use super::describe::{help, unknown_subcommand};
 use super::keyspace::is_flush_mode;
-use crate::machine::answer::Refusal;
+use crate::machine::answer::ErrorText;
 use crate::machine::calls::{Words, wrong_arity};
 use crate::machine::script::{check, digest};
 use crate::reply::{OK, Reply};
@@ -30,7 +30,7 @@ struct Cache {
 
 impl Scripts {
     /// The text of the script that `EVAL` or `EVALSHA` names.
-    pub(super) fn text(&self, word: &[u8], by_digest: bool) -> Result<Bytes, Refusal> {
+    pub(super) fn text(&self, word: &[u8], by_digest: bool) -> Result<Bytes, ErrorText> {
         if by_digest {
             self.get(word).ok_or("NOSCRIPT No matching script. Please use EVAL.".into())
         } else {
@@ -38,7 +38,7 @@ impl Scripts {
         }
     }
 
-    pub(super) fn answer(&self, words: Words<'_>) -> Result<Reply, Refusal> {
+    pub(super) fn answer(&self, words: Words<'_>) -> Result<Reply, ErrorText> {
         match (String::from_utf8_lossy(words[1]).to_ascii_lowercase().as_str(), &words[2..]) {
             ("load", [text]) => self.load(text).map(|_| Reply::text(digest(text))),
             ("exists", digests @ [_, ..]) => Ok(Reply::List(
@@ -60,7 +60,7 @@ impl Scripts {
         self.cache().texts.get(&digest.to_ascii_lowercase()).cloned()
     }
 
-    fn load(&self, text: &[u8]) -> Result<Bytes, Refusal> {
+    fn load(&self, text: &[u8]) -> Result<Bytes, ErrorText> {
         let digest = digest(text).into_bytes();
         if let Some(known) = self.get(&digest).filter(|known| known == text) {
             return Ok(known);
@@ -85,16 +85,16 @@ impl Scripts {
 
 /// Runs a script on this thread. The thread gets time for other work between slow scripts, however many connections
 /// send them.
-pub(super) async fn in_turn<T>(script: impl FnOnce() -> T) -> T {
+pub(super) async fn run_throttled<T>(script: impl FnOnce() -> T) -> T {
     thread_local!(static RESTS_UNTIL: Cell<Instant> = Cell::new(Instant::now()));
     tokio::task::yield_now().await;
     while let Some(rest) = RESTS_UNTIL.get().checked_duration_since(Instant::now()) {
         Delay::new(rest).await;
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     let result = script();
-    if began.elapsed() > QUICK_MAX {
-        RESTS_UNTIL.set(began + 2 * began.elapsed());
+    if started_at.elapsed() > QUICK_MAX {
+        RESTS_UNTIL.set(started_at + 2 * started_at.elapsed());
     }
     result
 }
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_thread_rests_between_slow_scripts_of_different_connections() {
-        let slow = || in_turn(|| (Instant::now(), std::thread::sleep(2 * QUICK_MAX), Instant::now()));
+        let slow = || run_throttled(|| (Instant::now(), std::thread::sleep(2 * QUICK_MAX), Instant::now()));
         let (one, other) = block_on(zip(slow(), slow()));
         assert!(one.0.max(other.0) - one.2.min(other.2) >= QUICK_MAX);
     }

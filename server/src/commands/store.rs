@@ -4,8 +4,8 @@ use super::admission::{self, Account, Admission};
 use super::job::Failure;
 use super::scripts::Scripts;
 use crate::machine::Clocks;
-use crate::machine::answer::Refusal;
-use crate::machine::clock::{Moment, Role, SharedClock};
+use crate::machine::answer::ErrorText;
+use crate::machine::clock::{ClockReading, Role, SharedClock};
 use crate::machine::command::{Rules, tick};
 use crate::machine::keys::{NEVER, Time};
 use crate::membership::Membership;
@@ -57,7 +57,7 @@ impl Store {
         membership: Arc<Membership>,
         config: &NodeConfig,
     ) -> Store {
-        let ids = (0..usize::from(slots.groups())).map(|place| slots.group(place));
+        let ids = (0..usize::from(slots.groups())).map(|group_index| slots.group(group_index));
         membership.memory.update_limit();
         let admission = Admission::new(Arc::clone(&membership.memory), config);
         let group = |id| Group { handle: node.group(id), clock: clocks.of(id), account: admission.open_account(id) };
@@ -83,7 +83,7 @@ impl Store {
         let mut tasks: Vec<Option<JoinHandle<_>>> = self.groups.iter().map(|_| None).collect();
         loop {
             tokio::time::sleep(EXPIRE_INTERVAL).await;
-            let moment = Moment::now();
+            let moment = ClockReading::now();
             for (group, task) in self.groups.iter().zip(&mut tasks) {
                 if group.is_due(moment, idle_max) && task.as_ref().is_none_or(JoinHandle::is_finished) {
                     *task = Some(tokio::spawn(group.clone().expire(self.membership.all_upgraded())));
@@ -93,7 +93,7 @@ impl Store {
     }
 
     pub(super) fn group(&self, slot: u16) -> &Group {
-        &self.groups[self.slots.place(slot)]
+        &self.groups[self.slots.index_of_slot(slot)]
     }
 
     /// The group of a slot. The node need not have a replica of it.
@@ -104,8 +104,9 @@ impl Store {
     /// The groups in which this node votes, or those on one of its cores, each with its index.
     pub(super) fn hosted(&self, core: Option<u16>) -> impl Iterator<Item = (usize, &Group)> {
         let (view, own) = (self.membership.view(), self.membership.own());
-        self.groups.iter().enumerate().filter(move |(place, group)| {
-            let member = view.groups.get(*place).and_then(|group| group.members.iter().find(|(node, _)| *node == own));
+        self.groups.iter().enumerate().filter(move |(group_index, group)| {
+            let member =
+                view.groups.get(*group_index).and_then(|group| group.members.iter().find(|(node, _)| *node == own));
             match member {
                 Some((_, host)) => core.is_none_or(|core| core == *host),
                 // The view may be slightly stale.
@@ -124,12 +125,12 @@ impl Store {
     }
 
     /// Rejects a command that a node of an earlier version could not apply from its log.
-    pub(super) fn require_upgrade(&self, name: &str) -> Result<(), Refusal> {
+    pub(super) fn require_upgrade(&self, name: &str) -> Result<(), ErrorText> {
         self.require_rules(name, Rules::Unmetered)
     }
 
     /// Rejects a command unless all nodes can apply it under `rules`.
-    pub(super) fn require_rules(&self, name: &str, rules: Rules) -> Result<(), Refusal> {
+    pub(super) fn require_rules(&self, name: &str, rules: Rules) -> Result<(), ErrorText> {
         if self.membership.all_upgraded() && rules <= self.rules() {
             return Ok(());
         }
@@ -138,7 +139,7 @@ impl Store {
 }
 
 /// Whether the error is transient, so that a read without a lease may succeed shortly.
-pub(super) fn is_brief(error: ReadError) -> bool {
+pub(super) fn is_transient(error: ReadError) -> bool {
     matches!(error, ReadError::NoCommitYet | ReadError::LeaderChanged | ReadError::NoLease)
 }
 
@@ -152,7 +153,7 @@ impl Group {
         let mut retries = 0..RETRIES_MAX;
         loop {
             match self.handle.read(mode, query.clone()).await {
-                Err(error) if is_brief(error) && retries.next().is_some() => Delay::new(RETRY_INTERVAL).await,
+                Err(error) if is_transient(error) && retries.next().is_some() => Delay::new(RETRY_INTERVAL).await,
                 outcome => return outcome.map(|answer| answer.response),
             }
         }
@@ -175,7 +176,7 @@ impl Group {
         let in_term = || Some(self.clock.lock()).filter(|clock| clock.term == term && clock.role.leads());
         let mark = {
             let Some(mut clock) = in_term() else { return Err(changed) };
-            let moment = Moment::now();
+            let moment = ClockReading::now();
             clock.take_over(moment, all_upgraded);
             clock.mark(moment)
         };
@@ -193,7 +194,7 @@ impl Group {
         self.handle.propose(tick(now)).await.ok().map(|_| now)
     }
 
-    fn is_due(&self, moment: Moment, idle_max: Time) -> bool {
+    fn is_due(&self, moment: ClockReading, idle_max: Time) -> bool {
         let clock = self.clock.lock();
         let expires = clock.next_expiry != NEVER;
         match clock.role {
@@ -208,7 +209,7 @@ impl Group {
     async fn expire(self, all_upgraded: bool) -> Option<()> {
         self.take_over(0, all_upgraded).await.ok()?;
         let mark = {
-            let (clock, moment) = (self.clock.lock(), Moment::now());
+            let (clock, moment) = (self.clock.lock(), ClockReading::now());
             (clock.role == Role::Leader && clock.changed_lag(moment).is_some()).then(|| clock.mark(moment))
         };
         if let Some(mark) = mark {

@@ -4,7 +4,7 @@ use super::client::Plan;
 use super::job::{self, Failure, Job, Route};
 use super::long_form::{LongForm, rules_for};
 use super::store::Store;
-use crate::machine::answer::{Refusal, items, reply};
+use crate::machine::answer::{ErrorText, items, reply};
 use crate::machine::calls::Words;
 use crate::machine::calls::table::{Action, CROSS_SLOT, Control, Spec};
 use crate::machine::clock::Role;
@@ -59,7 +59,7 @@ impl Transaction {
         words: Words<'_>,
         mode: ReadMode,
         room: usize,
-    ) -> Result<Plan, Refusal> {
+    ) -> Result<Plan, ErrorText> {
         let ignored = |why: &'static str| Ok(Plan::Reply(Reply::error(why)));
         match spec.action {
             Action::Client(Control::Multi) if self.refused => {
@@ -99,7 +99,7 @@ impl Transaction {
         Ok(Plan::Reply(Reply::Word("QUEUED")))
     }
 
-    pub(super) fn execute(mut self, store: &Store, watches: &Watches, mode: ReadMode) -> Result<Plan, Refusal> {
+    pub(super) fn execute(mut self, store: &Store, watches: &Watches, mode: ReadMode) -> Result<Plan, ErrorText> {
         if self.aborted {
             return Err("EXECABORT Transaction discarded because of previous errors.".into());
         }
@@ -155,7 +155,7 @@ impl Watches {
     }
 
     /// Watches keys of at most `room` bytes.
-    pub(super) fn add(&mut self, store: &Store, slot: u16, keys: Words<'_>, room: usize) -> Result<Job, Refusal> {
+    pub(super) fn add(&mut self, store: &Store, slot: u16, keys: Words<'_>, room: usize) -> Result<Job, ErrorText> {
         store.require_upgrade("watch")?;
         if keys.iter().map(|key| key.len() + OVERHEAD_BYTES).sum::<usize>() > room {
             return Err(TOO_LARGE.into());
@@ -169,7 +169,7 @@ impl Watches {
             cells.push(Arc::clone(&watch.token));
         }
         let draft = Draft::new(Operation::Watch, slot, keys.iter().copied(), None);
-        Ok(Job::alone(draft.bytes(), |store| async move {
+        Ok(Job::exclusive(draft.bytes(), |store| async move {
             let tokens = match job::run(store, draft, Route::Logged).await? {
                 Reply::List(tokens) => tokens,
                 Reply::Packed(tokens) => items(&tokens).map(|token| reply(tokens.slice_ref(token))).collect(),

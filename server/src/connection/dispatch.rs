@@ -3,10 +3,10 @@
 use super::pipeline::Work;
 use crate::commands::client::{Client, Plan, Topic};
 use crate::front::clients::{Class, Permit};
-use crate::front::{Front, Groups};
+use crate::front::{Frontend, Groups};
 use crate::reply::{OK, Reply};
 use crate::request::Request;
-use crate::session::Session;
+use crate::session::ClientSession;
 use crate::{cluster, outcome};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ const WITHOUT_NODE: [(&[u8], Topic); 4] =
     [(b"auth", Topic::Auth), (b"hello", Topic::Hello), (b"quit", Topic::Quit), (b"raftyard", Topic::Raftyard)];
 
 pub(super) struct Dispatch {
-    front: Arc<Front>,
+    front: Arc<Frontend>,
     pub(super) permit: Permit,
-    pub(super) session: Session,
+    pub(super) session: ClientSession,
     pub(super) commands: Client,
     /// Whether the connection has sent any command other than `AUTH` and `RAFTYARD`.
     is_client: bool,
@@ -35,14 +35,14 @@ pub(super) fn topic_without_node(request: Request<'_>) -> Option<Topic> {
 }
 
 impl Dispatch {
-    pub(super) fn new(front: Arc<Front>, permit: Permit) -> Dispatch {
-        let session = Session::new(Arc::clone(&front), Arc::clone(&permit.client));
+    pub(super) fn new(front: Arc<Frontend>, permit: Permit) -> Dispatch {
+        let session = ClientSession::new(Arc::clone(&front), Arc::clone(&permit.client));
         let commands = Client::new(permit.client.core, front.limits.request_bytes_max);
         Dispatch { front, permit, session, commands, is_client: false }
     }
 
     pub(super) fn plan(&mut self, groups: Option<&Groups>, request: Request<'_>) -> Work {
-        if !self.is_client && !self.find_room(request) {
+        if !self.is_client && !self.reserve_capacity(request) {
             self.session.leaves = true;
             return Work::Done(self.front.clients.reject());
         }
@@ -52,9 +52,9 @@ impl Dispatch {
                 Some(topic) if authenticated || !matches!(topic, Topic::Raftyard) => self.answer(topic, request),
                 _ if authenticated => {
                     let redirect = outcome::redirect(&self.front.membership, request);
-                    self.refuse(request, redirect.unwrap_or_else(|| self.front.unavailable()))
+                    self.reject(request, redirect.unwrap_or_else(|| self.front.unavailable()))
                 }
-                _ => self.refuse(request, Reply::error("NOAUTH Authentication required.")),
+                _ => self.reject(request, Reply::error("NOAUTH Authentication required.")),
             };
         };
         match self.commands.plan(&groups.store, request) {
@@ -68,8 +68,8 @@ impl Dispatch {
     }
 
     /// Rejects a request, and also the transaction that the request starts or belongs to.
-    pub(super) fn refuse(&mut self, request: Request<'_>, reply: Reply) -> Work {
-        self.commands.refuse(request.name());
+    pub(super) fn reject(&mut self, request: Request<'_>, reply: Reply) -> Work {
+        self.commands.reject(request.name());
         Work::Done(reply)
     }
 
@@ -82,7 +82,7 @@ impl Dispatch {
         details.last_command = Some(self.commands.last_command());
     }
 
-    fn find_room(&mut self, request: Request<'_>) -> bool {
+    fn reserve_capacity(&mut self, request: Request<'_>) -> bool {
         match topic_without_node(request) {
             Some(Topic::Auth) => true,
             Some(Topic::Raftyard) => {
@@ -114,7 +114,7 @@ impl Dispatch {
             Topic::Info => return Work::Question(cluster::info(front, Arc::clone(client), request)),
             Topic::Raftyard => {
                 let arguments = request.from(1).map(Bytes::copy_from_slice).collect();
-                return Work::Question(Box::pin(self.session.operate(arguments)));
+                return Work::Question(Box::pin(self.session.handle_admin_command(arguments)));
             }
         })
     }

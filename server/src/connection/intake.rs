@@ -23,7 +23,7 @@ impl Connection {
     /// Starts requests until one is incomplete or must wait.
     pub(super) fn take_requests(&mut self, now: Instant) {
         let mut taken = false;
-        while self.input != Input::Ended {
+        while self.input != Input::Closed {
             let work = match self.take_request(now) {
                 Ok(work) => work,
                 Err(input) => {
@@ -36,7 +36,7 @@ impl Connection {
             self.incoming.done();
             (self.announced, taken) = (None, true);
             if self.dispatch.session.leaves {
-                self.input = Input::Ended;
+                self.input = Input::Closed;
             } else if turn_is_over {
                 self.input = Input::Paused;
                 break;
@@ -45,7 +45,7 @@ impl Connection {
         if taken {
             self.dispatch.publish();
         }
-        if self.input == Input::Ended {
+        if self.input == Input::Closed {
             self.incoming = Incoming::new(0);
         }
         if self.input != Input::Wanted {
@@ -54,9 +54,9 @@ impl Connection {
     }
 
     /// Sends a final reply after all pending replies.
-    pub(super) fn end_with(&mut self, reply: Reply, now: Instant) -> Input {
+    pub(super) fn close_with(&mut self, reply: Reply, now: Instant) -> Input {
         self.pipeline.push(Work::Done(reply), self.dispatch.session.version, now);
-        Input::Ended
+        Input::Closed
     }
 
     /// Accounts for the replies that the client has not read. Returns whether there is capacity for more.
@@ -66,15 +66,15 @@ impl Connection {
     }
 
     fn take_request(&mut self, now: Instant) -> Result<Work, Input> {
-        if !self.pipeline.has_room() || !self.count_replies() || !self.follow_node() {
+        if !self.pipeline.has_capacity() || !self.count_replies() || !self.follow_node() {
             return Err(Input::Paused);
         }
-        let under_way = self.request_bytes();
+        let in_flight = self.request_bytes();
         let request = match self.incoming.request() {
             Ok(Some(request)) => request,
-            Ok(None) if self.all_read => return Err(Input::Ended),
-            Ok(None) => return Err(self.make_room(now)),
-            Err(malformed) => return Err(self.end_with(Reply::error(malformed.to_string()), now)),
+            Ok(None) if self.all_read => return Err(Input::Closed),
+            Ok(None) => return Err(self.reserve_buffer(now)),
+            Err(malformed) => return Err(self.close_with(Reply::error(malformed.to_string()), now)),
         };
         if is_http(request) {
             static WARNING: Once = Once::new();
@@ -85,7 +85,7 @@ impl Connection {
                     "{address} sent an HTTP request to the client port; connections that send HTTP are closed"
                 )
             });
-            return Err(Input::Ended);
+            return Err(Input::Closed);
         }
         let groups = self.pipeline.groups.as_deref();
         if groups.is_none()
@@ -95,10 +95,10 @@ impl Connection {
         {
             return Err(Input::Loading);
         }
-        if self.budget.set_requests(under_way + request.bytes()) {
+        if self.budget.set_requests(in_flight + request.bytes()) {
             Ok(self.dispatch.plan(groups, request))
         } else if self.pipeline.is_empty() {
-            Ok(self.dispatch.refuse(request, self.budget.refusal()))
+            Ok(self.dispatch.reject(request, self.budget.refusal()))
         } else {
             Err(Input::Paused)
         }
@@ -117,17 +117,17 @@ impl Connection {
     }
 
     /// Reserves memory for the rest of an incomplete request.
-    fn make_room(&mut self, now: Instant) -> Input {
+    fn reserve_buffer(&mut self, now: Instant) -> Input {
         let expected = self.incoming.expected();
         if !self.dispatch.session.is_authenticated() && expected > UNAUTHENTICATED_BYTES_MAX {
-            return self.end_with(Reply::error("NOAUTH Authentication required."), now);
+            return self.close_with(Reply::error("NOAUTH Authentication required."), now);
         }
         let reserves = expected > 0 && now - *self.announced.get_or_insert(now) < RESERVATION;
         let bytes = if reserves { expected } else { self.incoming.arrived() };
         if self.budget.set_requests(self.request_bytes() + bytes) {
             Input::Wanted
         } else if self.pipeline.is_empty() {
-            self.end_with(self.budget.refusal(), now)
+            self.close_with(self.budget.refusal(), now)
         } else {
             Input::Paused
         }

@@ -11,7 +11,7 @@ mod pipeline;
 
 pub(super) use pipeline::Work;
 
-use super::front::Front;
+use super::front::Frontend;
 use super::front::budget::{ALLOWANCE_BYTES, Budget};
 use super::front::clients::{Class, Permit};
 use super::request::Incoming;
@@ -58,11 +58,11 @@ enum Input {
     Paused,
     /// Paused until a node is attached.
     Loading,
-    Ended,
+    Closed,
 }
 
 pub(super) struct Connection {
-    front: Arc<Front>,
+    front: Arc<Frontend>,
     incoming: Incoming,
     input: Input,
     dispatch: Dispatch,
@@ -84,7 +84,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(front: Arc<Front>, permit: Permit) -> Connection {
+    pub(super) fn new(front: Arc<Frontend>, permit: Permit) -> Connection {
         Connection {
             incoming: Incoming::new(front.limits.request_bytes_max),
             input: Input::Wanted,
@@ -120,7 +120,7 @@ impl Connection {
         }
         loop {
             let received = self.receive(Pin::new(&mut *socket), context)?;
-            self.refuse_if_excess(now);
+            self.reject_if_excess(now);
             let before = self.input;
             self.take_requests(now);
             let answered = self.pipeline.poll(context, &mut self.output, now);
@@ -130,7 +130,7 @@ impl Connection {
             }
             if !(received || answered || sent || self.input != before) {
                 self.count_replies();
-                self.watch_time(context, now)?;
+                self.check_timeout(context, now)?;
                 return Poll::Pending;
             }
             let client = &self.dispatch.permit.client;
@@ -157,7 +157,7 @@ impl Connection {
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {}
                 Poll::Ready(read) => read?,
             }
-            let (bytes, ended) = (buffer.filled(), self.input == Input::Ended);
+            let (bytes, ended) = (buffer.filled(), self.input == Input::Closed);
             if ended {
                 self.discarded_bytes += bytes.len();
             } else {
@@ -188,7 +188,7 @@ impl Connection {
             self.flushed = socket.poll_flush(context)?.is_ready();
             return Ok(self.flushed);
         }
-        if self.input == Input::Ended && self.pipeline.is_empty() && !self.all_sent {
+        if self.input == Input::Closed && self.pipeline.is_empty() && !self.all_sent {
             self.all_sent = socket.poll_shutdown(context)?.is_ready();
         }
         Ok(false)
@@ -198,31 +198,31 @@ impl Connection {
         self.output.bytes() > 0 || !self.flushed
     }
 
-    fn refuse_if_excess(&mut self, now: Instant) {
+    fn reject_if_excess(&mut self, now: Instant) {
         let permit = &mut self.dispatch.permit;
         if permit.class() == Class::Excess
-            && self.input != Input::Ended
+            && self.input != Input::Closed
             && (self.all_read || permit.client.is_killed() || now - permit.client.connected > EXCESS_WAIT_MAX)
             && !permit.move_to(Class::Client)
         {
-            self.input = self.end_with(self.front.clients.reject(), now);
+            self.input = self.close_with(self.front.clients.reject(), now);
         }
     }
 
     /// Fails if the client has kept the connection waiting for too long. An idle connection has no timer.
-    fn watch_time(&mut self, context: &mut Context<'_>, now: Instant) -> io::Result<()> {
+    fn check_timeout(&mut self, context: &mut Context<'_>, now: Instant) -> io::Result<()> {
         let owes_input = match self.input {
             Input::Wanted => {
                 // An open transaction may be idle, unless it uses memory from the shared pool.
-                let holds_room = self.dispatch.commands.bytes() > ALLOWANCE_BYTES;
-                holds_room || !self.incoming.bytes.is_empty() || !self.dispatch.session.is_authenticated()
+                let holds_memory = self.dispatch.commands.bytes() > ALLOWANCE_BYTES;
+                holds_memory || !self.incoming.bytes.is_empty() || !self.dispatch.session.is_authenticated()
             }
-            Input::Ended => true,
+            Input::Closed => true,
             Input::Paused | Input::Loading => false,
         };
         if self.is_sending() || (owes_input && self.pipeline.is_empty()) {
             let stalled = now - self.stalled.get_or_insert((now, 0)).0;
-            let short = self.all_sent || self.budget.is_overdrawn();
+            let short = self.all_sent || self.budget.is_over_limit();
             if stalled >= self.front.limits.client_timeout || (short && stalled >= SHORT_TIMEOUT) {
                 return Err(io::ErrorKind::TimedOut.into());
             }

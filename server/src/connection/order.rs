@@ -8,7 +8,7 @@ use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RequestKind {
     Read,
     Write,
     /// A read that goes through the log, and so is ordered like a write.
@@ -45,15 +45,15 @@ impl<T> Order<T> {
     }
 
     /// Adds a request. Returns it if it may start now.
-    pub(super) fn push(&mut self, slot: u16, kind: Kind, request: T) -> Option<T> {
-        let writes = kind != Kind::Read;
+    pub(super) fn push(&mut self, slot: u16, kind: RequestKind, request: T) -> Option<T> {
+        let writes = kind != RequestKind::Read;
         let slot = self.slots.entry(slot).or_insert(Slot {
             running: 0,
             writes,
             reads_since_write: 0,
             waiting: VecDeque::new(),
         });
-        slot.reads_since_write = if kind == Kind::Write { 0 } else { slot.reads_since_write + 1 };
+        slot.reads_since_write = if kind == RequestKind::Write { 0 } else { slot.reads_since_write + 1 };
         if slot.writes != writes || !slot.waiting.is_empty() {
             slot.waiting.push_back((writes, request));
             return None;
@@ -63,7 +63,7 @@ impl<T> Order<T> {
     }
 
     /// Records that a request has completed. Returns the requests that may start now.
-    pub(super) fn end(&mut self, number: u16) -> Vec<T> {
+    pub(super) fn complete(&mut self, number: u16) -> Vec<T> {
         let slot = self.slots.get_mut(&number).expect("it was added");
         slot.running -= 1;
         if slot.running > 0 {
@@ -81,7 +81,7 @@ impl<T> Order<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::Kind::{Logged, Read, Write};
+    use super::RequestKind::{Logged, Read, Write};
     use super::*;
 
     #[test]
@@ -91,7 +91,7 @@ mod tests {
         let started = (0..).zip(requests).filter_map(|(number, (slot, kind))| order.push(slot, kind, number));
         assert_eq!(started.collect::<Vec<u8>>(), [0, 1, 5, 6]);
         assert!(order.ends_with_write(1) && !order.ends_with_write(2));
-        assert_eq!([1; 5].map(|slot| order.end(slot)), [vec![], vec![2, 3], vec![], vec![4], vec![]]);
+        assert_eq!([1; 5].map(|slot| order.complete(slot)), [vec![], vec![2, 3], vec![], vec![4], vec![]]);
         assert_eq!(order.push(1, Read, 7), Some(7));
     }
 
@@ -100,7 +100,7 @@ mod tests {
         let mut order = Order::new();
         assert_eq!([Write, Logged, Logged].map(|kind| order.push(1, kind, ())), [Some(()); 3]);
         assert!(order.ends_with_write(1));
-        order.end(1);
+        order.complete(1);
         assert!(!order.ends_with_write(1));
         assert_eq!(order.push(1, Read, ()), None);
     }

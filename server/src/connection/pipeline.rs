@@ -1,10 +1,10 @@
 //! The in-flight requests of a connection. They complete in any order, but their replies are sent in request order.
 
-use super::order::{Kind, Order};
+use super::order::{Order, RequestKind};
 use super::output::Output;
 use crate::commands::client::{Access, Failure, Job, Running, SetBatch};
 use crate::front::budget::ALLOWANCE_BYTES;
-use crate::front::{Front, Groups};
+use crate::front::{Frontend, Groups};
 use crate::outcome;
 use crate::reply::{OK, Reply, Version};
 use futures_lite::future::Boxed;
@@ -46,12 +46,12 @@ struct Task {
     writes: bool,
     gathers: bool,
     bytes: usize,
-    began: Instant,
+    started_at: Instant,
     stage: Stage,
 }
 
 pub(super) struct Pipeline {
-    front: Arc<Front>,
+    front: Arc<Frontend>,
     core: Option<u16>,
     /// Invariant: while a job is in flight, this is set and is not replaced.
     pub(super) groups: Option<Arc<Groups>>,
@@ -67,7 +67,7 @@ pub(super) struct Pipeline {
     last_failure: Option<Failure>,
     order: Order<Task>,
     /// The latest request, if it must wait until all other requests have completed.
-    alone: Option<Task>,
+    exclusive: Option<Task>,
     /// When a request last timed out waiting for a leader. The next requests fail immediately, because otherwise a
     /// pipeline could take minutes.
     gave_up: Option<Instant>,
@@ -77,7 +77,7 @@ pub(super) struct Pipeline {
 }
 
 impl Pipeline {
-    pub(super) fn new(front: Arc<Front>, core: Option<u16>) -> Pipeline {
+    pub(super) fn new(front: Arc<Frontend>, core: Option<u16>) -> Pipeline {
         Pipeline {
             batch: SetBatch::new(front.limits.request_bytes_max),
             last_failure: None,
@@ -88,7 +88,7 @@ impl Pipeline {
             first: 0,
             running: VecDeque::new(),
             order: Order::new(),
-            alone: None,
+            exclusive: None,
             gave_up: None,
             gathering: 0,
             request_bytes: 0,
@@ -100,12 +100,12 @@ impl Pipeline {
         self.replies.is_empty()
     }
 
-    pub(super) fn has_room(&self) -> bool {
+    pub(super) fn has_capacity(&self) -> bool {
         self.replies.len() < self.front.limits.pipeline_max
             && self.request_bytes < REQUEST_BYTES_MAX
             && self.gathering < GATHERING_MAX
-            && self.alone.is_none()
-            && self.running.front().is_none_or(|task| !matches!(task.access, Access::Alone))
+            && self.exclusive.is_none()
+            && self.running.front().is_none_or(|task| !matches!(task.access, Access::Exclusive))
     }
 
     pub(super) fn request_bytes(&self) -> usize {
@@ -118,14 +118,14 @@ impl Pipeline {
     }
 
     /// Adds a request, and starts it unless it must wait.
-    pub(super) fn push(&mut self, work: Work, version: Version, began: Instant) {
+    pub(super) fn push(&mut self, work: Work, version: Version, started_at: Instant) {
         let number = self.first + self.replies.len() as u64;
         self.replies.push_back((version, None));
         let task = match work {
             Work::Done(reply) => return self.set_reply(number, reply),
             Work::Question(answer) => {
                 let stage = Stage::Question(answer);
-                Task { number, access: Access::Alone, writes: false, gathers: false, bytes: 0, began, stage }
+                Task { number, access: Access::Exclusive, writes: false, gathers: false, bytes: 0, started_at, stage }
             }
             Work::Job(mut job) => {
                 let writes = job.writes();
@@ -133,16 +133,18 @@ impl Pipeline {
                     job.through_log();
                 }
                 let (access, gathers, bytes) = (job.access(), job.gathers(), job.bytes());
-                Task { number, access, writes, gathers, bytes, began, stage: Stage::Planned(job) }
+                Task { number, access, writes, gathers, bytes, started_at, stage: Stage::Planned(job) }
             }
         };
         self.gathering += usize::from(task.gathers);
         self.request_bytes += task.bytes;
         let ready = match task.access {
-            Access::Read(slot) => self.order.push(slot, Kind::Read, task),
-            Access::Write(slot) => self.order.push(slot, if task.writes { Kind::Write } else { Kind::Logged }, task),
-            Access::Alone if self.running.is_empty() => Some(task),
-            Access::Alone => self.alone.replace(task),
+            Access::Read(slot) => self.order.push(slot, RequestKind::Read, task),
+            Access::Write(slot) => {
+                self.order.push(slot, if task.writes { RequestKind::Write } else { RequestKind::Logged }, task)
+            }
+            Access::Exclusive if self.running.is_empty() => Some(task),
+            Access::Exclusive => self.exclusive.replace(task),
         };
         self.start(ready);
     }
@@ -151,7 +153,7 @@ impl Pipeline {
     pub(super) fn poll(&mut self, context: &mut Context<'_>, output: &mut Output, now: Instant) -> bool {
         let mut ended = false;
         while let Poll::Ready(reply) = self.poll_oldest(context, now) {
-            self.end_oldest(reply);
+            self.complete_oldest(reply);
             ended = true;
         }
         while let Some((version, Some(reply))) = self.replies.pop_front_if(|(_, reply)| reply.is_some()) {
@@ -207,18 +209,22 @@ impl Pipeline {
         let reply = match result {
             Ok(reply) if task.gathers => discard_if_overloaded(&self.front, reply, task.writes),
             Ok(reply) => reply,
-            Err(failure) if may_wait && outcome::is_between_leaders(&failure, membership, groups().store.slots) => {
-                task.stage =
-                    Stage::AwaitingLeader(outcome::await_leader(Arc::clone(membership), groups(), failure, task.began));
+            Err(failure) if may_wait && outcome::is_changing_leader(&failure, membership, groups().store.slots) => {
+                task.stage = Stage::AwaitingLeader(outcome::await_leader(
+                    Arc::clone(membership),
+                    groups(),
+                    failure,
+                    task.started_at,
+                ));
                 return self.poll_oldest(context, now);
             }
             Err(failure) => outcome::of_failure(membership, groups().store.slots, failure),
         };
-        self.front.counters.record(self.core, task.writes, &reply, now - task.began);
+        self.front.counters.record(self.core, task.writes, &reply, now - task.started_at);
         Poll::Ready(reply)
     }
 
-    fn end_oldest(&mut self, reply: Reply) {
+    fn complete_oldest(&mut self, reply: Reply) {
         let task = self.running.pop_front().expect("it was polled");
         self.gathering -= usize::from(task.gathers);
         self.request_bytes -= task.bytes;
@@ -232,12 +238,12 @@ impl Pipeline {
             }
         }
         if let Access::Read(slot) | Access::Write(slot) = task.access {
-            let ready = self.order.end(slot);
+            let ready = self.order.complete(slot);
             self.start(ready);
         }
         if self.running.is_empty() {
-            let alone = self.alone.take();
-            self.start(alone);
+            let exclusive = self.exclusive.take();
+            self.start(exclusive);
         }
     }
 
@@ -251,7 +257,7 @@ impl Pipeline {
 ///
 /// A connection with unread replies starts no further requests. That is not enough, because the size of a reply is not
 /// known in advance, and many connections can each start their first requests at the same time.
-fn discard_if_overloaded(front: &Front, reply: Reply, writes: bool) -> Reply {
+fn discard_if_overloaded(front: &Frontend, reply: Reply, writes: bool) -> Reply {
     let bytes_max = front.limits.in_flight_bytes_max.saturating_mul(2);
     if front.counters.unread_reply_bytes() <= bytes_max || reply.bytes() <= ALLOWANCE_BYTES {
         return reply;

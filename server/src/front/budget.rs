@@ -47,11 +47,11 @@ impl Budget {
             self.pools.reply_bytes.fetch_add(new.wrapping_sub(self.reply_bytes), Relaxed);
             self.reply_bytes = new;
         }
-        bytes <= ALLOWANCE_BYTES || (bytes < share && !self.is_overdrawn())
+        bytes <= ALLOWANCE_BYTES || (bytes < share && !self.is_over_limit())
     }
 
     /// Whether unread replies exceed their pool, and some of them are this connection's.
-    pub(crate) fn is_overdrawn(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         self.reply_bytes > 0 && self.pools.reply_bytes.load(Relaxed) > self.pool_bytes
     }
 

@@ -36,7 +36,7 @@ pub(super) struct Limits {
 }
 
 /// The state that all client connections share. It lives as long as the process.
-pub(super) struct Front {
+pub(super) struct Frontend {
     pub(super) membership: Arc<Membership>,
     pub(super) limits: Limits,
     pub(super) durability: Durability,
@@ -55,10 +55,10 @@ pub(super) struct Groups {
     detached: AtomicBool,
 }
 
-impl Front {
-    fn new(options: &Options, membership: Arc<Membership>) -> Front {
+impl Frontend {
+    fn new(options: &Options, membership: Arc<Membership>) -> Frontend {
         let counters = Arc::<Counters>::default();
-        Front {
+        Frontend {
             membership,
             limits: options.limits,
             durability: options.node.durability,

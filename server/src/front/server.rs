@@ -1,7 +1,7 @@
 //! The client ports. They outlive the node, which is attached after it has read its logs.
 
 use super::counters::Counters;
-use super::{Front, Groups};
+use super::{Frontend, Groups};
 use crate::ServeError;
 use crate::commands::client::Store;
 use crate::membership::Membership;
@@ -22,7 +22,7 @@ const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Serves clients on a dedicated thread and on the cores, until the process exits.
 pub(crate) struct Server {
-    front: Arc<Front>,
+    front: Arc<Frontend>,
     /// The node's port, then those of its cores.
     ports: Vec<Arc<Port>>,
     runtime: Handle,
@@ -37,11 +37,11 @@ impl Server {
         membership: Arc<Membership>,
         tls: Option<Tls>,
     ) -> Result<Server, ServeError> {
-        let front = Arc::new(Front::new(options, membership));
+        let front = Arc::new(Frontend::new(options, membership));
         let tls = tls.filter(|_| options.tls_clients);
         let mut ports = Vec::new();
         for (address, core) in addresses(address, options)? {
-            port::bind(address).map_err(|error| refused(address, core, error))?;
+            port::bind(address).map_err(|error| listen_error(address, core, error))?;
             ports.push(Arc::new(Port::new(Arc::clone(&front), address, core, tls.clone())));
         }
         let runtime = Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
@@ -58,7 +58,7 @@ impl Server {
         }
         let _entered = self.runtime.enter();
         for port in &self.ports {
-            port.listen().map_err(|error| refused(port.address, port.core, error))?;
+            port.listen().map_err(|error| listen_error(port.address, port.core, error))?;
         }
         Ok(())
     }
@@ -74,8 +74,8 @@ impl Server {
     /// Then closes the connections to the per-core ports.
     pub(crate) fn detach(&self) {
         self.front.set_groups(None);
-        let (began, mut owed) = (Instant::now(), self.front.clients.list());
-        while !owed.is_empty() && began.elapsed() < DETACH_MAX {
+        let (started_at, mut owed) = (Instant::now(), self.front.clients.list());
+        while !owed.is_empty() && started_at.elapsed() < DETACH_MAX {
             std::thread::sleep(DETACH_POLL_INTERVAL);
             owed.retain(|client| client.busy.load(Ordering::SeqCst));
         }
@@ -119,6 +119,6 @@ fn addresses(node: SocketAddr, options: &Options) -> Result<Vec<(SocketAddr, Opt
     Ok(addresses)
 }
 
-fn refused(address: SocketAddr, core: Option<u16>, error: io::Error) -> ServeError {
+fn listen_error(address: SocketAddr, core: Option<u16>, error: io::Error) -> ServeError {
     if core.is_some() { ServeError::CorePort { address, error } } else { ServeError::Listen { address, error } }
 }

@@ -23,9 +23,9 @@ const PACKED_BYTES_MIN: usize = 16 << 10;
 const SHORT_VALUE_BYTES_MAX: usize = 256;
 
 /// The text of an error, in the wording of Redis.
-pub(crate) type Refusal = Cow<'static, str>;
+pub(crate) type ErrorText = Cow<'static, str>;
 /// An answer or an error.
-pub(crate) type Outcome = Result<Bytes, Refusal>;
+pub(crate) type Outcome = Result<Bytes, ErrorText>;
 
 pub(crate) const SYNTAX: &str = "ERR syntax error";
 pub(super) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -103,7 +103,7 @@ fn tagged(kind: u8, parts: &[&[u8]]) -> Bytes {
 }
 
 /// Encodes a value for storage. The state machine stores each value as the answer that returns it.
-pub(super) fn keep(parts: &[&[u8]]) -> Bytes {
+pub(super) fn encode_stored(parts: &[&[u8]]) -> Bytes {
     tagged(VALUE, parts)
 }
 
@@ -116,7 +116,7 @@ pub(super) fn overwrite(kept: &mut Bytes, parts: &[&[u8]]) {
             parts.iter().for_each(|part| bytes.extend_from_slice(part));
             bytes.freeze()
         }
-        _ => keep(parts),
+        _ => encode_stored(parts),
     };
 }
 
@@ -141,7 +141,7 @@ pub(super) fn integer(integer: impl TryInto<i64>) -> Bytes {
     tagged(INTEGER, &[&integer.try_into().unwrap_or(i64::MAX).to_le_bytes()])
 }
 
-pub(super) fn refused(why: Refusal) -> Bytes {
+pub(super) fn refused(why: ErrorText) -> Bytes {
     tagged(REFUSED, &[why.as_bytes()])
 }
 

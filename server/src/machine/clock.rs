@@ -55,18 +55,18 @@ impl Mark {
 
 /// This node's two clocks, in milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Moment {
-    steady: i64,
+pub(crate) struct ClockReading {
+    monotonic: i64,
     wall: i64,
 }
 
-impl Moment {
-    pub(crate) fn now() -> Moment {
-        Moment { wall: wall() as i64, steady: steady() }
+impl ClockReading {
+    pub(crate) fn now() -> ClockReading {
+        ClockReading { wall: wall() as i64, monotonic: monotonic() }
     }
 }
 
-fn steady() -> i64 {
+fn monotonic() -> i64 {
     let time = clock_gettime(ClockId::Boottime);
     time.tv_sec * 1000 + time.tv_nsec / 1_000_000
 }
@@ -170,7 +170,7 @@ impl Clock {
             role: Role::Unknown,
             term: Term(0),
             first_term: None,
-            offset: -steady(),
+            offset: -monotonic(),
             mark: None,
             unmarked: false,
             logged: 0,
@@ -184,7 +184,7 @@ impl Clock {
     /// Resets the clock after the replica has been removed.
     pub(super) fn reset(&mut self) {
         *self = Clock {
-            memory: self.memory.emptied(),
+            memory: self.memory.new_sibling(),
             applied_rules: Arc::clone(&self.applied_rules),
             ..Clock::new(self.own, self.source)
         };
@@ -203,7 +203,7 @@ impl Clock {
     /// Called after the state machine has applied commands or installed a snapshot. `term` is the term of the last
     /// command, or `None` for a snapshot.
     pub(super) fn handle_applied(&mut self, keys: &Keys, term: Option<Term>) {
-        let offset = keys.now as i64 - steady();
+        let offset = keys.now as i64 - monotonic();
         let same_leader = self.mark.zip(term).is_some_and(|(mark, term)| mark.term == term.0);
         self.offset = match self.role {
             Role::Marking | Role::Leader => offset.max(self.offset),
@@ -221,7 +221,7 @@ impl Clock {
 
     /// The group's time.
     pub(crate) fn now(&self) -> Time {
-        (steady() + self.offset) as Time
+        (monotonic() + self.offset) as Time
     }
 
     /// Milliseconds by which the group's time is behind the wall clock.
@@ -236,11 +236,11 @@ impl Clock {
     }
 
     /// Sets the clock of a new leader that has applied all earlier commands.
-    pub(crate) fn take_over(&mut self, moment: Moment, all_upgraded: bool) {
+    pub(crate) fn take_over(&mut self, reading: ClockReading, all_upgraded: bool) {
         if self.role != Role::Elected {
             return;
         }
-        let by_wall = moment.wall - moment.steady;
+        let by_wall = reading.wall - reading.monotonic;
         let witnessed = self.first_term.unwrap_or(self.term).0..self.term.0;
         let certain = match self.mark.filter(|_| self.next_expiry != NEVER && !self.follows_wall(all_upgraded)) {
             None => by_wall,
@@ -254,13 +254,13 @@ impl Clock {
     }
 
     /// Returns the current lag if it differs from the recorded lag.
-    pub(crate) fn changed_lag(&self, moment: Moment) -> Option<i64> {
-        Some(moment.wall - moment.steady - self.offset).filter(|lag| lag.abs_diff(self.lag()) > LAG_ERROR_MAX)
+    pub(crate) fn changed_lag(&self, reading: ClockReading) -> Option<i64> {
+        Some(reading.wall - reading.monotonic - self.offset).filter(|lag| lag.abs_diff(self.lag()) > LAG_ERROR_MAX)
     }
 
     /// The command that records this leader's mark.
-    pub(crate) fn mark(&self, moment: Moment) -> Bytes {
-        let lag = self.changed_lag(moment).unwrap_or(self.lag());
+    pub(crate) fn mark(&self, reading: ClockReading) -> Bytes {
+        let lag = self.changed_lag(reading).unwrap_or(self.lag());
         Mark { term: self.term.0, source: self.source, offset: self.offset, lag }.command(self.now())
     }
 }
@@ -284,7 +284,7 @@ mod tests {
 
     /// How far the group's time jumps if the wall clock is `ahead` of the previous leader's wall clock.
     fn jump(mut clock: Clock, ahead: i64, all_upgraded: bool) -> i64 {
-        clock.take_over(Moment { steady: 0, wall: LOGGED + 5000 + ahead }, all_upgraded);
+        clock.take_over(ClockReading { monotonic: 0, wall: LOGGED + 5000 + ahead }, all_upgraded);
         clock.offset - LOGGED
     }
 

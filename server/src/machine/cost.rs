@@ -83,7 +83,7 @@ fn call_nanos(keys: &Keys, slot: u16, call: Command<'_>) -> usize {
     let values = spec.keys_in(&words).filter_map(|key| keys.peek(slot, key));
     match spec.name {
         "hgetall" | "hkeys" | "hvals" => values.map(listing).sum(),
-        "hget" | "hmget" => values.map(|value| picking(value, &words[2..])).sum(),
+        "hget" | "hmget" => values.map(|value| field_lookup_nanos(value, &words[2..])).sum(),
         "setrange" => values.map(copying).sum::<usize>().max(super::resources::range_end(&words) / BYTES_PER_NANO),
         // A transaction copies the values that its commands return.
         "append" | "getrange" | "mget" | "get" | "getex" | "getdel" | "getset" => values.map(copying).sum(),
@@ -109,7 +109,7 @@ fn listing(value: &Value) -> usize {
     }
 }
 
-fn picking(value: &Value, names: &[&[u8]]) -> usize {
+fn field_lookup_nanos(value: &Value, names: &[&[u8]]) -> usize {
     let Value::Hash(fields) = value else { return 0 };
     names.iter().filter_map(|name| fields.get(name)).map(|field| field.value.len() / BYTES_PER_NANO).sum()
 }

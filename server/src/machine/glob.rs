@@ -1,6 +1,6 @@
 //! The patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-c]`, `[^a]` and `\`. They match bytes, and none is invalid.
 
-use super::answer::Refusal;
+use super::answer::ErrorText;
 
 /// Maximum number of pattern bytes that one command or transaction may compare.
 pub(super) const WORK_MAX: usize = 50_000_000;
@@ -43,7 +43,7 @@ impl<'a> Glob<'a> {
         false
     }
 
-    pub(super) fn check(&self) -> Result<(), Refusal> {
+    pub(super) fn check(&self) -> Result<(), ErrorText> {
         if self.work > WORK_MAX {
             return Err("ERR the pattern takes too long to match: use a simpler one, or a lower COUNT".into());
         }

@@ -3,7 +3,7 @@
 //! The current time comes from the commands in the log, so all replicas agree on which keys exist. An expired key
 //! immediately counts as missing. Each command removes a few expired keys from memory.
 
-use super::answer::{Outcome, Refusal, WRONG_TYPE, keep, overwrite, value};
+use super::answer::{ErrorText, Outcome, WRONG_TYPE, encode_stored, overwrite, value};
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
 use super::map::Map;
 use super::size::{self, Fields};
@@ -37,14 +37,14 @@ pub(crate) const NEVER: Time = Time::MAX;
 
 /// The stored value and expiry time of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(super) struct Stored {
     pub(super) value: Value,
     pub(super) expires: Time,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
-    /// Stored as an [answer](keep).
+    /// Stored as an [answer](encode_stored).
     String(Bytes),
     /// Invariant: not empty between commands.
     Hash(Arc<Fields>),
@@ -61,7 +61,7 @@ impl Value {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Field {
-    /// Stored as an [answer](keep).
+    /// Stored as an [answer](encode_stored).
     pub(super) value: Bytes,
     /// Higher for fields that were added later. Only the order is the same on all replicas.
     pub(super) rank: u64,
@@ -70,7 +70,7 @@ pub(super) struct Field {
 /// The previous state, for rolling back a change.
 #[derive(Clone, Debug)]
 enum Undo {
-    Key(Option<Kept>),
+    Key(Option<Stored>),
     Expires(Time),
     Field(Box<[u8]>, Option<Field>),
     /// The key's previous name. The value is not kept here, because a shared hash is copied by its next change.
@@ -86,7 +86,7 @@ type Location = (usize, Box<[u8]>);
 /// snapshot is therefore cheap regardless of the number of keys.
 #[derive(Clone, Debug)]
 pub(super) struct Keys {
-    pub(super) buckets: Vec<Arc<Map<Kept>>>,
+    pub(super) buckets: Vec<Arc<Map<Stored>>>,
     /// The current time.
     pub(super) now: Time,
     /// The bytes written so far, for which scripts are charged. This counts every written string, and the key once for
@@ -168,7 +168,7 @@ impl Keys {
         if outcome.is_err() {
             for ((bucket, key), undo) in log.drain(begin..).rev() {
                 match undo {
-                    Undo::Key(kept) => self.replace(bucket, &key, kept),
+                    Undo::Key(stored) => self.replace(bucket, &key, stored),
                     Undo::Expires(expires) => self.replace_expiry(bucket, &key, expires),
                     Undo::Field(name, field) => self.replace_field(bucket, &key, &name, field),
                     Undo::Renamed(from) => self.relocate(bucket, &key, &from),
@@ -207,7 +207,7 @@ impl Keys {
 
     /// The value of a key, even if it has expired. Unlike [`get`](Keys::get), this does not affect a read in progress.
     pub(super) fn peek(&self, slot: u16, key: &[u8]) -> Option<&Value> {
-        self.buckets[bucket_of(slot)].get(key).map(|kept| &kept.value)
+        self.buckets[bucket_of(slot)].get(key).map(|stored| &stored.value)
     }
 
     pub(super) fn has_only_strings(&self) -> bool {
@@ -224,31 +224,31 @@ impl Keys {
     }
 
     /// Returns a key's entry, unless it is missing or expired.
-    pub(super) fn get(&self, slot: u16, key: &[u8]) -> Option<&Kept> {
-        let kept = self.buckets[bucket_of(slot)].get(key)?;
-        if kept.expires <= self.now {
-            self.missed.set(self.missed.get().max(kept.expires));
+    pub(super) fn get(&self, slot: u16, key: &[u8]) -> Option<&Stored> {
+        let stored = self.buckets[bucket_of(slot)].get(key)?;
+        if stored.expires <= self.now {
+            self.missed.set(self.missed.get().max(stored.expires));
             return None;
         }
-        Some(kept)
+        Some(stored)
     }
 
     /// Returns a key's expiry time. A missing key counts as never expiring.
     pub(super) fn expires(&self, slot: u16, key: &[u8]) -> Time {
-        self.get(slot, key).map_or(NEVER, |kept| kept.expires)
+        self.get(slot, key).map_or(NEVER, |stored| stored.expires)
     }
 
     /// Returns a string as an answer, which is empty if the key is missing.
     pub(super) fn string(&self, slot: u16, key: &[u8]) -> Outcome {
-        match self.get(slot, key).map(|kept| &kept.value) {
+        match self.get(slot, key).map(|stored| &stored.value) {
             None => Ok(Bytes::new()),
             Some(Value::String(string)) => Ok(string.clone()),
             Some(Value::Hash(_)) => Err(WRONG_TYPE.into()),
         }
     }
 
-    pub(super) fn hash(&self, slot: u16, key: &[u8]) -> Result<Option<&Map<Field>>, Refusal> {
-        match self.get(slot, key).map(|kept| &kept.value) {
+    pub(super) fn hash(&self, slot: u16, key: &[u8]) -> Result<Option<&Map<Field>>, ErrorText> {
+        match self.get(slot, key).map(|stored| &stored.value) {
             None => Ok(None),
             Some(Value::Hash(hash)) => Ok(Some(hash)),
             Some(Value::String(_)) => Err(WRONG_TYPE.into()),
@@ -268,9 +268,9 @@ impl Keys {
     /// Replaces a key's value with the concatenation of `parts`. If `expires` has already passed, the key is removed.
     pub(super) fn set(&mut self, slot: u16, key: &[u8], parts: &[&[u8]], expires: Time) {
         let bytes = self.overwrite(bucket_of(slot), key, parts, expires).unwrap_or_else(|| {
-            let string = keep(parts);
+            let string = encode_stored(parts);
             let bytes = string.len();
-            self.put(slot, key, Kept { value: Value::String(string), expires });
+            self.put(slot, key, Stored { value: Value::String(string), expires });
             bytes
         });
         self.written_bytes = self.written_bytes.wrapping_add(bytes);
@@ -282,9 +282,9 @@ impl Keys {
         if self.undo.is_some() || expires <= self.now || is_mark(bucket, key) {
             return None;
         }
-        let kept = Arc::make_mut(&mut self.buckets[bucket]).get_mut(key)?;
-        let Value::String(string) = &mut kept.value else { return None };
-        let (old_bytes, old_expires) = (string.len(), std::mem::replace(&mut kept.expires, expires));
+        let stored = Arc::make_mut(&mut self.buckets[bucket]).get_mut(key)?;
+        let Value::String(string) = &mut stored.value else { return None };
+        let (old_bytes, old_expires) = (string.len(), std::mem::replace(&mut stored.expires, expires));
         overwrite(string, parts);
         let bytes = string.len();
         self.size = self.size + bytes - old_bytes;
@@ -298,9 +298,9 @@ impl Keys {
         self.set(slot, key, parts, self.expires(slot, key));
     }
 
-    fn put(&mut self, slot: u16, key: &[u8], kept: Kept) {
+    fn put(&mut self, slot: u16, key: &[u8], stored: Stored) {
         self.end_watch(key);
-        self.replace(bucket_of(slot), key, Some(kept).filter(|kept| kept.expires > self.now));
+        self.replace(bucket_of(slot), key, Some(stored).filter(|stored| stored.expires > self.now));
     }
 
     /// Moves an existing key with its expiry time to another name, and overwrites any key of that name.
@@ -315,19 +315,19 @@ impl Keys {
 
     /// Copies a key with its expiry time, and overwrites the destination. Returns whether the source exists.
     pub(super) fn copy(&mut self, slot: u16, from: &[u8], to: &[u8]) -> bool {
-        let Some(kept) = self.get(slot, from).cloned() else { return false };
-        let bytes = match &kept.value {
+        let Some(stored) = self.get(slot, from).cloned() else { return false };
+        let bytes = match &stored.value {
             Value::String(string) => string.len(),
             Value::Hash(fields) => fields.bytes() + COPIED_FIELD_BYTES * fields.len(),
         };
         self.written_bytes = self.written_bytes.wrapping_add(bytes);
-        self.put(slot, to, kept);
+        self.put(slot, to, stored);
         true
     }
 
     /// Sets a key's expiry time, and returns whether there was anything to change.
     pub(super) fn expire(&mut self, slot: u16, key: &[u8], expires: Time) -> bool {
-        if self.get(slot, key).is_none_or(|kept| kept.expires == NEVER && expires == NEVER) {
+        if self.get(slot, key).is_none_or(|stored| stored.expires == NEVER && expires == NEVER) {
             return false;
         }
         if expires <= self.now {
@@ -339,20 +339,20 @@ impl Keys {
     }
 
     /// Sets a field of a hash, and returns whether the field is new.
-    pub(super) fn set_field(&mut self, slot: u16, key: &[u8], name: &[u8], value: &[u8]) -> Result<bool, Refusal> {
+    pub(super) fn set_field(&mut self, slot: u16, key: &[u8], name: &[u8], value: &[u8]) -> Result<bool, ErrorText> {
         let hash = self.hash(slot, key)?;
         let rank = hash.and_then(|hash| hash.get(name)).map(|field| field.rank);
         if hash.is_none() {
-            self.put(slot, key, Kept { value: Value::Hash(Arc::default()), expires: NEVER });
+            self.put(slot, key, Stored { value: Value::Hash(Arc::default()), expires: NEVER });
         }
         self.end_watch(key);
-        let field = Field { value: keep(&[value]), rank: rank.unwrap_or(self.rank + 1) };
+        let field = Field { value: encode_stored(&[value]), rank: rank.unwrap_or(self.rank + 1) };
         self.replace_field(bucket_of(slot), key, name, Some(field));
         Ok(rank.is_none())
     }
 
     /// Removes a field, and also the key if this was its last field. Returns whether the field existed.
-    pub(super) fn remove_field(&mut self, slot: u16, key: &[u8], name: &[u8]) -> Result<bool, Refusal> {
+    pub(super) fn remove_field(&mut self, slot: u16, key: &[u8], name: &[u8]) -> Result<bool, ErrorText> {
         let Some(hash) = self.hash(slot, key)?.filter(|hash| hash.get(name).is_some()) else { return Ok(false) };
         if hash.len() == 1 {
             return Ok(self.remove(slot, key));
@@ -373,15 +373,15 @@ impl Keys {
 
     /// Returns a token that stays valid until the key changes or expires. `unique` must never have been passed before.
     pub(super) fn watch(&mut self, slot: u16, key: &[u8], unique: u64) -> Bytes {
-        let token = self.token(key).cloned().unwrap_or_else(|| keep(&[&unique.to_le_bytes()]));
+        let token = self.token(key).cloned().unwrap_or_else(|| encode_stored(&[&unique.to_le_bytes()]));
         let expires = self.expires(slot, key).min(self.now.saturating_add(WATCH_MAX));
-        self.replace(WATCHES, key, Some(Kept { value: Value::String(token.clone()), expires }));
+        self.replace(WATCHES, key, Some(Stored { value: Value::String(token.clone()), expires }));
         token
     }
 
     pub(super) fn token(&self, key: &[u8]) -> Option<&Bytes> {
         match self.buckets[WATCHES].get(key)? {
-            Kept { value: Value::String(token), expires } if *expires > self.now => Some(token),
+            Stored { value: Value::String(token), expires } if *expires > self.now => Some(token),
             _ => None,
         }
     }
@@ -393,7 +393,7 @@ impl Keys {
     }
 
     /// Inserts or removes an entry, regardless of its expiry time.
-    pub(super) fn replace(&mut self, bucket: usize, key: &[u8], new: Option<Kept>) {
+    pub(super) fn replace(&mut self, bucket: usize, key: &[u8], new: Option<Stored>) {
         if new.is_none() && self.buckets[bucket].get(key).is_none() {
             // Return early, so that a bucket shared with a snapshot is not copied.
             return;
@@ -404,14 +404,14 @@ impl Keys {
 
     /// Moves an entry to an unused name.
     fn relocate(&mut self, bucket: usize, from: &[u8], to: &[u8]) {
-        let kept = self.swap(bucket, from, None);
-        self.swap(bucket, to, kept);
+        let stored = self.swap(bucket, from, None);
+        self.swap(bucket, to, stored);
         self.record(bucket, to, || Undo::Renamed(from.into()));
     }
 
     /// Exchanges an entry and updates all counts, but records nothing for a rollback.
-    fn swap(&mut self, bucket: usize, key: &[u8], new: Option<Kept>) -> Option<Kept> {
-        let expiry = |kept: &Option<Kept>| kept.as_ref().map_or(NEVER, |kept| kept.expires);
+    fn swap(&mut self, bucket: usize, key: &[u8], new: Option<Stored>) -> Option<Stored> {
+        let expiry = |stored: &Option<Stored>| stored.as_ref().map_or(NEVER, |stored| stored.expires);
         let expires = expiry(&new);
         if let Some(new) = &new {
             self.tally(key, new, |count, amount| *count += amount);
@@ -419,7 +419,7 @@ impl Keys {
         if is_mark(bucket, key) {
             self.has_mark_key = new.is_some();
             self.mark = match &new {
-                Some(Kept { value: Value::String(string), .. }) => Mark::decode(value(string)),
+                Some(Stored { value: Value::String(string), .. }) => Mark::decode(value(string)),
                 _ => None,
             };
         }
@@ -431,10 +431,10 @@ impl Keys {
         old
     }
 
-    fn tally(&mut self, key: &[u8], kept: &Kept, change: impl Fn(&mut usize, usize)) {
+    fn tally(&mut self, key: &[u8], stored: &Stored, change: impl Fn(&mut usize, usize)) {
         change(&mut self.entries, 1);
-        change(&mut self.size, kept.size(key));
-        if let Value::Hash(fields) = &kept.value {
+        change(&mut self.size, stored.size(key));
+        if let Value::Hash(fields) = &stored.value {
             change(&mut self.hashes, 1);
             change(&mut self.large_hashes, usize::from(fields.len() >= LARGE_HASH_FIELDS));
         }
@@ -459,7 +459,7 @@ impl Keys {
         self.record(bucket, key, || Undo::Expires(old));
     }
 
-    fn entry(&mut self, bucket: usize, key: &[u8]) -> &mut Kept {
+    fn entry(&mut self, bucket: usize, key: &[u8]) -> &mut Stored {
         Arc::make_mut(&mut self.buckets[bucket]).get_mut(key).expect("callers have found the key")
     }
 

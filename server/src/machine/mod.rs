@@ -28,7 +28,7 @@ use clock::{Clock, SharedClock};
 use command::{Command, Operation, Rules};
 use keys::{Keys, Time};
 use raftyard_node::{Checksum, Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
-use snapshot::{Reading, Writing};
+use snapshot::{SnapshotReader, SnapshotWriter};
 use std::time::Duration;
 
 /// The keys of one group.
@@ -126,7 +126,7 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(Reading::new(&self.keys)))
+        Some(Box::new(SnapshotReader::new(&self.keys)))
     }
 
     fn checksum(&mut self) -> Option<Checksum> {
@@ -134,6 +134,6 @@ impl StateMachine for Machine {
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
-        Some(Box::new(Writing::new(self.clock.clone())))
+        Some(Box::new(SnapshotWriter::new(self.clock.clone())))
     }
 }

@@ -1,6 +1,6 @@
 //! Numbers in arguments and values.
 
-use super::answer::Refusal;
+use super::answer::ErrorText;
 
 pub(super) const OVERFLOW: &str = "ERR increment or decrement would overflow";
 /// Decimal places of a sum, as in Redis.
@@ -13,7 +13,7 @@ fn text(bytes: &[u8]) -> Option<&str> {
 }
 
 /// Parses an integer as strictly as Redis does: no plus sign, whitespace or leading zeros.
-pub(crate) fn parse_integer(bytes: &[u8]) -> Result<i64, Refusal> {
+pub(crate) fn parse_integer(bytes: &[u8]) -> Result<i64, ErrorText> {
     let plain = matches!(bytes, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
     let number = text(bytes).filter(|_| plain).and_then(|text| text.parse().ok());
     number.ok_or("ERR value is not an integer or out of range".into())
@@ -31,7 +31,7 @@ pub(super) struct Float {
 impl Float {
     pub(super) const ZERO: Float = Float { binary: 0.0, decimal: Some(0) };
 
-    pub(super) fn parse(bytes: &[u8]) -> Result<Float, Refusal> {
+    pub(super) fn parse(bytes: &[u8]) -> Result<Float, ErrorText> {
         let text = text(bytes).unwrap_or_default();
         let binary = text.parse::<f64>().ok().filter(|number| !number.is_nan());
         let binary = binary.ok_or("ERR value is not a valid float")?;
@@ -41,7 +41,7 @@ impl Float {
     }
 
     /// The sum as it is stored.
-    pub(super) fn sum(self, other: Float) -> Result<String, Refusal> {
+    pub(super) fn sum(self, other: Float) -> Result<String, ErrorText> {
         let binary = self.binary + other.binary;
         if !binary.is_finite() {
             return Err("ERR increment would produce NaN or Infinity".into());

@@ -1,7 +1,7 @@
 //! The effect of each [`Operation`] on the keys. Logs are replayed, so the effect of a command that may be in a log
 //! must never change.
 
-use super::answer::{Outcome, Refusal, TOO_MUCH, done, integer, list, missing_list, refused, value};
+use super::answer::{ErrorText, Outcome, TOO_MUCH, done, integer, list, missing_list, refused, value};
 use super::calls::{self, Context, table};
 use super::command::{Command, KEEP, Operation, Rules};
 use super::keys::{Keys, NEVER};
@@ -67,7 +67,9 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outc
             expiry(keys, slot, key, -(keys.now as i64), unit)
         }
         Operation::Count => integer(keys.count().0),
-        Operation::Sizes => list(command.map(|key| integer(keys.get(slot, key).map_or(0, |kept| kept.value.size()))))?,
+        Operation::Sizes => {
+            list(command.map(|key| integer(keys.get(slot, key).map_or(0, |stored| stored.value.size()))))?
+        }
         Operation::Scan => scan::keys(keys, command.expect_number(), &command.collect::<Vec<_>>())?,
         Operation::SlotKeys => scan::slot(keys, slot, command.next_number())?,
     })
@@ -76,7 +78,7 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outc
 /// Returns a key's expiry time plus `shift` milliseconds, rounded to `unit`. Returns -1 if the key has no TTL, and -2
 /// if it is missing.
 pub(super) fn expiry(keys: &Keys, slot: u16, key: &[u8], shift: i64, unit: u64) -> Bytes {
-    match keys.get(slot, key).map(|kept| kept.expires) {
+    match keys.get(slot, key).map(|stored| stored.expires) {
         None => integer(-2),
         Some(NEVER) => integer(-1),
         Some(expires) => integer(expires.saturating_add_signed(shift).saturating_add(unit / 2) / unit),
@@ -122,7 +124,7 @@ fn append(keys: &mut Keys, mut command: Command<'_>) -> Outcome {
     Ok(integer(length))
 }
 
-pub(super) fn checked_length(bytes: usize) -> Result<usize, Refusal> {
+pub(super) fn checked_length(bytes: usize) -> Result<usize, ErrorText> {
     if bytes > VALUE_BYTES_MAX {
         return Err(format!("ERR string exceeds maximum allowed size ({VALUE_BYTES_MAX} bytes)").into());
     }

@@ -19,7 +19,7 @@ const TOKEN_BYTES: usize = 8;
 
 /// What a command needs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Demand {
+pub(crate) struct ResourceEstimate {
     /// The maximum growth from commands that add data, other than scripts and the values that `COPY` copies.
     pub(crate) data_bytes: usize,
     /// The maximum growth from watching and renaming keys, which clients also do in order to delete data.
@@ -34,32 +34,32 @@ pub(crate) struct Demand {
     sources: Vec<Box<[u8]>>,
 }
 
-impl Demand {
+impl ResourceEstimate {
     /// Setting a TTL counts as free, so that clients can always expire keys. It adds at most one index entry per key.
-    pub(crate) fn of(draft: &Draft) -> Demand {
+    pub(crate) fn of(draft: &Draft) -> ResourceEstimate {
         use Operation::{Add, Append, Exchange, Set, SetMany, SetManyNew, SetNew, SetOld, Watch};
         let mut command = draft.command();
-        let mut demand = Demand { time: cost::fixed_part(command), ..Demand::default() };
+        let mut estimate = ResourceEstimate { time: cost::fixed_part(command), ..ResourceEstimate::default() };
         match command.operation {
             Set | SetNew | SetOld | Exchange | Append => {
-                demand.data_bytes = string(command.expect(), command.expect().len())
+                estimate.data_bytes = string(command.expect(), command.expect().len())
             }
-            Add => demand.data_bytes = string(command.expect(), INTEGER_BYTES_MAX),
+            Add => estimate.data_bytes = string(command.expect(), INTEGER_BYTES_MAX),
             SetMany | SetManyNew => {
                 while let Some(key) = command.next() {
-                    demand.data_bytes += string(key, command.expect().len());
+                    estimate.data_bytes += string(key, command.expect().len());
                 }
             }
-            Watch => demand.bookkeeping_bytes = command.map(|key| string(key, TOKEN_BYTES)).sum(),
-            operation if operation.is_call() => demand.add_call(command),
-            operation if operation.is_transaction() => command.calls().for_each(|call| demand.add_call(call)),
+            Watch => estimate.bookkeeping_bytes = command.map(|key| string(key, TOKEN_BYTES)).sum(),
+            operation if operation.is_call() => estimate.add_call(command),
+            operation if operation.is_transaction() => command.calls().for_each(|call| estimate.add_call(call)),
             _ => {}
         }
-        demand
+        estimate
     }
 
     /// The keys whose values `COPY` may copy. If there are any, the caller must look up their sizes and pass the largest
-    /// size to [`add_copies`](Demand::add_copies).
+    /// size to [`add_copies`](ResourceEstimate::add_copies).
     pub(crate) fn copied_keys(&self) -> &[Box<[u8]>] {
         if self.copies > 0 { &self.sources } else { &[] }
     }

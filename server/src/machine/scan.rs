@@ -1,10 +1,10 @@
 //! Lists a group's keys incrementally.
 
-use super::answer::{Outcome, Refusal, SYNTAX, integer, keep, list};
+use super::answer::{ErrorText, Outcome, SYNTAX, encode_stored, integer, list};
 use super::calls::Words;
 use super::clock::{MARK_KEY, MARK_SLOT};
 use super::glob::Glob;
-use super::keys::{Kept, Keys, WATCHES, bucket_of};
+use super::keys::{Keys, Stored, WATCHES, bucket_of};
 use super::map::POSITION_BITS;
 use super::number::parse_integer;
 use crate::slots::key_slot;
@@ -27,7 +27,7 @@ pub(crate) struct Step<'a> {
 }
 
 impl<'a> Step<'a> {
-    pub(crate) fn parse(options: Words<'a>, takes_type: bool) -> Result<Step<'a>, Refusal> {
+    pub(crate) fn parse(options: Words<'a>, takes_type: bool) -> Result<Step<'a>, ErrorText> {
         let mut step = Step { pattern: Glob::new(b"*"), count: 10, bytes: 0, type_name: None };
         for option in options.chunks(2) {
             match (&option[0].to_ascii_lowercase()[..], option.get(1)) {
@@ -51,12 +51,12 @@ impl<'a> Step<'a> {
     }
 }
 
-pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, Refusal> {
+pub(crate) fn parse_cursor(text: &[u8]) -> Result<u64, ErrorText> {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or("ERR invalid cursor".into())
 }
 
-fn is_visible(keys: &Keys, bucket: usize, key: &[u8], kept: &Kept) -> bool {
-    kept.expires > keys.now && (bucket, key) != (bucket_of(MARK_SLOT), MARK_KEY)
+fn is_visible(keys: &Keys, bucket: usize, key: &[u8], stored: &Stored) -> bool {
+    stored.expires > keys.now && (bucket, key) != (bucket_of(MARK_SLOT), MARK_KEY)
 }
 
 /// Returns a list of keys followed by the next cursor. After the last key, the cursor is `1 << CURSOR_BITS`.
@@ -65,11 +65,11 @@ pub(super) fn keys(keys: &Keys, mut cursor: u64, options: Words<'_>) -> Outcome 
     let mut found = Vec::new();
     while cursor >> CURSOR_BITS == 0 && step.count > 0 {
         let bucket = (cursor >> POSITION_BITS) as usize;
-        let next = keys.buckets[bucket].scan(cursor as u32 % (1 << POSITION_BITS), |key, kept| {
+        let next = keys.buckets[bucket].scan(cursor as u32 % (1 << POSITION_BITS), |key, stored| {
             let has_type =
-                step.type_name.is_none_or(|name| name.eq_ignore_ascii_case(kept.value.type_name().as_bytes()));
-            if is_visible(keys, bucket, key, kept) && has_type && step.pattern.matches(key) {
-                found.push(keep(&[key]));
+                step.type_name.is_none_or(|name| name.eq_ignore_ascii_case(stored.value.type_name().as_bytes()));
+            if is_visible(keys, bucket, key, stored) && has_type && step.pattern.matches(key) {
+                found.push(encode_stored(&[key]));
             }
             step.visit(key.len())
         });
@@ -82,10 +82,11 @@ pub(super) fn keys(keys: &Keys, mut cursor: u64, options: Words<'_>) -> Outcome 
 /// Lists up to `count` keys of a slot. Without `count`, returns the number of keys.
 pub(super) fn slot(keys: &Keys, slot: u16, count: Option<u64>) -> Outcome {
     let bucket = bucket_of(slot);
-    let found =
-        keys.buckets[bucket].iter().filter(|(key, kept)| is_visible(keys, bucket, key, kept) && key_slot(key) == slot);
+    let found = keys.buckets[bucket]
+        .iter()
+        .filter(|(key, stored)| is_visible(keys, bucket, key, stored) && key_slot(key) == slot);
     match count {
-        Some(count) => list(found.take(count as usize).map(|(key, _)| keep(&[key]))),
+        Some(count) => list(found.take(count as usize).map(|(key, _)| encode_stored(&[key]))),
         None => Ok(integer(found.count())),
     }
 }

@@ -3,7 +3,7 @@
 //! The estimates depend only on the data, so all replicas of a release agree on them. No command's result depends on
 //! them, and they may change between releases.
 
-use super::keys::{Field, Kept, NEVER, Value};
+use super::keys::{Field, NEVER, Stored, Value};
 use super::map::Map;
 use std::ops::Deref;
 
@@ -59,7 +59,7 @@ impl Value {
     }
 }
 
-impl Kept {
+impl Stored {
     /// The size of the key and its value, without its entry in the index of expiry times.
     pub(super) fn size(&self, key: &[u8]) -> usize {
         ENTRY_BYTES + key.len() + self.value.size()

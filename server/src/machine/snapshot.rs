@@ -10,9 +10,9 @@
 //! Version 1 has only strings. It is written whenever that is enough, so that earlier versions can read it.
 
 use super::Machine;
-use super::answer::{keep, value};
+use super::answer::{encode_stored, value};
 use super::clock::SharedClock;
-use super::keys::{Field, Kept, Keys, Time, Value, WATCHES};
+use super::keys::{Field, Keys, Stored, Time, Value, WATCHES};
 use super::map::Map;
 use super::size::Fields;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -30,15 +30,15 @@ const HEAD_BYTES: usize = 18;
 const _: () = assert!(WATCHES < HASH as usize);
 
 /// A point-in-time copy of a state machine that is being serialized.
-pub(super) struct Reading {
-    buckets: Vec<Arc<Map<Kept>>>,
+pub(super) struct SnapshotReader {
+    buckets: Vec<Arc<Map<Stored>>>,
     now: Time,
     /// The bucket and position at which to resume.
     bucket: usize,
     position: u32,
     /// The hashes to write before resuming, in reverse order.
     hashes: Vec<Hash>,
-    piece: Piece,
+    chunk: Chunk,
     /// Whether fields are written with their ranks, which differ between replicas.
     with_ranks: bool,
     ended: bool,
@@ -53,13 +53,13 @@ struct Hash {
     position: u32,
 }
 
-struct Piece {
+struct Chunk {
     bytes: BytesMut,
     /// The number of records in all chunks so far.
     records: u64,
 }
 
-impl Piece {
+impl Chunk {
     fn put(&mut self, kind: u16, number: u64, name: &[u8], value: &[u8]) {
         self.bytes.put_u16_le(kind);
         self.bytes.put_u64_le(number);
@@ -71,18 +71,18 @@ impl Piece {
     }
 }
 
-impl Reading {
-    pub(super) fn new(keys: &Keys) -> Reading {
+impl SnapshotReader {
+    pub(super) fn new(keys: &Keys) -> SnapshotReader {
         let version = if keys.has_only_strings() { VERSION_OF_STRINGS } else { VERSION };
-        let piece = Piece { bytes: BytesMut::from(&[version][..]), records: 0 };
+        let chunk = Chunk { bytes: BytesMut::from(&[version][..]), records: 0 };
         let buckets = keys.buckets.clone();
-        Reading {
+        SnapshotReader {
             buckets,
             now: keys.now,
             bucket: 0,
             position: 0,
             hashes: Vec::new(),
-            piece,
+            chunk,
             with_ranks: true,
             ended: false,
         }
@@ -90,10 +90,10 @@ impl Reading {
 
     fn put_keys(&mut self, bytes_max: usize) {
         let bucket = self.bucket as u16;
-        let next = self.buckets[self.bucket].scan(self.position, |key, kept| {
-            let expires = kept.expires;
-            match &kept.value {
-                Value::String(string) => self.piece.put(bucket, expires, key, value(string)),
+        let next = self.buckets[self.bucket].scan(self.position, |key, stored| {
+            let expires = stored.expires;
+            match &stored.value {
+                Value::String(string) => self.chunk.put(bucket, expires, key, value(string)),
                 Value::Hash(fields) => {
                     self.hashes.push(Hash {
                         bucket,
@@ -104,7 +104,7 @@ impl Reading {
                     });
                 }
             }
-            self.hashes.is_empty() && self.piece.bytes.len() < bytes_max
+            self.hashes.is_empty() && self.chunk.bytes.len() < bytes_max
         });
         self.position = next.unwrap_or(0);
         if next.is_none() {
@@ -116,37 +116,37 @@ impl Reading {
 
     fn put_fields(&mut self, hash: Hash, bytes_max: usize) {
         if hash.position == 0 {
-            self.piece.put(HASH | hash.bucket, hash.expires, &hash.key, &[]);
+            self.chunk.put(HASH | hash.bucket, hash.expires, &hash.key, &[]);
         }
         let next = hash.fields.scan(hash.position, |name, field| {
-            self.piece.put(FIELD, if self.with_ranks { field.rank } else { 0 }, name, value(&field.value));
-            self.piece.bytes.len() < bytes_max
+            self.chunk.put(FIELD, if self.with_ranks { field.rank } else { 0 }, name, value(&field.value));
+            self.chunk.bytes.len() < bytes_max
         });
         self.hashes.extend(next.map(|position| Hash { position, ..hash }));
     }
 }
 
-impl SnapshotSource for Reading {
+impl SnapshotSource for SnapshotReader {
     fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>> {
         if self.ended {
             return Ok(None);
         }
-        while self.piece.bytes.len() < bytes_max && !self.ended {
+        while self.chunk.bytes.len() < bytes_max && !self.ended {
             if let Some(hash) = self.hashes.pop() {
                 self.put_fields(hash, bytes_max);
             } else if self.bucket < self.buckets.len() {
                 self.put_keys(bytes_max);
             } else {
-                self.piece.bytes.put_u16_le(END);
-                self.piece.bytes.put_u64_le(self.now);
-                self.piece.bytes.put_u64_le(self.piece.records);
+                self.chunk.bytes.put_u16_le(END);
+                self.chunk.bytes.put_u64_le(self.now);
+                self.chunk.bytes.put_u64_le(self.chunk.records);
                 self.ended = true;
             }
         }
         // The next chunk is probably about as large as this one. A buffer that grows step by step is copied repeatedly.
-        let length = self.piece.bytes.len().min(bytes_max);
+        let length = self.chunk.bytes.len().min(bytes_max);
         let next = BytesMut::with_capacity(if self.ended { 0 } else { length + length / 8 });
-        Ok(Some(std::mem::replace(&mut self.piece.bytes, next).freeze()))
+        Ok(Some(std::mem::replace(&mut self.chunk.bytes, next).freeze()))
     }
 }
 
@@ -154,8 +154,8 @@ impl SnapshotSource for Reading {
 /// result, so it must not change.
 pub(super) fn checksum(keys: &Keys) -> Checksum {
     const STEP_BYTES: usize = 64 << 10;
-    let mut records = Reading { with_ranks: false, ..Reading::new(keys) };
-    records.piece.bytes.clear();
+    let mut records = SnapshotReader { with_ranks: false, ..SnapshotReader::new(keys) };
+    records.chunk.bytes.clear();
     let mut hasher = Xxh3Default::new();
     Checksum::in_steps(move || match records.next(STEP_BYTES)? {
         Some(chunk) => {
@@ -167,7 +167,7 @@ pub(super) fn checksum(keys: &Keys) -> Checksum {
 }
 
 /// A state machine that is being restored from snapshot chunks.
-pub(super) struct Writing {
+pub(super) struct SnapshotWriter {
     machine: Machine,
     records: u64,
     /// The bucket and key of the hash whose fields follow.
@@ -177,15 +177,15 @@ pub(super) struct Writing {
 }
 
 enum Stage {
-    Begin,
+    Start,
     Keys,
-    Ended,
+    Finished,
 }
 
-impl Writing {
-    pub(super) fn new(clock: Option<SharedClock>) -> Writing {
+impl SnapshotWriter {
+    pub(super) fn new(clock: Option<SharedClock>) -> SnapshotWriter {
         let machine = Machine { keys: Keys::new(), clock };
-        Writing { machine, records: 0, hash: None, rest: BytesMut::new(), stage: Stage::Begin }
+        SnapshotWriter { machine, records: 0, hash: None, rest: BytesMut::new(), stage: Stage::Start }
     }
 
     /// Decodes the next record from the received bytes. Returns false if the record is incomplete.
@@ -195,28 +195,28 @@ impl Writing {
         let (kind, number) = (head.get_u16_le(), head.get_u64_le());
         if kind == END {
             if head.get_u64_le() != self.records {
-                return Err(damaged("the record count in its end marker is wrong"));
+                return Err(corrupt("the record count in its end marker is wrong"));
             }
             self.rest.advance(HEAD_BYTES);
             keys.now = number;
-            self.stage = Stage::Ended;
+            self.stage = Stage::Finished;
             return Ok(true);
         }
         let (name, value) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
         let end = HEAD_BYTES + name + value;
         let Some(bytes) = self.rest.get(HEAD_BYTES..end) else { return Ok(false) };
-        let (name, value) = (&bytes[..name], keep(&[&bytes[name..]]));
+        let (name, value) = (&bytes[..name], encode_stored(&[&bytes[name..]]));
         let bucket = usize::from(kind & !HASH);
         if kind == FIELD {
             let (bucket, key) =
-                self.hash.as_ref().ok_or_else(|| damaged("a field record does not follow a hash record"))?;
+                self.hash.as_ref().ok_or_else(|| corrupt("a field record does not follow a hash record"))?;
             keys.replace_field(*bucket, key, name, Some(Field { value, rank: number }));
         } else if bucket <= WATCHES {
             self.hash = (kind & HASH != 0).then(|| (bucket, name.into()));
             let value = if self.hash.is_some() { Value::Hash(Arc::default()) } else { Value::String(value) };
-            keys.replace(bucket, name, Some(Kept { value, expires: number }));
+            keys.replace(bucket, name, Some(Stored { value, expires: number }));
         } else {
-            return Err(damaged("a bucket number is out of range"));
+            return Err(corrupt("a bucket number is out of range"));
         }
         self.rest.advance(end);
         self.records += 1;
@@ -224,26 +224,26 @@ impl Writing {
     }
 
     pub(super) fn into_machine(self) -> Result<Machine> {
-        if !matches!(self.stage, Stage::Ended) {
-            return Err(damaged("its end marker is missing"));
+        if !matches!(self.stage, Stage::Finished) {
+            return Err(corrupt("its end marker is missing"));
         }
         self.machine.notify(|clock| clock.handle_applied(&self.machine.keys, None));
         Ok(self.machine)
     }
 }
 
-impl SnapshotSink for Writing {
-    fn write(&mut self, piece: &[u8]) -> Result<()> {
-        self.rest.extend_from_slice(piece);
-        if matches!(self.stage, Stage::Begin) && !self.rest.is_empty() {
+impl SnapshotSink for SnapshotWriter {
+    fn write(&mut self, chunk: &[u8]) -> Result<()> {
+        self.rest.extend_from_slice(chunk);
+        if matches!(self.stage, Stage::Start) && !self.rest.is_empty() {
             if !matches!(self.rest.get_u8(), VERSION_OF_STRINGS | VERSION) {
-                return Err(damaged("it was written by a newer version: upgrade this node"));
+                return Err(corrupt("it was written by a newer version: upgrade this node"));
             }
             self.stage = Stage::Keys;
         }
         while matches!(self.stage, Stage::Keys) && self.take()? {}
         match self.stage {
-            Stage::Ended if !self.rest.is_empty() => Err(damaged("it has data after its end marker")),
+            Stage::Finished if !self.rest.is_empty() => Err(corrupt("it has data after its end marker")),
             _ => Ok(()),
         }
     }
@@ -253,6 +253,6 @@ impl SnapshotSink for Writing {
     }
 }
 
-fn damaged(what: &str) -> Error {
+fn corrupt(what: &str) -> Error {
     Error::new(ErrorKind::InvalidData, format!("cannot read the snapshot of a group's keys: {what}"))
 }

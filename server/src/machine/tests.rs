@@ -34,16 +34,16 @@ fn on_k(operation: Operation, now: Time, arguments: &[&[u8]]) -> Bytes {
 }
 
 #[track_caller]
-fn assert_refused(reply: Reply, words: &str) {
-    assert!(matches!(&reply, Reply::Error(said) if said.contains(words)), "{reply:?}");
+fn assert_rejected(reply: Reply, words: &str) {
+    assert!(matches!(&reply, Reply::Error(error_text) if error_text.contains(words)), "{reply:?}");
 }
 
-fn rest_of(reading: &mut Reading, bytes_max: usize) -> Vec<u8> {
+fn rest_of(reading: &mut SnapshotReader, bytes_max: usize) -> Vec<u8> {
     std::iter::from_fn(|| reading.next(bytes_max).unwrap()).flatten().collect()
 }
 
 fn restored(bytes: &[u8]) -> std::io::Result<Machine> {
-    let mut writing = Writing::new(None);
+    let mut writing = SnapshotWriter::new(None);
     bytes.chunks(7).try_for_each(|piece| writing.write(piece))?;
     writing.into_machine()
 }
@@ -64,7 +64,7 @@ impl Machine {
     }
 
     fn bytes(&self) -> Vec<u8> {
-        rest_of(&mut Reading::new(&self.keys), 1 << 20)
+        rest_of(&mut SnapshotReader::new(&self.keys), 1 << 20)
     }
 }
 
@@ -113,12 +113,12 @@ fn keys_expire_immediately_and_are_removed_incrementally() {
 fn values_and_answers_have_size_limits() {
     let m = &mut Machine::new();
     assert_eq!(m.ask(1, "setrange k 8388607 x"), Reply::Integer(8 << 20));
-    assert_refused(m.ask(1, "append k x"), "maximum allowed size");
-    assert_refused(m.ask(1, "setrange k 9223372036854775807 x"), "maximum allowed size");
-    assert_refused(m.ask(1, "mget k k k"), "fewer keys");
+    assert_rejected(m.ask(1, "append k x"), "maximum allowed size");
+    assert_rejected(m.ask(1, "setrange k 9223372036854775807 x"), "maximum allowed size");
+    assert_rejected(m.ask(1, "mget k k k"), "fewer keys");
     let (set, get) = (line(0, "hset {k}new a 1"), line(0, "getex k"));
     let transaction = on_k(Operation::Transaction, 1, &[&[0; 8], &set, &get, &get, &get]);
-    assert_refused(reply(m.change(&transaction, 0)), "EXECABORT");
+    assert_rejected(reply(m.change(&transaction, 0)), "EXECABORT");
     assert_eq!(m.keys.count(), (1, 0));
 }
 
@@ -132,13 +132,13 @@ fn failed_commands_count_towards_the_limits_of_a_transaction() {
         let call = |text: &str| encode(Operation::Call, 0, 0, text.split(' ').map(str::as_bytes));
         let (set, costly) = (call("set {k}new 1"), call(costly));
         let transaction = on_k(Operation::Transaction, 1, &[&[0; 8], &set, &costly, &costly]);
-        assert_refused(reply(m.change(&transaction, 0)), "EXECABORT");
+        assert_rejected(reply(m.change(&transaction, 0)), "EXECABORT");
         assert_eq!(m.keys.count(), (2, 0));
     }
 }
 
 #[test]
-fn a_transaction_goes_through_a_limited_number_of_fields() {
+fn a_transaction_visits_a_limited_number_of_fields() {
     let m = &mut Machine::new();
     (0..10_000).for_each(|field| drop(m.ask(1, &format!("hset k {field} "))));
     let (values, scan) = (line(0, "hvals k"), line(0, "hscan k 0 match x count 10000"));
@@ -155,10 +155,10 @@ fn a_transaction_goes_through_a_limited_number_of_fields() {
 fn a_long_key_counts_for_each_of_its_fields() {
     let (m, key) = (&mut Machine::new(), format!("{{k}}{}", "x".repeat(1 << 20)));
     for name in ["hset", "hdel"] {
-        assert_refused(m.ask(1, &format!("{name} {key}{}", " f v".repeat(65))), "fewer fields");
+        assert_rejected(m.ask(1, &format!("{name} {key}{}", " f v".repeat(65))), "fewer fields");
     }
     let script = format!("redis.call('hset', KEYS[1]{})", ", 'f', 'v'".repeat(40));
-    assert_refused(reply(m.change(&command(1, &["eval", &script, "1", &key]), 0)), "too much memory");
+    assert_rejected(reply(m.change(&command(1, &["eval", &script, "1", &key]), 0)), "too much memory");
     assert_eq!(m.keys.count(), (0, 0));
 }
 
@@ -187,7 +187,7 @@ fn filled() -> Machine {
 fn a_snapshot_is_unaffected_by_later_writes() {
     for bytes_max in [1, 100, 1 << 20] {
         let (mut m, mut same) = (filled(), filled());
-        let mut reading = Reading::new(&m.keys);
+        let mut reading = SnapshotReader::new(&m.keys);
         let mut bytes = reading.next(bytes_max).unwrap().unwrap().to_vec();
         (0..500).for_each(|n| drop(m.ask(2000, &format!("hdel hash0 {n}"))));
         bytes.extend(rest_of(&mut reading, bytes_max));
@@ -245,7 +245,7 @@ fn a_snapshot_of_strings_has_the_bytes_of_earlier_versions() {
 }
 
 #[test]
-fn a_script_that_reaches_a_limit_ends_and_changes_nothing() {
+fn a_script_that_reaches_a_limit_fails_and_changes_nothing() {
     let m = &mut Machine::new();
     m.ask(1, "hset k a 1 b 2");
     let before = m.bytes();
@@ -268,7 +268,7 @@ fn a_script_that_reaches_a_limit_ends_and_changes_nothing() {
         "local t = {} for i = 1, 50 do t = {t, t} end cjson.encode(t)",
         "local t = {} t[1] = t return t",
     ] {
-        assert_refused(m.eval(&format!("{writes} {body}")), "too many steps or too much memory");
+        assert_rejected(m.eval(&format!("{writes} {body}")), "too many steps or too much memory");
         assert_eq!((&m.bytes(), m.keys.count()), (&before, (1, 0)), "{body}");
     }
 }
@@ -279,15 +279,15 @@ fn an_unmetered_script_is_given_a_limited_number_of_strings() {
     let decode =
         |count| Machine::new().eval_unmetered(&format!(r#"cjson.decode('[' .. ('"",'):rep({count}) .. '0]')"#));
     assert_eq!(decode(25_000), Reply::Missing);
-    assert_refused(decode(35_000), "too many steps");
+    assert_rejected(decode(35_000), "too many steps");
 }
 
 #[test]
 fn deep_recursion_fails_but_many_arguments_are_accepted() {
     let m = &mut Machine::new();
-    assert_refused(m.eval("local function f() return 1 + f() end f()"), "ERR");
-    assert_refused(m.eval("local function f() string.gsub('a', 'a', f) end f()"), "stack overflow");
-    assert_refused(m.eval("cjson.decode(('['):rep(1e5))"), "invalid JSON");
+    assert_rejected(m.eval("local function f() return 1 + f() end f()"), "ERR");
+    assert_rejected(m.eval("local function f() string.gsub('a', 'a', f) end f()"), "stack overflow");
+    assert_rejected(m.eval("cjson.decode(('['):rep(1e5))"), "invalid JSON");
     let many = "return #redis.call('hmget', 'k', ('f'):rep(7000):byte(1, -1))";
     assert_eq!(m.eval(many), Reply::Integer(7000));
 }
@@ -297,13 +297,13 @@ fn a_script_sees_nothing_that_differs_between_replicas() {
     let m = &mut Machine::new();
     for name in "os io debug package load loadstring dofile getfenv collectgarbage gcinfo newproxy coroutine".split(' ')
     {
-        assert_refused(m.eval(&format!("return {name}")), "nonexistent global");
+        assert_rejected(m.eval(&format!("return {name}")), "nonexistent global");
     }
     for text in ["local t = {[{}] = 1}", "local t = {} t[pcall] = 1", "rawset({}, cjson.null, 1)"] {
-        assert_refused(m.eval(text), "can't be the key");
+        assert_rejected(m.eval(text), "can't be the key");
     }
-    assert_refused(m.eval("redis.call('get', 'other')"), "same slot");
-    assert_refused(m.eval("string.upper()"), "ERR user_script:1: bad argument #1 to 'upper'");
+    assert_rejected(m.eval("redis.call('get', 'other')"), "same slot");
+    assert_rejected(m.eval("string.upper()"), "ERR user_script:1: bad argument #1 to 'upper'");
     m.eval("string.left = 1 rawset(_G, 'left', 1)");
     assert_eq!(
         m.eval("return type(string.left or rawget(_G, 'left') or math.random or ('').dump)"),
@@ -334,16 +334,16 @@ fn a_script_pays_for_what_lua_does_within_an_instruction() {
     for (name, rounds, first, each) in slow_scripts::all() {
         let run = |rounds| Machine::new().eval(&format!("{first} for i = 1, {rounds} do {each} end"));
         assert_eq!(run(0), Reply::Missing, "{name}");
-        assert!(matches!(run(rounds), Reply::Error(said) if said.contains("too many steps")), "{name}");
+        assert!(matches!(run(rounds), Reply::Error(error_text) if error_text.contains("too many steps")), "{name}");
     }
 }
 
 #[test]
 fn a_script_pays_for_being_compiled() {
     let refusal = |text: String| Reply::Error(script::check(text.as_bytes()).unwrap_err());
-    assert_refused(refusal(format!("local a return a{}", " or a".repeat(13_000))), "too long to compile");
+    assert_rejected(refusal(format!("local a return a{}", " or a".repeat(13_000))), "too long to compile");
     for open in ["[[", "'\\", "--[[\n"] {
-        assert_refused(refusal(open.repeat(13_000)), "Error compiling");
+        assert_rejected(refusal(open.repeat(13_000)), "Error compiling");
     }
     script::check("if ARGV[1] == 'a' then redis.call('set', KEYS[1], ARGV[2] .. 1) end\n".repeat(900).as_bytes())
         .unwrap();
@@ -351,7 +351,7 @@ fn a_script_pays_for_being_compiled() {
 
 #[test]
 fn tonumber_distinguishes_a_missing_argument_from_nil() {
-    assert_refused(Machine::new().eval("tonumber((''):byte())"), "bad argument #1 to 'tonumber' (value expected)");
+    assert_rejected(Machine::new().eval("tonumber((''):byte())"), "bad argument #1 to 'tonumber' (value expected)");
 }
 
 #[test]
@@ -372,7 +372,7 @@ fn ordinary_work_fits_into_a_script() {
 fn a_read_that_waited_for_the_log_uses_the_time_of_the_log() {
     let clock = Clocks::new(NodeId(1), Default::default(), Default::default()).of(raftyard_node::GroupId(1));
     let m = &mut Machine::with_clock(clock.clone());
-    m.change(&clock.lock().mark(clock::Moment::now()), 0);
+    m.change(&clock.lock().mark(clock::ClockReading::now()), 0);
     m.ask(1_000_000, "set k 1 ex 1000");
     clock.lock().handle_applied(&m.keys, Some(Term(0)));
     assert_eq!(reply(m.read(&line(3_000_000, "get k"))), Reply::text("1"));

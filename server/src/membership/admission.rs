@@ -4,8 +4,8 @@
 //! its former id. The listed node with the lowest id bootstraps the cluster, but only after all listed nodes have
 //! reported that they are empty. No new cluster is created while any of them might still belong to an existing cluster.
 
-use super::cluster_state::Knowledge;
-use super::protocol::{Failure, Founding, Identity};
+use super::cluster_state::ClusterState;
+use super::protocol::{BootstrapSettings, Failure, Identity};
 use super::random;
 use super::topology::{Id, NodeRecord, Topology, list};
 use crate::slots::Slots;
@@ -25,16 +25,18 @@ pub(super) enum Admission {
     Wait(String),
 }
 
-pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
-    let own = &knowledge.own.identity;
-    let topologies = || knowledge.heard.values().flatten().filter_map(|report| report.topology.as_ref());
-    if let Some((id, topology)) = topologies().find_map(|topology| Some((given_id(knowledge, topology)?, topology))) {
+pub(super) fn decide(cluster_state: &ClusterState, seeds: &[Address]) -> Admission {
+    let own = &cluster_state.own.identity;
+    let topologies = || cluster_state.responses.values().flatten().filter_map(|report| report.topology.as_ref());
+    if let Some((id, topology)) =
+        topologies().find_map(|topology| Some((assigned_id(cluster_state, topology)?, topology)))
+    {
         // A coordinator of an earlier version does not check the number of groups of a node that it adds.
         return own
             .check_groups(topology)
             .map_or_else(Admission::Wait, |()| Admission::Member(id, Arc::clone(topology)));
     }
-    let has_older = own.founding.nodes.iter().any(|id| matches!(knowledge.answer(*id), Some(Err(Failure::Older))));
+    let has_older = own.founding.nodes.iter().any(|id| matches!(cluster_state.answer(*id), Some(Err(Failure::Older))));
     if has_older && own.founding.backup.is_none() {
         let implied = Topology::implied(&own.founding.nodes, Slots::new(own.founding.groups));
         if topologies().all(|topology| implied.is_related(topology) && topology.placement == implied.placement) {
@@ -46,40 +48,40 @@ pub(super) fn decide(knowledge: &Knowledge, seeds: &[Address]) -> Admission {
         Some(topology) => {
             Admission::Wait(own.check_groups(topology).err().unwrap_or_else(|| not_member(own, topology)))
         }
-        None => found(knowledge, seeds).unwrap_or_else(Admission::Wait),
+        None => bootstrap(cluster_state, seeds).unwrap_or_else(Admission::Wait),
     }
 }
 
 /// Returns the id that a topology gives to this process. An initial member may also take the id that it was given just
 /// before it restarted, because a cluster in which most initial members missed their ids could not admit them again.
-fn given_id(knowledge: &Knowledge, topology: &Topology) -> Option<Id> {
-    let own = &knowledge.own.identity;
-    let was_founder = |id: &Id| {
+fn assigned_id(cluster_state: &ClusterState, topology: &Topology) -> Option<Id> {
+    let own = &cluster_state.own.identity;
+    let was_initial_member = |id: &Id| {
         let is_same = |node: &NodeRecord| {
             node.address.as_ref() == Some(&own.address)
-                && node.disk.is_some_and(|disk| knowledge.earlier_disks.contains(&disk))
+                && node.disk.is_some_and(|disk| cluster_state.earlier_disks.contains(&disk))
         };
         own.founding.nodes.contains(id) && topology.nodes.get(id).is_some_and(is_same)
     };
-    topology.id_of_disk(own.disk).or(own.asked.filter(was_founder))
+    topology.id_of_disk(own.disk).or(own.asked.filter(was_initial_member))
 }
 
 /// Returns the reason why a node must not serve even though it has a topology.
-pub(super) fn objection(knowledge: &Knowledge) -> Option<String> {
-    if knowledge.is_outdated {
+pub(super) fn reason_not_to_serve(cluster_state: &ClusterState) -> Option<String> {
+    if cluster_state.is_outdated {
         return Some(format!(
             "data_dir is an outdated copy and cannot be repaired from the other nodes. Restore the up-to-date data \
              directory. Alternatively, start this node with --join and an empty data directory, then run `raftyard \
              cluster replace {}`",
-            knowledge.own.node
+            cluster_state.own.node
         ));
     }
     // The node created this topology without consulting other nodes. It can therefore learn only later that an existing
     // cluster has a member at its address.
-    let own = knowledge.own.topology.as_ref().filter(|own| own.was_always_alone() || own.epoch == 0)?;
-    let claims = knowledge.heard.values().flatten().filter_map(|report| {
+    let own = cluster_state.own.topology.as_ref().filter(|own| own.was_always_single_node() || own.epoch == 0)?;
+    let claims = cluster_state.responses.values().flatten().filter_map(|report| {
         let other = report.topology.as_ref().filter(|other| !other.is_related(own))?;
-        Some((report.identity.address.clients.to_string(), other.id_at(&knowledge.own.identity.address)?))
+        Some((report.identity.address.clients.to_string(), other.id_at(&cluster_state.own.identity.address)?))
     });
     let (member, id) = claims.min()?;
     Some(format!(
@@ -108,10 +110,10 @@ fn not_member(own: &Identity, topology: &Topology) -> String {
     }
 }
 
-fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> {
-    let own = &knowledge.own.identity;
+fn bootstrap(cluster_state: &ClusterState, seeds: &[Address]) -> Result<Admission, String> {
+    let own = &cluster_state.own.identity;
     let seeds_answer = seeds.iter().filter(|seed| **seed != own.address.clients).try_for_each(|seed| {
-        let answer = knowledge.heard.get(seed).ok_or_else(|| format!("join = {seed}: no reply yet"))?;
+        let answer = cluster_state.responses.get(seed).ok_or_else(|| format!("join = {seed}: no reply yet"))?;
         answer.as_ref().map(drop).map_err(|failure| format!("join = {seed}: {failure}"))
     });
     let Some(&first) = own.founding.nodes.first() else {
@@ -125,7 +127,7 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
                 list(&own.founding.nodes)
             )
         };
-        let answer = knowledge.answer(id).ok_or_else(|| {
+        let answer = cluster_state.answer(id).ok_or_else(|| {
             absent(&if seeds.is_empty() {
                 "not found yet (to join a running cluster, use --join)"
             } else {
@@ -139,7 +141,7 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
         if let Some(setting) = difference(&own.founding, &report.identity.founding) {
             return Err(format!("node {id} and this node disagree on {setting}: it must be the same on all nodes"));
         }
-        if let Some(member) = report.called_by.as_ref().filter(|_| first == knowledge.own.node) {
+        if let Some(member) = report.called_by.as_ref().filter(|_| first == cluster_state.own.node) {
             let member = &member.clients;
             return Err(format!(
                 "the node at {member} belongs to an existing cluster and has contacted node {id}, so this node will \
@@ -150,14 +152,14 @@ fn found(knowledge: &Knowledge, seeds: &[Address]) -> Result<Admission, String> 
         nodes.insert(id, report.identity.record());
     }
     seeds_answer?;
-    if first != knowledge.own.node || (nodes.len() > 1 && knowledge.started.elapsed() < CALL_WAIT) {
+    if first != cluster_state.own.node || (nodes.len() > 1 && cluster_state.started.elapsed() < CALL_WAIT) {
         return Err(format!("all nodes are empty; waiting for node {first} to bootstrap the cluster"));
     }
-    let topology = Topology::found(random(), nodes, Slots::new(own.founding.groups), own.founding.replicas);
+    let topology = Topology::bootstrap(random(), nodes, Slots::new(own.founding.groups), own.founding.replicas);
     Ok(Admission::Member(first, Arc::new(topology)))
 }
 
-fn difference(own: &Founding, other: &Founding) -> Option<&'static str> {
+fn difference(own: &BootstrapSettings, other: &BootstrapSettings) -> Option<&'static str> {
     let same = [
         (own.nodes == other.nodes, "the list of peers"),
         (own.backup == other.backup, "the backup to restore"),

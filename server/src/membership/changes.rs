@@ -1,6 +1,6 @@
 //! The coordinator's decisions: whether an operator's change is allowed, and which topology results from it. Pure.
 
-use super::cluster_state::Knowledge;
+use super::cluster_state::ClusterState;
 use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
 use super::{Phase, compatibility};
@@ -10,30 +10,30 @@ use std::time::Instant;
 pub(super) type Edit = Box<dyn FnOnce(&mut Topology) -> Result<(), String> + Send>;
 
 /// Rejects a change that could not be completed, or that would treat a returning node as lost.
-pub(super) fn check(knowledge: &Knowledge, change: &Change, now: Instant) -> Result<(), Failure> {
+pub(super) fn check(cluster_state: &ClusterState, change: &Change, now: Instant) -> Result<(), Failure> {
     let going = match change {
         Change::Replace { node, .. } | Change::Remove { node, .. } => std::slice::from_ref(node),
         Change::Abandon { nodes } => nodes,
         _ => &[],
     };
-    let mut older = knowledge.not_upgraded();
-    older.retain(|id| going.is_empty() || knowledge.is_up(*id));
+    let mut older = cluster_state.not_upgraded();
+    older.retain(|id| going.is_empty() || cluster_state.is_up(*id));
     if !older.is_empty() {
         return Err(Failure::not_upgraded(&older));
     }
-    knowledge.check_not_starting(going.iter().copied(), now)?;
+    cluster_state.check_not_starting(going.iter().copied(), now)?;
     match change {
         Change::Abandon { .. } => {
-            match going.iter().find(|id| knowledge.is_up(**id) || knowledge.only_calls(**id, now)) {
+            match going.iter().find(|id| cluster_state.is_up(**id) || cluster_state.is_inbound_only(**id, now)) {
                 Some(id) => Err(Failure::Later(format!("node {id} is not lost: it is still serving"))),
                 None => Ok(()),
             }
         }
-        Change::CancelRemoval { node, .. } if knowledge.is_superseded(*node) => Err(Failure::Refused(format!(
+        Change::CancelRemoval { node, .. } if cluster_state.is_superseded(*node) => Err(Failure::Refused(format!(
             "cannot cancel the removal of node {node}: its replacement already uses its address"
         ))),
         Change::CancelRemoval { .. } => Ok(()),
-        _ => match knowledge.leads().iter().filter(|lead| lead.is_none()).count() {
+        _ => match cluster_state.leads().iter().filter(|lead| lead.is_none()).count() {
             0 => Ok(()),
             groups => Err(Failure::Later(format!(
                 "{groups} groups have no leader; if they have permanently lost their majority, run `raftyard cluster \
@@ -45,20 +45,20 @@ pub(super) fn check(knowledge: &Knowledge, change: &Change, now: Instant) -> Res
 
 /// Returns the edit that makes a change. `joining` is the report of the node that the change adds, if it adds one.
 pub(super) fn edit(
-    knowledge: &Knowledge,
+    cluster_state: &ClusterState,
     next: &Topology,
     change: Change,
     joining: Option<Report>,
 ) -> Result<Edit, String> {
-    let add = |replaces| add(knowledge, next, joining.ok_or("the new node has not replied")?, replaces);
+    let add = |replaces| add(cluster_state, next, joining.ok_or("the new node has not replied")?, replaces);
     Ok(match change {
         Change::Add { .. } => add(None)?,
         Change::Replace { node, .. } => add(Some(node))?,
         Change::Remove { node, replicas } => Box::new(move |next| next.remove(node, replicas)),
         Change::CancelRemoval { node, replicas } => {
-            from_current_voters(knowledge, move |next| next.cancel_removal(node, replicas))
+            from_current_voters(cluster_state, move |next| next.cancel_removal(node, replicas))
         }
-        Change::Drain { node, undo: true } => from_current_voters(knowledge, move |next| next.drain(node, true)),
+        Change::Drain { node, undo: true } => from_current_voters(cluster_state, move |next| next.drain(node, true)),
         Change::Drain { node, undo: false } => Box::new(move |next| next.drain(node, false)),
         Change::Rebalance { replicas } => Box::new(move |next| next.rebalance(replicas)),
         Change::Abandon { nodes } => Box::new(move |next| next.abandon(&nodes)),
@@ -68,18 +68,18 @@ pub(super) fn edit(
 /// Makes an edit that cancels a change start from where the replicas are, and not from where that change was moving them.
 /// Otherwise the groups would get a third placement, which they cannot reach while a node is down.
 fn from_current_voters(
-    knowledge: &Knowledge,
+    cluster_state: &ClusterState,
     edit: impl FnOnce(&mut Topology) -> Result<(), String> + Send + 'static,
 ) -> Edit {
-    let leads = knowledge.leads().into_iter().flatten();
-    let held: Vec<(usize, Vec<Id>)> = leads.map(|(_, lead)| (lead.place, lead.voters().collect())).collect();
+    let leads = cluster_state.leads().into_iter().flatten();
+    let held: Vec<(usize, Vec<Id>)> = leads.map(|(_, lead)| (lead.group_index, lead.voters().collect())).collect();
     Box::new(move |next| {
-        held.into_iter().for_each(|(place, voters)| next.pin(place, voters));
+        held.into_iter().for_each(|(group_index, voters)| next.pin(group_index, voters));
         edit(next)
     })
 }
 
-fn add(knowledge: &Knowledge, next: &Topology, joining: Report, replaces: Option<Id>) -> Result<Edit, String> {
+fn add(cluster_state: &ClusterState, next: &Topology, joining: Report, replaces: Option<Id>) -> Result<Edit, String> {
     let Report { identity, phase, topology, .. } = joining;
     let address = &identity.address.clients;
     let stays = |id: &Id| next.nodes.get(id).is_some_and(|node| node.state != NodeState::Leaving);
@@ -92,8 +92,8 @@ fn add(knowledge: &Knowledge, next: &Topology, joining: Report, replaces: Option
         ));
     }
     identity.check_groups(next)?;
-    compatibility::check_joining(knowledge, &identity)?;
-    let mut there = knowledge.addresses.iter().filter(|(_, ports)| ports.clients == *address);
+    compatibility::check_joining(cluster_state, &identity)?;
+    let mut there = cluster_state.addresses.iter().filter(|(_, ports)| ports.clients == *address);
     if let Some((id, _)) = there.find(|(id, _)| stays(id) && Some(**id) != replaces) {
         return Err(format!("{address} is the address of node {id}: run `raftyard cluster replace {id}`"));
     }
@@ -101,11 +101,11 @@ fn add(knowledge: &Knowledge, next: &Topology, joining: Report, replaces: Option
 }
 
 /// Describes what would change between two topologies. The counts leave out the topology group.
-pub(super) fn preview(knowledge: &Knowledge, before: &Topology, after: &Topology) -> Preview {
-    let [old, new] = [before, after].map(|topology| &topology.placement[..topology.own_place()]);
+pub(super) fn preview(cluster_state: &ClusterState, before: &Topology, after: &Topology) -> Preview {
+    let [old, new] = [before, after].map(|topology| &topology.placement[..topology.topology_group_index()]);
     let node = |(&id, record): (&Id, &NodeRecord)| NodePreview {
         id,
-        address: knowledge.addresses.get(&id).or(record.address.as_ref()).cloned(),
+        address: cluster_state.addresses.get(&id).or(record.address.as_ref()).cloned(),
         is_new: !before.nodes.contains_key(&id),
         state: record.state,
         groups: [old, new].map(|groups| groups.iter().filter(|nodes| nodes.contains(&id)).count()),
@@ -123,15 +123,15 @@ pub(super) fn preview(knowledge: &Knowledge, before: &Topology, after: &Topology
 }
 
 /// Returns the topology, updated with the nodes' latest reports and without the nodes that have finished leaving.
-pub(super) fn updated(knowledge: &Knowledge, current: &Topology) -> Topology {
-    let (mut next, leads) = (current.clone(), knowledge.leads());
+pub(super) fn updated(cluster_state: &ClusterState, current: &Topology) -> Topology {
+    let (mut next, leads) = (current.clone(), cluster_state.leads());
     for (id, node) in &mut next.nodes {
-        if let Some(report) = knowledge.report(*id) {
+        if let Some(report) = cluster_state.report(*id) {
             let mark = report.mark.filter(|_| report.epoch() == current.epoch).or(node.mark);
             *node = NodeRecord { disk: node.disk, mark, state: node.state, ..report.identity.record() };
         }
-        node.level = knowledge.level(*id).unwrap_or(node.level);
-        node.address = node.address.take().or_else(|| knowledge.addresses.get(id).cloned());
+        node.level = cluster_state.level(*id).unwrap_or(node.level);
+        node.address = node.address.take().or_else(|| cluster_state.addresses.get(id).cloned());
     }
     for (id, _) in current.nodes.iter().filter(|(_, node)| node.state == NodeState::Leaving) {
         let is_without = |(report, lead): (&Report, &Lead)| {
@@ -160,23 +160,23 @@ mod tests {
     #[test]
     fn cancelling_a_change_that_has_moved_nothing_moves_nothing() {
         let nodes = (1..=4).map(|id| (id, NodeRecord::default())).collect();
-        let before = Topology::found(1, nodes, Slots::new(16), Some(3));
+        let before = Topology::bootstrap(1, nodes, Slots::new(16), Some(3));
         let record = Record { node: 1, topology: Some(before.clone().into()), ..Record::default() };
-        let mut knowledge = Knowledge::new(Identity::of_test(1), &record, Instant::now());
-        knowledge.addresses.insert(1, knowledge.own.identity.address.clone());
-        let lead = |(place, nodes): (usize, &Vec<Id>)| {
+        let mut cluster_state = ClusterState::new(Identity::of_test(1), &record, Instant::now());
+        cluster_state.addresses.insert(1, cluster_state.own.identity.address.clone());
+        let lead = |(group_index, nodes): (usize, &Vec<Id>)| {
             let members = nodes.iter().map(|id| (*id, *id, true)).collect();
-            Lead { place, term: 1, members, highest: 4, committed: true }
+            Lead { group_index, term: 1, members, highest: 4, committed: true }
         };
-        knowledge.own.leads = Arc::new(before.placement.iter().enumerate().map(lead).collect());
-        knowledge.own.phase = Phase::Serving;
+        cluster_state.own.leads = Arc::new(before.placement.iter().enumerate().map(lead).collect());
+        cluster_state.own.phase = Phase::Serving;
         for changes in [
             [Change::Remove { node: 3, replicas: None }, Change::CancelRemoval { node: 3, replicas: None }],
             [Change::Drain { node: 3, undo: false }, Change::Drain { node: 3, undo: true }],
         ] {
             let mut next = before.clone();
             for change in changes {
-                edit(&knowledge, &next, change, None).and_then(|edit| edit(&mut next)).expect("a valid change");
+                edit(&cluster_state, &next, change, None).and_then(|edit| edit(&mut next)).expect("a valid change");
             }
             assert_eq!(holders(&next), holders(&before));
         }

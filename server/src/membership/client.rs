@@ -29,7 +29,7 @@ pub(crate) struct Access {
     pub(crate) credentials: Credentials,
     pub(crate) tls: Option<Arc<ClientConfig>>,
     pub(crate) trust: Trust,
-    /// The password to send to a [vouched](Trust::Vouched) peer that rejects the challenge-response login, as earlier
+    /// The password to send to a [vouched](Trust::Exempt) peer that rejects the challenge-response login, as earlier
     /// releases do. No other password is ever sent.
     pub(crate) fallback: Option<Password>,
 }
@@ -40,12 +40,12 @@ pub(crate) enum Trust {
     /// Anyone may have published the address. The peer must prove a password, and it must advertise this address, so
     /// that it cannot relay the login to a real node.
     #[default]
-    Hearsay,
+    Unverified,
     /// The operator has named the address, but another process may be listening there. The peer must prove a password.
     /// It may advertise a different address, as a node behind a proxy does.
     Known,
     /// The peer is expected to be a node that cannot give a proof, so its replies are accepted without a proof.
-    Vouched,
+    Exempt,
 }
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -125,14 +125,14 @@ async fn log_in(connection: &mut Connection, address: &Address, access: &Access)
     let Some(challenge) = reply.as_ref().ok().and_then(|reply| Challenge::parse(reply, &nonce)) else {
         return match (trust, reply) {
             // The peer has no passwords.
-            (Trust::Vouched, Ok(_)) => Ok(Ok(())),
-            (Trust::Vouched, Err(_)) => send_fallback(connection, access).await.map(Ok),
+            (Trust::Exempt, Ok(_)) => Ok(Ok(())),
+            (Trust::Exempt, Err(_)) => send_fallback(connection, access).await.map(Ok),
             // The first release has no passwords, and it rejects every `AUTH` with this prefix.
             (Trust::Known, Err(Failure::Unreachable(error))) if error.starts_with("ERR ") => Ok(Err(Failure::Older)),
             _ => Ok(Err(Failure::refused(UNPROVEN))),
         };
     };
-    if trust == Trust::Hearsay && challenge.address != *address {
+    if trust == Trust::Unverified && challenge.address != *address {
         return Ok(Err(Failure::Refused(format!("the node at this address advertises {}", challenge.address))));
     }
     let proofs: Vec<_> = credentials.iter().map(|(_, password)| challenge.prove(Side::Caller, password)).collect();

@@ -4,7 +4,7 @@ use super::calls::Calls;
 use super::data_dir::Record;
 use super::protocol::{Failure, Identity, Lead, Report, Sender};
 use super::replay::Replay;
-use super::rollback_guard::Marks;
+use super::rollback_guard::RollbackGuard;
 use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology};
 use super::{Phase, random};
 use crate::nodes::{Nodes, Ports};
@@ -18,18 +18,18 @@ use std::time::{Duration, Instant};
 const LAG: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-pub(super) struct Knowledge {
+pub(super) struct ClusterState {
     pub(super) own: Report,
     /// See [`Record::created`].
     pub(super) created: bool,
-    pub(super) marks: Marks,
+    pub(super) marks: RollbackGuard,
     /// Whether the marks have shown that the data directory is an outdated copy. If so, the node adopts no newer
     /// topology, except a topology that removes it.
     pub(super) is_outdated: bool,
     /// This node's replicas, by the index of their group.
     pub(super) local: BTreeMap<usize, GroupStatus>,
     /// The last response from each polled address.
-    pub(super) heard: HashMap<Address, Result<Report, Failure>>,
+    pub(super) responses: HashMap<Address, Result<Report, Failure>>,
     /// When the request for each of these responses was sent.
     pub(super) asked_at: HashMap<Address, Instant>,
     /// The addresses of the members, or of the initial members before the cluster exists.
@@ -42,7 +42,7 @@ pub(super) struct Knowledge {
     /// The last known feature level of each node.
     levels: BTreeMap<Id, u32>,
     /// The nodes with which this node's replicas are in contact.
-    in_touch: BTreeSet<Id>,
+    in_contact: BTreeSet<Id>,
     /// A recent sample of the commit indexes, and the time at which it was taken.
     committed: (Instant, BTreeMap<usize, LogIndex>),
     /// `None` until the groups of the open node have been polled for the first time.
@@ -51,11 +51,11 @@ pub(super) struct Knowledge {
     pub(super) started: Instant,
 }
 
-impl Knowledge {
-    pub(super) fn new(identity: Identity, record: &Record, now: Instant) -> Knowledge {
+impl ClusterState {
+    pub(super) fn new(identity: Identity, record: &Record, now: Instant) -> ClusterState {
         let node = if record.topology.is_some() { record.node } else { identity.asked.unwrap_or(0) };
         let (lagging, leads, topology) = (BTreeSet::new(), Arc::default(), record.topology.clone());
-        Knowledge {
+        ClusterState {
             own: Report {
                 identity,
                 node,
@@ -72,17 +72,17 @@ impl Knowledge {
                 leads,
             },
             created: record.created,
-            marks: Marks::new(record.marks.clone()),
+            marks: RollbackGuard::new(record.marks.clone()),
             is_outdated: false,
             local: BTreeMap::new(),
-            heard: HashMap::new(),
+            responses: HashMap::new(),
             asked_at: HashMap::new(),
             addresses: BTreeMap::new(),
             announced: BTreeMap::new(),
             calls: Calls::default(),
             earlier_disks: record.earlier_disks.clone(),
             levels: BTreeMap::new(),
-            in_touch: BTreeSet::new(),
+            in_contact: BTreeSet::new(),
             committed: (now, BTreeMap::new()),
             replay: None,
             caught_up: false,
@@ -91,7 +91,7 @@ impl Knowledge {
     }
 
     /// Brings a record up to date.
-    pub(super) fn fill(&self, record: &mut Record) {
+    pub(super) fn update_record(&self, record: &mut Record) {
         if record.topology.is_none() {
             record.asked = self.own.identity.asked;
         }
@@ -100,7 +100,7 @@ impl Knowledge {
     }
 
     pub(super) fn set_topology(&mut self, topology: Arc<Topology>) {
-        let were_ours = self.own.topology.as_ref().is_some_and(|own| !own.was_always_alone());
+        let were_ours = self.own.topology.as_ref().is_some_and(|own| !own.was_always_single_node());
         self.announced.retain(|id, _| were_ours && topology.nodes.contains_key(id));
         self.own.topology = Some(topology);
         self.own.serial = random();
@@ -117,7 +117,7 @@ impl Knowledge {
         }
     }
 
-    pub(super) fn hear(&mut self, address: Address, answer: Result<Report, Failure>) {
+    pub(super) fn handle_report(&mut self, address: Address, answer: Result<Report, Failure>) {
         let id = self.addresses.iter().filter(|(_, ports)| ports.clients == address).map(|(id, _)| *id).next_back();
         match &answer {
             Ok(Report { topology: Some(topology), node, identity, .. }) => {
@@ -127,7 +127,7 @@ impl Knowledge {
             Err(Failure::Older) => self.levels.extend(id.map(|id| (id, 1))),
             _ => {}
         }
-        self.heard.insert(address, answer);
+        self.responses.insert(address, answer);
         if let Some(id) = id.filter(|id| self.report(*id).is_some_and(Report::serves)) {
             self.calls.handle_serving(id);
         }
@@ -140,7 +140,7 @@ impl Knowledge {
         Some(Sender { uid: topology.as_ref()?.uid, node: *node, address, starting })
     }
 
-    pub(super) fn meet(&mut self, sender: Sender, now: Instant) {
+    pub(super) fn handle_sender(&mut self, sender: Sender, now: Instant) {
         // A member that stopped before its upgraded cluster chose a uid does not have the uid yet.
         let is_member = |own: &Arc<Topology>| {
             own.nodes.contains_key(&sender.node) && (own.uid == sender.uid || (own.upgraded && sender.uid == 0))
@@ -154,7 +154,7 @@ impl Knowledge {
         }
         let is_ours =
             |own: &Arc<Topology>| own.epoch > 0 && own.uid == sender.uid && !own.removed.contains(&sender.node);
-        if self.own.topology.as_ref().is_none_or(|own| is_ours(own) || own.was_always_alone())
+        if self.own.topology.as_ref().is_none_or(|own| is_ours(own) || own.was_always_single_node())
             && self.announced.len() < 2 * NODES_MAX
         {
             self.announced.insert(sender.node, sender.address);
@@ -164,14 +164,15 @@ impl Knowledge {
     /// Finds the address of each node. Returns whether one has changed.
     pub(super) fn locate(&mut self, nodes: &Nodes) -> bool {
         let topology = self.own.topology.as_ref();
-        let ids = topology.map_or_else(|| nodes.founders.clone(), |topology| topology.nodes.keys().copied().collect());
+        let ids =
+            topology.map_or_else(|| nodes.initial_members.clone(), |topology| topology.nodes.keys().copied().collect());
         let find = |id: Id| {
             let own = (id == self.own.node).then(|| self.own.identity.address.clone());
             let announced = || topology.and(self.announced.get(&id).cloned());
             let recorded = || topology?.nodes[&id].address.clone();
             let named = || match topology.is_some_and(|topology| topology.has_assigned(id)) {
                 true => announced(),
-                false => nodes.listed(id).or_else(announced).or_else(|| nodes.found(id)),
+                false => nodes.listed(id).or_else(announced).or_else(|| nodes.discovered(id)),
             };
             Some((id, own.or_else(named).or_else(recorded)?))
         };
@@ -190,7 +191,7 @@ impl Knowledge {
     pub(super) fn answer(&self, id: Id) -> Option<Result<&Report, &Failure>> {
         match &self.addresses.get(&id)?.clients {
             address if *address == self.own.identity.address.clients => Some(Ok(&self.own)),
-            address => self.heard.get(address).map(Result::as_ref),
+            address => self.responses.get(address).map(Result::as_ref),
         }
     }
 
@@ -206,7 +207,7 @@ impl Knowledge {
         match self.answer(id) {
             Some(Ok(_)) => self.report(id).is_some_and(Report::serves),
             Some(Err(Failure::Older)) => true,
-            _ => self.in_touch.contains(&id),
+            _ => self.in_contact.contains(&id),
         }
     }
 
@@ -221,7 +222,7 @@ impl Knowledge {
     }
 
     /// Returns whether a member does not reply although it has recently called this node. Such a member is not lost.
-    pub(super) fn only_calls(&self, id: Id, now: Instant) -> bool {
+    pub(super) fn is_inbound_only(&self, id: Id, now: Instant) -> bool {
         !matches!(self.answer(id), Some(Ok(_))) && self.calls.is_running(id, now)
     }
 
@@ -236,15 +237,15 @@ impl Knowledge {
 
     /// The members that may run a version without topology support.
     pub(super) fn not_upgraded(&self) -> Vec<Id> {
-        self.below(TOPOLOGY_LEVEL)
+        self.members_below_level(TOPOLOGY_LEVEL)
     }
 
     /// The members that are not known to have reached a feature level. A member that is down and being removed is
     /// ignored.
-    pub(super) fn below(&self, level: u32) -> Vec<Id> {
+    pub(super) fn members_below_level(&self, level: u32) -> Vec<Id> {
         let nodes = self.own.topology.iter().flat_map(|topology| &topology.nodes);
-        let behind = nodes.filter(|(id, node)| self.level(**id).unwrap_or(node.level) < level);
-        behind.filter(|(id, node)| node.state != NodeState::Leaving || self.is_up(**id)).map(|(id, _)| *id).collect()
+        let outdated = nodes.filter(|(id, node)| self.level(**id).unwrap_or(node.level) < level);
+        outdated.filter(|(id, node)| node.state != NodeState::Leaving || self.is_up(**id)).map(|(id, _)| *id).collect()
     }
 
     /// For each group, the leader with the highest term among the reports.
@@ -253,7 +254,7 @@ impl Knowledge {
         let mut leads: Vec<Option<(&Report, &Lead)>> = vec![None; topology.placement.len()];
         for report in self.serving() {
             for lead in report.leads.iter() {
-                let known = leads.get_mut(lead.place);
+                let known = leads.get_mut(lead.group_index);
                 if let Some(known) = known.filter(|known| known.is_none_or(|(_, known)| known.term < lead.term)) {
                     *known = Some((report, lead));
                 }
@@ -263,9 +264,9 @@ impl Knowledge {
     }
 
     /// The leader of one group with the highest term among the reports.
-    pub(super) fn leader(&self, place: usize) -> Option<Id> {
+    pub(super) fn leader(&self, group_index: usize) -> Option<Id> {
         let claims = self.serving().filter_map(|report| {
-            let found = report.leads.binary_search_by_key(&place, |lead| lead.place).ok()?;
+            let found = report.leads.binary_search_by_key(&group_index, |lead| lead.group_index).ok()?;
             Some((report.leads[found].term, report.node))
         });
         claims.max().map(|(_, node)| node)
@@ -281,27 +282,27 @@ impl Knowledge {
     pub(super) fn observe(&mut self, statuses: Vec<GroupStatus>, now: Instant) {
         let Some(topology) = self.own.topology.clone() else { return };
         let slots = topology.slots();
-        self.local = statuses.into_iter().filter_map(|status| Some((slots.place_of(status.group)?, status))).collect();
+        self.local = statuses.into_iter().filter_map(|status| Some((slots.index_of(status.group)?, status))).collect();
         self.replay.get_or_insert_with(|| Replay::new(&self.local));
         self.own.lagging.clear();
-        self.in_touch.clear();
-        for (place, status) in &self.local {
-            self.in_touch.extend(status.leader.map(|leader| leader.0));
-            let committed = self.committed.1.get(place).unwrap_or(&status.commit_index);
+        self.in_contact.clear();
+        for (group_index, status) in &self.local {
+            self.in_contact.extend(status.leader.map(|leader| leader.0));
+            let committed = self.committed.1.get(group_index).unwrap_or(&status.commit_index);
             for peer in status.peers.iter().filter(|peer| status.configuration.is_voter(peer.replica)) {
-                self.in_touch.extend(peer.is_healthy().then_some(peer.node.0));
+                self.in_contact.extend(peer.is_healthy().then_some(peer.node.0));
                 self.own.lagging.extend((!peer.is_healthy() || peer.match_index < *committed).then_some(peer.node.0));
             }
         }
-        self.own.silent = &self.own.lagging - &self.in_touch;
+        self.own.silent = &self.own.lagging - &self.in_contact;
         self.caught_up = self.caught_up || self.has_caught_up(usize::from(slots.groups()));
         if now.duration_since(self.committed.0) >= LAG {
-            let indexes = self.local.iter().map(|(place, status)| (*place, status.commit_index));
+            let indexes = self.local.iter().map(|(group_index, status)| (*group_index, status.commit_index));
             self.committed = (now, indexes.collect());
         }
         let led = self.local.iter().filter(|(_, status)| status.role == RoleName::Leader);
-        let leads: Vec<_> = led.map(|(place, status)| lead(*place, status)).collect();
-        if leads.iter().any(|lead| lead.has_one_voter() && topology.placement[lead.place] != [self.own.node]) {
+        let leads: Vec<_> = led.map(|(group_index, status)| lead(*group_index, status)).collect();
+        if leads.iter().any(|lead| lead.has_one_voter() && topology.placement[lead.group_index] != [self.own.node]) {
             self.marks.issue();
         }
         if leads != *self.own.leads {
@@ -310,15 +311,15 @@ impl Knowledge {
     }
 
     /// Returns the commit index that a replica had up to [`LAG`] ago.
-    pub(super) fn recently_committed(&self, place: usize, status: &GroupStatus) -> LogIndex {
-        self.committed.1.get(&place).copied().unwrap_or(status.commit_index)
+    pub(super) fn recently_committed(&self, group_index: usize, status: &GroupStatus) -> LogIndex {
+        self.committed.1.get(&group_index).copied().unwrap_or(status.commit_index)
     }
 
     /// Whether the cluster can rely on this node, so that another node may be stopped.
     fn has_caught_up(&self, groups: usize) -> bool {
-        let follows = |(place, status): (&usize, &GroupStatus)| {
-            let committed = self.recently_committed(*place, status);
-            status.leader.is_some() && status.applied_index >= committed && self.unapplied(*place, status) == 0
+        let follows = |(group_index, status): (&usize, &GroupStatus)| {
+            let committed = self.recently_committed(*group_index, status);
+            status.leader.is_some() && status.applied_index >= committed && self.unapplied(*group_index, status) == 0
         };
         let agrees = |id: &Id| {
             self.answer(*id).is_some() && self.report(*id).is_none_or(|report| !report.lagging.contains(&self.own.node))
@@ -327,8 +328,8 @@ impl Knowledge {
     }
 
     /// The number of entries that were in a replica's log at startup and have not been applied yet.
-    pub(super) fn unapplied(&self, place: usize, status: &GroupStatus) -> u64 {
-        self.replay.as_ref().map_or(0, |replay| replay.left(place, status))
+    pub(super) fn unapplied(&self, group_index: usize, status: &GroupStatus) -> u64 {
+        self.replay.as_ref().map_or(0, |replay| replay.remaining(group_index, status))
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -341,7 +342,7 @@ impl Knowledge {
 
     /// The error for a request that needs a running node.
     pub(super) fn not_running(&self) -> Failure {
-        let serving = self.heard.iter().find(|(_, answer)| answer.as_ref().is_ok_and(Report::serves));
+        let serving = self.responses.iter().find(|(_, answer)| answer.as_ref().is_ok_and(Report::serves));
         match (serving, &self.own.phase) {
             (Some((address, _)), _) => Failure::Redirect(address.clone()),
             (None, Phase::Waiting(reason)) => Failure::later(reason),
@@ -350,11 +351,11 @@ impl Knowledge {
     }
 }
 
-fn lead(place: usize, status: &GroupStatus) -> Lead {
+fn lead(group_index: usize, status: &GroupStatus) -> Lead {
     let configuration = &status.configuration;
     let member = |member: &Member| (member.node.0, member.replica.0, configuration.is_voter(member.replica));
     Lead {
-        place,
+        group_index,
         term: status.term.0,
         members: configuration.members().iter().map(member).collect(),
         highest: configuration.highest_replica().0,

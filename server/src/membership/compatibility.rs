@@ -3,7 +3,7 @@
 //! A replica on such a node stops at the first unknown command, so it would count as a copy without being one.
 
 use super::Membership;
-use super::cluster_state::Knowledge;
+use super::cluster_state::ClusterState;
 use super::protocol::Identity;
 use super::topology::{EXTENDED_LEVEL, Id, METER_LEVEL};
 use crate::machine::command::Rules;
@@ -23,21 +23,21 @@ impl Membership {
 }
 
 /// Fails if a node that is about to be added cannot apply the logs.
-pub(super) fn check_joining(knowledge: &Knowledge, joining: &Identity) -> Result<(), String> {
-    if joining.level >= required_level(knowledge) {
+pub(super) fn check_joining(cluster_state: &ClusterState, joining: &Identity) -> Result<(), String> {
+    if joining.level >= required_level(cluster_state) {
         return Ok(());
     }
     Err(format!("the node at {} cannot join, because {TOO_OLD}", joining.address.clients))
 }
 
 /// Returns whether a running member cannot apply the logs, which happens after a downgrade.
-pub(super) fn is_too_old(knowledge: &Knowledge, id: Id) -> bool {
-    knowledge.is_up(id) && knowledge.level(id).is_some_and(|level| level < required_level(knowledge))
+pub(super) fn is_too_old(cluster_state: &ClusterState, id: Id) -> bool {
+    cluster_state.is_up(id) && cluster_state.level(id).is_some_and(|level| level < required_level(cluster_state))
 }
 
-fn required_level(knowledge: &Knowledge) -> u32 {
-    let reports = knowledge.addresses.keys().filter_map(|id| knowledge.report(*id));
-    reports.map(|report| report.log_level).fold(knowledge.own.log_level, u32::max)
+fn required_level(cluster_state: &ClusterState) -> u32 {
+    let reports = cluster_state.addresses.keys().filter_map(|id| cluster_state.report(*id));
+    reports.map(|report| report.log_level).fold(cluster_state.own.log_level, u32::max)
 }
 
 #[cfg(test)]
@@ -54,20 +54,20 @@ mod tests {
         Topology::implied(&[1, 2, 3].into(), Slots::new(1))
     }
 
-    fn member(id: Id, level: u32) -> Knowledge {
+    fn member(id: Id, level: u32) -> ClusterState {
         let record = Record { node: id, topology: Some(topology().into()), ..Record::default() };
-        Knowledge::new(Identity { level, ..Identity::of_test(id) }, &record, Instant::now())
+        ClusterState::new(Identity { level, ..Identity::of_test(id) }, &record, Instant::now())
     }
 
     /// Node 1, which has heard from node 2 with these logs and from node 3 of the previous release.
-    fn coordinator(log_level: u32) -> Knowledge {
-        let mut knowledge = member(1, EXTENDED_LEVEL);
+    fn coordinator(log_level: u32) -> ClusterState {
+        let mut cluster_state = member(1, EXTENDED_LEVEL);
         for (id, level, log_level) in [(2, EXTENDED_LEVEL, log_level), (3, METER_LEVEL, 0)] {
             let report = Report { phase: Phase::Serving, log_level, ..member(id, level).own };
-            knowledge.addresses.insert(id, report.identity.address.clone());
-            knowledge.hear(report.identity.address.clients.clone(), Ok(report));
+            cluster_state.addresses.insert(id, report.identity.address.clone());
+            cluster_state.handle_report(report.identity.address.clients.clone(), Ok(report));
         }
-        knowledge
+        cluster_state
     }
 
     #[test]

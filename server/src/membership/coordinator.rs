@@ -38,7 +38,7 @@ impl Membership {
             if current.epoch > 0 && !has_written {
                 has_written = set_once(&group, &current).await.is_ok();
             }
-            let next = updated(&self.knowledge(), &current);
+            let next = updated(&self.cluster_state(), &current);
             if let Err(failure) = self.commit(&group, &current, next).await {
                 tracing::debug!(target: LOG_TARGET, "the topology was not updated: {failure}");
             }
@@ -56,15 +56,15 @@ impl Membership {
     /// Checks an operator's change and describes its result, without making it.
     pub(super) async fn preview(&self, change: Change) -> Result<Preview, Failure> {
         let (_, current, next) = self.prepare(&change).await?;
-        Ok(changes::preview(&self.knowledge(), &current, &next))
+        Ok(changes::preview(&self.cluster_state(), &current, &next))
     }
 
     /// Returns the topology group, its latest epoch, and the topology with the change applied.
     async fn prepare(&self, change: &Change) -> Result<(GroupHandle, Arc<Topology>, Topology), Failure> {
         self.running()?;
-        changes::check(&self.knowledge(), change, Instant::now())?;
+        changes::check(&self.cluster_state(), change, Instant::now())?;
         let (group, current) = self.latest().await?;
-        let mut next = updated(&self.knowledge(), &current);
+        let mut next = updated(&self.cluster_state(), &current);
         let joining = match change {
             Change::Add { address } | Change::Replace { address: Some(address), .. } => {
                 let address = address.parse().map_err(Failure::refused)?;
@@ -72,13 +72,13 @@ impl Membership {
             }
             Change::Replace { node, address: None } => {
                 next.node(*node).map_err(Failure::Refused)?;
-                let address = self.knowledge().addresses.get(node).map(|ports| ports.clients.clone());
+                let address = self.cluster_state().addresses.get(node).map(|ports| ports.clients.clone());
                 let address = address.ok_or_else(|| Failure::refused("specify the new node's address with --with"))?;
                 Some(self.report_of_joining(&address, self.access_to_replacement(&address)).await?)
             }
             _ => None,
         };
-        let edit = changes::edit(&self.knowledge(), &next, change.clone(), joining).map_err(Failure::Refused)?;
+        let edit = changes::edit(&self.cluster_state(), &next, change.clone(), joining).map_err(Failure::Refused)?;
         // Placing thousands of groups takes seconds, and the node must keep serving report requests during that time.
         let next = blocking(move || edit(&mut next).map(|()| next)).await.map_err(Failure::Refused)?;
         Ok((group, current, next))
@@ -112,12 +112,12 @@ impl Membership {
     }
 
     /// Returns the handle of a group, or fails if this node does not lead the group.
-    pub(super) fn led(&self, place: usize) -> Result<GroupHandle, Failure> {
-        let group = self.group(place)?;
-        let knowledge = self.knowledge();
-        let leader = knowledge.leader(place);
-        match leader.and_then(|id| knowledge.addresses.get_key_value(&id)) {
-            Some((id, _)) if *id == knowledge.own.node => Ok(group),
+    pub(super) fn led(&self, group_index: usize) -> Result<GroupHandle, Failure> {
+        let group = self.group(group_index)?;
+        let cluster_state = self.cluster_state();
+        let leader = cluster_state.leader(group_index);
+        match leader.and_then(|id| cluster_state.addresses.get_key_value(&id)) {
+            Some((id, _)) if *id == cluster_state.own.node => Ok(group),
             Some((_, ports)) => Err(Failure::Redirect(ports.clients.clone())),
             None => Err(Failure::Later(format!("group {} has no leader", group.id()))),
         }
@@ -126,10 +126,10 @@ impl Membership {
     /// Returns the topology group and its latest epoch.
     async fn latest(&self) -> Result<(GroupHandle, Arc<Topology>), Failure> {
         let mut topology = self.running()?.1;
-        let group = self.led(topology.own_place())?;
+        let group = self.led(topology.topology_group_index())?;
         while let Reply::Value(json) = get(&group, &(topology.epoch + 1).to_string()).await? {
             topology = serde_json::from_slice(&json).map_err(Failure::refused)?;
-            self.knowledge().adopt(&topology);
+            self.cluster_state().adopt(&topology);
             self.publish();
         }
         Ok((group, topology))
@@ -144,7 +144,7 @@ impl Membership {
         if !set_once(group, &next).await? {
             return Err(Failure::later("the topology was changed concurrently; try again"));
         }
-        self.knowledge().adopt(&Arc::new(next));
+        self.cluster_state().adopt(&Arc::new(next));
         self.publish();
         Ok(current.epoch + 1)
     }

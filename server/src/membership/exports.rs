@@ -60,8 +60,8 @@ impl Exports {
 
 impl Membership {
     /// Exports a group, including every write that was acknowledged before this call.
-    pub(super) async fn export(&self, place: usize) -> Result<Exported, Failure> {
-        let group = self.led(place).map_err(|failure| match (failure, self.knowledge().not_upgraded()) {
+    pub(super) async fn export(&self, group_index: usize) -> Result<Exported, Failure> {
+        let group = self.led(group_index).map_err(|failure| match (failure, self.cluster_state().not_upgraded()) {
             (Failure::Later(_), older) if !older.is_empty() => Failure::not_upgraded(&older),
             (failure, _) => failure,
         })?;
@@ -83,7 +83,7 @@ impl Membership {
             let mut file = file?;
             io::Result::Ok((archive::copy(&mut file, &mut [io::sink()])?, Arc::new(file)))
         };
-        let (archive::Sum { bytes, sha1 }, file) = blocking(open).await.map_err(Failure::refused)?;
+        let (archive::FileChecksum { bytes, sha1 }, file) = blocking(open).await.map_err(Failure::refused)?;
         lock(&self.exports.open).insert(export, Export { file, bytes, used: Instant::now() });
         Ok(Exported { export, bytes, sha1 })
     }

@@ -1,7 +1,7 @@
 //! Asks the other nodes for their reports.
 
 use super::client::Client;
-use super::cluster_state::Knowledge;
+use super::cluster_state::ClusterState;
 use super::protocol::{Failure, Report, Request, Sender};
 use super::{Membership, TICK};
 use raftyard_beacon::Address;
@@ -25,38 +25,38 @@ impl Membership {
             let wanted = self.addresses_to_ask();
             for (address, task) in tasks.extract_if(|address, _| !wanted.contains(address)) {
                 task.abort();
-                self.knowledge().heard.remove(&address);
-                self.knowledge().asked_at.remove(&address);
+                self.cluster_state().responses.remove(&address);
+                self.cluster_state().asked_at.remove(&address);
             }
             for address in wanted {
-                tasks.entry(address.clone()).or_insert_with(|| tokio::spawn(Arc::clone(&self).keep_asking(address)));
+                tasks.entry(address.clone()).or_insert_with(|| tokio::spawn(Arc::clone(&self).poll_peer(address)));
             }
             sleep(TICK).await;
         }
     }
 
     fn addresses_to_ask(&self) -> HashSet<Address> {
-        let knowledge = self.knowledge();
-        let strangers = knowledge.announced.iter().filter(|(id, _)| !knowledge.addresses.contains_key(id));
-        let known = knowledge.addresses.iter().chain(strangers).map(|(_, ports)| &ports.clients);
-        let seeds = self.nodes.seeds.iter().filter(|_| knowledge.own.topology.is_none());
-        known.chain(seeds).filter(|address| **address != knowledge.own.identity.address.clients).cloned().collect()
+        let cluster_state = self.cluster_state();
+        let non_members = cluster_state.announced.iter().filter(|(id, _)| !cluster_state.addresses.contains_key(id));
+        let known = cluster_state.addresses.iter().chain(non_members).map(|(_, ports)| &ports.clients);
+        let seeds = self.nodes.seeds.iter().filter(|_| cluster_state.own.topology.is_none());
+        known.chain(seeds).filter(|address| **address != cluster_state.own.identity.address.clients).cloned().collect()
     }
 
-    async fn keep_asking(self: Arc<Self>, address: Address) {
+    async fn poll_peer(self: Arc<Self>, address: Address) {
         let (mut client, mut last) = (Client::new(address.clone(), self.access_to_peer(&address)), None);
         loop {
             client.set_access(self.access_to_peer(&address));
             let asked_at = Instant::now();
             let answer = self.report_of(&mut client, last.take()).await;
             last = answer.as_ref().ok().cloned();
-            self.knowledge().hear(address.clone(), answer);
-            self.knowledge().asked_at.insert(address.clone(), asked_at);
+            self.cluster_state().handle_report(address.clone(), answer);
+            self.cluster_state().asked_at.insert(address.clone(), asked_at);
             // This node must accept connections from a new member before it reports the epoch that adds the member.
             if self.topology().is_some_and(|topology| topology.epoch != self.view().epoch) {
                 self.publish();
             }
-            let nodes = self.knowledge().addresses.len();
+            let nodes = self.cluster_state().addresses.len();
             sleep(TICK + PAUSE_PER_NODE * nodes as u32).await;
         }
     }
@@ -64,11 +64,12 @@ impl Membership {
     /// Blocks until the other members have been called once, so that they know that this node is starting before it
     /// reads its logs. An unreachable member delays the start by `ANNOUNCE_MAX` at most.
     pub(super) fn announce(&self) {
-        let began = Instant::now();
-        let is_pending = |knowledge: &Knowledge| {
-            knowledge.own.topology.is_some() && knowledge.addresses.keys().any(|id| knowledge.answer(*id).is_none())
+        let started_at = Instant::now();
+        let is_pending = |cluster_state: &ClusterState| {
+            cluster_state.own.topology.is_some()
+                && cluster_state.addresses.keys().any(|id| cluster_state.answer(*id).is_none())
         };
-        while is_pending(&self.knowledge()) && began.elapsed() < ANNOUNCE_MAX {
+        while is_pending(&self.cluster_state()) && started_at.elapsed() < ANNOUNCE_MAX {
             std::thread::sleep(PAUSE_PER_NODE);
         }
     }
@@ -76,25 +77,25 @@ impl Membership {
     /// Waits until every report is newer than this call. A state that one node has shown to an operator is then also
     /// shown by all other nodes.
     pub(super) async fn wait_for_reports(&self) {
-        let began = Instant::now();
+        let started_at = Instant::now();
         let has_older = || {
-            let knowledge = self.knowledge();
-            knowledge
-                .heard
+            let cluster_state = self.cluster_state();
+            cluster_state
+                .responses
                 .iter()
-                .any(|(address, answer)| answer.is_ok() && knowledge.asked_at.get(address) < Some(&began))
+                .any(|(address, answer)| answer.is_ok() && cluster_state.asked_at.get(address) < Some(&started_at))
         };
-        while has_older() && began.elapsed() < 2 * REPORT_MAX {
+        while has_older() && started_at.elapsed() < 2 * REPORT_MAX {
             sleep(PAUSE_PER_NODE).await;
         }
     }
 
     /// Asks for a report. What is the same as in the `last` one is not sent again.
     pub(super) async fn report_of(&self, client: &mut Client, last: Option<Report>) -> Result<Report, Failure> {
-        let from = self.knowledge().sender();
+        let from = self.cluster_state().sender();
         let known = last.as_ref().map(|last| last.serial);
         let report: Report = client.ask(&Request::Report { from, known }, REPORT_MAX).await?;
-        let (theirs, ours) = (report.identity.cluster_id, self.knowledge().own.identity.cluster_id);
+        let (theirs, ours) = (report.identity.cluster_id, self.cluster_state().own.identity.cluster_id);
         match last.filter(|last| last.serial == report.serial) {
             _ if theirs != ours => Err(Failure::Refused(format!("the node's cluster_id is {theirs}, not {ours}"))),
             Some(Report { topology, leads, .. }) => Ok(Report { topology, leads, ..report }),
@@ -104,13 +105,13 @@ impl Membership {
 
     /// This node's report.
     pub(super) fn own_report(&self, from: Option<Sender>, known: Option<u64>) -> Report {
-        let mut knowledge = self.knowledge();
+        let mut cluster_state = self.cluster_state();
         if let Some(sender) = from {
-            knowledge.meet(sender, Instant::now());
+            cluster_state.handle_sender(sender, Instant::now());
         }
-        knowledge.own.log_level = self.log_level();
-        knowledge.own.memory = Some(Arc::new(self.memory.report()));
-        match knowledge.own.clone() {
+        cluster_state.own.log_level = self.log_level();
+        cluster_state.own.memory = Some(Arc::new(self.memory.report()));
+        match cluster_state.own.clone() {
             report if Some(report.serial) == known => Report { topology: None, leads: Arc::default(), ..report },
             report => report,
         }

@@ -38,7 +38,7 @@ pub(super) use view::{NodeView, View};
 use super::ServeError;
 use super::nodes::Nodes;
 use client::Access;
-use cluster_state::Knowledge;
+use cluster_state::ClusterState;
 use data_dir::Record;
 use exports::Exports;
 use protocol::Failure;
@@ -84,14 +84,14 @@ pub(super) struct Membership {
     may_have_groups: AtomicBool,
     /// The record that is currently stored in the data directory.
     saved: tokio::sync::Mutex<Record>,
-    knowledge: Mutex<Knowledge>,
+    cluster_state: Mutex<ClusterState>,
     access: Mutex<Access>,
     older_peers: Mutex<trust::OlderPeers>,
     node: Mutex<Weak<Node>>,
     exports: Exports,
     executor: tokio::runtime::Handle,
     /// When the last poll of the groups started.
-    looked: tokio::sync::Mutex<Instant>,
+    last_poll: tokio::sync::Mutex<Instant>,
     view: Mutex<Arc<View>>,
     own: AtomicU64,
     all_upgraded: AtomicBool,
@@ -122,11 +122,11 @@ impl Membership {
     }
 
     pub(super) fn phase(&self) -> Phase {
-        self.knowledge().own.phase.clone()
+        self.cluster_state().own.phase.clone()
     }
 
     pub(super) fn set_phase(&self, phase: Phase) {
-        self.knowledge().own.phase = phase;
+        self.cluster_state().own.phase = phase;
         self.publish();
     }
 
@@ -152,18 +152,18 @@ impl Membership {
     /// node fails, so they must not get a stale view.
     pub(super) async fn fresh_view(self: &Arc<Self>) -> Arc<View> {
         let this = Arc::clone(self);
-        drop(self.executor.spawn(async move { this.look().await }).await);
+        drop(self.executor.spawn(async move { this.poll_groups().await }).await);
         self.view()
     }
 
     /// Where clients reach a group on a node.
-    pub(super) fn client_address(&self, node: NodeId, place: usize) -> Option<Address> {
-        self.view().client_address(node, place)
+    pub(super) fn client_address(&self, node: NodeId, group_index: usize) -> Option<Address> {
+        self.view().client_address(node, group_index)
     }
 
     /// Whether the node is serving, has caught up since it started, and is in contact with a majority.
     pub(super) fn is_ready(&self) -> bool {
-        self.knowledge().is_ready()
+        self.cluster_state().is_ready()
     }
 
     /// Whether all nodes can meter scripts.
@@ -182,9 +182,13 @@ impl Membership {
     }
 
     /// The members that have reported that they are shutting down.
-    pub(super) fn ending(&self) -> Vec<NodeId> {
-        let knowledge = self.knowledge();
-        knowledge.serving().filter(|report| report.phase == Phase::Leaving).map(|report| NodeId(report.node)).collect()
+    pub(super) fn shutting_down(&self) -> Vec<NodeId> {
+        let cluster_state = self.cluster_state();
+        cluster_state
+            .serving()
+            .filter(|report| report.phase == Phase::Leaving)
+            .map(|report| NodeId(report.node))
+            .collect()
     }
 
     /// Whether this node has been removed from the cluster.
@@ -213,10 +217,10 @@ impl Membership {
         };
         let reconcile = async {
             while let Some(topology) = self.topology() {
-                self.look().await;
+                self.poll_groups().await;
                 self.exports.expire();
-                reconcile::run(&self.knowledge(), node);
-                tokio::time::sleep(TICK + TICK_PER_GROUP * topology.own_place() as u32).await;
+                reconcile::run(&self.cluster_state(), node);
+                tokio::time::sleep(TICK + TICK_PER_GROUP * topology.topology_group_index() as u32).await;
             }
         };
         tokio::join!(follow, reconcile, self.coordinate());
@@ -226,59 +230,60 @@ impl Membership {
     pub(super) async fn save(self: &Arc<Self>) -> Result<(), ServeError> {
         let mut saved = self.saved.lock().await;
         let mut record = saved.clone();
-        self.knowledge().fill(&mut record);
+        self.cluster_state().update_record(&mut record);
         if record != *saved {
             let this = Arc::clone(self);
             *saved = blocking(move || this.data_dir.save(&record).map(|()| record)).await?;
-            self.knowledge().own.mark = saved.marks.last().copied();
+            self.cluster_state().own.mark = saved.marks.last().copied();
         }
         Ok(())
     }
 
-    fn knowledge(&self) -> MutexGuard<'_, Knowledge> {
-        lock(&self.knowledge)
+    fn cluster_state(&self) -> MutexGuard<'_, ClusterState> {
+        lock(&self.cluster_state)
     }
 
     fn topology(&self) -> Option<Arc<Topology>> {
-        self.knowledge().own.topology.clone()
+        self.cluster_state().own.topology.clone()
     }
 
     /// Returns the running node. Shutdown waits until the result is dropped, so do not hold it across an await.
     fn running(&self) -> Result<(Arc<Node>, Arc<Topology>), Failure> {
         let node = lock(&self.node).upgrade();
-        node.zip(self.topology()).ok_or_else(|| self.knowledge().not_running())
+        node.zip(self.topology()).ok_or_else(|| self.cluster_state().not_running())
     }
 
     /// Polls the cores for the status of their groups. All callers that arrive during one poll share the next poll.
-    async fn look(&self) {
+    async fn poll_groups(&self) {
         let asked_at = Instant::now();
-        let mut looked = self.looked.lock().await;
-        if *looked > asked_at {
+        let mut last_poll = self.last_poll.lock().await;
+        if *last_poll > asked_at {
             return;
         }
-        *looked = Instant::now();
+        *last_poll = Instant::now();
         let Ok(statuses) = self.running().map(|(node, _)| node.statuses()) else { return };
         if let Ok(statuses) = statuses.await {
-            self.knowledge().observe(statuses, Instant::now());
+            self.cluster_state().observe(statuses, Instant::now());
         }
         self.publish();
     }
 
-    /// Publishes the current knowledge to the other threads.
+    /// Publishes the current cluster state to the other threads.
     fn publish(&self) {
-        let mut knowledge = self.knowledge();
-        if knowledge.locate(&self.nodes) {
-            let present = knowledge.addresses.iter().filter(|(id, _)| !knowledge.is_superseded(**id));
-            let places = present.map(|(id, ports)| (NodeId(*id), ports.place(None)));
-            self.resolver.set_others(places.collect());
+        let mut cluster_state = self.cluster_state();
+        if cluster_state.locate(&self.nodes) {
+            let present = cluster_state.addresses.iter().filter(|(id, _)| !cluster_state.is_superseded(**id));
+            let group_indexes = present.map(|(id, ports)| (NodeId(*id), ports.node_address(None)));
+            self.resolver.set_others(group_indexes.collect());
         }
-        knowledge.own.log_level = self.log_level();
-        knowledge.own.beacon_trouble = self.nodes.beacon_trouble();
-        self.own.store(knowledge.own.node, Ordering::Relaxed);
-        self.all_metered.store(knowledge.below(topology::METER_LEVEL).is_empty(), Ordering::Relaxed);
-        self.all_extended.store(knowledge.below(topology::EXTENDED_LEVEL).is_empty(), Ordering::Relaxed);
-        self.all_upgraded.store(knowledge.not_upgraded().is_empty(), Ordering::Relaxed);
-        let view = Arc::new(View::new(&knowledge, &self.view(), Instant::now()));
+        cluster_state.own.log_level = self.log_level();
+        cluster_state.own.beacon_trouble = self.nodes.beacon_trouble();
+        self.own.store(cluster_state.own.node, Ordering::Relaxed);
+        self.all_metered.store(cluster_state.members_below_level(topology::METER_LEVEL).is_empty(), Ordering::Relaxed);
+        self.all_extended
+            .store(cluster_state.members_below_level(topology::EXTENDED_LEVEL).is_empty(), Ordering::Relaxed);
+        self.all_upgraded.store(cluster_state.not_upgraded().is_empty(), Ordering::Relaxed);
+        let view = Arc::new(View::new(&cluster_state, &self.view(), Instant::now()));
         *lock(&self.view) = view;
     }
 }

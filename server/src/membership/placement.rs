@@ -13,7 +13,8 @@ const STRIDE: usize = 26_513;
 /// The placement of a new cluster. Neighbouring groups have the same leader, so that clients get few ranges of slots.
 pub(super) fn initial(nodes: &BTreeMap<Id, NodeRecord>, slots: Slots, replicas: usize) -> Vec<Vec<Id>> {
     let (groups, copies) = (usize::from(slots.groups()), replicas.min(nodes.len()));
-    let ring = |place| nodes.keys().copied().cycle().skip(place * nodes.len() / groups).take(copies).collect();
+    let ring =
+        |group_index| nodes.keys().copied().cycle().skip(group_index * nodes.len() / groups).take(copies).collect();
     let mut placement: Vec<_> = (0..=groups).map(ring).collect();
     rebalance(&mut placement, nodes, replicas);
     placement
@@ -31,22 +32,22 @@ fn spread(groups: &mut [Vec<Id>], nodes: &BTreeMap<Id, NodeRecord>, replicas: us
     let held = staying.map(|(id, node)| (*id, vec![0; usize::from(node.cores.max(1))])).collect();
     let mut load = Load { nodes, slots: Slots::new(groups.len() as u16), held };
     let copies = replicas.min(load.held.len());
-    for (place, members) in groups.iter_mut().enumerate() {
+    for (group_index, members) in groups.iter_mut().enumerate() {
         members.retain(|id| load.held.contains_key(id));
-        members.iter().for_each(|id| load.count(*id, place, 1));
+        members.iter().for_each(|id| load.count(*id, group_index, 1));
     }
-    for (place, members) in groups.iter_mut().enumerate() {
-        load.resize(place, members, copies);
+    for (group_index, members) in groups.iter_mut().enumerate() {
+        load.resize(group_index, members, copies);
     }
     // Each move lowers the sum of the ranks, so this loop terminates.
-    let cares = || [0, 1, 2, 4, 8].map(Care::Cores).into_iter().chain([Care::Nodes, Care::None]);
-    while cares().any(|care| load.improve(groups, care)) {}
+    let filters = || [0, 1, 2, 4, 8].map(MoveFilter::Cores).into_iter().chain([MoveFilter::Nodes, MoveFilter::None]);
+    while filters().any(|filter| load.improve(groups, filter)) {}
     spread_leaders(groups, nodes);
 }
 
 /// Selects which of the beneficial moves are made. The most restrictive variants are tried first.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Care {
+enum MoveFilter {
     /// Like `Nodes`, but only from the source's fullest core to the destination's emptiest core, with a tolerance of
     /// this many groups.
     Cores(isize),
@@ -63,12 +64,12 @@ struct Load<'a> {
 }
 
 impl Load<'_> {
-    fn core(&self, id: Id, place: usize) -> usize {
-        usize::from(default_core_of(self.slots.group(place), self.held[&id].len() as u16).0)
+    fn core(&self, id: Id, group_index: usize) -> usize {
+        usize::from(default_core_of(self.slots.group(group_index), self.held[&id].len() as u16).0)
     }
 
-    fn count(&mut self, id: Id, place: usize, more: isize) {
-        let core = self.core(id, place);
+    fn count(&mut self, id: Id, group_index: usize, more: isize) {
+        let core = self.core(id, group_index);
         self.held.get_mut(&id).expect("it stays")[core] += more;
     }
 
@@ -76,10 +77,10 @@ impl Load<'_> {
         self.held[&id].iter().sum()
     }
 
-    /// For the core that would host `place`, returns how many more groups it has than the node's emptiest core, and how
+    /// For the core that would host the group, returns how many more groups it has than the node's emptiest core, and how
     /// many fewer than the fullest core.
-    fn core_gaps(&self, id: Id, place: usize) -> (isize, isize) {
-        let own = self.held[&id][self.core(id, place)];
+    fn core_gaps(&self, id: Id, group_index: usize) -> (isize, isize) {
+        let own = self.held[&id][self.core(id, group_index)];
         self.held[&id].iter().fold((0, 0), |(more, fewer), other| (more.max(own - other), fewer.max(other - own)))
     }
 
@@ -92,38 +93,40 @@ impl Load<'_> {
         (node.state == NodeState::Drained, members.iter().filter(shares).count(), others)
     }
 
-    fn best(&self, place: usize, members: &[Id], instead: Id) -> Option<Id> {
+    fn best(&self, group_index: usize, members: &[Id], instead: Id) -> Option<Id> {
         let others = self.held.keys().copied().filter(|id| !members.contains(id));
-        others.min_by_key(|id| (self.rank(*id, members, instead), self.core_gaps(*id, place).0))
+        others.min_by_key(|id| (self.rank(*id, members, instead), self.core_gaps(*id, group_index).0))
     }
 
-    fn resize(&mut self, place: usize, members: &mut Vec<Id>, copies: usize) {
+    fn resize(&mut self, group_index: usize, members: &mut Vec<Id>, copies: usize) {
         while members.len() > copies {
             let worst = *members.iter().max_by_key(|id| self.rank(**id, members, **id)).expect("there are too many");
             members.retain(|id| *id != worst);
-            self.count(worst, place, -1);
+            self.count(worst, group_index, -1);
         }
         while members.len() < copies {
-            let best = self.best(place, members, 0).expect("there are as many nodes as copies");
+            let best = self.best(group_index, members, 0).expect("there are as many nodes as copies");
             members.push(best);
-            self.count(best, place, 1);
+            self.count(best, group_index, 1);
         }
     }
 
     /// Makes one pass over the groups. Returns whether it moved a replica.
-    fn improve(&mut self, groups: &mut [Vec<Id>], care: Care) -> bool {
+    fn improve(&mut self, groups: &mut [Vec<Id>], filter: MoveFilter) -> bool {
         let mut moved = false;
         // Adjacent groups are on the same nodes. A sequential pass would find only one move in each run of such groups.
         let count = groups.len();
-        for place in (0..count).map(|step| step * STRIDE % count) {
-            let members = &mut groups[place];
+        for group_index in (0..count).map(|step| step * STRIDE % count) {
+            let members = &mut groups[group_index];
             for index in (0..members.len()).rev() {
                 let from = members[index];
-                let Some(to) = self.best(place, members, from) else { break };
-                if self.rank(to, members, from) < self.rank(from, members, from) && self.allows(care, place, from, to) {
+                let Some(to) = self.best(group_index, members, from) else { break };
+                if self.rank(to, members, from) < self.rank(from, members, from)
+                    && self.allows(filter, group_index, from, to)
+                {
                     members[index] = to;
-                    self.count(from, place, -1);
-                    self.count(to, place, 1);
+                    self.count(from, group_index, -1);
+                    self.count(to, group_index, 1);
                     moved = true;
                 }
             }
@@ -131,13 +134,15 @@ impl Load<'_> {
         moved
     }
 
-    fn allows(&self, care: Care, place: usize, from: Id, to: Id) -> bool {
+    fn allows(&self, filter: MoveFilter, group_index: usize, from: Id, to: Id) -> bool {
         let is_fullest = || self.held.keys().all(|id| self.total(*id) <= self.total(from));
         let gives = || self.nodes[&from].state == NodeState::Drained || is_fullest();
-        match care {
-            Care::Cores(slack) => self.core_gaps(from, place).1 + self.core_gaps(to, place).0 <= slack && gives(),
-            Care::Nodes => gives(),
-            Care::None => true,
+        match filter {
+            MoveFilter::Cores(slack) => {
+                self.core_gaps(from, group_index).1 + self.core_gaps(to, group_index).0 <= slack && gives()
+            }
+            MoveFilter::Nodes => gives(),
+            MoveFilter::None => true,
         }
     }
 }
@@ -183,10 +188,17 @@ mod tests {
         for count in 4..=12 {
             let before = placement.clone();
             rebalance(&mut placement, &nodes(&vec![""; count]), 3);
-            let copies = || (0..256).flat_map(|place| placement[place].iter().map(move |id| (place, *id)));
-            assert!(copies().all(|(place, id)| id == count as Id || before[place].contains(&id)), "{count} nodes");
+            let copies =
+                || (0..256).flat_map(|group_index| placement[group_index].iter().map(move |id| (group_index, *id)));
+            assert!(
+                copies().all(|(group_index, id)| id == count as Id || before[group_index].contains(&id)),
+                "{count} nodes"
+            );
             assert!(gap(copies().map(|(_, id)| id), count) <= 1);
-            assert!(gap(copies().map(|(place, id)| (id, default_core_of(slots.group(place), 4).0)), count * 4) <= 4);
+            assert!(
+                gap(copies().map(|(group_index, id)| (id, default_core_of(slots.group(group_index), 4).0)), count * 4)
+                    <= 4
+            );
             assert!(gap(placement[..256].iter().map(|members| members[0]), count) <= 2);
             let settled = placement.clone();
             rebalance(&mut placement, &nodes(&vec![""; count]), 3);
@@ -209,7 +221,9 @@ mod tests {
     fn where_all_nodes_hold_all_groups_each_leads_one_range() {
         for (count, groups) in (1..=7).flat_map(|count| [1, 2, 5, 16, 64].map(|groups| (count, groups))) {
             let placement = initial(&nodes(&vec![""; count]), Slots::new(groups as u16), count);
-            assert!((0..groups).all(|place| placement[place][0] == (place * count / groups + 1) as Id));
+            assert!(
+                (0..groups).all(|group_index| placement[group_index][0] == (group_index * count / groups + 1) as Id)
+            );
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use super::Phase;
 use super::calls::STARTING_MEMORY;
-use super::topology::{Id, NodeRecord, NodeState, Topology, copies_expected, list};
+use super::topology::{Id, NodeRecord, NodeState, Topology, list, replicas_expected};
 use crate::nodes::Ports;
 use crate::options::GROUPS;
 use raftyard_beacon::Address;
@@ -27,14 +27,27 @@ pub(crate) enum Request {
     /// Returns the [`Replica`]s of this node.
     Replicas,
     /// Makes this node's replica the only voter of its group.
-    Force { place: usize },
+    Force {
+        #[serde(rename = "place")]
+        group_index: usize,
+    },
     /// Recreates a group, empty and with this node as its only member. Returns false if the node may not create groups
     /// because it has lost log records in the past.
-    Recreate { place: usize },
+    Recreate {
+        #[serde(rename = "place")]
+        group_index: usize,
+    },
     /// Returns [`Exported`]. Must be sent to the group's leader.
-    Export { place: usize },
+    Export {
+        #[serde(rename = "place")]
+        group_index: usize,
+    },
     /// Returns [`Verified`]. Must be sent to the group's leader.
-    Verify { place: usize, timeout_seconds: u64 },
+    Verify {
+        #[serde(rename = "place")]
+        group_index: usize,
+        timeout_seconds: u64,
+    },
     /// Returns the next bytes of an export.
     Read { export: u64, offset: u64 },
 }
@@ -168,7 +181,7 @@ pub(super) struct Identity {
     pub(super) core_port: Option<u16>,
     pub(super) version: String,
     pub(super) level: u32,
-    pub(super) founding: Founding,
+    pub(super) founding: BootstrapSettings,
     /// The number of groups, if the settings specify it. Earlier versions omit this field.
     #[serde(default)]
     pub(super) groups: Option<u16>,
@@ -210,7 +223,7 @@ impl Identity {
             core_port: None,
             version: String::new(),
             level: super::topology::LEVEL,
-            founding: Founding { nodes: BTreeSet::new(), groups: GROUPS, replicas: None, backup: None },
+            founding: BootstrapSettings { nodes: BTreeSet::new(), groups: GROUPS, replicas: None, backup: None },
             groups: None,
         }
     }
@@ -218,7 +231,7 @@ impl Identity {
 
 /// The settings on which the initial members of a cluster must agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Founding {
+pub(super) struct BootstrapSettings {
     /// Empty if this node only joins.
     pub(super) nodes: BTreeSet<Id>,
     pub(super) groups: u16,
@@ -240,7 +253,7 @@ pub(crate) struct Report {
     pub(super) silent: BTreeSet<Id>,
     /// The address of a cluster member that contacted this node while this node was empty.
     pub(super) called_by: Option<Ports>,
-    /// The last of the [`rollback_guard`](super::rollback_guard) on its disk.
+    /// The last mark that the [rollback guard](super::rollback_guard) has stored on its disk.
     pub(super) mark: Option<u64>,
     /// Absent in the reports of earlier releases.
     pub(super) memory: Option<Arc<crate::memory::Report>>,
@@ -252,7 +265,7 @@ pub(crate) struct Report {
     /// Changes whenever one of the next two fields changes.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,
-    /// Invariant: sorted by place.
+    /// Invariant: sorted by group index.
     pub(super) leads: Arc<Vec<Lead>>,
 }
 
@@ -274,7 +287,8 @@ impl Report {
 /// The state of a group as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Lead {
-    pub(super) place: usize,
+    #[serde(rename = "place")]
+    pub(super) group_index: usize,
     pub(super) term: u64,
     /// Each member's node and replica id, and whether it votes.
     pub(super) members: Vec<(Id, u64, bool)>,
@@ -325,7 +339,7 @@ pub(crate) struct ClusterStatus {
 impl ClusterStatus {
     /// Returns whether removed nodes have left the groups with fewer copies than they should have.
     pub(crate) fn lacks_nodes(&self) -> bool {
-        self.nodes.len() < copies_expected(self.replicas, self.nodes.len(), &self.removed)
+        self.nodes.len() < replicas_expected(self.replicas, self.nodes.len(), &self.removed)
     }
 
     /// Whether all responding nodes have this epoch.
@@ -358,7 +372,8 @@ pub(crate) struct NodeStatus {
 /// A replica that knows its group's configuration.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Replica {
-    pub(crate) place: usize,
+    #[serde(rename = "place")]
+    pub(crate) group_index: usize,
     pub(crate) id: u64,
     /// The term and the index of its last entry.
     pub(crate) last: (u64, u64),
@@ -370,11 +385,11 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn new(place: usize, id: ReplicaId, last: (u64, u64), configuration: &Configuration) -> Replica {
+    pub(super) fn new(group_index: usize, id: ReplicaId, last: (u64, u64), configuration: &Configuration) -> Replica {
         let id_of = |member: Member| member.replica.0;
         let mut voters = vec![configuration.voters().map(id_of).collect()];
         voters.extend(configuration.is_joint().then(|| configuration.outgoing().map(id_of).collect()));
-        Replica { place, id: id.0, last, voters, restricted: false }
+        Replica { group_index, id: id.0, last, voters, restricted: false }
     }
 }
 

@@ -5,7 +5,7 @@
 //! current state. Each step is safe by itself, so an outdated topology only causes extra work.
 
 use super::Phase;
-use super::cluster_state::Knowledge;
+use super::cluster_state::ClusterState;
 use super::protocol::Lead;
 use super::steps::{Group, Step};
 use super::topology::{Id, Topology};
@@ -29,8 +29,8 @@ pub(super) enum Action {
 }
 
 /// Starts the actions that are due. An action that fails is planned again in a later call.
-pub(super) fn run(knowledge: &Knowledge, node: &Node) {
-    for (group, action) in plan(knowledge) {
+pub(super) fn run(cluster_state: &ClusterState, node: &Node) {
+    for (group, action) in plan(cluster_state) {
         tracing::debug!(target: LOG_TARGET, %group, "{action:?}");
         match action {
             Action::Join(replica) => drop(node.join_group(group, replica)),
@@ -41,14 +41,14 @@ pub(super) fn run(knowledge: &Knowledge, node: &Node) {
     }
 }
 
-pub(super) fn plan(knowledge: &Knowledge) -> Vec<(GroupId, Action)> {
-    let Some(topology) = &knowledge.own.topology else { return Vec::new() };
-    let mut actions = move_led_groups(knowledge, topology);
-    for (_, lead) in knowledge.leads().into_iter().flatten().filter(|(_, lead)| lead.committed) {
-        let (own, group) = (knowledge.own.node, topology.slots().group(lead.place));
-        match (knowledge.local.get(&lead.place), lead.replica_on(own)) {
+pub(super) fn plan(cluster_state: &ClusterState) -> Vec<(GroupId, Action)> {
+    let Some(topology) = &cluster_state.own.topology else { return Vec::new() };
+    let mut actions = move_led_groups(cluster_state, topology);
+    for (_, lead) in cluster_state.leads().into_iter().flatten().filter(|(_, lead)| lead.committed) {
+        let (own, group) = (cluster_state.own.node, topology.slots().group(lead.group_index));
+        match (cluster_state.local.get(&lead.group_index), lead.replica_on(own)) {
             (None, Some(replica)) => actions.push((group, Action::Join(ReplicaId(replica)))),
-            (Some(status), _) if is_removed(lead, own, status.replica.0, &topology.placement[lead.place]) => {
+            (Some(status), _) if is_removed(lead, own, status.replica.0, &topology.placement[lead.group_index]) => {
                 actions.push((group, Action::Delete));
             }
             _ => {}
@@ -66,23 +66,25 @@ fn is_removed(lead: &Lead, node: Id, replica: u64, wanted: &[Id]) -> bool {
     }
 }
 
-fn move_led_groups(knowledge: &Knowledge, topology: &Topology) -> Vec<(GroupId, Action)> {
+fn move_led_groups(cluster_state: &ClusterState, topology: &Topology) -> Vec<(GroupId, Action)> {
     let agrees = |id: &Id| {
-        knowledge.report(*id).is_some_and(|report| report.phase == Phase::Serving && report.epoch() == topology.epoch)
+        cluster_state
+            .report(*id)
+            .is_some_and(|report| report.phase == Phase::Serving && report.epoch() == topology.epoch)
     };
     let agreeing: Vec<Id> = topology.nodes.keys().copied().filter(agrees).collect();
     let group_of = |lead: &Lead| {
-        let status = &knowledge.local[&lead.place];
+        let status = &cluster_state.local[&lead.group_index];
         Group {
             status,
-            wanted: &topology.placement[lead.place],
+            wanted: &topology.placement[lead.group_index],
             agreeing: &agreeing,
-            committed: knowledge.recently_committed(lead.place, status),
-            may_share: !lead.has_one_voter() || knowledge.marks.is_recorded(topology, knowledge.own.node),
+            committed: cluster_state.recently_committed(lead.group_index, status),
+            may_share: !lead.has_one_voter() || cluster_state.marks.is_recorded(topology, cluster_state.own.node),
         }
     };
-    let leads = &knowledge.own.leads;
-    let filling = leads.iter().filter(|lead| group_of(lead).is_filling()).count();
+    let leads = &cluster_state.own.leads;
+    let filling = leads.iter().filter(|lead| group_of(lead).has_learner_catching_up()).count();
     let mut room = (FILLS_MAX + leads.len() / GROUPS_PER_FILL).saturating_sub(filling);
     let mut actions = Vec::new();
     for lead in leads.iter().filter(|lead| lead.committed) {
@@ -113,7 +115,8 @@ mod tests {
 
     #[test]
     fn a_stale_report_does_not_delete_a_new_replica() {
-        let lead = Lead { place: 0, term: 1, members: vec![(1, 1, true), (2, 5, false)], highest: 5, committed: true };
+        let lead =
+            Lead { group_index: 0, term: 1, members: vec![(1, 1, true), (2, 5, false)], highest: 5, committed: true };
         assert!(is_removed(&lead, 3, 3, &[1, 2]) && is_removed(&lead, 2, 2, &[1, 2]));
         assert!(
             !is_removed(&lead, 3, 6, &[1, 2]) && !is_removed(&lead, 2, 6, &[1, 2]) && !is_removed(&lead, 2, 5, &[1])

@@ -1,6 +1,6 @@
 //! Decides which nodes a recovery removes, and from which replicas the groups continue. Pure.
 
-use super::cluster_state::Knowledge;
+use super::cluster_state::ClusterState;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Replica};
 use super::topology::Id;
 use raftyard_node::{Configuration, GroupStatus, Member, NodeId, RoleName};
@@ -25,8 +25,8 @@ pub(crate) fn has_state(status: &GroupStatus) -> bool {
 
 /// Returns the other surviving members of a group that this node forces. They stay as learners, because a replica that
 /// is not a member would be deleted, and the forced replica would be the only copy until the others were filled again.
-pub(super) fn learners(knowledge: &Knowledge, configuration: &Configuration) -> Vec<Member> {
-    let others = knowledge.serving().filter(|report| report.node != knowledge.own.node);
+pub(super) fn learners(cluster_state: &ClusterState, configuration: &Configuration) -> Vec<Member> {
+    let others = cluster_state.serving().filter(|report| report.node != cluster_state.own.node);
     others.filter_map(|report| configuration.member_on(NodeId(report.node))).collect()
 }
 
@@ -35,15 +35,16 @@ pub(super) fn learners(knowledge: &Knowledge, configuration: &Configuration) -> 
 /// A restricted replica does not count towards a majority. It cannot campaign, and it votes only for a candidate that
 /// has the entries that it lost. If such a candidate had survived, the replica would have a leader.
 pub(crate) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Plan {
-    let mut by_group: BTreeMap<usize, Vec<(Id, Replica)>> = (0..=groups).map(|place| (place, Vec::new())).collect();
-    replicas.into_iter().for_each(|held| by_group.entry(held.1.place).or_default().push(held));
-    let decide = |(place, held): (usize, Vec<(Id, Replica)>)| {
+    let mut by_group: BTreeMap<usize, Vec<(Id, Replica)>> =
+        (0..=groups).map(|group_index| (group_index, Vec::new())).collect();
+    replicas.into_iter().for_each(|held| by_group.entry(held.1.group_index).or_default().push(held));
+    let decide = |(group_index, held): (usize, Vec<(Id, Replica)>)| {
         let Some((node, best)) = held.iter().max_by_key(|(_, replica)| replica.last) else {
-            return Some((place, None));
+            return Some((group_index, None));
         };
-        let is_left = |id: &&u64| held.iter().any(|(_, replica)| replica.id == **id && !replica.restricted);
-        let has_majority = best.voters.iter().all(|voters| voters.iter().filter(is_left).count() * 2 > voters.len());
-        (!has_majority).then_some((place, Some(*node)))
+        let survives = |id: &&u64| held.iter().any(|(_, replica)| replica.id == **id && !replica.restricted);
+        let has_majority = best.voters.iter().all(|voters| voters.iter().filter(survives).count() * 2 > voters.len());
+        (!has_majority).then_some((group_index, Some(*node)))
     };
     by_group.into_iter().filter_map(decide).collect()
 }
@@ -52,8 +53,8 @@ pub(crate) fn plan(replicas: Vec<(Id, Replica)>, groups: usize) -> Plan {
 mod tests {
     use super::*;
 
-    fn held(place: usize, id: u64, last: (u64, u64), voters: u64) -> (Id, Replica) {
-        (id, Replica { place, id, last, voters: vec![(1..=voters).collect()], restricted: false })
+    fn held(group_index: usize, id: u64, last: (u64, u64), voters: u64) -> (Id, Replica) {
+        (id, Replica { group_index, id, last, voters: vec![(1..=voters).collect()], restricted: false })
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! A log does not record which entries are committed. A node therefore applies its logs only after it has started and
 //! the leaders have sent their commit indexes.
 
-use super::cluster_state::Knowledge;
+use super::cluster_state::ClusterState;
 use super::{Membership, TICK};
 use raftyard_node::{GroupStatus, LogIndex, Node};
 use std::collections::BTreeMap;
@@ -20,20 +20,20 @@ pub(super) struct Replay(BTreeMap<usize, LogIndex>);
 
 impl Replay {
     pub(super) fn new(local: &BTreeMap<usize, GroupStatus>) -> Replay {
-        Replay(local.iter().map(|(place, status)| (*place, status.last_index)).collect())
+        Replay(local.iter().map(|(group_index, status)| (*group_index, status.last_index)).collect())
     }
 
     /// The number of those entries that a replica has not applied yet. The leader may have truncated some of them.
-    pub(super) fn left(&self, place: usize, status: &GroupStatus) -> u64 {
-        self.0.get(&place).map_or(0, |end| status.last_index.min(*end).0.saturating_sub(status.applied_index.0))
+    pub(super) fn remaining(&self, group_index: usize, status: &GroupStatus) -> u64 {
+        self.0.get(&group_index).map_or(0, |end| status.last_index.min(*end).0.saturating_sub(status.applied_index.0))
     }
 }
 
 impl Membership {
     /// The number of entries that this node has yet to apply from the logs that it started with.
     pub(crate) fn entries_to_replay(&self) -> u64 {
-        let knowledge = self.knowledge();
-        knowledge.local.iter().map(|(place, status)| knowledge.unapplied(*place, status)).sum()
+        let cluster_state = self.cluster_state();
+        cluster_state.local.iter().map(|(group_index, status)| cluster_state.unapplied(*group_index, status)).sum()
     }
 
     /// Blocks while the node replays its logs and other nodes lead its groups. From then on, the node accepts no
@@ -41,7 +41,7 @@ impl Membership {
     pub(crate) fn wait_for_replay(&self, node: &Node, goes_on: impl Fn() -> bool) -> bool {
         let (mut before, mut changed) = (None, Instant::now());
         while goes_on() {
-            let left = left_to_wait_for(&self.knowledge());
+            let left = remaining_as_follower(&self.cluster_state());
             if std::mem::replace(&mut before, left) != left {
                 changed = Instant::now();
             }
@@ -58,7 +58,7 @@ impl Membership {
                 (None, false) => {}
             }
             std::thread::sleep(TICK);
-            self.block_on(self.look());
+            self.block_on(self.poll_groups());
         }
         false
     }
@@ -66,19 +66,22 @@ impl Membership {
 
 /// The number of entries left to replay in groups that other nodes lead, or `None` until those nodes have been polled.
 /// Zero if this node leads a group, because clients are then redirected to it.
-fn left_to_wait_for(knowledge: &Knowledge) -> Option<u64> {
-    let left = knowledge.local.iter().map(|(place, status)| (*place, knowledge.unapplied(*place, status)));
-    if !knowledge.own.leads.is_empty() || left.clone().all(|(_, entries)| entries == 0) {
+fn remaining_as_follower(cluster_state: &ClusterState) -> Option<u64> {
+    let left = cluster_state
+        .local
+        .iter()
+        .map(|(group_index, status)| (*group_index, cluster_state.unapplied(*group_index, status)));
+    if !cluster_state.own.leads.is_empty() || left.clone().all(|(_, entries)| entries == 0) {
         return Some(0);
     }
-    let leads = knowledge.leads();
-    let left: u64 = left.filter(|(place, _)| leads[*place].is_some()).map(|(_, entries)| entries).sum();
-    (left > 0 || knowledge.addresses.keys().all(|id| knowledge.answer(*id).is_some())).then_some(left)
+    let leads = cluster_state.leads();
+    let left: u64 = left.filter(|(group_index, _)| leads[*group_index].is_some()).map(|(_, entries)| entries).sum();
+    (left > 0 || cluster_state.addresses.keys().all(|id| cluster_state.answer(*id).is_some())).then_some(left)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::cluster_state::Knowledge;
+    use super::super::cluster_state::ClusterState;
     use super::super::data_dir::Record;
     use super::super::protocol::Identity;
     use super::super::steps::tests::status;
@@ -91,9 +94,9 @@ mod tests {
     fn has_caught_up(looks: &[(u64, u64)]) -> bool {
         let (nodes, slots) = ([1, 2].into(), Slots::new(1));
         let record = Record { node: 2, topology: Some(Topology::implied(&nodes, slots).into()), ..Record::default() };
-        let mut knowledge = Knowledge::new(Identity::of_test(2), &record, std::time::Instant::now());
+        let mut cluster_state = ClusterState::new(Identity::of_test(2), &record, std::time::Instant::now());
         for &(applied, last) in looks {
-            knowledge.observe(
+            cluster_state.observe(
                 vec![GroupStatus {
                     group: slots.group(0),
                     role: RoleName::Follower,
@@ -106,7 +109,7 @@ mod tests {
                 std::time::Instant::now(),
             );
         }
-        knowledge.caught_up
+        cluster_state.caught_up
     }
 
     #[test]

@@ -50,24 +50,26 @@ impl Membership {
             Request::Report { from, known } => Ok(json(self.own_report(from, known))),
             Request::Status => {
                 self.wait_for_reports().await;
-                self.look().await;
+                self.poll_groups().await;
                 let (_, topology) = self.running()?;
-                Ok(json(status::of_cluster(&self.knowledge(), &topology, &self.view(), Instant::now())))
+                Ok(json(status::of_cluster(&self.cluster_state(), &topology, &self.view(), Instant::now())))
             }
             Request::Change(change) => self.change(change).await.map(json),
             Request::Preview(change) => self.preview(change).await.map(json),
             Request::Replicas => self.replicas().await.map(json),
-            Request::Force { place } => self.force(place).await.map(json),
-            Request::Recreate { place } => self.recreate(place).await.map(json),
-            Request::Export { place } => self.export(place).await.map(json),
-            Request::Verify { place, timeout_seconds } => self.verify(place, timeout_seconds).await.map(json),
+            Request::Force { group_index } => self.force(group_index).await.map(json),
+            Request::Recreate { group_index } => self.recreate(group_index).await.map(json),
+            Request::Export { group_index } => self.export(group_index).await.map(json),
+            Request::Verify { group_index, timeout_seconds } => {
+                self.verify(group_index, timeout_seconds).await.map(json)
+            }
             Request::Read { export, offset } => self.exports.read(export, offset).await,
         }
     }
 
-    pub(super) fn group(&self, place: usize) -> Result<GroupHandle, Failure> {
+    pub(super) fn group(&self, group_index: usize) -> Result<GroupHandle, Failure> {
         let (node, topology) = self.running()?;
-        let group = (place < topology.placement.len()).then(|| node.group(topology.slots().group(place)));
+        let group = (group_index < topology.placement.len()).then(|| node.group(topology.slots().group(group_index)));
         group.ok_or_else(|| Failure::refused("there is no such group"))
     }
 
@@ -81,17 +83,18 @@ impl Membership {
                     status.group, failure.reason
                 )));
             }
-            let Some(place) = slots.place_of(status.group).filter(|_| has_state(&status)) else { continue };
-            let group = self.group(place)?;
+            let Some(group_index) = slots.index_of(status.group).filter(|_| has_state(&status)) else { continue };
+            let group = self.group(group_index)?;
             let last = group.last_position().await.map_err(Failure::later)?;
-            let replica = Replica::new(place, status.replica, (last.term.0, last.index.0), &status.configuration);
+            let replica = Replica::new(group_index, status.replica, (last.term.0, last.index.0), &status.configuration);
             replicas.push(Replica { restricted: is_restricted(&group, &status).await?, ..replica });
         }
         Ok(replicas)
     }
 
-    async fn verify(&self, place: usize, timeout_seconds: u64) -> Result<Verified, Failure> {
-        let report = self.led(place)?.verify(Duration::from_secs(timeout_seconds)).await.map_err(Failure::later)?;
+    async fn verify(&self, group_index: usize, timeout_seconds: u64) -> Result<Verified, Failure> {
+        let report =
+            self.led(group_index)?.verify(Duration::from_secs(timeout_seconds)).await.map_err(Failure::later)?;
         Ok(Verified {
             index: report.index.0,
             differing: report.differing().map(|replica| replica.node.0).collect(),
@@ -102,23 +105,23 @@ impl Membership {
     /// A starting member may have a newer replica, or complete the majority.
     fn check_none_starting(&self) -> Result<(), Failure> {
         let topology = self.running()?.1;
-        self.knowledge().check_not_starting(topology.nodes.keys().copied(), Instant::now())
+        self.cluster_state().check_not_starting(topology.nodes.keys().copied(), Instant::now())
     }
 
-    async fn force(&self, place: usize) -> Result<(), Failure> {
-        let group = self.group(place)?;
+    async fn force(&self, group_index: usize) -> Result<(), Failure> {
+        let group = self.group(group_index)?;
         self.check_none_starting()?;
         // An earlier attempt may have succeeded.
         let status = group.status().await.map_err(Failure::later)?;
         if status.leader.is_none() {
-            let learners = recovery::learners(&self.knowledge(), &status.configuration);
+            let learners = recovery::learners(&self.cluster_state(), &status.configuration);
             group.force_membership(learners).await.map_err(Failure::later)?;
         }
         Ok(())
     }
 
-    async fn recreate(&self, place: usize) -> Result<bool, Failure> {
-        let group = self.group(place)?;
+    async fn recreate(&self, group_index: usize) -> Result<bool, Failure> {
+        let group = self.group(group_index)?;
         self.check_none_starting()?;
         if let Ok(status) = group.status().await {
             if has_state(&status) || status.role == RoleName::Failed {
@@ -128,8 +131,8 @@ impl Membership {
             removed.await.map_err(Failure::later)?;
         }
         let created = self.running().map(|(node, topology)| {
-            let founders = topology.initial[place].iter().max().map_or(0, |highest| *highest);
-            let replica = ReplicaId(founders.saturating_add(2 * topology.first_replica() + 1));
+            let initial_members = topology.initial[group_index].iter().max().map_or(0, |highest| *highest);
+            let replica = ReplicaId(initial_members.saturating_add(2 * topology.first_replica() + 1));
             let configuration = Configuration::new(vec![Member { replica, node: node.id() }]).expect("one voter");
             node.create_group(GroupConfig { group: group.id(), configuration, preferred_leader: None })
         });

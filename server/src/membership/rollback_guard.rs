@@ -9,15 +9,15 @@ use super::random;
 use super::topology::{Id, Topology};
 
 #[derive(Debug)]
-pub(super) struct Marks {
+pub(super) struct RollbackGuard {
     own: u64,
     /// All marks that this directory has issued: one for each process that was about to add members to such a group.
     pub(super) issued: Vec<u64>,
 }
 
-impl Marks {
-    pub(super) fn new(issued: Vec<u64>) -> Marks {
-        Marks { own: random(), issued }
+impl RollbackGuard {
+    pub(super) fn new(issued: Vec<u64>) -> RollbackGuard {
+        RollbackGuard { own: random(), issued }
     }
 
     pub(super) fn issue(&mut self) {

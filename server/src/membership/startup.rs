@@ -2,10 +2,10 @@
 
 use super::admission::{self, Admission};
 use super::client::Access;
-use super::cluster_state::Knowledge;
+use super::cluster_state::ClusterState;
 use super::data_dir::{DataDir, Record};
 use super::exports::Exports;
-use super::protocol::{Founding, Identity, Report};
+use super::protocol::{BootstrapSettings, Identity, Report};
 use super::topology::{Id, LEVEL, Topology, list};
 use super::{Membership, Phase, TICK, lock};
 use crate::ServeError;
@@ -51,7 +51,7 @@ impl Membership {
     ) -> Result<Arc<Membership>, ServeError> {
         let (record, inherited) = data_dir.load()?;
         check_settings(options, &nodes, &record)?;
-        let knowledge = Knowledge::new(identity(options, &nodes, &record)?, &record, Instant::now());
+        let cluster_state = ClusterState::new(identity(options, &nodes, &record)?, &record, Instant::now());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
         let membership = Arc::new(Membership {
             nodes,
@@ -61,12 +61,12 @@ impl Membership {
             data_dir,
             inherited,
             saved: record.into(),
-            knowledge: Mutex::new(knowledge),
+            cluster_state: Mutex::new(cluster_state),
             access: Mutex::new(access),
             older_peers: Mutex::default(),
             node: Mutex::default(),
             executor: runtime.handle().clone(),
-            looked: Instant::now().into(),
+            last_poll: Instant::now().into(),
             view: Mutex::default(),
             own: Default::default(),
             all_upgraded: Default::default(),
@@ -86,12 +86,12 @@ impl Membership {
     /// Obtains an id under which this node may be opened.
     pub(crate) fn admit(self: &Arc<Self>) -> Result<Progress, ServeError> {
         if self.topology().is_some() {
-            return Ok(self.objection().map_or(Progress::Done, Progress::Waiting));
+            return Ok(self.reason_not_to_serve().map_or(Progress::Done, Progress::Waiting));
         }
         if self.may_have_groups.load(Ordering::Relaxed) {
-            return if self.nodes.founders.is_empty() { Err(ServeError::NotEmpty) } else { Ok(Progress::Done) };
+            return if self.nodes.initial_members.is_empty() { Err(ServeError::NotEmpty) } else { Ok(Progress::Done) };
         }
-        let admission = admission::decide(&self.knowledge(), &self.nodes.seeds);
+        let admission = admission::decide(&self.cluster_state(), &self.nodes.seeds);
         match admission {
             Admission::Wait(reason) => return Ok(Progress::Waiting(reason)),
             Admission::ByHandshake => {}
@@ -103,10 +103,10 @@ impl Membership {
                 *saved =
                     Record { node, asked: self.nodes.asked, topology: Some(Arc::clone(&topology)), ..saved.clone() };
                 self.data_dir.save(&saved)?;
-                let mut knowledge = self.knowledge();
-                knowledge.own.node = node;
-                knowledge.set_topology(topology);
-                drop(knowledge);
+                let mut cluster_state = self.cluster_state();
+                cluster_state.own.node = node;
+                cluster_state.set_topology(topology);
+                drop(cluster_state);
                 self.wait_until_known(node);
             }
         }
@@ -118,30 +118,30 @@ impl Membership {
     /// win the election.
     fn wait_until_known(&self, own: Id) {
         self.set_phase(Phase::Loading);
-        let is_known = |knowledge: &Knowledge| {
+        let is_known = |cluster_state: &ClusterState| {
             let is_unaware = |report: &Report| {
                 report.serves() && report.topology.as_ref().is_some_and(|theirs| !theirs.has_used(own))
             };
-            knowledge
+            cluster_state
                 .addresses
                 .keys()
-                .all(|id| knowledge.answer(*id).is_some_and(|answer| !answer.is_ok_and(is_unaware)))
+                .all(|id| cluster_state.answer(*id).is_some_and(|answer| !answer.is_ok_and(is_unaware)))
         };
-        let began = Instant::now();
-        while !is_known(&self.knowledge()) && began.elapsed() < SPREAD_MAX {
+        let started_at = Instant::now();
+        while !is_known(&self.cluster_state()) && started_at.elapsed() < SPREAD_MAX {
             std::thread::sleep(TICK);
         }
     }
 
     /// Returns the reason why this node must not serve even though it has a topology.
-    pub(crate) fn objection(&self) -> Option<String> {
-        admission::objection(&self.knowledge())
+    pub(crate) fn reason_not_to_serve(&self) -> Option<String> {
+        admission::reason_not_to_serve(&self.cluster_state())
     }
 
     /// The settings of the library's node.
     pub(crate) fn node_config(&self, options: &Options) -> (NodeConfig, NodeOptions) {
         let members = self.topology().map(|topology| topology.nodes.keys().copied().collect());
-        let members: BTreeSet<Id> = members.unwrap_or_else(|| self.nodes.founders.clone());
+        let members: BTreeSet<Id> = members.unwrap_or_else(|| self.nodes.initial_members.clone());
         let (nowhere, ports) = (SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), &self.nodes.ports);
         let config = NodeConfig {
             node: self.own(),
@@ -160,19 +160,19 @@ impl Membership {
 
     /// Derives the topology for a node that was opened without one, because its cluster was bootstrapped at feature
     /// level 1.
-    pub(crate) fn imply(&self, node: &Node, options: &Options) -> Result<Progress, ServeError> {
+    pub(crate) fn derive_topology(&self, node: &Node, options: &Options) -> Result<Progress, ServeError> {
         if self.topology().is_some() {
             return Ok(Progress::Done);
         }
-        let slots = check_groups(node, options, &self.nodes.founders)?;
+        let slots = check_groups(node, options, &self.nodes.initial_members)?;
         if !self.inherited && slots.is_none() {
             self.may_have_groups.store(false, Ordering::Relaxed);
-            if !matches!(admission::decide(&self.knowledge(), &self.nodes.seeds), Admission::ByHandshake) {
+            if !matches!(admission::decide(&self.cluster_state(), &self.nodes.seeds), Admission::ByHandshake) {
                 return Ok(Progress::Again);
             }
             let peers = node.health().wait().map(|health| health.peers).unwrap_or_default();
             let accepts = |id: Id| id == node.id().0 || peers.iter().any(|peer| peer.node.0 == id && peer.connected);
-            if let Some(id) = self.nodes.founders.iter().find(|id| !accepts(**id)) {
+            if let Some(id) = self.nodes.initial_members.iter().find(|id| !accepts(**id)) {
                 return Ok(Progress::Waiting(format!(
                     "node {id} has not accepted a connection from this node. This node's data directory is empty, and \
                      peers reject a node that has lost its data. If the data was lost, upgrade all nodes and run \
@@ -181,48 +181,52 @@ impl Membership {
                 )));
             }
         }
-        let topology = Topology::implied(&self.nodes.founders, slots.unwrap_or(options.slots_of_new()));
-        self.knowledge().set_topology(Arc::new(topology));
+        let topology = Topology::implied(&self.nodes.initial_members, slots.unwrap_or(options.slots_of_new()));
+        self.cluster_state().set_topology(Arc::new(topology));
         Ok(Progress::Done)
     }
 
     /// Creates the groups of which this node is an initial member, and starts serving requests about the node.
     pub(crate) fn attach(self: &Arc<Self>, node: &Arc<Node>) -> Result<Slots, ServeError> {
         let topology = self.topology().expect("it was admitted, or has implied one");
-        if !self.knowledge().created {
+        if !self.cluster_state().created {
             let created = self.create_groups(node, &topology)?;
-            self.knowledge().created = created;
+            self.cluster_state().created = created;
         }
         // If the disk is full, the node still serves and retries the save later.
-        if self.executor.block_on(self.save()).is_ok() && self.knowledge().created {
+        if self.executor.block_on(self.save()).is_ok() && self.cluster_state().created {
             drop(fs::remove_dir_all(archive::staged(&self.data_dir.path)));
         }
-        self.knowledge().replay = None;
-        self.knowledge().caught_up = false;
+        self.cluster_state().replay = None;
+        self.cluster_state().caught_up = false;
         *lock(&self.node) = Arc::downgrade(node);
-        self.executor.block_on(self.look());
+        self.executor.block_on(self.poll_groups());
         Ok(topology.slots())
     }
 
     pub(crate) fn detach(&self, phase: Phase) {
         *lock(&self.node) = Default::default();
-        self.knowledge().observe(Vec::new(), Instant::now());
+        self.cluster_state().observe(Vec::new(), Instant::now());
         self.set_phase(phase);
     }
 
     /// Returns whether nothing is left to create.
     fn create_groups(&self, node: &Node, topology: &Topology) -> Result<bool, ServeError> {
-        let restores = self.knowledge().own.identity.founding.backup.is_some();
+        let restores = self.cluster_state().own.identity.founding.backup.is_some();
         let (mut configs, mut refused) = (Vec::new(), Vec::new());
-        for (place, nodes) in topology.initial.iter().enumerate().filter(|(_, nodes)| nodes.contains(&node.id().0)) {
+        for (group_index, nodes) in
+            topology.initial.iter().enumerate().filter(|(_, nodes)| nodes.contains(&node.id().0))
+        {
             let members = nodes.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect();
-            let (group, preferred_leader) = (topology.slots().group(place), Some(NodeId(nodes[0])));
+            let (group, preferred_leader) = (topology.slots().group(group_index), Some(NodeId(nodes[0])));
             let config = GroupConfig { group, configuration: Configuration::new(members)?, preferred_leader };
-            if !restores || place == topology.own_place() {
+            if !restores || group_index == topology.topology_group_index() {
                 configs.push(config);
                 continue;
             }
-            match node.import_group(config, archive::staged(&self.data_dir.path).join(archive::file_name(place))).wait()
+            match node
+                .import_group(config, archive::staged(&self.data_dir.path).join(archive::file_name(group_index)))
+                .wait()
             {
                 Ok(()) | Err(BackupError::Snapshot(SnapshotError::HasState)) => {}
                 Err(BackupError::Create(error)) => refused.push((group, error)),
@@ -261,8 +265,8 @@ fn identity(options: &Options, nodes: &Nodes, record: &Record) -> Result<Identit
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: LEVEL,
         groups: options.slots.map(Slots::groups),
-        founding: Founding {
-            nodes: nodes.founders.clone(),
+        founding: BootstrapSettings {
+            nodes: nodes.initial_members.clone(),
             groups: slots.groups(),
             replicas: options.replicas,
             backup: backup.as_ref().map(Manifest::checksum),
@@ -287,8 +291,8 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
     if topology.removed.contains(&record.node) {
         return Err(ServeError::Removed(NodeId(record.node)));
     }
-    if nodes.founders.iter().any(|id| !topology.has_used(*id)) {
-        let differs = ServeError::Nodes { listed: list(&nodes.founders), found: list(topology.nodes.keys()) };
+    if nodes.initial_members.iter().any(|id| !topology.has_used(*id)) {
+        let differs = ServeError::Nodes { listed: list(&nodes.initial_members), found: list(topology.nodes.keys()) };
         if topology.nodes.len() == 1 {
             return Err(differs);
         }
@@ -313,7 +317,7 @@ fn check_groups(node: &Node, options: &Options, listed: &BTreeSet<Id>) -> Result
     let Some(first) = statuses.iter().map(|status| status.group).min() else {
         return Ok(None);
     };
-    let slots = Slots::found(first).ok_or(ServeError::Foreign(first))?;
+    let slots = Slots::from_group_id(first).ok_or(ServeError::Foreign(first))?;
     check_slots(options, slots)?;
     let members = statuses.iter().flat_map(|status| status.configuration.members());
     let found: BTreeSet<Id> = members.map(|member| member.node.0).collect();

@@ -32,19 +32,19 @@ pub(super) struct Group<'a> {
 impl Group<'_> {
     /// Returns the next step towards the wanted nodes. `may_add` is false while too many learners are catching up.
     pub(super) fn next_step(&self, may_add: bool) -> Option<Step> {
-        self.tidy_learners()
+        self.remove_stale_learners()
             .or_else(|| self.add_learner().filter(|_| may_add && self.may_share))
             .or_else(|| self.prefer(self.voter_on(self.wanted[0])?))
             .or_else(|| self.change_voters().filter(|_| self.may_share))
     }
 
     /// Returns whether a learner on a running node is still receiving the group's data.
-    pub(super) fn is_filling(&self) -> bool {
+    pub(super) fn has_learner_catching_up(&self) -> bool {
         let mut learners = self.status.configuration.learners();
         learners.any(|learner| self.agreeing.contains(&learner.node.0) && !self.is_ready(&learner))
     }
 
-    fn tidy_learners(&self) -> Option<Step> {
+    fn remove_stale_learners(&self) -> Option<Step> {
         let configuration = &self.status.configuration;
         let unwanted = configuration.learners().find(|learner| !self.is_wanted(learner));
         // A leader of an earlier version asks for automatic promotion, which would add a voter without removing one.

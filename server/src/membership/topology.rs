@@ -73,13 +73,18 @@ pub(crate) fn list(ids: impl IntoIterator<Item = impl ToString>) -> String {
 
 /// Returns the number of copies below which a group is unhealthy. A cluster that is still growing towards its number
 /// of replicas, such as a single node, has lost nothing. A cluster that has removed a node needs all its replicas.
-pub(super) fn copies_expected(replicas: usize, nodes: usize, removed: &BTreeSet<Id>) -> usize {
+pub(super) fn replicas_expected(replicas: usize, nodes: usize, removed: &BTreeSet<Id>) -> usize {
     if removed.is_empty() { replicas.min(nodes) } else { replicas }
 }
 
 impl Topology {
     /// The first topology of a new cluster.
-    pub(super) fn found(uid: u64, nodes: BTreeMap<Id, NodeRecord>, slots: Slots, replicas: Option<usize>) -> Topology {
+    pub(super) fn bootstrap(
+        uid: u64,
+        nodes: BTreeMap<Id, NodeRecord>,
+        slots: Slots,
+        replicas: Option<usize>,
+    ) -> Topology {
         let replicas = replicas.unwrap_or(nodes.len().clamp(REPLICAS_DEFAULT, Configuration::MEMBERS_MAX));
         let placement = placement::initial(&nodes, slots, replicas);
         let (initial, removed) = (placement.clone(), BTreeSet::new());
@@ -89,15 +94,15 @@ impl Topology {
     /// The topology of a cluster that was bootstrapped at feature level 1, in which every node hosts every group.
     pub(super) fn implied(nodes: &BTreeSet<Id>, slots: Slots) -> Topology {
         let nodes = nodes.iter().map(|id| (*id, NodeRecord::default())).collect();
-        Topology { epoch: 0, upgraded: true, ..Topology::found(0, nodes, slots, None) }
+        Topology { epoch: 0, upgraded: true, ..Topology::bootstrap(0, nodes, slots, None) }
     }
 
     pub(crate) fn slots(&self) -> Slots {
-        Slots::new(self.own_place() as u16)
+        Slots::new(self.topology_group_index() as u16)
     }
 
     /// The index of the topology group, which equals the number of groups that hold slots.
-    pub(super) fn own_place(&self) -> usize {
+    pub(super) fn topology_group_index(&self) -> usize {
         self.placement.len() - 1
     }
 
@@ -110,7 +115,7 @@ impl Topology {
     }
 
     /// Whether the cluster has never had a second node.
-    pub(super) fn was_always_alone(&self) -> bool {
+    pub(super) fn was_always_single_node(&self) -> bool {
         self.nodes.len() == 1 && self.removed.is_empty()
     }
 
@@ -190,9 +195,9 @@ impl Topology {
 
     /// Assigns a group to the nodes that hold it now. The preferred leader stays the same if it is one of them. The
     /// caller must rebalance afterwards.
-    pub(super) fn pin(&mut self, place: usize, mut voters: Vec<Id>) {
-        voters.sort_by_key(|id| self.placement[place].first() != Some(id));
-        self.placement[place] = voters;
+    pub(super) fn pin(&mut self, group_index: usize, mut voters: Vec<Id>) {
+        voters.sort_by_key(|id| self.placement[group_index].first() != Some(id));
+        self.placement[group_index] = voters;
     }
 
     /// Keeps a node that is being removed, and gives it a share of the groups again.
@@ -243,15 +248,16 @@ impl Topology {
 mod tests {
     use super::*;
 
-    fn trio() -> Topology {
+    fn three_nodes() -> Topology {
         Topology::implied(&[1, 2, 3].into(), Slots::new(16))
     }
 
     #[test]
     fn a_replacement_gets_a_new_id_and_the_same_groups() {
-        let mut topology = trio();
+        let mut topology = three_nodes();
         topology.add(Some(3), NodeRecord::default(), Some(3)).expect("node 3 exists");
-        let renamed: Vec<_> = trio().placement.concat().into_iter().map(|id| if id == 3 { 4 } else { id }).collect();
+        let renamed: Vec<_> =
+            three_nodes().placement.concat().into_iter().map(|id| if id == 3 { 4 } else { id }).collect();
         assert_eq!(topology.placement.concat(), renamed);
         topology.abandon(&[3, 4]).expect("two are left");
         topology.add(Some(4), NodeRecord::default(), None).expect("room");
@@ -260,7 +266,7 @@ mod tests {
 
     #[test]
     fn a_repeated_removal_can_lower_the_number_of_replicas() {
-        let mut topology = trio();
+        let mut topology = three_nodes();
         topology.remove(3, Some(2)).expect("two nodes are left");
         topology.remove(3, Some(1)).expect("two nodes are left");
         assert_eq!(topology.replicas, 1);
@@ -268,9 +274,9 @@ mod tests {
 
     #[test]
     fn copies_are_given_up_only_on_request() {
-        assert!(trio().remove(3, None).expect_err("two copies").ends_with("--replicas 2"));
-        assert!(trio().remove(7, None).expect_err("unknown").ends_with("the nodes are 1, 2, 3"));
-        let mut topology = trio();
+        assert!(three_nodes().remove(3, None).expect_err("two copies").ends_with("--replicas 2"));
+        assert!(three_nodes().remove(7, None).expect_err("unknown").ends_with("the nodes are 1, 2, 3"));
+        let mut topology = three_nodes();
         topology.drain(3, false).expect("others can lead");
         assert!(topology.placement.iter().all(|nodes| nodes.len() == 3 && nodes[0] != 3));
         topology.remove(2, Some(2)).expect("asked for");

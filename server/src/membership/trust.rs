@@ -65,7 +65,7 @@ impl Membership {
     /// address before they belong to a cluster, so until then this node has to rely on the addresses in its settings.
     pub(super) fn access_to_peer(&self, address: &Address) -> Access {
         let is_configured = self.is_configured(address);
-        let trust = if is_configured { Trust::Known } else { Trust::Hearsay };
+        let trust = if is_configured { Trust::Known } else { Trust::Unverified };
         self.access_to(address, trust, is_configured && self.topology().is_none())
     }
 
@@ -88,16 +88,16 @@ impl Membership {
         let received = older.password_at(address, now).or(older.latest_password(now).filter(|_| may_be_unannounced));
         // A node that has an admin password has no client password for its peers, so it never has a fallback.
         let fallback = received.filter(|password| access.credentials.client.contains(password)).cloned();
-        Access { trust: if fallback.is_some() { Trust::Vouched } else { trust }, fallback, ..access }
+        Access { trust: if fallback.is_some() { Trust::Exempt } else { trust }, fallback, ..access }
     }
 
     /// Whether the address is in the settings, or in a beacon that only authenticated members can change.
     fn is_configured(&self, address: &Address) -> bool {
         let nodes = &self.nodes;
-        let is_found = |id: &u64| nodes.found(*id).is_some_and(|ports| ports.clients == *address);
+        let is_found = |id: &u64| nodes.discovered(*id).is_some_and(|ports| ports.clients == *address);
         nodes.seeds.contains(address)
             || nodes.peers.values().any(|ports| ports.clients == *address)
-            || (nodes.beacon_tls.is_some() && nodes.founders.iter().any(is_found))
+            || (nodes.beacon_tls.is_some() && nodes.initial_members.iter().any(is_found))
     }
 }
 

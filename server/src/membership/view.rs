@@ -1,8 +1,8 @@
 //! What a node knows of its cluster at one moment.
 
-use super::cluster_state::Knowledge;
+use super::cluster_state::ClusterState;
 use super::protocol::{Failure, Lead, Report};
-use super::topology::{Id, copies_expected};
+use super::topology::{Id, replicas_expected};
 use crate::nodes::Ports;
 use raftyard_beacon::Address;
 use raftyard_node::default_core_of;
@@ -50,36 +50,40 @@ pub(crate) struct GroupView {
 }
 
 impl View {
-    pub(super) fn new(knowledge: &Knowledge, before: &View, now: Instant) -> View {
-        let Some(topology) = &knowledge.own.topology else { return View::default() };
+    pub(super) fn new(cluster_state: &ClusterState, before: &View, now: Instant) -> View {
+        let Some(topology) = &cluster_state.own.topology else { return View::default() };
         let node = |(id, ports): (&Id, &Ports)| {
-            let (record, identity) = (topology.nodes.get(id)?, knowledge.report(*id).map(|report| &report.identity));
-            let older = if let Some(Err(Failure::Older)) = knowledge.answer(*id) { "older" } else { "" };
+            let (record, identity) =
+                (topology.nodes.get(id)?, cluster_state.report(*id).map(|report| &report.identity));
+            let older = if let Some(Err(Failure::Older)) = cluster_state.answer(*id) { "older" } else { "" };
             let view = NodeView {
                 ports: ports.clone(),
                 cores: identity.map_or(record.cores, |identity| identity.cores).max(1),
                 core_port: identity.and_then(|identity| identity.core_port),
-                up: knowledge.is_up(*id),
-                starting: knowledge.is_starting(*id, now),
+                up: cluster_state.is_up(*id),
+                starting: cluster_state.is_starting(*id, now),
                 version: identity.map_or(older, |identity| &identity.version).to_owned(),
                 zone: record.zone.clone(),
-                memory: knowledge.report(*id).and_then(|report| report.memory.clone()),
+                memory: cluster_state.report(*id).and_then(|report| report.memory.clone()),
             };
             Some((NodeId(*id), view))
         };
-        let nodes: BTreeMap<_, _> = knowledge.addresses.iter().filter_map(node).collect();
-        let leads = knowledge.leads();
-        let expected = copies_expected(topology.replicas, topology.nodes.len(), &topology.removed);
+        let nodes: BTreeMap<_, _> = cluster_state.addresses.iter().filter_map(node).collect();
+        let leads = cluster_state.leads();
+        let expected = replicas_expected(topology.replicas, topology.nodes.len(), &topology.removed);
         let mut under_replicated = 0;
-        let group = |place: usize| {
-            let wanted = &topology.placement[place];
-            let (leader, voters) =
-                newest(knowledge.local.get(&place), leads[place]).unwrap_or_else(|| (None, wanted.clone()));
+        let group = |group_index: usize| {
+            let wanted = &topology.placement[group_index];
+            let (leader, voters) = newest(cluster_state.local.get(&group_index), leads[group_index])
+                .unwrap_or_else(|| (None, wanted.clone()));
             under_replicated +=
                 u64::from(voters.iter().filter(|id| topology.nodes.contains_key(id)).count() < expected);
-            let (id, preferred_leader) = (topology.slots().group(place), Some(NodeId(wanted[0])));
-            let last =
-                before.groups.get(place).and_then(|group| group.last_leader).filter(|last| nodes.contains_key(last));
+            let (id, preferred_leader) = (topology.slots().group(group_index), Some(NodeId(wanted[0])));
+            let last = before
+                .groups
+                .get(group_index)
+                .and_then(|group| group.last_leader)
+                .filter(|last| nodes.contains_key(last));
             let members = voters
                 .into_iter()
                 .map(NodeId)
@@ -91,16 +95,16 @@ impl View {
                 members: members.collect(),
             }
         };
-        let groups = (0..topology.own_place()).map(group).collect();
+        let groups = (0..topology.topology_group_index()).map(group).collect();
         View { epoch: topology.epoch, groups, nodes, under_replicated }
     }
 
     /// The address at which clients reach a group on a node. This is the port of the group's core if per-core ports are
     /// enabled.
-    pub(crate) fn client_address(&self, node: NodeId, place: usize) -> Option<Address> {
+    pub(crate) fn client_address(&self, node: NodeId, group_index: usize) -> Option<Address> {
         let NodeView { ports, core_port, .. } = self.nodes.get(&node)?;
         let own = core_port.and_then(|first| {
-            let (_, core) = self.groups.get(place)?.members.iter().find(|(member, _)| *member == node)?;
+            let (_, core) = self.groups.get(group_index)?.members.iter().find(|(member, _)| *member == node)?;
             Address::new(ports.clients.host(), first.checked_add(*core)?).ok()
         });
         Some(own.unwrap_or_else(|| ports.clients.clone()))

@@ -29,7 +29,7 @@ impl Gauge {
     }
 
     /// A new gauge that belongs to the same total.
-    pub(crate) fn emptied(&self) -> Gauge {
+    pub(crate) fn new_sibling(&self) -> Gauge {
         Gauge::new(Arc::clone(&self.total))
     }
 

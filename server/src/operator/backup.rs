@@ -2,7 +2,7 @@
 
 use super::target::{Target, TargetArgs};
 use super::{OperatorError, salvage};
-use crate::archive::{self, MANIFEST, Manifest, Origin, Sum};
+use crate::archive::{self, FileChecksum, MANIFEST, Manifest, Origin};
 use crate::files;
 use crate::membership::protocol::{Exported, Report, Request};
 use raftyard_node::fs::{create_dir_durably, private_file};
@@ -103,12 +103,12 @@ fn each_group(
     target: &mut Target,
     groups: u16,
     mut write: impl FnMut(&str, &[u8]) -> Result<(), OperatorError>,
-) -> Result<Vec<Sum>, OperatorError> {
+) -> Result<Vec<FileChecksum>, OperatorError> {
     let (mut progress, mut sums) = (Progress::new(), Vec::new());
     progress.phase("copying groups", groups.into());
-    for place in 0..usize::from(groups) {
-        let (bytes, sum) = fetch(target, place)?;
-        write(&archive::file_name(place), &bytes)?;
+    for group_index in 0..usize::from(groups) {
+        let (bytes, sum) = fetch(target, group_index)?;
+        write(&archive::file_name(group_index), &bytes)?;
         sums.push(sum);
         progress.draw(Instant::now(), sums.len() as u64, format!("{} of {groups}", sums.len()));
     }
@@ -116,10 +116,10 @@ fn each_group(
     Ok(sums)
 }
 
-fn fetch(target: &mut Target, place: usize) -> Result<(Vec<u8>, Sum), OperatorError> {
+fn fetch(target: &mut Target, group_index: usize) -> Result<(Vec<u8>, FileChecksum), OperatorError> {
     let mut attempts = 1..ATTEMPTS_MAX;
     loop {
-        let exported = target.ask(&Request::Export { place })?;
+        let exported = target.ask(&Request::Export { group_index })?;
         let read = read(target, &exported);
         if read.is_ok() || attempts.next().is_none() {
             return read;
@@ -127,7 +127,7 @@ fn fetch(target: &mut Target, place: usize) -> Result<(Vec<u8>, Sum), OperatorEr
     }
 }
 
-fn read(target: &mut Target, exported: &Exported) -> Result<(Vec<u8>, Sum), OperatorError> {
+fn read(target: &mut Target, exported: &Exported) -> Result<(Vec<u8>, FileChecksum), OperatorError> {
     let mut bytes = Vec::new();
     while (bytes.len() as u64) < exported.bytes {
         bytes.extend(target.ask_for_bytes(&Request::Read { export: exported.export, offset: bytes.len() as u64 })?);

@@ -10,7 +10,7 @@ use clap::builder::RangedU64ValueParser;
 use raftyard_beacon::Address;
 use raftyard_node::Configuration;
 use raftyard_terminal::progress::Progress;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use std::time::{Duration, Instant};
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -120,12 +120,12 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
             };
             return match recover::run(target, mode, timeout)? {
                 Some(epoch) => watch(target, epoch, timeout),
-                None => Ok(say(&preview::NOTHING_CHANGED)?),
+                None => Ok(print(&preview::NOTHING_CHANGED)?),
             };
         }
     };
     if args.dry_run {
-        return Ok(say(&preview::text(&target.ask(&Request::Preview(change))?))?);
+        return Ok(print(&preview::text(&target.ask(&Request::Preview(change))?))?);
     }
     let epoch = target.ask(&Request::Change(change))?;
     watch(target, epoch, timeout)
@@ -140,7 +140,7 @@ fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<(), Opera
         let is_leaving = status.nodes.iter().any(|node| node.state == NodeState::Leaving);
         if status.epoch >= epoch && status.has_spread() && left == 0 && !is_leaving {
             progress.clear();
-            return Ok(say(&status::table(&status))?);
+            return Ok(print(&status::table(&status))?);
         }
         if left > most {
             (most, fewest) = (left, left);
@@ -149,14 +149,14 @@ fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<(), Opera
         if left < fewest {
             (fewest, advanced) = (left, now);
         }
-        let troubles = status::troubles(&status).join("; ");
+        let problems = status::problems(&status).join("; ");
         if now.duration_since(advanced) >= timeout {
             progress.clear();
             return Err(OperatorError::Unsettled(format!(
-                "the change was accepted but has not finished yet; {troubles}"
+                "the change was accepted but has not finished yet; {problems}"
             )));
         }
-        progress.draw(now, (most - left) as u64, troubles);
+        progress.draw(now, (most - left) as u64, problems);
         std::thread::sleep(WATCH_INTERVAL);
     }
 }

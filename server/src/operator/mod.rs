@@ -38,7 +38,7 @@ pub(crate) enum OperatorError {
     #[error("{}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
     #[error("{0} is corrupt or missing: this backup cannot be restored")]
-    Damaged(String),
+    Corrupt(String),
     /// The cluster is degraded, or a change is still in progress.
     #[error("{0}")]
     Unsettled(String),
@@ -77,7 +77,7 @@ impl OperatorError {
         match self {
             OperatorError::Usage(_) => 2,
             OperatorError::Unsettled(_) => 3,
-            OperatorError::Damaged(_) | OperatorError::Diverged(_) => 4,
+            OperatorError::Corrupt(_) | OperatorError::Diverged(_) => 4,
             _ => 1,
         }
     }

@@ -11,7 +11,7 @@ use crate::membership::recovery::{self, Plan};
 use crate::membership::topology::{Id, list};
 use crate::slots::Slots;
 use raftyard_beacon::Address;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::time::{Duration, Instant};
@@ -41,7 +41,7 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
     let alive: BTreeMap<Id, Address> =
         alive.filter_map(|node| Some((node.id, node.address.clone()?.clients))).collect();
     let groups = usize::from(status.groups);
-    let planned = survey(target, &alive, groups)?;
+    let planned = plan_recovery(target, &alive, groups)?;
     if planned.is_empty() {
         return Err(OperatorError::Refused(
             "every group still has a majority, so there is nothing to recover: for a lost node, use `raftyard cluster \
@@ -49,7 +49,7 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
                 .into(),
         ));
     }
-    say(&warning(&planned, &lost, Slots::new(status.groups)))?;
+    print(&warning(&planned, &lost, Slots::new(status.groups)))?;
     match mode {
         Mode::DryRun => return Ok(None),
         Mode::Ask => confirm()?,
@@ -58,32 +58,32 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
     std::thread::sleep(SILENCE_MIN.saturating_sub(silent_since.elapsed()));
     check_still_lost(target, &alive, &lost)?;
     if let Some(best) = planned.get(&groups) {
-        revive(target, &alive, groups, *best)?;
+        recover_group(target, &alive, groups, *best)?;
     }
     let epoch = target.ask(&Request::Change(Change::Abandon { nodes: Vec::from_iter(lost) }))?;
-    let began = Instant::now();
+    let started_at = Instant::now();
     while !target.status()?.nodes.iter().all(|node| node.epoch >= Some(epoch)) {
-        if began.elapsed() > SPREAD_MAX {
+        if started_at.elapsed() > SPREAD_MAX {
             return Err(OperatorError::Unsettled("a surviving node stopped responding: run this command again".into()));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
-    let mut left = Vec::from_iter(survey(target, &alive, groups)?);
-    left.retain(|(place, _)| *place < groups && planned.contains_key(place));
+    let mut left = Vec::from_iter(plan_recovery(target, &alive, groups)?);
+    left.retain(|(group_index, _)| *group_index < groups && planned.contains_key(group_index));
     // Groups with data come first: creating the others may fail.
     left.sort_by_key(|(_, best)| best.is_none());
-    left.into_iter().try_for_each(|(place, best)| revive(target, &alive, place, best))?;
+    left.into_iter().try_for_each(|(group_index, best)| recover_group(target, &alive, group_index, best))?;
     Ok(Some(epoch))
 }
 
 /// Waits until no node is starting, and returns the nodes that are down.
 fn find_lost(target: &mut Target, timeout: Duration) -> Result<(ClusterStatus, BTreeSet<Id>), OperatorError> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
         let status = target.status()?;
         match recovery::lost(&status) {
             Ok(lost) => return Ok((status, lost)),
-            Err(starting) if began.elapsed() > timeout => return Err(unchanged(starting)),
+            Err(starting) if started_at.elapsed() > timeout => return Err(unchanged(starting)),
             Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
@@ -109,7 +109,7 @@ fn unchanged(reason: impl Display) -> OperatorError {
     OperatorError::Refused(format!("{reason}; nothing was changed"))
 }
 
-fn survey(target: &mut Target, alive: &BTreeMap<Id, Address>, groups: usize) -> Result<Plan, OperatorError> {
+fn plan_recovery(target: &mut Target, alive: &BTreeMap<Id, Address>, groups: usize) -> Result<Plan, OperatorError> {
     let mut replicas = Vec::new();
     for (id, address) in alive {
         let held: Vec<Replica> = target.ask_node(address, &Request::Replicas)?;
@@ -118,17 +118,17 @@ fn survey(target: &mut Target, alive: &BTreeMap<Id, Address>, groups: usize) -> 
     Ok(recovery::plan(replicas, groups))
 }
 
-fn revive(
+fn recover_group(
     target: &mut Target,
     alive: &BTreeMap<Id, Address>,
-    place: usize,
+    group_index: usize,
     best: Option<Id>,
 ) -> Result<(), OperatorError> {
     if let Some(node) = best {
-        return target.ask_node(&alive[&node], &Request::Force { place });
+        return target.ask_node(&alive[&node], &Request::Force { group_index });
     }
     for address in alive.values().rev() {
-        if target.ask_node(address, &Request::Recreate { place })? {
+        if target.ask_node(address, &Request::Recreate { group_index })? {
             return Ok(());
         }
     }
@@ -155,24 +155,24 @@ fn warning(plan: &Plan, lost: &BTreeSet<Id>, slots: Slots) -> String {
         ),
         (false, "have no surviving replica and will start empty. All their keys will be lost"),
     ] {
-        let places = plan.range(..usize::from(slots.groups())).filter(|(_, best)| best.is_some() == has_copy);
-        let places: Vec<_> = places.map(|(place, _)| *place).collect();
-        let ranges = slot_ranges(&places, slots);
-        if !places.is_empty() {
-            text += &format!("{} of {} groups {fate}. Slots: {ranges}\n", places.len(), slots.groups());
+        let group_indexes = plan.range(..usize::from(slots.groups())).filter(|(_, best)| best.is_some() == has_copy);
+        let group_indexes: Vec<_> = group_indexes.map(|(group_index, _)| *group_index).collect();
+        let ranges = slot_ranges(&group_indexes, slots);
+        if !group_indexes.is_empty() {
+            text += &format!("{} of {} groups {fate}. Slots: {ranges}\n", group_indexes.len(), slots.groups());
         }
     }
     text
 }
 
 /// Lists the slots of groups, which must be in ascending order.
-pub(super) fn slot_ranges(places: &[usize], slots: Slots) -> String {
+pub(super) fn slot_ranges(group_indexes: &[usize], slots: Slots) -> String {
     let range = |run: &[usize]| format!("{}-{}", slots.range(run[0]).start(), slots.range(run[run.len() - 1]).end());
-    list(places.chunk_by(|one, next| one + 1 == *next).map(range))
+    list(group_indexes.chunk_by(|one, next| one + 1 == *next).map(range))
 }
 
 fn confirm() -> Result<(), OperatorError> {
-    say(&"Type yes to continue: ")?;
+    print(&"Type yes to continue: ")?;
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
     let agrees = answer.trim().eq_ignore_ascii_case("yes");

@@ -2,13 +2,13 @@
 //! each node imports the groups that are assigned to it.
 
 use super::{OperatorError, salvage};
-use crate::archive::{self, MANIFEST, Manifest, Sum};
+use crate::archive::{self, FileChecksum, MANIFEST, Manifest};
 use crate::files;
 use flate2::bufread::GzDecoder;
 use raftyard_node::fs::{create_dir_durably, private_file};
 use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::progress::Progress;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read};
@@ -35,18 +35,18 @@ pub struct RestoreArgs {
 /// A backup that is being copied.
 struct Staging {
     directories: Vec<PathBuf>,
-    sums: BTreeMap<usize, Sum>,
+    sums: BTreeMap<usize, FileChecksum>,
     manifest: Option<Manifest>,
     progress: Progress,
 }
 
 /// Remembers whether reading failed, so that a corrupt archive is distinguished from a full disk.
-struct Watched<R> {
+struct ErrorTrackingReader<R> {
     reader: R,
     failed: bool,
 }
 
-impl<R: Read> Read for Watched<R> {
+impl<R: Read> Read for ErrorTrackingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.reader.read(buffer).inspect_err(|_| self.failed = true)
     }
@@ -70,8 +70,8 @@ impl<R: BufRead> Read for Gunzip<R> {
 }
 
 /// The cause is left out, because the `tar` crate quotes arbitrary bytes of the file in it.
-fn damaged_archive(_: io::Error) -> OperatorError {
-    OperatorError::Damaged(
+fn corrupt_archive(_: io::Error) -> OperatorError {
+    OperatorError::Corrupt(
         "the tar archive (if it is compressed with anything but gzip, decompress it first)".to_owned(),
     )
 }
@@ -92,7 +92,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), OperatorError> {
         if args.check { "" } else { "; restore the same backup on the remaining new nodes, then start all nodes" };
     let origin = manifest.origin.as_ref().map(|origin| format!("{origin}\n")).unwrap_or_default();
     let gaps = salvage::describe_gaps(&manifest).map(|gaps| format!("warning: {gaps}\n")).unwrap_or_default();
-    Ok(say(&format!(
+    Ok(print(&format!(
         "{origin}{gaps}{} groups, {} bytes, checksums verified{next}\n",
         manifest.groups.len(),
         thousands(manifest.bytes())
@@ -131,20 +131,20 @@ impl Staging {
         let mut decoder = Gunzip(Some(GzDecoder::new(BufReader::new(from))));
         self.read_tar(&mut decoder)?;
         // The checksum of a gzip stream is at its end, after the last entry of the archive.
-        io::copy(&mut decoder, &mut io::sink()).map(drop).map_err(damaged_archive)
+        io::copy(&mut decoder, &mut io::sink()).map(drop).map_err(corrupt_archive)
     }
 
     fn read_tar(&mut self, from: impl Read) -> Result<(), OperatorError> {
-        for entry in tar::Archive::new(from).entries().map_err(damaged_archive)? {
-            let mut entry = entry.map_err(damaged_archive)?;
+        for entry in tar::Archive::new(from).entries().map_err(corrupt_archive)? {
+            let mut entry = entry.map_err(corrupt_archive)?;
             // Links have no content. `tar` writes a link for a file that it was told to pack twice.
             if matches!(entry.header().entry_type(), EntryType::Link | EntryType::Symlink | EntryType::Directory) {
                 continue;
             }
-            let path = entry.path().map_err(damaged_archive)?.into_owned();
-            let mut content = Watched { reader: &mut entry, failed: false };
+            let path = entry.path().map_err(corrupt_archive)?.into_owned();
+            let mut content = ErrorTrackingReader { reader: &mut entry, failed: false };
             match self.take(&path, &mut content) {
-                Err(OperatorError::System(error)) if content.failed => return Err(damaged_archive(error)),
+                Err(OperatorError::System(error)) if content.failed => return Err(corrupt_archive(error)),
                 taken => taken?,
             }
         }
@@ -155,8 +155,8 @@ impl Staging {
     fn take(&mut self, path: &Path, content: &mut dyn Read) -> Result<(), OperatorError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name == MANIFEST {
-            let damaged = |error| OperatorError::Damaged(format!("{MANIFEST} ({error})"));
-            let manifest = Manifest::read(&mut *content).map_err(damaged)?;
+            let corrupt = |error| OperatorError::Corrupt(format!("{MANIFEST} ({error})"));
+            let manifest = Manifest::read(&mut *content).map_err(corrupt)?;
             if self.manifest.as_ref().is_some_and(|earlier| earlier.groups != manifest.groups) {
                 return Err(OperatorError::Refused(
                     "the archive contains more than one backup: unpack it, and restore one of its directories".into(),
@@ -164,21 +164,23 @@ impl Staging {
             }
             self.manifest = Some(manifest);
         }
-        let Some(place) = archive::place_of(&name) else { return Ok(()) };
+        let Some(group_index) = archive::index_of(&name) else { return Ok(()) };
         let create = |directory: &PathBuf| {
-            private_file().create(true).truncate(true).open(directory.join(archive::file_name(place)))
+            private_file().create(true).truncate(true).open(directory.join(archive::file_name(group_index)))
         };
         let mut copies = self.directories.iter().map(create).collect::<io::Result<Vec<_>>>()?;
-        self.sums.insert(place, archive::copy(content, &mut copies)?);
+        self.sums.insert(group_index, archive::copy(content, &mut copies)?);
         self.progress.draw(Instant::now(), self.sums.len() as u64, self.sums.len().to_string());
         Ok(copies.iter().try_for_each(File::sync_all)?)
     }
 
     fn finish(&mut self) -> Result<Manifest, OperatorError> {
-        let manifest = self.manifest.take().ok_or_else(|| OperatorError::Damaged(MANIFEST.to_owned()))?;
-        let places = (0..manifest.groups.len()).chain(self.sums.keys().copied());
-        if let Some(place) = { places }.find(|place| self.sums.get(place) != manifest.groups.get(*place)) {
-            return Err(OperatorError::Damaged(archive::file_name(place)));
+        let manifest = self.manifest.take().ok_or_else(|| OperatorError::Corrupt(MANIFEST.to_owned()))?;
+        let group_indexes = (0..manifest.groups.len()).chain(self.sums.keys().copied());
+        if let Some(group_index) =
+            { group_indexes }.find(|group_index| self.sums.get(group_index) != manifest.groups.get(*group_index))
+        {
+            return Err(OperatorError::Corrupt(archive::file_name(group_index)));
         }
         self.directories.iter().try_for_each(|path| manifest.write(path).map_err(OperatorError::file(path)))?;
         Ok(manifest)

@@ -78,7 +78,9 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, O
     let cleaned = fs::remove_dir_all(&salvage.scratch).map_err(OperatorError::file(&salvage.scratch));
     origin.missing_groups = missing.and_then(|missing| cleaned.map(|()| missing))?;
     origin.truncated_groups = salvage.truncated();
-    let sum = |place| archive::copy(&mut File::open(directory.join(archive::file_name(place)))?, &mut [io::sink()]);
+    let sum = |group_index| {
+        archive::copy(&mut File::open(directory.join(archive::file_name(group_index)))?, &mut [io::sink()])
+    };
     let sums = (0..usize::from(first.slots.groups())).map(sum).collect::<io::Result<_>>();
     Ok(Manifest::new(sums.map_err(OperatorError::file(directory))?, origin))
 }
@@ -92,9 +94,10 @@ pub(super) fn describe_gaps(manifest: &Manifest) -> Option<String> {
     ];
     let describe = |(listed, gap): (&Vec<usize>, &str)| {
         // The checksums do not cover these lists, so they may name groups that do not exist.
-        let places: Vec<usize> = listed.iter().copied().filter(|place| *place < manifest.groups.len()).collect();
-        let slots = recover::slot_ranges(&places, manifest.slots());
-        (!places.is_empty()).then(|| format!("{} groups {gap} (slots {slots})", places.len()))
+        let group_indexes: Vec<usize> =
+            listed.iter().copied().filter(|group_index| *group_index < manifest.groups.len()).collect();
+        let slots = recover::slot_ranges(&group_indexes, manifest.slots());
+        (!group_indexes.is_empty()).then(|| format!("{} groups {gap} (slots {slots})", group_indexes.len()))
     };
     let gaps: Vec<String> = gaps.into_iter().filter_map(describe).collect();
     (!gaps.is_empty()).then(|| format!("the backup is incomplete: {}", gaps.join("; ")))
@@ -117,7 +120,7 @@ impl Survivor {
         let position = |position: LogPosition| (position.term.0, position.index.0);
         let replicas = self.stopped.replicas()?.into_iter().filter_map(|stored| {
             let replica = Replica { last: position(stored.last_intact), lost: stored.lost_up_to.map(position) };
-            Some((self.slots.place_of(stored.group)?, replica))
+            Some((self.slots.index_of(stored.group)?, replica))
         });
         Ok(replicas.collect())
     }
@@ -126,8 +129,8 @@ impl Survivor {
 impl Salvage<'_> {
     fn read(&mut self, survivor: &Survivor) -> Result<(), OperatorError> {
         let replicas = survivor.examine().map_err(|error| failed_in(&survivor.path, error))?;
-        for (place, replica) in &replicas {
-            let lost = self.lost.entry(*place).or_default();
+        for (group_index, replica) in &replicas {
+            let lost = self.lost.entry(*group_index).or_default();
             *lost = replica.lost.unwrap_or_default().max(*lost);
         }
         let copy = self.scratch.join("data");
@@ -145,8 +148,9 @@ impl Salvage<'_> {
 
     /// Returns the exported groups that end before an entry that a corrupt log has lost.
     fn truncated(&self) -> Vec<usize> {
-        let is_truncated = |(place, last): &(&usize, &Position)| self.lost.get(*place).is_some_and(|lost| lost > *last);
-        self.exported.iter().filter(is_truncated).map(|(place, _)| *place).collect()
+        let is_truncated =
+            |(group_index, last): &(&usize, &Position)| self.lost.get(*group_index).is_some_and(|lost| lost > *last);
+        self.exported.iter().filter(is_truncated).map(|(group_index, _)| *group_index).collect()
     }
 
     /// Exports the node's replicas, except those of which an earlier survivor had a copy that is at least as new.
@@ -160,14 +164,19 @@ impl Salvage<'_> {
         self.progress.phase("recovering groups", statuses.len() as u64);
         let is_usable = |status: &GroupStatus| has_state(status) || status.role == RoleName::Failed;
         for (done, status) in (1..).zip(&statuses).filter(|(_, status)| is_usable(status)) {
-            let place = slots.place_of(status.group).filter(|place| *place < usize::from(slots.groups()));
-            let Some((&place, replica)) = place.and_then(|place| replicas.get_key_value(&place)) else { continue };
+            let group_index =
+                slots.index_of(status.group).filter(|group_index| *group_index < usize::from(slots.groups()));
+            let Some((&group_index, replica)) =
+                group_index.and_then(|group_index| replicas.get_key_value(&group_index))
+            else {
+                continue;
+            };
             let group = node.group(status.group);
-            if self.exported.get(&place).is_none_or(|best| *best < replica.last)
-                && apply_log(&group, replica.lost.is_some()).map_err(|error| format!("group {place}: {error}"))?
+            if self.exported.get(&group_index).is_none_or(|best| *best < replica.last)
+                && apply_log(&group, replica.lost.is_some()).map_err(|error| format!("group {group_index}: {error}"))?
             {
-                group.export(self.directory.join(archive::file_name(place))).wait()?;
-                self.exported.insert(place, replica.last);
+                group.export(self.directory.join(archive::file_name(group_index))).wait()?;
+                self.exported.insert(group_index, replica.last);
             }
             self.progress.draw(Instant::now(), done, done.to_string());
         }
@@ -175,11 +184,12 @@ impl Salvage<'_> {
     }
 
     fn write_missing(&self, slots: Slots) -> Result<Vec<usize>, OperatorError> {
-        let places = 0..usize::from(slots.groups());
-        let missing: Vec<usize> = places.filter(|place| !self.exported.contains_key(place)).collect();
-        for place in &missing {
+        let group_indexes = 0..usize::from(slots.groups());
+        let missing: Vec<usize> =
+            group_indexes.filter(|group_index| !self.exported.contains_key(group_index)).collect();
+        for group_index in &missing {
             let mut empty = Machine::new().snapshot().expect("the state machine supports snapshots");
-            let path = self.directory.join(archive::file_name(*place));
+            let path = self.directory.join(archive::file_name(*group_index));
             raftyard_node::export_state(&mut *empty, path).map_err(|error| failed_in(self.directory, error))?;
         }
         Ok(missing)

@@ -3,13 +3,13 @@
 use super::OperatorError;
 use crate::membership::protocol::{ClusterStatus, NodeStatus};
 use crate::membership::topology::{NodeState, list};
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;
 
 pub(super) fn show(status: &ClusterStatus, json: bool) -> Result<(), OperatorError> {
-    say(&if json { serde_json::to_string_pretty(status).expect("plain data") + "\n" } else { table(status) })?;
-    let troubles = troubles(status);
-    if troubles.is_empty() { Ok(()) } else { Err(OperatorError::Unsettled(troubles.join("; "))) }
+    print(&if json { serde_json::to_string_pretty(status).expect("plain data") + "\n" } else { table(status) })?;
+    let problems = problems(status);
+    if problems.is_empty() { Ok(()) } else { Err(OperatorError::Unsettled(problems.join("; "))) }
 }
 
 pub(super) fn table(status: &ClusterStatus) -> String {
@@ -71,7 +71,7 @@ fn state(node: &NodeStatus) -> String {
 }
 
 /// Empty if the cluster is healthy and no change is in progress.
-pub(super) fn troubles(status: &ClusterStatus) -> Vec<String> {
+pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
     let groups = [(status.without_leader, "without a leader"), (status.moving, "to move")];
     let groups =
         groups.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("groups {what}: {count}"));

@@ -68,7 +68,7 @@ impl Target {
         // Earlier releases have no admin password, so every node of a cluster that has one can give a proof.
         let (trust, fallback) = match credentials.admin.is_set() {
             true => (Trust::Known, None),
-            false => (Trust::Vouched, credentials.client.current.clone()),
+            false => (Trust::Exempt, credentials.client.current.clone()),
         };
         let access = Access { credentials, tls, trust, fallback };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -95,7 +95,7 @@ impl Target {
 
     /// Sends a request to the responsible node, following redirects and trying other nodes.
     pub(super) fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<T, OperatorError> {
-        let (mut began, mut untried) = (Instant::now(), self.others.clone());
+        let (mut started_at, mut untried) = (Instant::now(), self.others.clone());
         let (mut pause, mut has_lost_node) = (Duration::ZERO, false);
         loop {
             let failure = match self.ask_once(request) {
@@ -106,20 +106,20 @@ impl Target {
                 Failure::Unreachable(_) | Failure::Older => {
                     // Waiting for the failed node may have used up the time that the other nodes need to take over.
                     if !std::mem::replace(&mut has_lost_node, true) {
-                        began = Instant::now();
+                        started_at = Instant::now();
                     }
                     untried.make_contiguous().sort_by_key(|other| *other == self.client.address);
                     untried.pop_front()
                 }
-                Failure::Redirect(address) if began.elapsed() < RETRY_MAX => {
+                Failure::Redirect(address) if started_at.elapsed() < RETRY_MAX => {
                     untried.push_back(self.client.address.clone());
                     Some(address.clone())
                 }
-                Failure::Later(_) if began.elapsed() < RETRY_MAX => Some(self.client.address.clone()),
+                Failure::Later(_) if started_at.elapsed() < RETRY_MAX => Some(self.client.address.clone()),
                 Failure::Refused(why) | Failure::Later(why) => return Err(OperatorError::Refused(why.clone())),
                 Failure::Redirect(_) => None,
             };
-            self.turn_to(&next.ok_or_else(|| OperatorError::at(&self.client.address, &failure))?);
+            self.switch_to(&next.ok_or_else(|| OperatorError::at(&self.client.address, &failure))?);
             std::thread::sleep(std::mem::replace(&mut pause, RETRY_PAUSE));
         }
     }
@@ -130,11 +130,11 @@ impl Target {
         node: &Address,
         request: &Request,
     ) -> Result<T, OperatorError> {
-        self.turn_to(node);
-        let began = Instant::now();
+        self.switch_to(node);
+        let started_at = Instant::now();
         loop {
             match self.ask_once(request) {
-                Err(Failure::Later(_)) if began.elapsed() < RETRY_MAX => std::thread::sleep(RETRY_PAUSE),
+                Err(Failure::Later(_)) if started_at.elapsed() < RETRY_MAX => std::thread::sleep(RETRY_PAUSE),
                 answer => return answer.map_err(|failure| OperatorError::at(node, &failure)),
             }
         }
@@ -154,10 +154,11 @@ impl Target {
             return self.runtime.block_on(self.client.ask(request, ANSWER_MAX));
         }
         let probe = self.client_of(&self.client.address);
-        self.runtime.block_on(or(self.client.ask(request, WORK_MAX), async { Err(gone(probe).await) }))
+        self.runtime
+            .block_on(or(self.client.ask(request, WORK_MAX), async { Err(wait_until_unreachable(probe).await) }))
     }
 
-    fn turn_to(&mut self, address: &Address) {
+    fn switch_to(&mut self, address: &Address) {
         if *address != self.client.address {
             self.client = self.client_of(address);
         }
@@ -177,7 +178,7 @@ impl Target {
         // address of a member that does not report, and that address may come from the beacon.
         let trust = match reporting {
             None if !nodes.is_empty() && self.named.contains(address) => Trust::Known,
-            None if !nodes.is_empty() => Trust::Hearsay,
+            None if !nodes.is_empty() => Trust::Unverified,
             _ => self.access.trust,
         };
         let is_older = |node: &NodeStatus| node.version == VERSION_WITHOUT_PROOF;
@@ -209,7 +210,7 @@ fn password(file: Option<&Path>, flag: &str, variable: &str) -> Result<Passwords
 }
 
 /// Returns when a node stops replying. A node that has lost its power or its network does not close its connections.
-async fn gone(mut node: Client) -> Failure {
+async fn wait_until_unreachable(mut node: Client) -> Failure {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
         let answer = node.ask_for_bytes(&Request::Report { from: None, known: None }, ANSWER_MAX).await;

@@ -5,7 +5,7 @@ use super::target::Target;
 use crate::membership::protocol::{ClusterStatus, Request, Verified};
 use crate::membership::topology::list;
 use raftyard_terminal::progress::Progress;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;
 use std::time::Instant;
 
@@ -32,10 +32,11 @@ pub(super) fn run(target: &mut Target, status: &ClusterStatus) -> Result<(), Ope
     let timeout_seconds = if down.is_empty() { REPLICA_TIMEOUT_SECONDS } else { 2 };
     let (mut findings, mut progress) = (Findings::new(), Progress::new());
     progress.phase("verifying groups", status.groups.into());
-    for place in 0..usize::from(status.groups) {
-        let verified = target.ask(&Request::Verify { place, timeout_seconds }).inspect_err(|_| progress.clear())?;
-        findings.add(place, &verified);
-        progress.draw(Instant::now(), place as u64 + 1, String::new());
+    for group_index in 0..usize::from(status.groups) {
+        let verified =
+            target.ask(&Request::Verify { group_index, timeout_seconds }).inspect_err(|_| progress.clear())?;
+        findings.add(group_index, &verified);
+        progress.draw(Instant::now(), group_index as u64 + 1, String::new());
     }
     progress.clear();
     findings.report(status.groups, &down)
@@ -46,23 +47,23 @@ impl Findings {
         Findings { table: Table::new(["group", "index", "node", "result"]), differing_groups: 0, unverified_groups: 0 }
     }
 
-    fn add(&mut self, place: usize, verified: &Verified) {
+    fn add(&mut self, group_index: usize, verified: &Verified) {
         self.differing_groups += usize::from(!verified.differing.is_empty());
         self.unverified_groups += usize::from(!verified.unverified.is_empty());
         let differing = verified.differing.iter().map(|node| (node, "differs from the other replicas".to_owned()));
         let unverified =
             verified.unverified.iter().map(|(node, why)| (node, format!("not verified: {}", why.escape_debug())));
         for (node, result) in differing.chain(unverified) {
-            self.table.row([place.to_string(), verified.index.to_string(), node.to_string(), result]);
+            self.table.row([group_index.to_string(), verified.index.to_string(), node.to_string(), result]);
         }
     }
 
     fn report(self, groups: u16, down: &[u64]) -> Result<(), OperatorError> {
         let Findings { table, differing_groups, unverified_groups } = self;
         if differing_groups + unverified_groups == 0 {
-            return Ok(say(&format!("the replicas of all {groups} groups are equal\n"))?);
+            return Ok(print(&format!("the replicas of all {groups} groups are equal\n"))?);
         }
-        say(&table.to_string())?;
+        print(&table.to_string())?;
         if differing_groups > 0 {
             return Err(OperatorError::Diverged(format!(
                 "the replicas of {differing_groups} of {groups} groups differ; run `raftyard cluster drain` for each \

@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_beacons_variables_are_enough() {
-        let found = |variables: &'static [(&str, &str)], flags: &[&str]| {
+        let resolve = |variables: &'static [(&str, &str)], flags: &[&str]| {
             let variable = |name: &str| variables.iter().find(|(n, _)| *n == name).map(|(_, value)| (*value).into());
             match read(flags, &[], None)?.cluster(variable) {
                 Ok(Cluster::Beacon { own, ports, all, .. }) => Ok(format!("{own} of {} at {ports}", all.len())),
@@ -155,18 +155,18 @@ mod tests {
             }
         };
         let members: &[_] = &[("CLUSTER", "1=a:7001,2=b:7001:9"), ("BROKER_ID", "2"), ("NODE_ADDRESS", "b:7001")];
-        assert_eq!(found(members, &[]), Ok("2 of 2 at b:8001@18001".to_owned()));
-        assert_eq!(found(members, &["--peers", "1=a:1,2=b:1"]), Ok("2 of 2 listed".to_owned()), "a list wins");
-        assert_eq!(found(members, &["--node", "2"]), found(members, &[]));
+        assert_eq!(resolve(members, &[]), Ok("2 of 2 at b:8001@18001".to_owned()));
+        assert_eq!(resolve(members, &["--peers", "1=a:1,2=b:1"]), Ok("2 of 2 listed".to_owned()), "a list wins");
+        assert_eq!(resolve(members, &["--node", "2"]), resolve(members, &[]));
         for flags in [["--peers", "1=a:1"], ["--node", "1"]] {
-            assert!(found(members, &flags).expect_err("a second cluster").contains("node: 2; all nodes: 1, 2"));
+            assert!(resolve(members, &flags).expect_err("a second cluster").contains("node: 2; all nodes: 1, 2"));
         }
         let further: &[_] = &[("K8S", "true"), ("HOSTNAME", "app-1"), ("CLUSTER", "0=app-0.app:19877")];
-        assert!(found(further, &["--join", "app-0.app"]).expect("valid").starts_with("joins at app-1"));
+        assert!(resolve(further, &["--join", "app-0.app"]).expect("valid").starts_with("joins at app-1"));
         let pods: &[_] = &[("K8S", "true"), ("HOSTNAME", "app-0"), ("CLUSTER", "0=app-0.app:19877,1=app-1.app:19877")];
-        assert_eq!(found(pods, &["--client-port", "6379"]), Ok("1 of 2 at app-0.app:6379@16379".to_owned()));
+        assert_eq!(resolve(pods, &["--client-port", "6379"]), Ok("1 of 2 at app-0.app:6379@16379".to_owned()));
         let named: &[_] = &[("BROKER_ID", "one"), ("NODE_ADDRESS", "a:1")];
-        assert!(found(named, &[]).expect_err("no number").contains("every member id must be a number"));
-        assert!(found(&[("CLUSTER", "1=a:1")], &[]).expect_err("who is it?").contains("BROKER_ID"));
+        assert!(resolve(named, &[]).expect_err("no number").contains("every member id must be a number"));
+        assert!(resolve(&[("CLUSTER", "1=a:1")], &[]).expect_err("who is it?").contains("BROKER_ID"));
     }
 }

@@ -105,7 +105,7 @@ pub(super) const KEYS: [Key; 49] = [
         "The address at which clients reach this node. Needed only if --peers does not list this node \
          [default: 127.0.0.1:6379]",
         |o, v| {
-            o.address = Some(v.parse().map_err(|_| PLACE.to_owned())?);
+            o.address = Some(v.parse().map_err(|_| ADDRESS_SYNTAX.to_owned())?);
             Ok(())
         },
     ),
@@ -458,7 +458,7 @@ pub(super) const KEYS: [Key; 49] = [
     ),
 ];
 
-const PLACE: &str = "host:port, such as 10.0.0.1:6379, or host:port@port to also set the replication port (default: client port + \
+const ADDRESS_SYNTAX: &str = "host:port, such as 10.0.0.1:6379, or host:port@port to also set the replication port (default: client port + \
      10000)";
 const ZONE_BYTES_MAX: usize = 128;
 
@@ -488,11 +488,11 @@ fn peers(list: &str) -> Result<BTreeMap<NodeId, Ports>, String> {
     const LIST: &str = "a list such as 1=10.0.0.1:6379,2=10.0.0.2:6379";
     let mut peers = BTreeMap::new();
     for entry in entries(list) {
-        let allowed = || format!("{LIST}, but {entry:?} is not of the form ID={PLACE}");
-        let (id, place) = entry.split_once('=').ok_or_else(allowed)?;
+        let allowed = || format!("{LIST}, but {entry:?} is not of the form ID={ADDRESS_SYNTAX}");
+        let (id, ports) = entry.split_once('=').ok_or_else(allowed)?;
         let id = id.trim().parse().ok().filter(|id| *id > 0).map(NodeId).ok_or_else(allowed)?;
-        let place = place.trim().parse().map_err(|_| allowed())?;
-        if peers.insert(id, place).is_some() {
+        let ports = ports.trim().parse().map_err(|_| allowed())?;
+        if peers.insert(id, ports).is_some() {
             return Err(format!("distinct node ids, but {id} is listed twice"));
         }
     }

@@ -4,7 +4,7 @@ mod core;
 mod shared;
 
 use super::connection::Connection;
-use super::front::Front;
+use super::front::Frontend;
 use super::front::clients::{Client, Permit};
 use super::tls::Tls;
 use futures_lite::FutureExt;
@@ -34,7 +34,7 @@ const BACKLOG: i32 = 4096;
 
 /// The port of the node, or that of one core.
 pub(super) struct Port {
-    front: Arc<Front>,
+    front: Arc<Frontend>,
     pub(super) address: SocketAddr,
     pub(super) core: Option<u16>,
     tls: Option<Tls>,
@@ -60,7 +60,7 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<Socket> {
 }
 
 impl Port {
-    pub(super) fn new(front: Arc<Front>, address: SocketAddr, core: Option<u16>, tls: Option<Tls>) -> Port {
+    pub(super) fn new(front: Arc<Frontend>, address: SocketAddr, core: Option<u16>, tls: Option<Tls>) -> Port {
         Port { front, address, core, tls, listener: SetOnce::new(), on_core: watch::Sender::default() }
     }
 

@@ -51,7 +51,7 @@ pub(super) enum Malformed {
     #[error("ERR Protocol error: expected '$', got '{}'", char::from(*.0).escape_default())]
     NoString(u8),
     #[error("ERR Protocol error: a bulk string is not terminated by CRLF")]
-    NoEnd,
+    NoTerminator,
     #[error("ERR Protocol error: too big inline request")]
     Line,
     #[error("ERR Protocol error: unbalanced quotes in request")]
@@ -154,9 +154,9 @@ impl Incoming {
             }
         };
         let end = self.position + length;
-        let Some(behind) = self.bytes.get(end..end + 2) else { return Ok(false) };
-        if behind != b"\r\n" {
-            return Err(Malformed::NoEnd);
+        let Some(terminator) = self.bytes.get(end..end + 2) else { return Ok(false) };
+        if terminator != b"\r\n" {
+            return Err(Malformed::NoTerminator);
         }
         self.arguments.push(self.position..end);
         self.position = end + 2;
@@ -267,7 +267,7 @@ mod tests {
             (b"*1\r\n:5\r\n", Malformed::NoString(b':')),
             (b"*1\r\n$-1\r\n", Malformed::Length),
             (b"*1\r\n$x\r\n", Malformed::Length),
-            (b"*1\r\n$1\r\nabc\r\n", Malformed::NoEnd),
+            (b"*1\r\n$1\r\nabc\r\n", Malformed::NoTerminator),
             (b"*1\r\n$999\r\n", Malformed::TooLarge(1000)),
             (b"*1\r\n$18446744073709551615\r\n", Malformed::Length),
             (b"*1\r\n$9223372036854775807\r\n", Malformed::TooLarge(1000)),

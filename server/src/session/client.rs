@@ -1,7 +1,7 @@
 //! The command `CLIENT`.
 
-use super::{Session, USER, checked_name, help, unknown_subcommand};
-use crate::commands::shown;
+use super::{ClientSession, USER, checked_name, help, unknown_subcommand};
+use crate::commands::truncate_for_reply;
 use crate::front::clients::Client;
 use crate::machine::answer::SYNTAX;
 use crate::reply::{OK, Reply};
@@ -14,7 +14,7 @@ const SUBCOMMANDS: &[&str] = &["ID", "GETNAME", "SETNAME", "SETINFO", "INFO", "L
 /// Maximum number of filters in one request. Each filter is applied to every connection.
 const FILTERS_MAX: usize = 8;
 
-impl Session {
+impl ClientSession {
     pub(crate) fn client(&mut self, request: Request<'_>) -> Result<Reply, String> {
         let arguments: Vec<_> = request.from(2).collect();
         let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -77,8 +77,8 @@ impl Session {
                 (b"LADDR", address) => clients.retain(|client| client.local_address.to_string().as_bytes() == address),
                 (b"TYPE", b"normal") | (b"USER", USER) => {}
                 (b"TYPE", b"master" | b"replica" | b"slave" | b"pubsub") => clients.clear(),
-                (b"TYPE", _) => return Err(format!("ERR Unknown client type '{}'", shown(value))),
-                (b"USER", _) => return Err(format!("ERR No such user '{}'", shown(value))),
+                (b"TYPE", _) => return Err(format!("ERR Unknown client type '{}'", truncate_for_reply(value))),
+                (b"USER", _) => return Err(format!("ERR No such user '{}'", truncate_for_reply(value))),
                 (b"SKIPME", b"yes") => skip_me = true,
                 (b"SKIPME", b"no") => skip_me = false,
                 _ => return Err(SYNTAX.into()),

@@ -3,7 +3,7 @@
 use super::USER;
 use crate::credentials::proof::{self, Challenge, Side};
 use crate::credentials::{Credentials, Password, Role};
-use crate::front::Front;
+use crate::front::Frontend;
 use crate::reply::{OK, Reply};
 
 const WRONGPASS: &str = "WRONGPASS invalid username-password pair or user is disabled.";
@@ -19,11 +19,11 @@ pub(super) struct Login {
 }
 
 impl Login {
-    pub(super) fn new(front: &Front) -> Login {
+    pub(super) fn new(front: &Frontend) -> Login {
         Login { role: front.credentials().anonymous_role(), sent_password: None, challenge: None }
     }
 
-    pub(super) fn with_password(&mut self, front: &Front, user: &[u8], password: &[u8]) -> Result<Reply, String> {
+    pub(super) fn with_password(&mut self, front: &Frontend, user: &[u8], password: &[u8]) -> Result<Reply, String> {
         let credentials = front.credentials();
         let (role, matched) = credentials.find(password).unzip();
         // A node without a client password accepts any password.
@@ -33,7 +33,7 @@ impl Login {
     }
 
     /// Handles `AUTH user argument`, where the user name may select a step of the challenge-response login.
-    pub(super) fn with_user(&mut self, front: &Front, user: &[u8], argument: &[u8]) -> Result<Reply, String> {
+    pub(super) fn with_user(&mut self, front: &Frontend, user: &[u8], argument: &[u8]) -> Result<Reply, String> {
         match str::from_utf8(user) {
             Ok(proof::CHALLENGE_USER) => self.issue_challenge(front, argument),
             Ok(proof::PROOF_USER) => self.check_proofs(front, argument),
@@ -41,7 +41,7 @@ impl Login {
         }
     }
 
-    fn issue_challenge(&mut self, front: &Front, nonce: &[u8]) -> Result<Reply, String> {
+    fn issue_challenge(&mut self, front: &Frontend, nonce: &[u8]) -> Result<Reply, String> {
         if front.credentials().is_empty() {
             return Ok(OK);
         }
@@ -49,7 +49,7 @@ impl Login {
         Ok(Reply::text(self.challenge.insert(Box::new(challenge)).to_string()))
     }
 
-    fn check_proofs(&mut self, front: &Front, proofs: &[u8]) -> Result<Reply, String> {
+    fn check_proofs(&mut self, front: &Frontend, proofs: &[u8]) -> Result<Reply, String> {
         let (challenge, credentials) = (self.challenge.take().ok_or(WRONGPASS)?, front.credentials());
         let proofs = || proofs.split(|byte| *byte == b' ').take(Credentials::PASSWORDS_MAX);
         let (role, password) = credentials

@@ -4,8 +4,8 @@ mod client;
 mod login;
 mod operations;
 
-use super::commands::shown;
-use super::front::Front;
+use super::commands::truncate_for_reply;
+use super::front::Frontend;
 use super::front::clients::Client;
 use super::reply::{Reply, Version};
 use super::request::Request;
@@ -20,22 +20,22 @@ const NAME_BYTES_MAX: usize = 256;
 const USER: &[u8] = b"default";
 
 /// The settings of one connection.
-pub(super) struct Session {
-    front: Arc<Front>,
+pub(super) struct ClientSession {
+    front: Arc<Frontend>,
     client: Arc<Client>,
     pub(super) version: Version,
     login: Login,
     /// When it was opened or reset.
-    began: Instant,
+    started_at: Instant,
     /// Whether the connection closes after the current request.
     pub(super) leaves: bool,
 }
 
-impl Session {
-    pub(super) fn new(front: Arc<Front>, client: Arc<Client>) -> Session {
-        Session {
+impl ClientSession {
+    pub(super) fn new(front: Arc<Frontend>, client: Arc<Client>) -> ClientSession {
+        ClientSession {
             login: Login::new(&front),
-            began: client.connected,
+            started_at: client.connected,
             front,
             client,
             version: Version::default(),
@@ -49,13 +49,13 @@ impl Session {
 
     /// Whether the time for authentication has expired.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        !self.is_authenticated() && now - self.began >= self.front.limits.client_timeout
+        !self.is_authenticated() && now - self.started_at >= self.front.limits.client_timeout
     }
 
     pub(super) fn reset(&mut self) -> Reply {
         self.client.details().name.clear();
         (self.version, self.login) = (Version::default(), Login::new(&self.front));
-        self.began = Instant::now();
+        self.started_at = Instant::now();
         Reply::Word("RESET")
     }
 
@@ -77,7 +77,7 @@ impl Session {
         };
         let (mut options, mut name, mut login) = (request.from(2), None, None);
         while let Some(option) = options.next() {
-            let error = || format!("ERR Syntax error in HELLO option '{}'", shown(option));
+            let error = || format!("ERR Syntax error in HELLO option '{}'", truncate_for_reply(option));
             let mut value = || options.next().ok_or_else(error);
             match option.to_ascii_uppercase().as_slice() {
                 b"SETNAME" => name = Some(checked_name(value()?)?),
@@ -119,7 +119,7 @@ fn checked_name(name: &[u8]) -> Result<String, String> {
 
 /// The error for a request whose subcommand is none of `known`.
 pub(super) fn unknown_subcommand(request: Request<'_>, known: &[&str]) -> String {
-    let name = shown(request.get(1).unwrap_or_default());
+    let name = truncate_for_reply(request.get(1).unwrap_or_default());
     format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'; the supported subcommands are {}",
         known.join(", ")

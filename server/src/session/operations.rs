@@ -1,6 +1,6 @@
 //! Authorizes the command `RAFTYARD`, and writes the audit log of admin operations.
 
-use super::Session;
+use super::ClientSession;
 use crate::admin::log::AUDIT;
 use crate::membership::protocol::Request;
 use crate::reply::Reply;
@@ -12,9 +12,9 @@ const LOGGED_CHARS_MAX: usize = 256;
 const ADMIN_REQUIRED: &str =
     "REFUSED this operation requires the admin password (pass --admin-password-file or set RAFTYARD_ADMIN_PASSWORD)";
 
-impl Session {
+impl ClientSession {
     /// Answers `RAFTYARD` for an authenticated connection, given the arguments after the command's name.
-    pub(crate) fn operate(&self, mut arguments: Vec<Bytes>) -> impl Future<Output = Reply> + use<> {
+    pub(crate) fn handle_admin_command(&self, mut arguments: Vec<Bytes>) -> impl Future<Output = Reply> + use<> {
         let (front, source) = (Arc::clone(&self.front), self.client.address);
         let authorized = self.authorize(&mut arguments);
         async move {

@@ -82,7 +82,7 @@ pub(crate) fn run(args: &CertsArgs) -> Result<(), CertsError> {
         create(&directory, CERTIFICATE_FILE, &certificate)?;
         create(&directory, KEY_FILE, &key)?;
         let line = format!("{name} is valid for {} days; use it with --tls-dir {directory:?}\n", args.days);
-        stdout::say(&line).map_err(CertsError::Output)?;
+        stdout::print(&line).map_err(CertsError::Output)?;
     }
     Ok(())
 }

@@ -107,7 +107,7 @@ fn read<T>(
 ) -> Result<(Configs, T), TlsError> {
     let file = |name| Pem::read(directory.join(name));
     let (authorities, certificate, key) = (file(AUTHORITY_FILE)?, file(CERTIFICATE_FILE)?, file(KEY_FILE)?);
-    let (client, chain, secret) = (trusting(&authorities)?, certificate.certificates()?, key.key()?);
+    let (client, chain, secret) = (client_config_for(&authorities)?, certificate.certificates()?, key.key()?);
     let server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret))
@@ -136,10 +136,10 @@ pub(crate) fn mode(text: &str) -> Result<TlsMode, String> {
 
 /// For a client that has only the authority's certificate. `path` is that file, or a directory with it.
 pub fn client_config(path: &Path) -> Result<Arc<ClientConfig>, TlsError> {
-    trusting(&Pem::read(if path.is_dir() { path.join(AUTHORITY_FILE) } else { path.to_owned() })?)
+    client_config_for(&Pem::read(if path.is_dir() { path.join(AUTHORITY_FILE) } else { path.to_owned() })?)
 }
 
-fn trusting(authorities: &Pem) -> Result<Arc<ClientConfig>, TlsError> {
+fn client_config_for(authorities: &Pem) -> Result<Arc<ClientConfig>, TlsError> {
     let invalid = |error| TlsError::Invalid { path: authorities.path.clone(), error };
     let mut roots = RootCertStore::empty();
     for certificate in authorities.certificates()? {

@@ -18,7 +18,7 @@ const IDLE_CHECKS_MAX: usize = 50;
 
 /// The hardware baseline in the report.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Floor {
+pub(super) struct Baseline {
     /// The pooled samples from before, during and after the load.
     #[serde(flatten)]
     pub(super) pooled: Probes,
@@ -61,7 +61,7 @@ pub(super) struct Quantiles {
 }
 
 /// Measures the baseline at several moments, and pools their samples.
-pub(super) struct FloorMeter {
+pub(super) struct BaselineMeter {
     directory: PathBuf,
     writers: u16,
     /// The duration of each of the eight measurements that are taken at a time.
@@ -70,18 +70,18 @@ pub(super) struct FloorMeter {
     usage: Usage,
 }
 
-impl FloorMeter {
+impl BaselineMeter {
     /// Creates a meter for a load that lasts `duration`. A short run gets short baseline measurements.
-    pub(super) fn new(directory: PathBuf, writers: u16, duration: Duration) -> FloorMeter {
+    pub(super) fn new(directory: PathBuf, writers: u16, duration: Duration) -> BaselineMeter {
         let time = (duration / 64).clamp(Duration::from_millis(10), Duration::from_millis(250));
-        FloorMeter { directory, writers, time, pooled: Default::default(), usage: Usage::default() }
+        BaselineMeter { directory, writers, time, pooled: Default::default(), usage: Usage::default() }
     }
 
     /// Call this only while no load is running. A baseline that the load has inflated would make every ratio look
     /// better than it is.
     pub(super) fn measure(&mut self, interrupt: &Interrupt) -> Result<Probes, BenchError> {
         wait_until_idle();
-        let began = Usage::now();
+        let started_at = Usage::now();
         let mut samples = <[Samples; 4]>::default();
         let ways = [(Via::Runtime, false), (Via::SystemCalls, false), (Via::Runtime, true), (Via::SystemCalls, true)];
         for ((samples, pooled), (via, contended)) in samples.iter_mut().zip(&mut self.pooled).zip(ways) {
@@ -94,14 +94,14 @@ impl FloorMeter {
             pooled.round_trips.extend(&samples.round_trips);
         }
         let mut usage = Usage::default();
-        usage.add_since(began);
-        self.usage.add_since(began);
+        usage.add_since(started_at);
+        self.usage.add_since(started_at);
         Ok(Probes::of(samples, usage))
     }
 
-    pub(super) fn finish(self, before: Probes, amid: Option<Probes>, after: Probes) -> Floor {
+    pub(super) fn finish(self, before: Probes, amid: Option<Probes>, after: Probes) -> Baseline {
         let pooled = Probes::of(self.pooled, self.usage);
-        Floor { pooled, writers: Some(self.writers), before: Some(before), amid, after: Some(after) }
+        Baseline { pooled, writers: Some(self.writers), before: Some(before), amid, after: Some(after) }
     }
 }
 
@@ -117,7 +117,7 @@ fn wait_until_idle() {
     }
 }
 
-impl Floor {
+impl Baseline {
     pub(super) fn moments(&self) -> [Option<&Probes>; 3] {
         [&self.before, &self.amid, &self.after].map(Option::as_ref)
     }

@@ -2,7 +2,7 @@
 //!
 //! The client and every replica each reduce the writes of a group to a [`Tally`], and the tallies are compared at the
 //! end. A write with an unknown outcome may or may not be applied, so it must stay out of the tallies. A replica
-//! therefore folds a write only after the client has published its outcome through [`Settled`].
+//! therefore folds a write only after the client has published its outcome through [`SharedOutcomes`].
 //!
 //! This detects the same violations as [`verify`](super::verify), but it can name only the group and the replica of
 //! most violations, and not the operation.
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The outcomes that the client has published to the replicas.
 #[derive(Debug, Default)]
-pub(super) struct Settled {
+pub(super) struct SharedOutcomes {
     /// Every write with a lower id has its final outcome. If that outcome is unknown, the write is in `unknown`.
     below: AtomicU64,
     /// The group of every write with an unknown outcome. This map grows only while the cluster is failing.
@@ -24,7 +24,7 @@ pub(super) struct Settled {
     any_unknown: AtomicBool,
 }
 
-impl Settled {
+impl SharedOutcomes {
     fn unknown(&self) -> MutexGuard<'_, BTreeMap<OperationId, GroupId>> {
         self.unknown.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -57,7 +57,7 @@ fn mix(value: u64) -> u64 {
 
 /// The client's side: the acknowledged writes of each group.
 pub(super) struct Expected {
-    settled: Arc<Settled>,
+    settled: Arc<SharedOutcomes>,
     acknowledged: Vec<Tally>,
     /// The id of the next write to fold.
     next: u64,
@@ -65,7 +65,7 @@ pub(super) struct Expected {
 }
 
 impl Expected {
-    pub(super) fn new(groups: u32, settled: Arc<Settled>) -> Expected {
+    pub(super) fn new(groups: u32, settled: Arc<SharedOutcomes>) -> Expected {
         Expected { settled, acknowledged: vec![Tally::default(); groups as usize], next: 0, unanswered: Vec::new() }
     }
 
@@ -146,13 +146,13 @@ pub(super) struct Folded {
 
 impl Folded {
     /// Moves the operations with a published outcome out of `sequence`.
-    pub(super) fn fold(&mut self, sequence: &mut AppliedSequence, settled: &Settled) {
+    pub(super) fn fold(&mut self, sequence: &mut AppliedSequence, settled: &SharedOutcomes) {
         let below = settled.below.load(Ordering::Acquire);
         let count = sequence.operations.iter().take_while(|operation| operation.id.0 < below).count();
         self.fold_first(count, sequence, settled);
     }
 
-    fn fold_first(&mut self, count: usize, sequence: &mut AppliedSequence, settled: &Settled) {
+    fn fold_first(&mut self, count: usize, sequence: &mut AppliedSequence, settled: &SharedOutcomes) {
         for operation in sequence.operations.drain(..count) {
             self.out_of_order += u64::from(operation.index <= LogIndex(self.last));
             self.last = operation.index.0;
@@ -186,8 +186,8 @@ impl Folded {
 pub(super) type Findings = Verdict<String>;
 
 impl From<Verdict> for Findings {
-    fn from(Verdict { told, unequal, broken }: Verdict) -> Findings {
-        Findings { told: told.iter().map(ToString::to_string).collect(), unequal, broken }
+    fn from(Verdict { listed, unequal, broken }: Verdict) -> Findings {
+        Findings { listed: listed.iter().map(ToString::to_string).collect(), unequal, broken }
     }
 }
 
@@ -213,7 +213,7 @@ mod tests {
             (Folded::default(), sequence)
         });
         let findings = Expected::new(1, Arc::default()).verify(&writes, replicas.into());
-        assert_eq!(findings.told.is_empty(), findings.unequal + findings.broken == 0);
+        assert_eq!(findings.listed.is_empty(), findings.unequal + findings.broken == 0);
         (findings.unequal, findings.broken)
     }
 
@@ -243,11 +243,11 @@ mod tests {
 
     #[test]
     fn memory_stays_bounded_although_writes_are_applied_before_their_outcome_is_known() {
-        let settled = Arc::<Settled>::default();
+        let settled = Arc::<SharedOutcomes>::default();
         let mut history = History::bounded(1, Arc::clone(&settled));
         let (mut folded, mut sequence) = (Folded::default(), AppliedSequence::default());
         for index in (1..=10_000).map(LogIndex) {
-            let id = history.begin(GroupId(1));
+            let id = history.start(GroupId(1));
             sequence.push(index, &id.0.to_le_bytes());
             folded.fold(&mut sequence, &settled);
             history.settle(id, if id.0 % 3000 == 7 { Outcome::Unknown } else { Outcome::Acknowledged(index) });
@@ -256,6 +256,6 @@ mod tests {
         let snapshot = folded.encode();
         assert_eq!(Folded::decode(&snapshot), Some((folded.clone(), &[][..])));
         let findings = history.expected.expect("bounded").verify(&history.writes, vec![(folded, sequence)]);
-        assert_eq!(findings.told, Vec::<String>::new());
+        assert_eq!(findings.listed, Vec::<String>::new());
     }
 }

@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of creations and status queries in flight. This is enough to fill a core's batches, but fits in any
 /// mailbox.
-const UNDER_WAY_MAX: usize = 256;
+const IN_FLIGHT_MAX: usize = 256;
 /// Maximum time to wait for all groups to elect a leader.
-const LEADERS_WITHIN: Duration = Duration::from_secs(60);
+const ELECTION_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The polling interval while groups have no leader or replicas are lagging.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The nodes, and a handle to every replica.
 pub(super) struct Cluster {
@@ -66,7 +66,7 @@ pub(crate) enum ClusterError {
         source: CreateGroupError,
     },
     /// Some groups did not elect a leader in time.
-    #[error("{leaderless} of {groups} groups have no leader after {} s", LEADERS_WITHIN.as_secs())]
+    #[error("{leaderless} of {groups} groups have no leader after {} s", ELECTION_WAIT_MAX.as_secs())]
     NoLeader {
         /// The number of groups without a leader.
         leaderless: usize,
@@ -144,11 +144,11 @@ impl Cluster {
     /// the other replicas do not time out and campaign first.
     pub(super) fn create_groups(&self, progress: &mut Progress, interrupt: &Interrupt) -> Result<(), ClusterError> {
         progress.phase("creating groups", self.groups.into());
-        for first in (0..self.groups).step_by(UNDER_WAY_MAX) {
+        for first in (0..self.groups).step_by(IN_FLIGHT_MAX) {
             if interrupt.is_set() {
                 return Err(ClusterError::Interrupted);
             }
-            let end = self.groups.min(first + UNDER_WAY_MAX as u32);
+            let end = self.groups.min(first + IN_FLIGHT_MAX as u32);
             self.create_replicas(first..end, false)?;
             self.create_replicas(first..end, true)?;
             let now = Instant::now();
@@ -162,11 +162,11 @@ impl Cluster {
     /// Creates the preferred leaders of these groups, or all their other replicas.
     fn create_replicas(&self, groups: Range<u32>, leaders: bool) -> Result<(), ClusterError> {
         let replicas = groups.flat_map(|group| (0..self.nodes.len()).map(move |node| (group, node)));
-        let under_way = replicas
+        let in_flight = replicas
             .filter(|&(group, node)| (usize::from(self.preferred(group)) == node) == leaders)
             .map(|(group, node)| (group, node, self.nodes[node].create_group(self.config_of(group))))
             .collect::<Vec<_>>();
-        under_way.into_iter().try_for_each(|(group, node, creation)| self.finish_creation(group, node, creation))
+        in_flight.into_iter().try_for_each(|(group, node, creation)| self.finish_creation(group, node, creation))
     }
 
     fn finish_creation(
@@ -177,7 +177,7 @@ impl Cluster {
     ) -> Result<(), ClusterError> {
         let mut result = creation.wait();
         while matches!(result, Err(CreateGroupError::Overloaded)) {
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
             result = self.nodes[node].create_group(self.config_of(group)).wait();
         }
         let (group, node) = (GroupId(u64::from(group) + 1), NodeId(node as u64 + 1));
@@ -205,11 +205,11 @@ impl Cluster {
         interrupt: &Interrupt,
     ) -> Result<Vec<u16>, ClusterError> {
         progress.phase("waiting for leaders", u64::from(self.groups));
-        let began = Instant::now();
+        let started_at = Instant::now();
         let mut leaders = vec![None; self.groups as usize];
         loop {
             let leaderless = (0..self.groups).filter(|group| leaders[*group as usize].is_none()).collect::<Vec<_>>();
-            for groups in leaderless.chunks(UNDER_WAY_MAX) {
+            for groups in leaderless.chunks(IN_FLIGHT_MAX) {
                 let asked = groups.iter().map(|group| self.handle(self.preferred(*group), *group).status());
                 for (group, status) in groups.iter().zip(asked.collect::<Vec<_>>()) {
                     leaders[*group as usize] = status.wait().ok().and_then(|s| s.leader).map(|n| (n.0 - 1) as u16);
@@ -224,10 +224,10 @@ impl Cluster {
             if interrupt.is_set() {
                 return Err(ClusterError::Interrupted);
             }
-            if now.duration_since(began) > LEADERS_WITHIN {
+            if now.duration_since(started_at) > ELECTION_WAIT_MAX {
                 return Err(ClusterError::NoLeader { leaderless: leaders.len() - known, groups: self.groups });
             }
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -254,7 +254,7 @@ impl Cluster {
             if applied.replace(now) != Some(now) {
                 since = Instant::now();
             }
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -315,18 +315,18 @@ mod tests {
     /// waits on the barrier.
     struct Machines(NodeId, Arc<Ledger>, Arc<Barrier>);
 
-    struct HoldsUp(Option<Arc<Barrier>>);
+    struct BlockingMachine(Option<Arc<Barrier>>);
 
     impl StateMachineFactory for Machines {
         fn open(&self, group: GroupId) -> Box<dyn StateMachine> {
             match group {
                 SERVES => Box::new(self.1.machine(self.0, group)),
-                _ => Box::new(HoldsUp((self.0 == NodeId(2)).then(|| Arc::clone(&self.2)))),
+                _ => Box::new(BlockingMachine((self.0 == NodeId(2)).then(|| Arc::clone(&self.2)))),
             }
         }
     }
 
-    impl StateMachine for HoldsUp {
+    impl StateMachine for BlockingMachine {
         fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
             for barrier in commands.flat_map(|_| [&self.0; 2]).flatten() {
                 barrier.wait();
@@ -358,7 +358,7 @@ mod tests {
 
         let served_by_first = || cluster.handle(0, 0).status().wait().is_ok_and(|it| it.leader == Some(NodeId(1)));
         while !served_by_first() {
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
         }
         drop(cluster.handle(leaders[1], 1).propose("stand still"));
         barrier.wait();
@@ -367,7 +367,7 @@ mod tests {
             assert!(matches!(answer, Err(ProposeError::Unknown(_))), "{answer:?}");
         }
         barrier.wait();
-        cluster.wait_for_replicas(LEADERS_WITHIN, &interrupt);
+        cluster.wait_for_replicas(ELECTION_WAIT_MAX, &interrupt);
         let applied = ledger.take().iter().map(|sequence| sequence.operations.len()).collect::<Vec<_>>();
         assert_eq!(applied, [10, 10]);
         cluster.shutdown().expect("no core was lost");

@@ -11,12 +11,12 @@ pub(super) struct DataDir {
     /// Whether the directory already existed. In that case it is emptied instead of removed.
     existed: bool,
     /// Dropped after the directory itself has been removed.
-    _parents: MadeParents,
+    _parents: CreatedParents,
 }
 
 /// The parent directories that were created, outermost first. On drop, they are removed if they are empty.
 #[derive(Debug)]
-struct MadeParents(Vec<PathBuf>);
+struct CreatedParents(Vec<PathBuf>);
 
 /// The reason why the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ impl DataDir {
             None => PathBuf::from(format!("raftyard-bench-{}", std::process::id())),
         };
         let failed = |source| DataDirError::Io { path: path.clone(), source };
-        let parents = MadeParents::make(&path).map_err(failed)?;
+        let parents = CreatedParents::make(&path).map_err(failed)?;
         match std::fs::create_dir(&path) {
             Ok(()) => Ok(DataDir { path, existed: false, _parents: parents }),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -63,7 +63,7 @@ impl DataDir {
     }
 
     /// Creates a directory next to the nodes' directories, for measuring the disk baseline.
-    pub(super) fn make_for_floor(&self) -> Result<PathBuf, DataDirError> {
+    pub(super) fn make_for_baseline(&self) -> Result<PathBuf, DataDirError> {
         let path = self.path.join("floor");
         match std::fs::create_dir(&path) {
             Ok(()) => Ok(path),
@@ -90,12 +90,12 @@ impl Drop for DataDir {
     }
 }
 
-impl MadeParents {
+impl CreatedParents {
     /// Creates the missing ancestors of `path`, and removes them again if that fails partway.
-    fn make(path: &Path) -> io::Result<MadeParents> {
+    fn make(path: &Path) -> io::Result<CreatedParents> {
         let above = path.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty());
         let missing = above.take_while(|above| !above.exists()).collect::<Vec<_>>();
-        let mut made = MadeParents(Vec::new());
+        let mut made = CreatedParents(Vec::new());
         for parent in missing.into_iter().rev() {
             match std::fs::create_dir(parent) {
                 Ok(()) => made.0.push(parent.to_owned()),
@@ -108,7 +108,7 @@ impl MadeParents {
     }
 }
 
-impl Drop for MadeParents {
+impl Drop for CreatedParents {
     fn drop(&mut self) {
         for parent in self.0.iter().rev() {
             // A parent that is no longer empty is in use, so keep it and its ancestors.

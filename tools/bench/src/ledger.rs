@@ -1,7 +1,7 @@
 //! A record of the commands that every replica applied, kept outside the nodes, and the state machine that writes the
 //! record.
 
-use super::bounded::{Folded, Settled};
+use super::bounded::{Folded, SharedOutcomes};
 use super::verify::{AppliedSequence, GroupReplicas};
 use raftyard_node::{Base, Bytes, Commands, GroupId, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine};
 use std::io;
@@ -16,7 +16,7 @@ pub(super) struct Ledger {
     /// Indexed by node, then by group.
     records: Vec<Mutex<Record>>,
     /// Present only if the ledger uses bounded memory.
-    settled: Option<Arc<Settled>>,
+    settled: Option<Arc<SharedOutcomes>>,
     snapshots: AtomicU64,
 }
 
@@ -31,7 +31,7 @@ struct Record {
 impl Ledger {
     /// Creates a ledger for node and group ids that start at 1. With `settled`, the ledger keeps only the operations
     /// whose outcome the client has not published yet, and a summary of all earlier operations.
-    pub(super) fn new(nodes: u16, groups: u32, settled: Option<Arc<Settled>>) -> Arc<Ledger> {
+    pub(super) fn new(nodes: u16, groups: u32, settled: Option<Arc<SharedOutcomes>>) -> Arc<Ledger> {
         let groups = groups as usize;
         let records = (0..usize::from(nodes) * groups).map(|_| Mutex::default()).collect();
         Arc::new(Ledger { groups, records, settled, snapshots: AtomicU64::new(0) })
@@ -40,19 +40,19 @@ impl Ledger {
     /// Creates the state machine of one replica. A reopened state machine replays its whole log, so it starts with an
     /// empty sequence.
     pub(super) fn machine(self: &Arc<Ledger>, node: NodeId, group: GroupId) -> RecordingMachine {
-        let place = self.place(node, group);
-        *self.record(place) = Record::default();
-        RecordingMachine { ledger: Arc::clone(self), place }
+        let position = self.position(node, group);
+        *self.record(position) = Record::default();
+        RecordingMachine { ledger: Arc::clone(self), position }
     }
 
     /// Removes and returns all sequences, ordered by node and then by group.
     pub(super) fn take(&self) -> Vec<AppliedSequence> {
-        (0..self.records.len()).map(|place| std::mem::take(&mut self.record(place).sequence)).collect()
+        (0..self.records.len()).map(|position| std::mem::take(&mut self.record(position).sequence)).collect()
     }
 
     /// Like [`take`](Self::take), for a ledger with bounded memory.
     pub(super) fn take_folded(&self) -> Vec<(Folded, AppliedSequence)> {
-        let records = (0..self.records.len()).map(|place| std::mem::take(&mut *self.record(place)));
+        let records = (0..self.records.len()).map(|position| std::mem::take(&mut *self.record(position)));
         records.map(|record| (record.folded, record.sequence)).collect()
     }
 
@@ -64,23 +64,23 @@ impl Ledger {
     /// Arranges the result of [`take`](Self::take) by group.
     pub(super) fn by_group<'a>(&self, taken: &'a [AppliedSequence]) -> Vec<GroupReplicas<'a>> {
         let replicas_of = |group: usize| {
-            let places = (group..taken.len()).step_by(self.groups);
-            (1..).map(NodeId).zip(places.map(|place| &taken[place])).collect()
+            let positions = (group..taken.len()).step_by(self.groups);
+            (1..).map(NodeId).zip(positions.map(|position| &taken[position])).collect()
         };
         (0..self.groups)
             .map(|group| GroupReplicas { group: GroupId(group as u64 + 1), replicas: replicas_of(group) })
             .collect()
     }
 
-    fn place(&self, node: NodeId, group: GroupId) -> usize {
+    fn position(&self, node: NodeId, group: GroupId) -> usize {
         let (node, group) = (node.0 as usize - 1, group.0 as usize - 1);
         assert!(group < self.groups, "the benchmark creates its groups from 1 on");
         node * self.groups + group
     }
 
-    fn record(&self, place: usize) -> MutexGuard<'_, Record> {
+    fn record(&self, position: usize) -> MutexGuard<'_, Record> {
         // If a core panicked while recording, its sequence fails the comparison, which is the correct result.
-        self.records[place].lock().unwrap_or_else(PoisonError::into_inner)
+        self.records[position].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -88,12 +88,12 @@ impl Ledger {
 #[derive(Debug)]
 pub(super) struct RecordingMachine {
     ledger: Arc<Ledger>,
-    place: usize,
+    position: usize,
 }
 
 impl StateMachine for RecordingMachine {
     fn apply(&mut self, commands: Commands<'_>, _responses: &mut Responses) {
-        let Record { folded, sequence } = &mut *self.ledger.record(self.place);
+        let Record { folded, sequence } = &mut *self.ledger.record(self.position);
         if let Some(settled) = &self.ledger.settled {
             folded.fold(sequence, settled);
         }
@@ -104,22 +104,22 @@ impl StateMachine for RecordingMachine {
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
         self.ledger.snapshots.fetch_add(1, Ordering::Relaxed);
-        let record = self.ledger.record(self.place);
+        let record = self.ledger.record(self.position);
         let mut bytes = record.folded.encode();
         bytes.append(&mut record.sequence.encode());
-        Some(Box::new(Picture(bytes.into())))
+        Some(Box::new(SequenceSnapshot(bytes.into())))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
-        let (ledger, place) = (Arc::clone(&self.ledger), self.place);
-        Some(Box::new(Staging { machine: RecordingMachine { ledger, place }, bytes: Vec::new() }))
+        let (ledger, position) = (Arc::clone(&self.ledger), self.position);
+        Some(Box::new(Staging { machine: RecordingMachine { ledger, position }, bytes: Vec::new() }))
     }
 }
 
 /// A snapshot of a replica's sequence.
-struct Picture(Bytes);
+struct SequenceSnapshot(Bytes);
 
-impl SnapshotSource for Picture {
+impl SnapshotSource for SequenceSnapshot {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let len = self.0.len().min(bytes_max);
         Ok((len > 0).then(|| self.0.split_to(len)))
@@ -141,7 +141,7 @@ impl SnapshotSink for Staging {
     fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn StateMachine>> {
         let (folded, rest) = Folded::decode(&self.bytes).ok_or(io::ErrorKind::InvalidData)?;
         let sequence = AppliedSequence::decode(rest).ok_or(io::ErrorKind::InvalidData)?;
-        *self.machine.ledger.record(self.machine.place) = Record { folded, sequence };
+        *self.machine.ledger.record(self.machine.position) = Record { folded, sequence };
         Ok(Box::new(self.machine))
     }
 }
@@ -155,7 +155,7 @@ mod tests {
     fn sequences_are_found_by_group_and_node() {
         let ledger = Ledger::new(3, 2, None);
         let machine = ledger.machine(NodeId(2), GroupId(2));
-        ledger.record(machine.place).sequence.push(LogIndex(5), b"operation");
+        ledger.record(machine.position).sequence.push(LogIndex(5), b"operation");
         let taken = ledger.take();
         let groups = ledger.by_group(&taken);
         let counts =
@@ -168,7 +168,7 @@ mod tests {
     fn a_snapshot_restores_the_same_sequence_on_another_node() {
         let ledger = Ledger::new(2, 1, None);
         let mut machine = ledger.machine(NodeId(1), GroupId(1));
-        ledger.record(machine.place).sequence.push(LogIndex(3), b"operation and more");
+        ledger.record(machine.position).sequence.push(LogIndex(3), b"operation and more");
         let mut source = machine.snapshot().expect("the state machine returns a snapshot");
         let mut sink = ledger.machine(NodeId(2), GroupId(1)).restore().expect("the state machine accepts a snapshot");
         while let Some(piece) = source.next(5).expect("in memory") {
@@ -185,7 +185,7 @@ mod tests {
     fn a_reopened_state_machine_starts_with_an_empty_sequence() {
         let ledger = Ledger::new(1, 1, None);
         let machine = ledger.machine(NodeId(1), GroupId(1));
-        ledger.record(machine.place).sequence.push(LogIndex(1), b"operation");
+        ledger.record(machine.position).sequence.push(LogIndex(1), b"operation");
         ledger.machine(NodeId(1), GroupId(1));
         assert!(ledger.take()[0].operations.is_empty());
     }

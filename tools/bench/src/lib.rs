@@ -42,9 +42,9 @@ use raftyard_node::floor::FloorError;
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use report::{Comparison, Config, Report, files, table};
-use run::{Ended, Run};
+use run::{FinishedRun, Run};
 use std::io::Write;
 use std::path::PathBuf;
 use target::{TargetError, Topology};
@@ -60,7 +60,7 @@ pub(crate) enum BenchError {
     Cluster(ClusterError),
     /// The hardware baseline could not be measured.
     #[error(transparent)]
-    Floor(#[from] FloorError),
+    Baseline(#[from] FloorError),
     /// Running nodes can't be measured.
     #[error(transparent)]
     Target(#[from] TargetError),
@@ -160,7 +160,7 @@ fn compare(args: &ReportArgs) -> Result<(), BenchError> {
         [run] => run.config.introduction() + &table::of_run(run),
         _ => table::of_comparison(comparison),
     };
-    say(&text).map_err(BenchError::Stdout)
+    print(&text).map_err(BenchError::Stdout)
 }
 
 fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
@@ -182,7 +182,7 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     let data = DataDir::make(args.data_dir.as_deref())?;
     let machine_cores = std::thread::available_parallelism().map_or(1, usize::from);
     let config = Config { pinned: topology.is_none() && args.cores() <= machine_cores, machine_cores, args };
-    say(&config.introduction()).map_err(BenchError::Stdout)?;
+    print(&config.introduction()).map_err(BenchError::Stdout)?;
     let mut progress = Progress::new();
     let run = Run { config: &config, data: &data, progress: &mut progress, interrupt: &interrupt };
     let measured = match &topology {
@@ -191,17 +191,20 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
     };
     progress.clear();
     drop(data);
-    let Ended { report, findings, failure } = measured?;
+    let FinishedRun { report, findings, failure } = measured?;
     BenchError::check(&interrupt)?;
     // Write the files first, so that they are complete even if printing the table blocks or fails.
     let written = files::write_all(&report);
-    let said = say(&table::of_run(&report)).map_err(BenchError::Stdout);
+    let printed = print(&table::of_run(&report)).map_err(BenchError::Stdout);
     // A violated guarantee takes precedence over the other errors.
-    judge(&report, &findings).and(failure.map_or(Ok(()), |failure| Err(failure.into()))).and(written).and(said)
+    check_results(&report, &findings)
+        .and(failure.map_or(Ok(()), |failure| Err(failure.into())))
+        .and(written)
+        .and(printed)
 }
 
-fn judge(report: &Report, findings: &Findings) -> Result<(), BenchError> {
-    for fault in &findings.told {
+fn check_results(report: &Report, findings: &Findings) -> Result<(), BenchError> {
+    for fault in &findings.listed {
         // Ignore write errors, because the exit code also reports the failure.
         let _ = writeln!(std::io::stderr(), "{fault}");
     }

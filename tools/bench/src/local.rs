@@ -58,7 +58,7 @@ impl Backend for Local<'_> {
 
     fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>) {
         if let Some(check) = &mut self.check {
-            check.begin(slot, group as usize);
+            check.start(slot, group as usize);
         }
         let request = match value {
             Some(value) => Request::Write(self.cluster.handle(node, group).propose(value)),
@@ -70,8 +70,8 @@ impl Backend for Local<'_> {
         self.slots.put(slot, request);
     }
 
-    fn poll_answer(&mut self) -> Option<(usize, Answer)> {
-        let (slot, answer) = self.slots.poll_ended()?;
+    fn poll_reply(&mut self) -> Option<(usize, Answer)> {
+        let (slot, answer) = self.slots.poll_completed()?;
         if let (Some(check), Answer::Done(index)) = (&mut self.check, answer) {
             check.end(slot, index);
         }
@@ -90,7 +90,7 @@ impl ReadCheck {
         ReadCheck { newest: vec![LogIndex(0); groups], expected: vec![(0, LogIndex(0)); slots], stale: 0 }
     }
 
-    fn begin(&mut self, slot: usize, group: usize) {
+    fn start(&mut self, slot: usize, group: usize) {
         self.expected[slot] = (group, self.newest[group]);
     }
 
@@ -186,12 +186,12 @@ mod tests {
     #[test]
     fn a_read_is_stale_only_if_it_misses_a_write_that_completed_before_it_started() {
         let mut check = ReadCheck::new(1, 2);
-        check.begin(0, 0);
-        check.begin(1, 0);
+        check.start(0, 0);
+        check.start(1, 0);
         check.end(0, LogIndex(5));
         check.end(1, LogIndex(4));
         assert_eq!(check.stale, 0);
-        check.begin(1, 0);
+        check.start(1, 0);
         check.end(1, LogIndex(4));
         assert_eq!(check.stale, 1);
     }

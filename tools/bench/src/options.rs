@@ -51,7 +51,7 @@ pub(super) struct ReportArgs {
     pub(super) html: Option<PathBuf>,
 
     /// Compare two runs only if their hardware baselines (disk and network latency) differ by at most this much
-    #[arg(long, value_name = "PERCENT", default_value_t = TOLERANCE_PERCENT, value_parser = whole(0..=u32::MAX))]
+    #[arg(long, value_name = "PERCENT", default_value_t = TOLERANCE_PERCENT, value_parser = integer_in(0..=u32::MAX))]
     pub(super) floor_tolerance: u32,
 }
 
@@ -60,28 +60,28 @@ pub(super) struct ReportArgs {
 #[serde(default)]
 pub(crate) struct BenchArgs {
     /// Number of nodes, all in this process. Every group has a replica on each node
-    #[arg(long, value_name = "N", default_value_t = 3, value_parser = whole::<u16>(1..=NODES_MAX as u16))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = integer_in::<u16>(1..=NODES_MAX as u16))]
     pub(super) nodes: u16,
 
     /// Number of cores per node. Each core is a thread with its own log
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = whole::<u16>(1..=64))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = integer_in::<u16>(1..=64))]
     pub(super) cores_per_node: u16,
 
     /// Number of Raft groups
-    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = whole::<u32>(1..=1_000_000))]
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = integer_in::<u32>(1..=1_000_000))]
     pub(super) groups: u32,
 
     /// Size of each value. The first 8 bytes identify the operation
     #[arg(long, value_name = "BYTES", default_value_t = 128,
-          value_parser = whole::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
+          value_parser = integer_in::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes: u32,
 
     /// Choose each value's size uniformly between --value-bytes and this size
-    #[arg(long, value_name = "BYTES", value_parser = whole::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
+    #[arg(long, value_name = "BYTES", value_parser = integer_in::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
     pub(super) value_bytes_max: Option<u32>,
 
     /// Percentage of operations that are linearizable reads
-    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = whole::<u32>(0..=100))]
+    #[arg(long, value_name = "PERCENT", default_value_t = 0, value_parser = integer_in::<u32>(0..=100))]
     #[serde(rename = "reads_percent")]
     pub(super) reads: u32,
 
@@ -99,20 +99,20 @@ pub(crate) struct BenchArgs {
     pub(super) zipf_exponent: Option<f64>,
 
     /// Number of operations in flight. With --rate or --sweep, this number is an upper limit and defaults to 4096
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = whole::<u32>(1..=65_536),
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = integer_in::<u32>(1..=65_536),
           default_value_ifs([("rate", IsPresent, "4096"), ("sweep", IsPresent, "4096")]))]
     pub(super) concurrency: u32,
 
     /// Start this many operations per second, without waiting for earlier operations to finish (an open loop). Latency
     /// is measured from each operation's scheduled start
     #[arg(long, value_name = "N", group = "open_loop",
-          value_parser = whole::<u32>(1..=RATE_MAX))]
+          value_parser = integer_in::<u32>(1..=RATE_MAX))]
     pub(super) rate: Option<u32>,
 
     /// Find the highest sustainable open-loop rate (the knee), then measure at half that rate. If you list rates, only
     /// those are tried. Otherwise, the benchmark chooses the rates to try
     #[arg(long, value_name = "RATE,..", group = "open_loop", num_args = 0..=1, value_delimiter = ',',
-          value_parser = whole::<u32>(1..=RATE_MAX))]
+          value_parser = integer_in::<u32>(1..=RATE_MAX))]
     pub(super) sweep: Option<Vec<u32>>,
 
     /// How operations are spaced in time with --rate or --sweep
@@ -143,14 +143,14 @@ pub(crate) struct BenchArgs {
     /// Break down write latency by stage. Traces one in every N writes, or every write if N is omitted. A value of 0
     /// disables tracing. With --html, N defaults to 16 if this flag is absent
     #[arg(long, value_name = "N", num_args = 0..=1, default_value_t = 0, default_missing_value = "1",
-          value_parser = whole(0..=u32::MAX),
+          value_parser = integer_in(0..=u32::MAX),
           default_value_ifs([("target", IsPresent, "0"), ("html", IsPresent, "16")]))]
     #[serde(rename = "stages_one_in")]
     pub(super) stages: u32,
 
     /// How many microseconds an idle core keeps polling for input before it sleeps. Use this only if every core has a
     /// dedicated CPU
-    #[arg(long, value_name = "US", default_value_t = 0, value_parser = whole(0..=1_000_000_u32), conflicts_with = "target")]
+    #[arg(long, value_name = "US", default_value_t = 0, value_parser = integer_in(0..=1_000_000_u32), conflicts_with = "target")]
     #[serde(default)]
     pub(super) busy_poll_us: u32,
 
@@ -167,7 +167,7 @@ pub(crate) struct BenchArgs {
 
     /// Number of pipelined connections to each target node
     #[arg(long, value_name = "N", default_value_t = 4, requires = "target",
-          value_parser = whole::<u16>(1..=256))]
+          value_parser = integer_in::<u16>(1..=256))]
     pub(super) connections: u16,
 
     /// Read the target's password from the first line of this file
@@ -211,7 +211,7 @@ pub(crate) struct BenchArgs {
     pub(super) label: Option<String>,
 
     /// Random seed for the choice of groups and values
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = whole(0..=u64::MAX))]
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = integer_in(0..=u64::MAX))]
     pub(super) seed: u64,
 
     /// Run long enough for the logs to be compacted, and compare the last minute with the first. The load never pauses,
@@ -222,7 +222,7 @@ pub(crate) struct BenchArgs {
     /// Size of the applied entries that each group's log retains. A lower value makes compaction start sooner [default:
     /// the library's default, or 64 MiB per core with --long]
     #[arg(long, value_name = "BYTES", conflicts_with = "target",
-          value_parser = whole::<u64>(1..=NodeConfig::RETAIN_MAX))]
+          value_parser = integer_in::<u64>(1..=NodeConfig::RETAIN_MAX))]
     pub(super) retain_bytes: Option<u64>,
 }
 
@@ -274,7 +274,7 @@ pub(crate) enum DurabilityArg {
 
 impl DurabilityArg {
     /// Returns the description for the results table.
-    pub(super) fn described(self) -> &'static str {
+    pub(super) fn description(self) -> &'static str {
         match self {
             DurabilityArg::Sync => "sync (acknowledged writes are durable on a majority)",
             DurabilityArg::Unknown => "unknown (the nodes do not report it)",
@@ -337,7 +337,7 @@ fn allow_negative_numbers(flag: clap::Arg) -> clap::Arg {
     flag.allow_negative_numbers(takes_values)
 }
 
-fn whole<N: FromStr + PartialOrd + Display + Clone>(
+fn integer_in<N: FromStr + PartialOrd + Display + Clone>(
     range: RangeInclusive<N>,
 ) -> impl Fn(&str) -> Result<N, String> + Clone {
     move |text| {

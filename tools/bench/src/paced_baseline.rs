@@ -26,7 +26,7 @@ const TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The paced baseline in the report.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct PacedFloor {
+pub(super) struct PacedBaseline {
     /// The number of concurrent writers, which is one per node.
     pub(super) writers: u16,
     /// The rate at which each writer's writes were scheduled.
@@ -69,11 +69,11 @@ impl PacedMeter {
 
     /// Call this only while no load is running. All writers follow the same schedule, as the replicas of a group do.
     pub(super) fn measure(&mut self) -> io::Result<()> {
-        let (began, seed, time) = (Instant::now(), self.random.next(), self.time);
+        let (started_at, seed, time) = (Instant::now(), self.random.next(), self.time);
         let samples = std::thread::scope(|scope| {
             let writers = self.files.iter().map(|file| {
                 let schedule = Schedule::new(self.arrivals, self.rate, seed, 0, time.as_nanos() as u64);
-                std::thread::Builder::new().spawn_scoped(scope, move || write(file, schedule, began, time))
+                std::thread::Builder::new().spawn_scoped(scope, move || write(file, schedule, started_at, time))
             });
             let writers = writers.collect::<io::Result<Vec<_>>>()?.into_iter();
             let joined = writers.map(|writer| writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
@@ -84,10 +84,15 @@ impl PacedMeter {
         Ok(())
     }
 
-    pub(super) fn finish(self) -> PacedFloor {
+    pub(super) fn finish(self) -> PacedBaseline {
         let writers = self.files.len() as u16;
         let achieved_per_s = self.samples.len() as f64 / f64::from(writers) / self.measured_for.as_secs_f64();
-        PacedFloor { writers, offered_per_s: self.rate, achieved_per_s, durable_write_us: Quantiles::of(self.samples) }
+        PacedBaseline {
+            writers,
+            offered_per_s: self.rate,
+            achieved_per_s,
+            durable_write_us: Quantiles::of(self.samples),
+        }
     }
 }
 
@@ -101,13 +106,13 @@ fn prepare(path: &Path) -> io::Result<File> {
 }
 
 /// Writes at least once. A writer that falls behind the schedule writes back to back until `time` has elapsed.
-fn write(file: &File, mut schedule: Schedule, began: Instant, time: Duration) -> io::Result<Vec<Duration>> {
+fn write(file: &File, mut schedule: Schedule, started_at: Instant, time: Duration) -> io::Result<Vec<Duration>> {
     let (mut block, mut samples) = (AlignedBuf::zeroed(BLOCK_BYTES), Vec::new());
     while let Some(due) = schedule.pop_due(u64::MAX)
-        && (samples.is_empty() || began.elapsed() < time)
+        && (samples.is_empty() || started_at.elapsed() < time)
     {
         block.fill((samples.len() % 251) as u8 + 1);
-        std::thread::sleep(Duration::from_nanos(due).saturating_sub(began.elapsed()));
+        std::thread::sleep(Duration::from_nanos(due).saturating_sub(started_at.elapsed()));
         let (offset, start) = ((samples.len() * BLOCK_BYTES % FILE_BYTES) as u64, Instant::now());
         pwritev2(file, &[IoSlice::new(&block)], offset, ReadWriteFlags::DSYNC)?;
         samples.push(start.elapsed());

@@ -2,8 +2,8 @@
 //! results.
 
 use super::BenchError;
-use super::baseline::{Floor, FloorMeter};
-use super::bounded::{Findings, Settled};
+use super::baseline::{Baseline, BaselineMeter};
+use super::bounded::{Findings, SharedOutcomes};
 use super::cluster::Cluster;
 use super::data_dir::DataDir;
 use super::disk::{DiskMeter, Written};
@@ -12,7 +12,7 @@ use super::ledger::Ledger;
 use super::load::{Backend, Client, History, Measurement, Plan};
 use super::local::Local;
 use super::long_run::{LongRun, Monitor};
-use super::paced_baseline::{PacedFloor, PacedMeter};
+use super::paced_baseline::{PacedBaseline, PacedMeter};
 use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
 use super::target::{Target, TargetError, Topology};
@@ -27,7 +27,7 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 /// After the load, the replicas are compared in their current state if they make no progress for this long.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum warm-up time for each step of a sweep.
 const STEP_WARMUP_MAX: Duration = Duration::from_millis(200);
 
@@ -46,11 +46,11 @@ pub(super) struct Measured {
     pub(super) rate: Option<u32>,
     pub(super) load: Measurement,
     pub(super) sweep: Option<Sweep>,
-    pub(super) floor: Floor,
+    pub(super) floor: Baseline,
     pub(super) environment: Environment,
     pub(super) rss_bytes: u64,
     /// None for a closed loop.
-    pub(super) paced_floor: Option<PacedFloor>,
+    pub(super) paced_floor: Option<PacedBaseline>,
     /// The bytes that were written during the load and its warm-ups. They are unknown for running nodes.
     pub(super) written: Option<Written>,
     pub(super) long_run: Option<LongRun>,
@@ -63,7 +63,7 @@ struct Probe<'a> {
 }
 
 /// A finished run and its report.
-pub(super) struct Ended {
+pub(super) struct FinishedRun {
     pub(super) report: Report,
     pub(super) findings: Findings,
     /// Set if the running nodes failed before the end of the run.
@@ -72,9 +72,9 @@ pub(super) struct Ended {
 
 impl Run<'_> {
     /// Runs against a new cluster in this process.
-    pub(super) fn in_process(mut self) -> Result<Ended, BenchError> {
+    pub(super) fn in_process(mut self) -> Result<FinishedRun, BenchError> {
         let args = &self.config.args;
-        let settled = args.long.then(Arc::<Settled>::default);
+        let settled = args.long.then(Arc::<SharedOutcomes>::default);
         let ledger = Ledger::new(args.nodes, args.groups, settled.clone());
         let trace = NonZeroU32::new(args.stages).map(Trace::new);
         // Open the cluster first, because a node reports unmet host requirements in one clear line.
@@ -93,7 +93,7 @@ impl Run<'_> {
         let (mut history, stale_reads) = (client.history, client.backend.stale_reads());
 
         self.progress.phase("verifying", 1);
-        cluster.wait_for_replicas(CATCH_UP_PATIENCE, self.interrupt);
+        cluster.wait_for_replicas(CATCH_UP_TIMEOUT, self.interrupt);
         cluster.shutdown()?;
         let findings = match history.expected.take() {
             Some(expected) => expected.verify(&history.writes, ledger.take_folded()),
@@ -106,11 +106,11 @@ impl Run<'_> {
         };
         let mut report = Report::new(self.config.clone(), measured, &history, verified);
         report.rss_bytes_per_replica = Some(growth as f64 / args.replicas() as f64);
-        Ok(Ended { report, findings, failure: None })
+        Ok(FinishedRun { report, findings, failure: None })
     }
 
     /// Runs against running nodes, whose replicas cannot be inspected.
-    pub(super) fn on_target(mut self, topology: &Topology) -> Result<Ended, BenchError> {
+    pub(super) fn on_target(mut self, topology: &Topology) -> Result<FinishedRun, BenchError> {
         let args = &self.config.args;
         let mut client = Client::new(args, Target::new(topology, args.connections), topology.leaders.clone(), None);
         let measured = self.measure(&mut client, None);
@@ -128,7 +128,7 @@ impl Run<'_> {
             .notes
             .extend(client.backend.last_error.map(|error| format!("the last error returned by a node: {error:.200}")));
         report.notes.extend(finished.as_ref().err().map(ToString::to_string));
-        Ok(Ended { report, findings: Findings::default(), failure: finished.err() })
+        Ok(FinishedRun { report, findings: Findings::default(), failure: finished.err() })
     }
 
     fn measure(
@@ -137,7 +137,7 @@ impl Run<'_> {
         mut probe: Option<Probe<'_>>,
     ) -> Result<Measured, BenchError> {
         let args = &self.config.args;
-        let directory = self.data.make_for_floor()?;
+        let directory = self.data.make_for_baseline()?;
         let environment = environment::describe(&directory);
         // By default the kernel may wake the client 50 us late. If this call fails, the delay counts as latency.
         let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
@@ -147,7 +147,7 @@ impl Run<'_> {
 
         let paced = rate.map(|rate| PacedMeter::new(&directory, args, rate));
         let mut paced = paced.transpose().map_err(FloorError::from)?.flatten();
-        let mut meter = FloorMeter::new(directory, args.nodes, args.duration);
+        let mut meter = BaselineMeter::new(directory, args.nodes, args.duration);
         let mut floor = |run: &mut Self| {
             run.progress.phase("measuring the baseline", 1);
             let probes = meter.measure(run.interrupt)?;

@@ -23,7 +23,7 @@ pub(super) struct Slots<F> {
 #[derive(Debug)]
 struct TaskSlot<F> {
     future: Option<F>,
-    bell: Arc<Bell>,
+    slot_waker: Arc<SlotWaker>,
     /// The waker for `bell`, cached so that polling does not create a new waker.
     waker: Waker,
 }
@@ -38,13 +38,13 @@ struct Woken {
 }
 
 #[derive(Debug)]
-struct Bell {
+struct SlotWaker {
     slot: usize,
     rung: AtomicBool,
     woken: Arc<Woken>,
 }
 
-impl Wake for Bell {
+impl Wake for SlotWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -64,8 +64,8 @@ impl<F: Future + Unpin> Slots<F> {
     pub(super) fn new(count: usize) -> Slots<F> {
         let woken = Arc::new(Woken { queue: ArrayQueue::new(count), sleeper: std::thread::current() });
         let slot = |slot| {
-            let bell = Arc::new(Bell { slot, rung: AtomicBool::new(false), woken: Arc::clone(&woken) });
-            TaskSlot { future: None, waker: Waker::from(Arc::clone(&bell)), bell }
+            let slot_waker = Arc::new(SlotWaker { slot, rung: AtomicBool::new(false), woken: Arc::clone(&woken) });
+            TaskSlot { future: None, waker: Waker::from(Arc::clone(&slot_waker)), slot_waker }
         };
         Slots { slots: (0..count).map(slot).collect(), woken, fresh: VecDeque::with_capacity(count) }
     }
@@ -80,7 +80,7 @@ impl<F: Future + Unpin> Slots<F> {
 
     /// Returns the next completed future's slot, which is now empty, and its output. Returns `None` if no future is
     /// ready.
-    pub(super) fn poll_ended(&mut self) -> Option<(usize, F::Output)> {
+    pub(super) fn poll_completed(&mut self) -> Option<(usize, F::Output)> {
         while let Some(index) = self.fresh.pop_front().or_else(|| self.take_woken()) {
             let slot = &mut self.slots[index];
             let Some(future) = slot.future.as_mut() else { continue };
@@ -94,7 +94,7 @@ impl<F: Future + Unpin> Slots<F> {
 
     fn take_woken(&self) -> Option<usize> {
         let index = self.woken.queue.pop()?;
-        self.slots[index].bell.rung.swap(false, Ordering::AcqRel);
+        self.slots[index].slot_waker.rung.swap(false, Ordering::AcqRel);
         Some(index)
     }
 
@@ -114,10 +114,10 @@ mod tests {
     #[test]
     fn a_ready_future_completes_at_the_first_poll() {
         let mut slots: Slots<Ready<u8>> = Slots::new(2);
-        assert!(slots.poll_ended().is_none());
+        assert!(slots.poll_completed().is_none());
         slots.put(1, ready(7));
-        assert_eq!(slots.poll_ended(), Some((1, 7)));
-        assert_eq!(slots.poll_ended(), None);
+        assert_eq!(slots.poll_completed(), Some((1, 7)));
+        assert_eq!(slots.poll_completed(), None);
     }
 
     #[test]
@@ -130,8 +130,8 @@ mod tests {
             if left == 0 { Poll::Ready(()) } else { Poll::Pending }
         });
         slots.put(0, counts_down);
-        assert_eq!(slots.poll_ended(), Some((0, ())));
-        assert_eq!(slots.poll_ended(), None);
+        assert_eq!(slots.poll_completed(), Some((0, ())));
+        assert_eq!(slots.poll_completed(), None);
     }
 
     #[test]
@@ -149,7 +149,7 @@ mod tests {
         (0..SLOTS).for_each(|slot| ask(&mut slots, slot));
         let mut ended = 0;
         while ended < SLOTS * ROUNDS {
-            match slots.poll_ended() {
+            match slots.poll_completed() {
                 Some((slot, _)) => {
                     ended += 1;
                     ask(&mut slots, slot);

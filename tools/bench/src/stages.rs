@@ -81,29 +81,29 @@ impl Timelines {
     }
 
     fn handle_event(&mut self, TraceEvent { group, index, node, point, at_nanos }: TraceEvent) {
-        let place = |node: NodeId| node.0 as usize - 1;
+        let position = |node: NodeId| node.0 as usize - 1;
         if point == TracePoint::Proposed {
             if self.open.len() == TIMELINES_MAX {
                 self.open.clear();
             }
             self.open
-                .insert((group, index), Timeline { leader: place(node), proposed: at_nanos, ..Timeline::default() });
+                .insert((group, index), Timeline { leader: position(node), proposed: at_nanos, ..Timeline::default() });
             return;
         }
         // The slowest follower often reports after the client has its reply.
         let Some(timeline) = self.open.get_mut(&(group, index)) else { return };
         let time = match point {
-            TracePoint::Received => &mut timeline.received[place(node)],
-            TracePoint::Durable => &mut timeline.durable[place(node)],
-            _ if place(node) != timeline.leader => return,
+            TracePoint::Received => &mut timeline.received[position(node)],
+            TracePoint::Durable => &mut timeline.durable[position(node)],
+            _ if position(node) != timeline.leader => return,
             TracePoint::TurnEnded => &mut timeline.turn_ended,
             TracePoint::Applied => &mut timeline.applied,
             TracePoint::Acknowledged(follower) if timeline.acknowledged == 0 => {
-                timeline.acknowledged_by |= 1 << place(follower);
+                timeline.acknowledged_by |= 1 << position(follower);
                 if timeline.acknowledged_by.count_ones() < self.followers_needed {
                     return;
                 }
-                timeline.follower = place(follower);
+                timeline.follower = position(follower);
                 &mut timeline.acknowledged
             }
             _ => return,

@@ -42,10 +42,10 @@ impl Sweep {
     pub(super) fn run<E>(rates: &[u32], mut measure: impl FnMut(u32) -> Result<Step, E>) -> Result<Sweep, E> {
         let (mut steps, mut median_min) = (Vec::new(), f64::INFINITY);
         let mut sustains = |rate| {
-            let mut step = measure(rate)?.judged(&mut median_min);
+            let mut step = measure(rate)?.evaluate(&mut median_min);
             if !step.sustained {
                 // One stall of the host must not end the search.
-                step = measure(rate)?.judged(&mut median_min);
+                step = measure(rate)?.evaluate(&mut median_min);
             }
             let sustained = step.sustained;
             steps.push(step);
@@ -98,7 +98,7 @@ impl Step {
         }
     }
 
-    fn judged(self, median_min: &mut f64) -> Step {
+    fn evaluate(self, median_min: &mut f64) -> Step {
         let keeps_up = self.offered > 0 && self.acknowledged as f64 >= self.offered as f64 * ACKNOWLEDGED_SHARE_MIN;
         if keeps_up {
             *median_min = median_min.min(self.p50_us);

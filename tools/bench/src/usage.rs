@@ -21,12 +21,12 @@ impl Usage {
     }
 
     /// Adds what was used since the reading `began`.
-    pub(super) fn add_since(&mut self, began: Usage) {
+    pub(super) fn add_since(&mut self, started_at: Usage) {
         let now = Usage::now();
-        self.process += now.process.saturating_sub(began.process);
-        self.thread += now.thread.saturating_sub(began.thread);
-        self.steal_ticks += now.steal_ticks.saturating_sub(began.steal_ticks);
-        self.all_ticks += now.all_ticks.saturating_sub(began.all_ticks);
+        self.process += now.process.saturating_sub(started_at.process);
+        self.thread += now.thread.saturating_sub(started_at.thread);
+        self.steal_ticks += now.steal_ticks.saturating_sub(started_at.steal_ticks);
+        self.all_ticks += now.all_ticks.saturating_sub(started_at.all_ticks);
     }
 
     /// The share of all CPUs' time in which the hypervisor ran other guests.

@@ -88,13 +88,13 @@ pub(crate) struct GroupReplicas<'a> {
 }
 
 /// Maximum number of faults that are reported individually.
-const FAULTS_TOLD_MAX: usize = 20;
+const FAULTS_LISTED_MAX: usize = 20;
 
 /// The result of the verification.
 #[derive(Debug)]
 pub(crate) struct Verdict<F = Fault> {
     /// The first faults, to be printed.
-    pub(crate) told: Vec<F>,
+    pub(crate) listed: Vec<F>,
     /// The number of faults in which replicas differ or applied entries out of order.
     pub(crate) unequal: u64,
     /// The number of faults in which an operation was lost, was duplicated, or did not match its reply.
@@ -103,7 +103,7 @@ pub(crate) struct Verdict<F = Fault> {
 
 impl<F> Default for Verdict<F> {
     fn default() -> Verdict<F> {
-        Verdict { told: Vec::new(), unequal: 0, broken: 0 }
+        Verdict { listed: Vec::new(), unequal: 0, broken: 0 }
     }
 }
 
@@ -121,8 +121,8 @@ impl<F> Verdict<F> {
 
     /// Keeps a fault for printing, unless enough faults have been kept.
     pub(crate) fn list(&mut self, fault: F) {
-        if self.told.len() < FAULTS_TOLD_MAX {
-            self.told.push(fault);
+        if self.listed.len() < FAULTS_LISTED_MAX {
+            self.listed.push(fault);
         }
     }
 }
@@ -160,7 +160,7 @@ pub(crate) enum FaultKind {
     /// An acknowledged operation was applied at a different index than its reply reported.
     Redirect { id: OperationId, node: NodeId, answered: LogIndex, applied: LogIndex },
     /// An operation was applied although its reply guaranteed that it never would be.
-    AppliedThoughNot { id: OperationId, node: NodeId },
+    AppliedButNotProposed { id: OperationId, node: NodeId },
     /// A replica applied an operation that was never proposed to this group.
     Foreign { id: OperationId, node: NodeId, index: LogIndex },
     /// An operation's future never resolved.
@@ -188,7 +188,7 @@ impl fmt::Display for Fault {
                      {applied}"
                 )
             }
-            FaultKind::AppliedThoughNot { id: OperationId(id), node } => {
+            FaultKind::AppliedButNotProposed { id: OperationId(id), node } => {
                 write!(f, "operation {id} was reported as not proposed, but node {node} applied it")
             }
             FaultKind::Foreign { id: OperationId(id), node, index } => {
@@ -247,37 +247,37 @@ fn check_sequence(
             verdict.add(Fault { group, kind: FaultKind::OutOfOrder { node, index } });
         }
         before = index;
-        let place = usize::try_from(id.0).unwrap_or(usize::MAX);
-        let Some(operation) = operations.get(place).filter(|operation| operation.group == group) else {
+        let position = usize::try_from(id.0).unwrap_or(usize::MAX);
+        let Some(operation) = operations.get(position).filter(|operation| operation.group == group) else {
             verdict.add(Fault { group, kind: FaultKind::Foreign { id, node, index } });
             continue;
         };
-        if applied_on[place] & bit != 0 {
+        if applied_on[position] & bit != 0 {
             verdict.add(Fault { group, kind: FaultKind::Twice { id, node, index } });
             continue;
         }
-        applied_on[place] |= bit;
+        applied_on[position] |= bit;
         match operation.outcome {
             Outcome::Acknowledged(answered) if answered != index => {
                 let kind = FaultKind::Redirect { id, node, answered, applied: index };
                 verdict.add(Fault { group, kind });
             }
-            Outcome::NotProposed => verdict.add(Fault { group, kind: FaultKind::AppliedThoughNot { id, node } }),
+            Outcome::NotProposed => verdict.add(Fault { group, kind: FaultKind::AppliedButNotProposed { id, node } }),
             Outcome::Acknowledged(_) | Outcome::Unknown | Outcome::Unanswered => {}
         }
     }
 }
 
 fn check_answers(operations: &[Operation], groups: &[GroupReplicas<'_>], applied_on: &[u32], verdict: &mut Verdict) {
-    let places: std::collections::HashMap<u64, &GroupReplicas<'_>> = groups.iter().map(|g| (g.group.0, g)).collect();
-    for (place, operation) in operations.iter().enumerate() {
-        let (group, id) = (operation.group, OperationId(place as u64));
+    let positions: std::collections::HashMap<u64, &GroupReplicas<'_>> = groups.iter().map(|g| (g.group.0, g)).collect();
+    for (position, operation) in operations.iter().enumerate() {
+        let (group, id) = (operation.group, OperationId(position as u64));
         match operation.outcome {
             Outcome::Unanswered => verdict.add(Fault { group, kind: FaultKind::Unanswered { id } }),
             Outcome::Acknowledged(_) => {
-                let replicas = places.get(&group.0).map_or(&[][..], |g| &g.replicas);
+                let replicas = positions.get(&group.0).map_or(&[][..], |g| &g.replicas);
                 for (bit, (node, _)) in replicas.iter().enumerate() {
-                    if applied_on[place] & (1 << bit) == 0 {
+                    if applied_on[position] & (1 << bit) == 0 {
                         verdict.add(Fault { group, kind: FaultKind::Lost { id, node: *node } });
                     }
                 }
@@ -333,7 +333,7 @@ mod tests {
     }
 
     fn kinds(verdict: &Verdict) -> Vec<&FaultKind> {
-        verdict.told.iter().map(|fault| &fault.kind).collect()
+        verdict.listed.iter().map(|fault| &fault.kind).collect()
     }
 
     #[test]
@@ -387,7 +387,7 @@ mod tests {
     #[test]
     fn applying_a_rejected_or_unproposed_operation_is_detected() {
         let verdict = check(&operations(), &[const { &[(2, 0), (3, 1), (4, 3)] }; 3].map(|s| sequence(s)));
-        assert_eq!(kinds(&verdict)[0], &FaultKind::AppliedThoughNot { id: OperationId(3), node: NODES[0] });
+        assert_eq!(kinds(&verdict)[0], &FaultKind::AppliedButNotProposed { id: OperationId(3), node: NODES[0] });
 
         let mut short = sequence(&[(2, 0), (3, 1)]);
         short.push(LogIndex(4), b"short");
@@ -421,6 +421,6 @@ mod tests {
     fn all_faults_are_counted_but_only_the_first_are_listed() {
         let many = vec![Operation { group: GROUP, outcome: Outcome::Acknowledged(LogIndex(1)) }; 100];
         let verdict = check(&many, &[const { &[] }; 3].map(|s| sequence(s)));
-        assert_eq!((verdict.broken, verdict.told.len()), (300, FAULTS_TOLD_MAX));
+        assert_eq!((verdict.broken, verdict.listed.len()), (300, FAULTS_LISTED_MAX));
     }
 }

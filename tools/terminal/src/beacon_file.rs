@@ -1,6 +1,6 @@
 //! Reads a beacon member's settings from a TOML file. Environment variables override the file.
 
-use crate::toml_file::{self, TomlFileError, plain};
+use crate::toml_file::{self, TomlFileError, to_setting_text};
 use raftyard_beacon::{BeaconConfig, EnvironmentError, Setting};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -39,14 +39,14 @@ pub fn read(
             return Err(FileError::Key { path, key: key.clone() });
         }
         // Only a list of members can be a table.
-        let Some(value) = plain(value).filter(|_| key == "cluster" || !value.is_table()) else {
+        let Some(value) = to_setting_text(value).filter(|_| key == "cluster" || !value.is_table()) else {
             return Err(FileError::Kind { path, key: key.clone() });
         };
         values.insert(key.as_str(), value);
     }
     let look_up = |setting: Setting| {
-        let said = setting.text(variable(setting.variable))?;
-        Ok(said.or_else(|| values.get(setting.key).cloned()))
+        let from_variable = setting.text(variable(setting.variable))?;
+        Ok(from_variable.or_else(|| values.get(setting.key).cloned()))
     };
     BeaconConfig::from_settings(look_up).map_err(|error| FileError::Setting { path, error })
 }
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_file_is_refused_in_one_line_that_names_file_and_key() {
+    fn a_bad_file_is_rejected_in_one_line_that_names_file_and_key() {
         for (text, words) in [
             ("id = ", "line 1"),
             ("idd = 1", "unknown setting idd"),

@@ -36,7 +36,7 @@ impl Interrupt {
 /// The signals of a server: SIGINT and SIGTERM stop it as with an [`Interrupt`], and SIGHUP asks it to reload.
 #[derive(Clone, Debug)]
 pub struct Signals {
-    end: Interrupt,
+    stop: Interrupt,
     reload: Arc<AtomicBool>,
 }
 
@@ -45,12 +45,12 @@ impl Signals {
     pub fn listen() -> io::Result<Signals> {
         let reload = Arc::default();
         signal_hook::flag::register(SIGHUP, Arc::clone(&reload))?;
-        Ok(Signals { end: Interrupt::listen_to(&[SIGINT, SIGTERM])?, reload })
+        Ok(Signals { stop: Interrupt::listen_to(&[SIGINT, SIGTERM])?, reload })
     }
 
     /// Whether the server was asked to stop.
-    pub fn should_end(&self) -> bool {
-        self.end.is_set()
+    pub fn should_stop(&self) -> bool {
+        self.stop.is_set()
     }
 
     /// Whether SIGHUP was received since the last call.

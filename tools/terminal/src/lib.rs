@@ -23,7 +23,7 @@ use std::io::Write;
 use tracing::level_filters::LevelFilter;
 
 /// Prints one line to standard error. If that fails, the exit code still reports the error.
-pub fn complain(line: &str) {
+pub fn print_error(line: &str) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 

@@ -11,47 +11,48 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
 /// Maximum number of queued messages.
-const WAITING_MAX: usize = 1024;
+const QUEUE_MAX: usize = 1024;
 /// How long the program waits at exit for the queued messages to be written.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(1);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A handle to one output. Clones write to the same output.
 #[derive(Clone, Debug)]
-pub struct Voice(SyncSender<Said>);
+pub struct LogWriter(SyncSender<Message>);
 
 #[derive(Debug)]
-enum Said {
+enum Message {
     Text(Vec<u8>),
     /// A flush marker. It is dropped once all earlier messages are written.
-    Last(SyncSender<()>),
+    Flush(SyncSender<()>),
 }
 
-impl Voice {
+impl LogWriter {
     /// Starts a thread that writes to `out`. If the thread cannot be started, all messages are dropped.
-    pub fn new(out: impl Write + Send + 'static) -> Voice {
-        let (sender, receiver) = sync_channel(WAITING_MAX);
-        let started = std::thread::Builder::new().name("voice".to_owned()).spawn(move || speak(out, &receiver));
+    pub fn new(out: impl Write + Send + 'static) -> LogWriter {
+        let (sender, receiver) = sync_channel(QUEUE_MAX);
+        let started =
+            std::thread::Builder::new().name("log-writer".to_owned()).spawn(move || write_messages(out, &receiver));
         // If the thread did not start, the channel is closed and every send fails.
         drop(started);
-        Voice(sender)
+        LogWriter(sender)
     }
 
     /// Queues a message without blocking.
-    pub fn say(&self, text: impl Into<Vec<u8>>) {
+    pub fn send(&self, text: impl Into<Vec<u8>>) {
         // The message is dropped if the queue is full or the thread is not running.
-        let _ = self.0.try_send(Said::Text(text.into()));
+        let _ = self.0.try_send(Message::Text(text.into()));
     }
 
-    /// Waits until all queued messages are written, for at most `LAST_WORDS_MAX`.
+    /// Waits until all queued messages are written, for at most `FLUSH_TIMEOUT`.
     pub fn finish(&self) {
-        let until = Instant::now() + LAST_WORDS_MAX;
+        let until = Instant::now() + FLUSH_TIMEOUT;
         let (done, written) = sync_channel(0);
-        let mut last = Said::Last(done);
-        while let Err(TrySendError::Full(back)) = self.0.try_send(last) {
+        let mut marker = Message::Flush(done);
+        while let Err(TrySendError::Full(rejected)) = self.0.try_send(marker) {
             if Instant::now() >= until {
                 return;
             }
-            last = back;
+            marker = rejected;
             std::thread::sleep(Duration::from_millis(5));
         }
         // The wait ends when the writer thread drops the marker.
@@ -60,9 +61,9 @@ impl Voice {
 }
 
 /// Each write is queued as one message, because a logger writes one event per call.
-impl Write for Voice {
+impl Write for LogWriter {
     fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.say(text);
+        self.send(text);
         Ok(text.len())
     }
 
@@ -71,12 +72,12 @@ impl Write for Voice {
     }
 }
 
-fn speak(mut out: impl Write, receiver: &Receiver<Said>) {
-    for said in receiver {
-        match said {
+fn write_messages(mut out: impl Write, receiver: &Receiver<Message>) {
+    for message in receiver {
+        match message {
             // Ignore errors, because a later write may succeed again.
-            Said::Text(text) => drop(out.write_all(&text).and_then(|()| out.flush())),
-            Said::Last(done) => drop(done),
+            Message::Text(text) => drop(out.write_all(&text).and_then(|()| out.flush())),
+            Message::Flush(done) => drop(done),
         }
     }
 }
@@ -87,18 +88,18 @@ mod tests {
     use std::sync::{Arc, Mutex, PoisonError};
 
     /// Accepts `room` writes, and then either fails or blocks.
-    struct Limited {
-        room: usize,
+    struct LimitedOutput {
+        writes_left: usize,
         blocks: bool,
         written: Arc<Mutex<Vec<u8>>>,
     }
 
-    impl Write for Limited {
+    impl Write for LimitedOutput {
         fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-            if self.room == 0 && self.blocks {
+            if self.writes_left == 0 && self.blocks {
                 std::thread::park();
             }
-            self.room = self.room.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
+            self.writes_left = self.writes_left.checked_sub(1).ok_or(io::ErrorKind::StorageFull)?;
             self.written.lock().unwrap_or_else(PoisonError::into_inner).extend(text);
             Ok(text.len())
         }
@@ -112,13 +113,13 @@ mod tests {
     fn callers_never_block_when_the_output_fails_or_stalls() {
         for blocks in [false, true] {
             let written = Arc::default();
-            let voice = Voice::new(Limited { room: 2, blocks, written: Arc::clone(&written) });
-            let began = Instant::now();
-            (0..WAITING_MAX * 2).for_each(|number| voice.say(format!("{number}\n")));
-            assert!(began.elapsed() < LAST_WORDS_MAX, "callers never block");
-            voice.finish();
+            let writer = LogWriter::new(LimitedOutput { writes_left: 2, blocks, written: Arc::clone(&written) });
+            let started_at = Instant::now();
+            (0..QUEUE_MAX * 2).for_each(|number| writer.send(format!("{number}\n")));
+            assert!(started_at.elapsed() < FLUSH_TIMEOUT, "callers never block");
+            writer.finish();
             assert_eq!(written.lock().unwrap_or_else(PoisonError::into_inner).as_slice(), b"0\n1\n");
-            assert!(began.elapsed() < LAST_WORDS_MAX * 3);
+            assert!(started_at.elapsed() < FLUSH_TIMEOUT * 3);
         }
     }
 }

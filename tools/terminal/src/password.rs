@@ -12,14 +12,14 @@ pub fn read(path: &Path) -> io::Result<String> {
 }
 
 /// Whether a rejected value looks as if it contains a password, as `password=...` and `redis://:...@host` do.
-pub fn may_be_in(value: &str) -> bool {
+pub fn may_contain_password(value: &str) -> bool {
     // In a node's address, only the replication port follows the `@`.
     let precedes_host = |after: &str| after.split(',').next().is_some_and(|word| word.trim().parse::<u32>().is_err());
     value.to_ascii_lowercase().contains("password") || value.split('@').skip(1).any(precedes_host)
 }
 
 /// Removes a rejected argument from a command-line error if that argument may be a password, or a part of one.
-pub fn hide_in(error: &mut clap::Error, arguments: &[OsString]) {
+pub fn redact(error: &mut clap::Error, arguments: &[OsString]) {
     let arguments: Vec<_> = arguments.iter().map(|argument| argument.to_string_lossy()).collect();
     // An unquoted password with spaces becomes several arguments, and a password with a leading dash looks like a flag.
     let from_password =
@@ -35,10 +35,11 @@ pub fn hide_in(error: &mut clap::Error, arguments: &[OsString]) {
     let Some(ContextValue::String(rejected)) = error.get(kind).filter(|value| !value.to_string().is_empty()) else {
         return;
     };
-    if suspects.iter().any(|suspect| suspect.starts_with(rejected)) || !rejected.starts_with('-') && may_be_in(rejected)
+    if suspects.iter().any(|suspect| suspect.starts_with(rejected))
+        || !rejected.starts_with('-') && may_contain_password(rejected)
     {
         let flag = error.get(ContextKind::InvalidArg).filter(|_| kind == ContextKind::InvalidValue);
-        let what = flag.map_or("unexpected argument".to_owned(), |flag| format!("invalid value for '{flag}'"));
-        *error = clap::Error::raw(error.kind(), format!("{what} (not shown, because it may contain a password)"));
+        let problem = flag.map_or("unexpected argument".to_owned(), |flag| format!("invalid value for '{flag}'"));
+        *error = clap::Error::raw(error.kind(), format!("{problem} (not shown, because it may contain a password)"));
     }
 }

@@ -7,12 +7,12 @@ use std::io::{self, ErrorKind, Write};
 ///
 /// # Errors
 /// Returns any I/O error except a broken pipe.
-pub fn say(what: &impl Display) -> io::Result<()> {
-    say_to(io::stdout().lock(), what)
+pub fn print(text: &impl Display) -> io::Result<()> {
+    print_to(io::stdout().lock(), text)
 }
 
-fn say_to(mut out: impl Write, what: &impl Display) -> io::Result<()> {
-    match write!(out, "{what}").and_then(|()| out.flush()) {
+fn print_to(mut out: impl Write, text: &impl Display) -> io::Result<()> {
+    match write!(out, "{text}").and_then(|()| out.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
@@ -36,7 +36,7 @@ mod tests {
 
     #[test]
     fn a_broken_pipe_is_ignored_but_a_full_disk_is_an_error() {
-        assert!(say_to(Failing(ErrorKind::BrokenPipe), &"words").is_ok());
-        assert!(say_to(Failing(ErrorKind::StorageFull), &"words").is_err());
+        assert!(print_to(Failing(ErrorKind::BrokenPipe), &"words").is_ok());
+        assert!(print_to(Failing(ErrorKind::StorageFull), &"words").is_err());
     }
 }

@@ -47,7 +47,7 @@ fn nested_password(outer: &Table) -> Option<(String, String)> {
 
 /// Converts a value to the text of a flag or environment variable. A table becomes a list such as
 /// `key=value,key=value`. Returns `None` if the value has no such form.
-pub fn plain(value: &Value) -> Option<String> {
+pub fn to_setting_text(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
         Value::Integer(number) => Some(number.to_string()),
@@ -63,6 +63,6 @@ pub fn plain(value: &Value) -> Option<String> {
 /// Formats the location and message of an error, without the source excerpt.
 fn one_line(error: &toml::de::Error) -> String {
     let text = error.to_string();
-    let place = text.lines().next().unwrap_or_default();
-    format!("{}: {}", place.trim_start_matches("TOML parse error "), error.message().replace('\n', ", "))
+    let location = text.lines().next().unwrap_or_default();
+    format!("{}: {}", location.trim_start_matches("TOML parse error "), error.message().replace('\n', ", "))
 }

@@ -10,23 +10,24 @@ const LINES_MAX: usize = 10;
 
 /// The current window of each call site.
 #[derive(Default)]
-pub(super) struct Limiter(BTreeMap<&'static str, Window>);
+pub(super) struct RateLimiter(BTreeMap<&'static str, Window>);
 
 struct Window {
-    began: Instant,
+    started_at: Instant,
     written: Vec<String>,
     /// The number of suppressed lines, and the last such line. Repetitions of lines that were written are not counted.
-    left_out: Option<(u64, String)>,
+    suppressed: Option<(u64, String)>,
 }
 
-impl Limiter {
-    pub(super) fn allows(&mut self, place: &'static str, line: String, now: Instant) -> bool {
-        let window = self.0.entry(place).or_insert(Window { began: now, written: Vec::new(), left_out: None });
+impl RateLimiter {
+    pub(super) fn allows(&mut self, call_site: &'static str, line: String, now: Instant) -> bool {
+        let window =
+            self.0.entry(call_site).or_insert(Window { started_at: now, written: Vec::new(), suppressed: None });
         if window.written.contains(&line) {
             return false;
         }
         if window.written.len() == LINES_MAX {
-            window.left_out = Some((window.left_out.as_ref().map_or(1, |(lines, _)| lines + 1), line));
+            window.suppressed = Some((window.suppressed.as_ref().map_or(1, |(lines, _)| lines + 1), line));
             return false;
         }
         window.written.push(line);
@@ -34,9 +35,9 @@ impl Limiter {
     }
 
     /// Closes the expired windows, and returns the count and the last line that each has suppressed.
-    pub(super) fn end_windows(&mut self, now: Instant) -> Vec<(u64, String)> {
-        let ended = self.0.extract_if(.., |_, window| now - window.began >= WINDOW);
-        ended.filter_map(|(_, window)| window.left_out).collect()
+    pub(super) fn close_windows(&mut self, now: Instant) -> Vec<(u64, String)> {
+        let expired = self.0.extract_if(.., |_, window| now - window.started_at >= WINDOW);
+        expired.filter_map(|(_, window)| window.suppressed).collect()
     }
 }
 
@@ -46,11 +47,11 @@ mod tests {
 
     #[test]
     fn a_flood_of_lines_is_counted_and_does_not_suppress_other_lines() {
-        let (mut limiter, now) = (Limiter::default(), Instant::now());
+        let (mut limiter, now) = (RateLimiter::default(), Instant::now());
         assert_eq!((0..100).filter(|group| limiter.allows("flood", format!("group {group}"), now)).count(), 10);
         assert_eq!((0..100).filter(|_| limiter.allows("other", "refused".to_owned(), now)).count(), 1);
-        assert_eq!(limiter.end_windows(now + WINDOW / 2), []);
-        assert_eq!(limiter.end_windows(now + WINDOW), [(90, "group 99".to_owned())]);
+        assert_eq!(limiter.close_windows(now + WINDOW / 2), []);
+        assert_eq!(limiter.close_windows(now + WINDOW), [(90, "group 99".to_owned())]);
         assert!(limiter.allows("other", "refused".to_owned(), now + WINDOW));
     }
 }

@@ -39,9 +39,9 @@ fn dead_nodes_and_failing_requests_are_coloured() {
 #[test]
 fn groups_with_the_same_problem_share_a_row_and_have_short_numbers() {
     let slots = Slots::new(4);
-    let row = |(place, problem): (usize, &str)| UnhealthyGroup {
-        group: slots.group(place).0,
-        slots: (place < 4).then(|| slots.range(place).into_inner()),
+    let row = |(group_index, problem): (usize, &str)| UnhealthyGroup {
+        group: slots.group(group_index).0,
+        slots: (group_index < 4).then(|| slots.range(group_index).into_inner()),
         problem: problem.to_owned(),
     };
     let unhealthy = [(1, "a"), (2, "b"), (4, "a"), (0, "a"), (3, "a")].map(row).into();
@@ -75,9 +75,9 @@ fn a_hundred_thousand_groups_make_a_small_page() {
         assert!(created.elapsed() < Duration::from_secs(60), "the groups elect their leaders");
     }
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     let health = node.health().wait().expect("it runs");
-    println!("the health of 100,000 groups took {:?}", began.elapsed());
+    println!("the health of 100,000 groups took {:?}", started_at.elapsed());
     assert_eq!((health.groups.led, health.groups.leaderless), (LED, 20));
 
     let sample = Sample { health: health.into(), ..Sample::default() };

@@ -1,6 +1,6 @@
 //! Decides whether a leader may propose a command, given the memory and the time that the command needs.
 //!
-//! A command reserves its [`Demand`] from before it is proposed until it has been applied. It waits if the reservations
+//! A command reserves its [`ResourceEstimate`] from before it is proposed until it has been applied. It waits if the reservations
 //! of other commands block it, and it is rejected only if the stored data leaves no space for it.
 
 mod maintenance;
@@ -10,16 +10,16 @@ mod startup;
 pub(super) use maintenance::maintain;
 
 use super::store::Group;
-use crate::machine::answer::{OUT_OF_MEMORY, Refusal, reply};
+use crate::machine::answer::{ErrorText, OUT_OF_MEMORY, reply};
 use crate::machine::command::{Draft, Operation, encode};
-use crate::machine::resources::Demand;
+use crate::machine::resources::ResourceEstimate;
 use crate::memory::{Memory, UNLIMITED};
 use crate::reply::Reply;
 use futures_lite::future::or;
 use futures_timer::Delay;
 use raftyard_node::default_core_of;
 use raftyard_node::{GroupId, NodeConfig, ReadMode};
-use semaphore::{Gate, Permit};
+use semaphore::{Permit, Semaphore};
 use startup::Startup;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -47,11 +47,11 @@ pub(super) struct Admission {
     /// The number of nodes that lead groups of which this node has a replica. They cannot see each other's reservations,
     /// so each of them reserves only its share of the free memory.
     leaders: AtomicU64,
-    data: Arc<Gate>,
-    /// Scripts reserve far more than they usually need. With a separate gate, they do not delay other writes.
-    scripts: Arc<Gate>,
+    data: Arc<Semaphore>,
+    /// Scripts reserve far more than they usually need. With a separate semaphore, they do not delay other writes.
+    scripts: Arc<Semaphore>,
     /// The time in microseconds, for each core.
-    backlogs: Vec<Arc<Gate>>,
+    backlogs: Vec<Arc<Semaphore>>,
     startup: Startup,
     /// How long a command waits for its reservation.
     wait_max: Duration,
@@ -62,10 +62,10 @@ pub(super) struct Admission {
 pub(super) struct Account {
     /// The memory use of this node at which another replica of the group reaches its limit.
     ceiling: AtomicU64,
-    backlog: Arc<Gate>,
+    backlog: Arc<Semaphore>,
     /// Admits one command with a `COPY` at a time. A source can grow after its size was read, and otherwise every copy
     /// in flight would add that growth again.
-    copies: Arc<Gate>,
+    copies: Arc<Semaphore>,
     /// The permits of commands that may still be applied, but whose results no client is waiting for. The gates limit
     /// their number.
     abandoned: Mutex<Vec<Permit>>,
@@ -104,26 +104,26 @@ impl Admission {
 
     /// Admits a command if it needs no waiting. Otherwise, [`admit`](Admission::admit) must decide.
     pub(super) fn try_admit(&self, account: &Account, draft: &Draft) -> Option<Reservation> {
-        let demand = Demand::of(draft);
-        if !demand.copied_keys().is_empty() {
+        let estimate = ResourceEstimate::of(draft);
+        if !estimate.copied_keys().is_empty() {
             return None;
         }
-        let [time, scripts, data] = self.claims(account, &demand);
+        let [time, scripts, data] = self.claims(account, &estimate);
         let mut reservation = Reservation::default();
         if time + scripts + data > 0 {
-            let pass = |gate: &Arc<Gate>, amount, capacity: &dyn Fn() -> u64| match amount {
+            let acquire = |semaphore: &Arc<Semaphore>, amount, capacity: &dyn Fn() -> u64| match amount {
                 0 => Some(None),
-                _ => gate.try_pass(amount, capacity).map(Some),
+                _ => semaphore.try_acquire(amount, capacity).map(Some),
             };
             reservation = Reservation::new([
-                pass(&account.backlog, time, &backlog_capacity)?,
-                pass(&self.scripts, scripts, &|| self.script_capacity(account))?,
-                pass(&self.data, data, &|| self.data_capacity(account))?,
+                acquire(&account.backlog, time, &backlog_capacity)?,
+                acquire(&self.scripts, scripts, &|| self.script_capacity(account))?,
+                acquire(&self.data, data, &|| self.data_capacity(account))?,
                 None,
             ]);
         }
-        let fits = self.has_room(account, &demand) && (scripts == 0 || !self.is_full(account));
-        (fits && self.passes_startup(account, &demand)).then_some(reservation)
+        let fits = self.has_capacity(account, &estimate) && (scripts == 0 || !self.is_full(account));
+        (fits && self.fits_startup_limit(account, &estimate)).then_some(reservation)
     }
 
     /// Waits until a command can be admitted. If memory is full and `may_restrict` is set, the command's scripts are
@@ -133,25 +133,25 @@ impl Admission {
         group: &Group,
         draft: &mut Draft,
         may_restrict: bool,
-    ) -> Result<Reservation, Refusal> {
-        let (account, mut demand) = (&*group.account, Demand::of(draft));
+    ) -> Result<Reservation, ErrorText> {
+        let (account, mut estimate) = (&*group.account, ResourceEstimate::of(draft));
         let reserve = async {
-            let copy_permit = measure_copies(group, draft.slot, &mut demand).await?;
-            if !self.has_room(account, &demand) {
+            let copy_permit = measure_copies(group, draft.slot, &mut estimate).await?;
+            if !self.has_capacity(account, &estimate) {
                 return Err(self.reject(draft));
             }
-            while !self.passes_startup(account, &demand) {
+            while !self.fits_startup_limit(account, &estimate) {
                 Delay::new(REPLAY_POLL_INTERVAL).await;
             }
-            Ok(self.reserve(account, &demand, copy_permit).await)
+            Ok(self.reserve(account, &estimate, copy_permit).await)
         };
         let timeout = async {
             Delay::new(self.wait_max).await;
-            Err(Refusal::from(if self.startup.is_over() { BUSY } else { REPLAYING }))
+            Err(ErrorText::from(if self.startup.is_over() { BUSY } else { REPLAYING }))
         };
         let mut reservation = or(reserve, timeout).await?;
-        let restricts = demand.script_bytes > 0 && self.is_full(account);
-        if !self.has_room(account, &demand) || (restricts && !may_restrict) {
+        let restricts = estimate.script_bytes > 0 && self.is_full(account);
+        if !self.has_capacity(account, &estimate) || (restricts && !may_restrict) {
             return Err(self.reject(draft));
         }
         if restricts {
@@ -162,7 +162,7 @@ impl Admission {
         Ok(reservation)
     }
 
-    fn reject(&self, draft: &Draft) -> Refusal {
+    fn reject(&self, draft: &Draft) -> ErrorText {
         self.memory.count_rejection();
         match draft.operation.is_transaction() {
             true => format!("EXECABORT Transaction discarded because of: {OUT_OF_MEMORY}").into(),
@@ -170,38 +170,43 @@ impl Admission {
         }
     }
 
-    async fn reserve(&self, account: &Account, demand: &Demand, copy_permit: Option<Permit>) -> Reservation {
-        let [time, scripts, data] = self.claims(account, demand);
+    async fn reserve(
+        &self,
+        account: &Account,
+        estimate: &ResourceEstimate,
+        copy_permit: Option<Permit>,
+    ) -> Reservation {
+        let [time, scripts, data] = self.claims(account, estimate);
         let mut permits = [None, None, None, copy_permit];
         if time > 0 {
-            permits[0] = Some(account.backlog.pass(time, backlog_capacity).await);
+            permits[0] = Some(account.backlog.acquire(time, backlog_capacity).await);
         }
         if scripts > 0 {
-            permits[1] = Some(self.scripts.pass(scripts, || self.script_capacity(account)).await);
+            permits[1] = Some(self.scripts.acquire(scripts, || self.script_capacity(account)).await);
         }
         if data > 0 {
-            permits[2] = Some(self.data.pass(data, || self.data_capacity(account)).await);
+            permits[2] = Some(self.data.acquire(data, || self.data_capacity(account)).await);
         }
         Reservation::new(permits)
     }
 
     /// The amounts that a command must reserve at the gates for time, scripts and data.
-    fn claims(&self, account: &Account, demand: &Demand) -> [u64; 3] {
-        let data = (demand.data_bytes + demand.bookkeeping_bytes) as u64;
+    fn claims(&self, account: &Account, estimate: &ResourceEstimate) -> [u64; 3] {
+        let data = (estimate.data_bytes + estimate.bookkeeping_bytes) as u64;
         let is_negligible = data <= self.free_bytes(account) / UNRESERVED_WRITES;
-        let time = demand.time.min(COMMAND_TIME_MAX).as_micros() as u64;
-        [time, demand.script_bytes as u64, if is_negligible { 0 } else { data }]
+        let time = estimate.time.min(COMMAND_TIME_MAX).as_micros() as u64;
+        [time, estimate.script_bytes as u64, if is_negligible { 0 } else { data }]
     }
 
-    fn has_room(&self, account: &Account, demand: &Demand) -> bool {
+    fn has_capacity(&self, account: &Account, estimate: &ResourceEstimate) -> bool {
         let (used, limit) = (self.memory.usage.bytes(), self.limit(account));
         let fits = |bytes: usize, limit: u64| bytes == 0 || used + bytes as u64 <= limit;
-        fits(demand.data_bytes, limit)
-            && fits(demand.bookkeeping_bytes, limit.saturating_add(limit / BOOKKEEPING_DIVISOR))
+        fits(estimate.data_bytes, limit)
+            && fits(estimate.bookkeeping_bytes, limit.saturating_add(limit / BOOKKEEPING_DIVISOR))
     }
 
-    fn passes_startup(&self, account: &Account, demand: &Demand) -> bool {
-        let bytes = demand.data_bytes + demand.bookkeeping_bytes + demand.script_bytes;
+    fn fits_startup_limit(&self, account: &Account, estimate: &ResourceEstimate) -> bool {
+        let bytes = estimate.data_bytes + estimate.bookkeeping_bytes + estimate.script_bytes;
         self.startup.try_grant(bytes, || self.limit(account))
     }
 
@@ -233,24 +238,28 @@ fn backlog_capacity() -> u64 {
     BACKLOG_MAX.as_micros() as u64
 }
 
-/// Adds the values that a command copies to its demand. If it copies any, returns the group's permit for copying.
-async fn measure_copies(group: &Group, slot: u16, demand: &mut Demand) -> Result<Option<Permit>, Refusal> {
-    if demand.copied_keys().is_empty() {
+/// Adds the values that a command copies to its estimate. If it copies any, returns the group's permit for copying.
+async fn measure_copies(
+    group: &Group,
+    slot: u16,
+    estimate: &mut ResourceEstimate,
+) -> Result<Option<Permit>, ErrorText> {
+    if estimate.copied_keys().is_empty() {
         return Ok(None);
     }
-    let permit = group.account.copies.pass(1, || 1).await;
-    let source_bytes = if demand.script_bytes > 0 {
+    let permit = group.account.copies.acquire(1, || 1).await;
+    let source_bytes = if estimate.script_bytes > 0 {
         // A script in the same transaction can rename any key of the slot to a source.
         group.clock.lock().memory.bytes() as usize
     } else {
-        largest_size(group, slot, demand.copied_keys()).await?
+        largest_size(group, slot, estimate.copied_keys()).await?
     };
-    demand.add_copies(source_bytes);
+    estimate.add_copies(source_bytes);
     Ok(Some(permit))
 }
 
 /// Reads the size of the largest of these keys from the leader's replica.
-async fn largest_size(group: &Group, slot: u16, keys: &[Box<[u8]>]) -> Result<usize, Refusal> {
+async fn largest_size(group: &Group, slot: u16, keys: &[Box<[u8]>]) -> Result<usize, ErrorText> {
     let query = encode(Operation::Sizes, slot, 0, keys.iter().map(|key| &**key));
     let answer = group.read(ReadMode::Index, query).await.map_err(|error| format!("TRYAGAIN {error}"))?;
     let Reply::List(sizes) = reply(answer) else { unreachable!("the sizes are a list") };

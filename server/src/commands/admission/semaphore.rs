@@ -13,7 +13,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Limits the total amount that is in flight. An amount above the capacity passes when nothing else is in flight.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(super) struct Semaphore {
     in_flight: Mutex<u64>,
     /// Each connection has at most one waiter, so `connections_max` limits this number.
     waiters: AtomicUsize,
@@ -22,22 +22,22 @@ pub(super) struct Gate {
     released: Notify,
 }
 
-/// An amount that has passed a gate. Dropping the permit releases the amount.
+/// An amount that was acquired from a semaphore. Dropping the permit releases the amount.
 #[derive(Debug)]
 pub(super) struct Permit {
-    gate: Arc<Gate>,
+    semaphore: Arc<Semaphore>,
     amount: u64,
 }
 
-struct Waiter<'a>(&'a Gate);
+struct Waiter<'a>(&'a Semaphore);
 
-impl Gate {
-    /// Passes without waiting, unless others are waiting already.
-    pub(super) fn try_pass(self: &Arc<Self>, amount: u64, capacity: impl Fn() -> u64) -> Option<Permit> {
+impl Semaphore {
+    /// Acquires an amount without waiting, unless others are waiting already.
+    pub(super) fn try_acquire(self: &Arc<Self>, amount: u64, capacity: impl Fn() -> u64) -> Option<Permit> {
         if self.waiters.load(Relaxed) > 0 { None } else { self.take(amount, capacity) }
     }
 
-    pub(super) async fn pass(self: &Arc<Self>, amount: u64, capacity: impl Fn() -> u64) -> Permit {
+    pub(super) async fn acquire(self: &Arc<Self>, amount: u64, capacity: impl Fn() -> u64) -> Permit {
         self.waiters.fetch_add(1, Relaxed);
         let _waiter = Waiter(self);
         let _first = self.queue.lock().await;
@@ -56,7 +56,7 @@ impl Gate {
             return None;
         }
         *in_flight += amount;
-        Some(Permit { gate: Arc::clone(self), amount })
+        Some(Permit { semaphore: Arc::clone(self), amount })
     }
 
     fn in_flight(&self) -> MutexGuard<'_, u64> {
@@ -66,9 +66,9 @@ impl Gate {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        *self.gate.in_flight() -= self.amount;
-        if self.gate.waiters.load(Relaxed) > 0 {
-            self.gate.released.notify_one();
+        *self.semaphore.in_flight() -= self.amount;
+        if self.semaphore.waiters.load(Relaxed) > 0 {
+            self.semaphore.released.notify_one();
         }
     }
 }
@@ -86,22 +86,22 @@ mod tests {
 
     #[test]
     fn small_amounts_do_not_overtake_a_large_amount_that_waits() {
-        let gate = Arc::<Gate>::default();
-        let first = [4, 6].map(|amount| gate.try_pass(amount, || 10).unwrap());
-        assert!(gate.try_pass(1, || 10).is_none());
-        let mut large = Box::pin(gate.pass(50, || 10));
+        let semaphore = Arc::<Semaphore>::default();
+        let first = [4, 6].map(|amount| semaphore.try_acquire(amount, || 10).unwrap());
+        assert!(semaphore.try_acquire(1, || 10).is_none());
+        let mut large = Box::pin(semaphore.acquire(50, || 10));
         assert!(block_on(poll_once(&mut large)).is_none());
         drop(first);
-        assert!(gate.try_pass(1, || 10).is_none());
+        assert!(semaphore.try_acquire(1, || 10).is_none());
         drop(block_on(large));
-        assert!(gate.try_pass(1, || 10).is_some());
+        assert!(semaphore.try_acquire(1, || 10).is_some());
     }
 
     #[test]
-    fn a_waiter_that_gives_up_does_not_block_the_gate() {
-        let gate = Arc::<Gate>::default();
-        let _held = gate.try_pass(5, || 10).unwrap();
-        assert!(block_on(poll_once(gate.pass(6, || 10))).is_none());
-        assert!(gate.try_pass(5, || 10).is_some());
+    fn a_waiter_that_gives_up_does_not_block_the_semaphore() {
+        let semaphore = Arc::<Semaphore>::default();
+        let _held = semaphore.try_acquire(5, || 10).unwrap();
+        assert!(block_on(poll_once(semaphore.acquire(6, || 10))).is_none());
+        assert!(semaphore.try_acquire(5, || 10).is_some());
     }
 }

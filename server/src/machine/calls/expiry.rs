@@ -1,7 +1,7 @@
 //! Parses and reports expiry times.
 
-use super::{Context, Words, shown};
-use crate::machine::answer::{Outcome, Refusal, integer};
+use super::{Context, Words, truncate_for_reply};
+use crate::machine::answer::{ErrorText, Outcome, integer};
 use crate::machine::command::Tail;
 use crate::machine::keys::NEVER;
 use crate::machine::number::parse_integer;
@@ -25,7 +25,7 @@ impl Unit {
         units.into_iter().find_map(|(known, unit)| name.eq_ignore_ascii_case(known.as_bytes()).then_some(unit))
     }
 
-    pub(super) fn parse(self, count: &[u8], command: &str) -> Result<Tail, Refusal> {
+    pub(super) fn parse(self, count: &[u8], command: &str) -> Result<Tail, ErrorText> {
         let scale = if matches!(self, Unit::Ex | Unit::ExAt) { 1000 } else { 1 };
         match (self, parse_integer(count)?.checked_mul(scale)) {
             (Unit::Ex | Unit::Px, Some(duration @ ..=DURATION_MAX)) => Ok(Tail::After(duration)),
@@ -34,7 +34,7 @@ impl Unit {
         }
     }
 
-    pub(super) fn parse_positive(self, count: &[u8], command: &str) -> Result<Tail, Refusal> {
+    pub(super) fn parse_positive(self, count: &[u8], command: &str) -> Result<Tail, ErrorText> {
         match self.parse(count, command)? {
             Tail::After(..=0) | Tail::At(..=0) => Err(invalid(command)),
             time => Ok(time),
@@ -42,7 +42,7 @@ impl Unit {
     }
 }
 
-fn invalid(command: &str) -> Refusal {
+fn invalid(command: &str) -> ErrorText {
     format!("ERR invalid expire time in '{command}' command").into()
 }
 
@@ -51,7 +51,7 @@ pub(super) fn expire_if(context: &mut Context<'_>, words: Words<'_>, unit: Unit,
     let mut given = [false; 4];
     for option in &words[3..] {
         let index = [b"nx", b"xx", b"gt", b"lt"].iter().position(|known| option.eq_ignore_ascii_case(*known));
-        given[index.ok_or_else(|| format!("ERR Unsupported option {}", shown(option)))?] = true;
+        given[index.ok_or_else(|| format!("ERR Unsupported option {}", truncate_for_reply(option)))?] = true;
     }
     let [nx, xx, gt, lt] = given;
     if nx && (xx || gt || lt) {

@@ -1,7 +1,7 @@
 //! Commands on hashes.
 
 use super::{Context, Words, wrong_arity};
-use crate::machine::answer::{Outcome, Refusal, done, integer, keep, list, pairs, value, value_list};
+use crate::machine::answer::{ErrorText, Outcome, done, encode_stored, integer, list, pairs, value, value_list};
 use crate::machine::keys::Field;
 use crate::machine::map::Map;
 use crate::machine::number::{Float, OVERFLOW, parse_integer};
@@ -26,7 +26,7 @@ fn field(hash: Option<&Map<Field>>, name: &[u8]) -> Bytes {
 }
 
 /// All fields, in the order in which they were added.
-fn entries<'a>(context: &'a Context<'_>, key: &[u8]) -> Result<impl Iterator<Item = Entry<'a>>, Refusal> {
+fn entries<'a>(context: &'a Context<'_>, key: &[u8]) -> Result<impl Iterator<Item = Entry<'a>>, ErrorText> {
     let hash = context.keys.hash(context.slot, key)?;
     context.budget.visit(hash.map_or(0, Map::len))?;
     Ok(in_order(context, hash.into_iter().flat_map(Map::iter).map(entry).collect()))
@@ -42,7 +42,7 @@ fn name_and_value((_, name, value): Entry<'_>) -> [&[u8]; 2] {
     [name, value]
 }
 
-fn charge_key(context: &mut Context<'_>, key: &[u8], fields: usize) -> Result<(), Refusal> {
+fn charge_key(context: &mut Context<'_>, key: &[u8], fields: usize) -> Result<(), ErrorText> {
     let bytes = key.len().saturating_mul(fields);
     if bytes > KEY_BYTES_MAX {
         return Err(
@@ -126,7 +126,7 @@ pub(super) fn add_float(context: &mut Context<'_>, words: Words<'_>) -> Outcome 
     let old = if old.is_empty() { Ok(Float::ZERO) } else { Float::parse(value(&old)) };
     let sum = old.map_err(|_| "ERR hash value is not a float")?.sum(amount)?;
     context.keys.set_field(context.slot, words[1], words[2], sum.as_bytes())?;
-    Ok(keep(&[sum.as_bytes()]))
+    Ok(encode_stored(&[sum.as_bytes()]))
 }
 
 pub(super) fn scan(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
@@ -148,7 +148,7 @@ pub(super) fn scan(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
         step.pattern.check()?;
     }
     list([
-        keep(&[next.unwrap_or(0).to_string().as_bytes()]),
+        encode_stored(&[next.unwrap_or(0).to_string().as_bytes()]),
         value_list(in_order(context, found).flat_map(name_and_value))?,
     ])
 }

@@ -9,7 +9,7 @@ mod keys;
 mod strings;
 pub(crate) mod table;
 
-use super::answer::{Outcome, Refusal, done, keep, list, status};
+use super::answer::{ErrorText, Outcome, done, encode_stored, list, status};
 use super::command::{Command, Draft, Operation, Tail};
 use super::keys::Keys;
 use super::number::parse_integer;
@@ -35,7 +35,7 @@ impl Context<'_> {
 }
 
 /// A command's short form, if it has one.
-pub(crate) fn short_form(spec: &Spec, slot: u16, words: Words<'_>) -> Result<Option<Draft>, Refusal> {
+pub(crate) fn short_form(spec: &Spec, slot: u16, words: Words<'_>) -> Result<Option<Draft>, ErrorText> {
     let on_key = |operation, tail| Some(Draft::new(operation, slot, [words[1]].into_iter(), Some(tail)));
     Ok(match spec.action {
         Action::Plain(Operation::SetMany | Operation::SetManyNew) if words.len().is_multiple_of(2) => {
@@ -77,23 +77,23 @@ pub(super) fn run(context: &mut Context<'_>, spec: &Spec, words: Words<'_>) -> O
     }
 }
 
-pub(crate) fn wrong_arity(name: &str) -> Refusal {
+pub(crate) fn wrong_arity(name: &str) -> ErrorText {
     format!("ERR wrong number of arguments for '{name}' command").into()
 }
 
 /// Shortens a client's input so that a reply can quote it.
-pub(crate) fn shown(text: &[u8]) -> String {
+pub(crate) fn truncate_for_reply(text: &[u8]) -> String {
     String::from_utf8_lossy(&text[..text.len().min(64)]).into_owned()
 }
 
 fn type_of(context: &mut Context<'_>, words: Words<'_>) -> Outcome {
-    Ok(status(context.keys.get(context.slot, words[1]).map_or("none", |kept| kept.value.type_name())))
+    Ok(status(context.keys.get(context.slot, words[1]).map_or("none", |stored| stored.value.type_name())))
 }
 
 fn ping(_: &mut Context<'_>, words: Words<'_>) -> Outcome {
     match words {
         [_] => Ok(status("PONG")),
-        [_, message] => Ok(keep(&[message])),
+        [_, message] => Ok(encode_stored(&[message])),
         _ => Err(wrong_arity("ping")),
     }
 }
@@ -104,5 +104,5 @@ fn select(_: &mut Context<'_>, words: Words<'_>) -> Outcome {
 
 fn time(context: &mut Context<'_>, _: Words<'_>) -> Outcome {
     let now = context.keys.now.saturating_add_signed(context.keys.lag());
-    list([now / 1000, now % 1000 * 1000].map(|part| keep(&[part.to_string().as_bytes()])))
+    list([now / 1000, now % 1000 * 1000].map(|part| encode_stored(&[part.to_string().as_bytes()])))
 }

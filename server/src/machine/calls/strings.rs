@@ -2,7 +2,7 @@
 
 use super::expiry::Unit;
 use super::{Context, Words};
-use crate::machine::answer::{Outcome, Refusal, SYNTAX, integer, keep, value};
+use crate::machine::answer::{ErrorText, Outcome, SYNTAX, encode_stored, integer, value};
 use crate::machine::command::{Draft, KEEP, Operation, Tail};
 use crate::machine::keys::NEVER;
 use crate::machine::number::{Float, parse_integer};
@@ -19,7 +19,7 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(words: Words<'a>, of_set: bool) -> Result<Options<'a>, Refusal> {
+    fn parse(words: Words<'a>, of_set: bool) -> Result<Options<'a>, ErrorText> {
         let (mut options, mut words) = (Options::default(), words.iter());
         while let Some(word) = words.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -39,13 +39,13 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn expires(&self, command: &str) -> Result<Option<Tail>, Refusal> {
+    fn expires(&self, command: &str) -> Result<Option<Tail>, ErrorText> {
         self.time.map_or(Ok(self.fixed), |(unit, count)| unit.parse_positive(count, command).map(Some))
     }
 }
 
 /// Returns the write for a `SET`, and whether the old value must also be read.
-pub(super) fn parse_set(slot: u16, words: Words<'_>) -> Result<(Draft, bool), Refusal> {
+pub(super) fn parse_set(slot: u16, words: Words<'_>) -> Result<(Draft, bool), ErrorText> {
     let options = Options::parse(&words[3..], true)?;
     let operation = options.condition.unwrap_or(if options.gets { Operation::Exchange } else { Operation::Set });
     let draft = Draft::new(operation, slot, words[1..3].iter().copied(), options.expires("set")?);
@@ -74,7 +74,7 @@ pub(super) fn add_float(Context { keys, slot, .. }: &mut Context<'_>, words: Wor
     let old = if old.is_empty() { Float::ZERO } else { Float::parse(value(&old))? };
     let sum = old.sum(Float::parse(words[2])?)?;
     keys.update(*slot, words[1], &[sum.as_bytes()]);
-    Ok(keep(&[sum.as_bytes()]))
+    Ok(encode_stored(&[sum.as_bytes()]))
 }
 
 pub(super) fn get_range(Context { keys, slot, .. }: &mut Context<'_>, words: Words<'_>) -> Outcome {
@@ -82,10 +82,10 @@ pub(super) fn get_range(Context { keys, slot, .. }: &mut Context<'_>, words: Wor
     let string = keys.string(*slot, words[1])?;
     let string = value(&string);
     if last < first && first < 0 {
-        return Ok(keep(&[]));
+        return Ok(encode_stored(&[]));
     }
     let offset = |index: i64| if index < 0 { (index + string.len() as i64).max(0) } else { index } as usize;
-    Ok(keep(&[string.get(offset(first)..string.len().min(offset(last) + 1)).unwrap_or_default()]))
+    Ok(encode_stored(&[string.get(offset(first)..string.len().min(offset(last) + 1)).unwrap_or_default()]))
 }
 
 pub(super) fn set_range(Context { keys, slot, .. }: &mut Context<'_>, words: Words<'_>) -> Outcome {

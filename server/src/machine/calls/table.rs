@@ -2,7 +2,7 @@
 
 use super::expiry::{self, Unit};
 use super::{Context, Words, hashes, keys, ping, select, strings, time, type_of};
-use crate::machine::answer::{Outcome, Refusal};
+use crate::machine::answer::{ErrorText, Outcome};
 use crate::machine::command::{NO_SLOT, Operation, Rules};
 use crate::machine::keys::NEVER;
 use crate::machine::script;
@@ -284,7 +284,7 @@ impl Spec {
     }
 
     /// The slot of all its keys, or [`NO_SLOT`].
-    pub(crate) fn slot(&self, words: Words<'_>) -> Result<u16, Refusal> {
+    pub(crate) fn slot(&self, words: Words<'_>) -> Result<u16, ErrorText> {
         let mut slots = self.keys_in(words).map(key_slot);
         let slot = slots.next().unwrap_or(NO_SLOT);
         if slots.all(|other| other == slot) { Ok(slot) } else { Err(CROSS_SLOT.into()) }

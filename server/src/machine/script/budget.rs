@@ -2,7 +2,7 @@
 //! here or in the callers requires a new [`Operation`](crate::machine::command::Operation).
 
 use super::meter::{Meter, Seen};
-use crate::machine::answer::{Refusal, TOO_MUCH};
+use crate::machine::answer::{ErrorText, TOO_MUCH};
 use crate::machine::command::Rules;
 use mlua::{Error, HookTriggers, Lua, LuaString, Result, Value, VmState};
 use std::cell::{Cell, RefCell};
@@ -77,7 +77,7 @@ impl Budget {
     /// Creates a string and reports it to the meter.
     pub(super) fn create_string(&self, lua: &Lua, bytes: &[u8]) -> Result<LuaString> {
         let string = lua.create_string(bytes)?;
-        self.metered(lua, |meter| meter.made(&string)).map(|()| string)
+        self.metered(lua, |meter| meter.charge_string(&string)).map(|()| string)
     }
 
     pub(crate) fn spend(&self, steps: usize) {
@@ -95,7 +95,7 @@ impl Budget {
     }
 
     /// Counts the hash fields that a command visits. An error rolls back the script or transaction.
-    pub(crate) fn visit(&self, fields: usize) -> std::result::Result<(), Refusal> {
+    pub(crate) fn visit(&self, fields: usize) -> std::result::Result<(), ErrorText> {
         self.0.fields.set(self.0.fields.get() + fields);
         if self.is_metered() && self.0.fields.get() > FIELDS_MAX { Err(TOO_MUCH.into()) } else { Ok(()) }
     }

@@ -17,7 +17,7 @@ mod strings;
 
 pub(super) use budget::{Budget, WRITTEN_BYTES_MAX};
 
-use super::answer::{Outcome, Refusal, refused, with_unknown_command};
+use super::answer::{ErrorText, Outcome, refused, with_unknown_command};
 use super::calls::{Context, Words};
 use super::command::Rules;
 use super::number::parse_integer;
@@ -50,7 +50,7 @@ pub(crate) fn digest(text: &[u8]) -> String {
 }
 
 /// Rejects a script that cannot run. Only scripts that pass this check may be proposed.
-pub(crate) fn check(text: &[u8]) -> Result<(), Refusal> {
+pub(crate) fn check(text: &[u8]) -> Result<(), ErrorText> {
     if text.len() > TEXT_BYTES_MAX {
         return Err(format!("ERR a script has at most {TEXT_BYTES_MAX} bytes: pass data as arguments").into());
     }
@@ -63,7 +63,7 @@ pub(crate) fn check(text: &[u8]) -> Result<(), Refusal> {
 }
 
 /// The keys and the other arguments of `EVAL`.
-pub(super) fn split(words: Words<'_>) -> Result<(Words<'_>, Words<'_>), Refusal> {
+pub(super) fn split(words: Words<'_>) -> Result<(Words<'_>, Words<'_>), ErrorText> {
     let count = usize::try_from(parse_integer(words[2])?).map_err(|_| "ERR Number of keys can't be negative")?;
     words[3..].split_at_checked(count).ok_or("ERR Number of keys can't be greater than number of args".into())
 }
@@ -148,14 +148,17 @@ fn run(
         if done {
             return redis::answer(budget, value, 0).map(Ok);
         }
-        let has_code = value.is_table() || value.as_error().is_some_and(redis::is_refusal);
-        let said = lua.coerce_string(catch(lua, budget, value)?)?.map(|said| said.to_string_lossy());
-        let code = if has_code && said.is_some() { "" } else { "ERR " };
-        let said = said.as_deref().unwrap_or("unknown error");
+        let has_code = value.is_table() || value.as_error().is_some_and(redis::is_command_error);
+        let error_text = lua.coerce_string(catch(lua, budget, value)?)?.map(|error_text| error_text.to_string_lossy());
+        let code = if has_code && error_text.is_some() { "" } else { "ERR " };
+        let error_text = error_text.as_deref().unwrap_or("unknown error");
         // Lua reports no source location if the sandbox called the function on behalf of the script.
-        let place =
-            if said.starts_with("bad argument #") { format!("{}:{}: ", &NAME[1..], line.get()) } else { String::new() };
-        Ok(Err(format!("{code}{place}{said} script: {}, on {NAME}:{}.", digest(text), line.get()).into()))
+        let location = if error_text.starts_with("bad argument #") {
+            format!("{}:{}: ", &NAME[1..], line.get())
+        } else {
+            String::new()
+        };
+        Ok(Err(format!("{code}{location}{error_text} script: {}, on {NAME}:{}.", digest(text), line.get()).into()))
     })
 }
 

@@ -86,7 +86,7 @@ impl<'a> Pattern<'a> {
                 if index == self.items.len() {
                     return Ok(Some(begin..at));
                 }
-                next = self.advance(text, index, at).map(|end| (index + 1, end)).or_else(|| self.go_back(text));
+                next = self.advance(text, index, at).map(|end| (index + 1, end)).or_else(|| self.backtrack(text));
             }
         }
         Ok(None)
@@ -130,7 +130,7 @@ impl<'a> Pattern<'a> {
 
     /// Backtracks by changing the end of the last repetition. Returns the item and the text position at which to
     /// resume.
-    fn go_back(&mut self, text: &[u8]) -> Option<(usize, usize)> {
+    fn backtrack(&mut self, text: &[u8]) -> Option<(usize, usize)> {
         loop {
             let (index, begin, end) = self.alternatives.pop()?;
             let end = match self.items[index] {

@@ -2,10 +2,10 @@
 
 use super::{Budget, digest};
 use crate::machine::answer::{
-    OUT_OF_MEMORY, Outcome, Refusal, TOO_MUCH, UNKNOWN_COMMAND, integer, keep, list, refused, reply, status,
+    ErrorText, OUT_OF_MEMORY, Outcome, TOO_MUCH, UNKNOWN_COMMAND, encode_stored, integer, list, refused, reply, status,
 };
 use crate::machine::calls::table::{Action, find};
-use crate::machine::calls::{self, Context, shown};
+use crate::machine::calls::{self, Context, truncate_for_reply};
 use crate::machine::command::{NO_SLOT, Rules};
 use crate::reply::Reply;
 use bytes::Bytes;
@@ -21,11 +21,11 @@ pub(super) const DEPTH_MAX: usize = 100;
 /// A command's error, which starts with the error code.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Refused(Refusal);
+struct CommandError(ErrorText);
 
-pub(super) fn is_refusal(error: &Error) -> bool {
+pub(super) fn is_command_error(error: &Error) -> bool {
     match error {
-        Error::CallbackError { cause, .. } => is_refusal(cause),
+        Error::CallbackError { cause, .. } => is_command_error(cause),
         error => matches!(error, Error::ExternalError(_)),
     }
 }
@@ -49,7 +49,7 @@ impl Caller<'_> {
         match reply(answer) {
             // The command copied data up to the limit before it failed.
             Reply::Error(refusal) if refusal == TOO_MUCH => budget.charge(usize::MAX).map(|()| Value::Nil),
-            Reply::Error(refusal) if raises => Err(Error::external(Refused(refusal))),
+            Reply::Error(refusal) if raises => Err(Error::external(CommandError(refusal))),
             reply => value(lua, budget, reply),
         }
     }
@@ -61,7 +61,7 @@ impl Caller<'_> {
         let name = words.first().ok_or("ERR Please specify at least one argument for this redis lib call")?;
         let rules = self.context.budget.rules();
         let Some(spec) = find(name).filter(|spec| spec.since <= rules) else {
-            *self.unknown = Some(shown(name));
+            *self.unknown = Some(truncate_for_reply(name));
             return Err(UNKNOWN_COMMAND.into());
         };
         let refusal = if !spec.takes(words.len()) {
@@ -95,7 +95,8 @@ fn word(value: Value) -> Option<Vec<u8>> {
 pub(super) fn sha1hex(lua: &Lua, budget: &Budget, text: LuaString) -> Result<String> {
     budget.charge(CALL_STEPS + text.as_bytes().len() / 4)?;
     let digest = digest(&text.as_bytes());
-    budget.metered(lua, |meter| meter.written(&text).and_then(|()| meter.made(&lua.create_string(&digest)?)))?;
+    budget
+        .metered(lua, |meter| meter.written(&text).and_then(|()| meter.charge_string(&lua.create_string(&digest)?)))?;
     Ok(digest)
 }
 
@@ -129,7 +130,7 @@ pub(super) fn answer(budget: &Budget, value: Value, depth: usize) -> Result<Byte
         Value::Number(number) if number < i64::MAX as f64 => integer(number as i64),
         // Redis returns this value for a number that is out of range.
         Value::Integer(_) | Value::Number(_) => integer(i64::MIN),
-        Value::String(text) => keep(&[&text.as_bytes()]),
+        Value::String(text) => encode_stored(&[&text.as_bytes()]),
         Value::Table(table) => match (table.raw_get("err")?, table.raw_get("ok")?) {
             (Value::String(text), _) => refused(text.to_string_lossy().into()),
             (_, Value::String(text)) => status(&*text.as_bytes()),

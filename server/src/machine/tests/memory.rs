@@ -1,7 +1,7 @@
 //! The accounting of memory and time.
 
 use super::super::keys::Value;
-use super::super::resources::Demand;
+use super::super::resources::ResourceEstimate;
 use super::*;
 use raftyard_testkit::Rng;
 
@@ -58,36 +58,38 @@ impl Generator {
 /// Computes the size from the data, without any of the running totals.
 fn recount(keys: &Keys) -> usize {
     let entries = keys.buckets.iter().flat_map(|bucket| bucket.iter());
-    let sizes = entries.map(|(key, kept)| {
-        let value = match &kept.value {
+    let sizes = entries.map(|(key, stored)| {
+        let value = match &stored.value {
             Value::String(string) => string.len(),
             Value::Hash(fields) => {
                 let sizes = fields.iter().map(|(name, field)| size::ENTRY_BYTES + name.len() + field.value.len());
                 size::HASH_BYTES + sizes.sum::<usize>()
             }
         };
-        size::ENTRY_BYTES + key.len() + value + size::of_expiry(key, kept.expires)
+        size::ENTRY_BYTES + key.len() + value + size::of_expiry(key, stored.expires)
     });
     sizes.sum()
 }
 
 #[test]
-fn the_size_is_exact_and_never_grows_by_more_than_the_demand() {
+fn the_size_is_exact_and_never_grows_by_more_than_the_estimate() {
     for seed in 0..20_u64 {
         let (mut random, mut m, mut now) = (Generator(Rng::new(seed)), Machine::new(), 1);
         for step in 0..400 {
             let (draft, sets_ttl) = random.draft();
-            let mut demand = Demand::of(&draft);
-            let sources =
-                demand.copied_keys().iter().map(|key| m.keys.get(draft.slot, key).map_or(0, |kept| kept.value.size()));
+            let mut estimate = ResourceEstimate::of(&draft);
+            let sources = estimate
+                .copied_keys()
+                .iter()
+                .map(|key| m.keys.get(draft.slot, key).map_or(0, |stored| stored.value.size()));
             if let Some(largest) = sources.max() {
-                demand.add_copies(largest);
+                estimate.add_copies(largest);
             }
-            let bound = m.keys.size() + demand.data_bytes + demand.bookkeeping_bytes + demand.script_bytes;
+            let bound = m.keys.size() + estimate.data_bytes + estimate.bookkeeping_bytes + estimate.script_bytes;
             now += random.0.below(50) as Time;
             m.change(&draft.stamp(now, 0), step);
             assert_eq!(m.keys.size(), recount(&m.keys), "seed {seed}, step {step}");
-            assert!(sets_ttl || m.keys.size() <= bound, "seed {seed}, step {step}: {demand:?}");
+            assert!(sets_ttl || m.keys.size() <= bound, "seed {seed}, step {step}: {estimate:?}");
         }
         assert_eq!(restored(&m.bytes()).unwrap().keys.size(), m.keys.size(), "seed {seed}");
         m.change(&on_k(Operation::Flush, now + 1_000_000, &[]), 0);
@@ -105,7 +107,7 @@ fn a_restricted_script_can_only_read_and_delete() {
         reply(m.change(&draft.stamp(1, 0), 0))
     };
     for call in ["'set', 'k', 2", "'hset', '{k}h', 'a', 1", "'copy', 'k', '{k}2'", "'rename', 'k', '{k}longer'"] {
-        assert_refused(eval(&format!("redis.call({call})")), "OOM command not allowed");
+        assert_rejected(eval(&format!("redis.call({call})")), "OOM command not allowed");
     }
     let release = "redis.call('expire', 'k', 9) return redis.call('get', 'k') + redis.call('del', '{k}lock')";
     assert_eq!(eval(release), Reply::Integer(2));

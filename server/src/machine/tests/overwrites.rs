@@ -13,7 +13,7 @@ fn an_overwrite_reuses_memory_unless_a_reply_or_a_snapshot_refers_to_it() {
     assert_eq!((unread.as_ptr(), &unread[..]), (address, &b"$two"[..]));
 
     machine.ask(1, "set k six");
-    let (before, mut snapshot) = (machine.bytes(), Reading::new(&machine.keys));
+    let (before, mut snapshot) = (machine.bytes(), SnapshotReader::new(&machine.keys));
     machine.ask(1, "set k ten");
     assert_eq!((&unread[..], &get(&mut machine)[..]), (&b"$two"[..], &b"$ten"[..]));
     assert_eq!(rest_of(&mut snapshot, 1 << 20), before);

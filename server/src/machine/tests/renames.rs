@@ -27,7 +27,7 @@ fn an_expired_key_is_neither_a_source_nor_an_obstacle() {
     (0..100).for_each(|n| drop(m.ask(1, &format!("set {n} v px 1"))));
     m.ask(1, "set k old px 2");
     m.ask(1, "set {k}live new");
-    assert_refused(m.ask(5, "rename k {k}other"), "no such key");
+    assert_rejected(m.ask(5, "rename k {k}other"), "no such key");
     assert_eq!(m.ask(5, "copy k {k}other"), Reply::Integer(0));
     assert_eq!(m.ask(5, "renamenx {k}live k"), Reply::Integer(1));
     assert_eq!(m.ask(5, "get k"), Reply::text("new"));
@@ -51,7 +51,7 @@ fn a_script_from_an_earlier_release_still_finds_no_rename() {
 #[test]
 fn the_client_learns_the_name_of_an_unknown_command() {
     for script in ["redis.call('lpush', 'k', 1)", "return redis.pcall('lpush', 'k', 1)"] {
-        assert_refused(Machine::new().eval(script), "ERR Unknown Redis command called from script: 'lpush'");
+        assert_rejected(Machine::new().eval(script), "ERR Unknown Redis command called from script: 'lpush'");
     }
     assert_eq!(Machine::new().eval("redis.pcall('lpush') return 7"), Reply::Integer(7));
 }
@@ -80,7 +80,7 @@ fn a_script_that_reaches_a_limit_rolls_back_its_renames_and_copies() {
         "while true do end",
         "redis.call('setrange', '{k}s', 8e6, 'x') for i = 1, 9 do redis.call('copy', '{k}s', '{k}' .. i) end",
     ] {
-        assert_refused(eval_under(m, Rules::Extended, &format!("{writes} {limit}")), "too many steps");
+        assert_rejected(eval_under(m, Rules::Extended, &format!("{writes} {limit}")), "too many steps");
         assert_eq!((m.bytes(), m.keys.size(), m.keys.count()), before);
     }
 }

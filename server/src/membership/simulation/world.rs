@@ -2,7 +2,7 @@
 
 use super::group::{Group, Replica};
 use crate::membership::admission::{self, Admission};
-use crate::membership::cluster_state::Knowledge;
+use crate::membership::cluster_state::ClusterState;
 use crate::membership::data_dir::Record;
 use crate::membership::protocol::{self, Change, Failure, Identity};
 use crate::membership::reconcile::{self, Action};
@@ -23,7 +23,7 @@ const DETECTION_TICKS_MAX: u64 = 2;
 struct Host {
     record: Record,
     /// `None` while the node is dead.
-    process: Option<Knowledge>,
+    process: Option<ClusterState>,
     /// The remaining ticks until the node has read its logs, or until its death is noticed.
     delay: u64,
 }
@@ -42,11 +42,13 @@ pub(super) struct World {
 impl World {
     /// Creates a cluster of nodes `1..=members`, and `spares` further nodes that wait to be added.
     pub(super) fn new(seed: u64, members: Id, spares: Id, replicas: usize) -> World {
-        let (slots, founders) = (Slots::new(GROUPS), (1..=members).map(|id| (id, Identity::of_test(id).record())));
-        let topology = Arc::new(Topology::found(1, founders.collect(), slots, Some(replicas)));
+        let (slots, initial_members) =
+            (Slots::new(GROUPS), (1..=members).map(|id| (id, Identity::of_test(id).record())));
+        let topology = Arc::new(Topology::bootstrap(1, initial_members.collect(), slots, Some(replicas)));
         let member = |id: &Id| Member { replica: ReplicaId(*id), node: NodeId(*id) };
         let groups = topology.initial.iter().enumerate();
-        let groups = groups.map(|(place, nodes)| Group::new(slots.group(place), nodes.iter().map(member).collect()));
+        let groups =
+            groups.map(|(group_index, nodes)| Group::new(slots.group(group_index), nodes.iter().map(member).collect()));
         let host = |node| {
             let record =
                 Record { node, topology: (node <= members).then(|| Arc::clone(&topology)), ..Record::default() };
@@ -72,7 +74,7 @@ impl World {
     pub(super) fn start(&mut self, id: Id, loading_ticks: u64) {
         let host = self.hosts.get_mut(&id).expect("a host");
         if host.process.is_none() {
-            host.process = Some(Knowledge::new(Identity::of_test(id), &host.record, self.now));
+            host.process = Some(ClusterState::new(Identity::of_test(id), &host.record, self.now));
             host.delay = loading_ticks;
             self.history.push(format!("node {id} starts"));
             self.gossip(id, 100);
@@ -87,7 +89,7 @@ impl World {
             self.run_node(id);
         }
         if let Some(coordinator) = self.coordinator() {
-            let next = changes::updated(self.knowledge(coordinator), &self.topology);
+            let next = changes::updated(self.cluster_state(coordinator), &self.topology);
             self.commit(coordinator, next);
         }
     }
@@ -98,10 +100,10 @@ impl World {
         let report = |id| self.hosts[&id].process.as_ref().map(|process| process.own.clone());
         let report = |id| report(id).filter(|report| report.phase != Phase::Loading);
         let report = joining.map(|id| report(id).ok_or_else(|| Failure::later("no reply"))).transpose()?;
-        let knowledge = self.knowledge(coordinator);
-        changes::check(knowledge, change, self.now)?;
-        let mut next = changes::updated(knowledge, &self.topology);
-        let edit = changes::edit(knowledge, &next, change.clone(), report);
+        let cluster_state = self.cluster_state(coordinator);
+        changes::check(cluster_state, change, self.now)?;
+        let mut next = changes::updated(cluster_state, &self.topology);
+        let edit = changes::edit(cluster_state, &next, change.clone(), report);
         edit.and_then(|edit| edit(&mut next)).map_err(Failure::Refused)?;
         self.history.push(format!("{change:?}"));
         self.commit(coordinator, next);
@@ -111,9 +113,10 @@ impl World {
     /// Returns the nodes that `cluster recover` would remove, if all serving members agree on them.
     pub(super) fn lost(&self) -> Option<BTreeSet<Id>> {
         let lost_for = |id: Id| {
-            let knowledge = self.knowledge(id);
-            let (topology, view) = (knowledge.own.topology.as_ref()?, View::new(knowledge, &View::default(), self.now));
-            recovery::lost(&status::of_cluster(knowledge, topology, &view, self.now)).ok()
+            let cluster_state = self.cluster_state(id);
+            let (topology, view) =
+                (cluster_state.own.topology.as_ref()?, View::new(cluster_state, &View::default(), self.now));
+            recovery::lost(&status::of_cluster(cluster_state, topology, &view, self.now)).ok()
         };
         let opinions: BTreeSet<_> = self.serving().into_iter().map(lost_for).collect();
         if opinions.len() == 1 { opinions.into_iter().next()? } else { None }
@@ -134,14 +137,15 @@ impl World {
         }
         let mut next = Topology::clone(&self.topology);
         next.abandon(&Vec::from_iter(lost.iter().copied())).map_err(Failure::Refused)?;
-        for (place, best) in plan {
-            let known = |node| &self.groups[place].replicas[&node].configuration;
-            let learners = best.map(|node| recovery::learners(self.knowledge(node), known(node))).unwrap_or_default();
-            let group = &mut self.groups[place];
+        for (group_index, best) in plan {
+            let known = |node| &self.groups[group_index].replicas[&node].configuration;
+            let learners =
+                best.map(|node| recovery::learners(self.cluster_state(node), known(node))).unwrap_or_default();
+            let group = &mut self.groups[group_index];
             let copies = |group: &Group| survivors.iter().filter(|id| group.is_complete_member(**id)).count();
             let before = copies(group);
             group.force(best.unwrap_or(survivors[0]), ReplicaId(next.first_replica() + 999), learners);
-            assert!(copies(group) >= before, "the recovery discards a surviving replica of group {place}");
+            assert!(copies(group) >= before, "the recovery discards a surviving replica of group {group_index}");
         }
         self.history.push(format!("recovered without {lost:?}"));
         self.commit(survivors[0], next);
@@ -174,48 +178,49 @@ impl World {
         } else if host.delay == 0 {
             process.own.phase = Phase::Serving;
         }
-        process.fill(&mut host.record);
+        process.update_record(&mut host.record);
         process.own.mark = host.record.marks.last().copied();
         let is_loading = process.own.phase == Phase::Loading;
         self.gossip(id, if is_loading { 50 } else { 75 });
         if self.serving().contains(&id) {
             let (reachable, now) = (self.reachable(), self.now);
             let statuses = self.groups.iter().filter_map(|group| group.status(id, &reachable)).collect();
-            self.knowledge_mut(id).observe(statuses, now);
-            for (group, action) in reconcile::plan(self.knowledge(id)) {
-                self.act(id, self.topology.slots().place_of(group).expect("a group of the cluster"), action);
+            self.cluster_state_mut(id).observe(statuses, now);
+            for (group, action) in reconcile::plan(self.cluster_state(id)) {
+                self.act(id, self.topology.slots().index_of(group).expect("a group of the cluster"), action);
             }
         }
     }
 
     /// Lets a node ask each of the others for its report, with some probability.
     fn gossip(&mut self, id: Id, percent: u64) {
-        let (now, topology) = (self.now, self.knowledge(id).own.topology.clone());
+        let (now, topology) = (self.now, self.cluster_state(id).own.topology.clone());
         let known = topology.as_ref().unwrap_or(&self.topology).nodes.iter();
         let known: BTreeMap<_, _> = known.filter_map(|(id, node)| Some((*id, node.address.clone()?))).collect();
         for (other, ports) in known.iter().filter(|(other, _)| **other != id) {
             if !self.rng.chance(percent) {
                 continue;
             }
-            let sender = self.knowledge(id).sender();
+            let sender = self.cluster_state(id).sender();
             // The client port is closed while a node reads its logs.
             let process = self.hosts.get_mut(other).and_then(|host| host.process.as_mut());
             let answer = process.filter(|process| process.own.phase != Phase::Loading).map(|process| {
-                sender.into_iter().for_each(|sender| process.meet(sender, now));
+                sender.into_iter().for_each(|sender| process.handle_sender(sender, now));
                 process.own.clone()
             });
-            self.knowledge_mut(id).hear(ports.clients.clone(), answer.ok_or(Failure::Unreachable(String::new())));
+            self.cluster_state_mut(id)
+                .handle_report(ports.clients.clone(), answer.ok_or(Failure::Unreachable(String::new())));
         }
         if topology.is_some() {
-            self.knowledge_mut(id).addresses = known;
+            self.cluster_state_mut(id).addresses = known;
         }
     }
 
-    fn act(&mut self, id: Id, place: usize, action: Action) {
-        self.history.push(format!("node {id}, group {place}: {action:?}"));
+    fn act(&mut self, id: Id, group_index: usize, action: Action) {
+        self.history.push(format!("node {id}, group {group_index}: {action:?}"));
         let (serving, reachable) = (self.serving(), self.reachable());
-        let wanted = self.knowledge(id).own.topology.as_ref().expect("a member").placement[place].len();
-        let group = &mut self.groups[place];
+        let wanted = self.cluster_state(id).own.topology.as_ref().expect("a member").placement[group_index].len();
+        let group = &mut self.groups[group_index];
         match action {
             Action::Join(replica) => {
                 group
@@ -238,9 +243,9 @@ impl World {
     }
 
     fn replicas_of(&self, node: Id) -> Vec<(Id, protocol::Replica)> {
-        let describe = |(place, group): (usize, &Group)| {
+        let describe = |(group_index, group): (usize, &Group)| {
             let Replica { id, last, configuration } = group.replicas.get(&node).filter(|replica| replica.last > 0)?;
-            Some((node, protocol::Replica::new(place, *id, (0, *last), configuration)))
+            Some((node, protocol::Replica::new(group_index, *id, (0, *last), configuration)))
         };
         self.groups.iter().enumerate().filter_map(describe).collect()
     }
@@ -249,14 +254,14 @@ impl World {
     fn coordinator(&mut self) -> Option<Id> {
         let (group, topology) = (self.groups.last()?, Arc::clone(&self.topology));
         let leader = group.leader.filter(|_| group.has_quorum(&group.configuration, &self.serving(), 1))?;
-        self.knowledge_mut(leader).adopt(&topology);
+        self.cluster_state_mut(leader).adopt(&topology);
         Some(leader)
     }
 
     fn commit(&mut self, coordinator: Id, next: Topology) {
         if next != *self.topology {
             let next = Arc::new(Topology { epoch: next.epoch + 1, ..next });
-            self.knowledge_mut(coordinator).adopt(&next);
+            self.cluster_state_mut(coordinator).adopt(&next);
             self.topology = next;
         }
     }
@@ -272,11 +277,11 @@ impl World {
         unnoticed.map(|(id, _)| *id).chain(self.serving()).collect()
     }
 
-    fn knowledge(&self, id: Id) -> &Knowledge {
+    fn cluster_state(&self, id: Id) -> &ClusterState {
         self.hosts[&id].process.as_ref().expect("the node runs")
     }
 
-    fn knowledge_mut(&mut self, id: Id) -> &mut Knowledge {
+    fn cluster_state_mut(&mut self, id: Id) -> &mut ClusterState {
         self.hosts.get_mut(&id).and_then(|host| host.process.as_mut()).expect("the node runs")
     }
 }

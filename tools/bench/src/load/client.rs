@@ -27,7 +27,7 @@ const BACK_OFF_NANOS: u64 = 1_000_000;
 const GRACE_NANOS: u64 = 100_000_000;
 /// How long the client waits for the last replies. A node must reply within its proposal timeout, so the verification
 /// reports any missing reply.
-const LAST_ANSWERS_NANOS_MAX: u64 = 30_000_000_000;
+const DRAIN_NANOS_MAX: u64 = 30_000_000_000;
 /// How often the client wakes for signals and the progress bar.
 const REDRAW_NANOS: u64 = 100_000_000;
 /// Minimum time between two wake-ups for the schedule. Waking for every operation would take a CPU away from the
@@ -48,7 +48,7 @@ pub(crate) struct Client<B> {
     /// The presumed leader of each group.
     leaders: Vec<u16>,
     /// The operation in each slot. The entry is meaningless if the slot is in `free`.
-    under_way: Vec<UnderWay>,
+    in_flight: Vec<InFlight>,
     free: Vec<usize>,
     /// The slots whose operation waits for a retry. The queue is ordered by time, because all operations back off
     /// equally long.
@@ -56,7 +56,7 @@ pub(crate) struct Client<B> {
 }
 
 #[derive(Clone, Copy, Default)]
-struct UnderWay {
+struct InFlight {
     /// None for a read.
     write: Option<OperationId>,
     value_bytes: u32,
@@ -69,7 +69,7 @@ struct UnderWay {
 }
 
 /// One uninterrupted phase of load.
-struct Stretch<'a> {
+struct LoadPhase<'a> {
     window: Window<'a>,
     /// None in a closed loop.
     schedule: Option<Schedule>,
@@ -79,7 +79,7 @@ struct Stretch<'a> {
     cutoff: u64,
 }
 
-impl Stretch<'_> {
+impl LoadPhase<'_> {
     fn note_unfinished(&mut self, due: u64, now: u64) {
         match self.schedule {
             Some(_) => self.window.note_unfinished(due, now),
@@ -103,7 +103,7 @@ impl<B: Backend> Client<B> {
             random: Random::new(!args.seed),
             timelines: trace.map(|trace| Timelines::new(trace, args.nodes)),
             leaders,
-            under_way: vec![UnderWay::default(); slots],
+            in_flight: vec![InFlight::default(); slots],
             free: (0..slots).rev().collect(),
             waiting: VecDeque::with_capacity(slots),
         }
@@ -111,89 +111,89 @@ impl<B: Backend> Client<B> {
 
     /// Runs one phase of load, waits for its last replies, and adds its window to `into`.
     pub(crate) fn run(&mut self, plan: Plan, into: &mut Measurement, progress: &mut Progress, interrupt: &Interrupt) {
-        let (mut stretch, began) = self.prepare(plan, into);
-        let mut shown = (began, self.history.acknowledged);
+        let (mut phase, started_at) = self.prepare(plan, into);
+        let mut shown = (started_at, self.history.acknowledged);
         while !interrupt.is_set() {
             let now = self.backend.now_nanos();
-            stretch.window.advance(now);
-            self.resume_waiting(&mut stretch, now);
-            self.begin_due(&mut stretch, now);
-            let idle = self.free.len() == self.under_way.len();
-            if idle && now >= stretch.window.end() || now >= stretch.cutoff + LAST_ANSWERS_NANOS_MAX {
+            phase.window.advance(now);
+            self.resume_waiting(&mut phase, now);
+            self.start_due(&mut phase, now);
+            let idle = self.free.len() == self.in_flight.len();
+            if idle && now >= phase.window.end() || now >= phase.cutoff + DRAIN_NANOS_MAX {
                 break;
             }
             if now >= shown.0 + REDRAW_NANOS {
                 let rate = (self.history.acknowledged - shown.1) * 1_000_000_000 / (now - shown.0);
-                progress.draw(Instant::now(), (now - began) / 1_000_000, format!("{rate} operations/s"));
+                progress.draw(Instant::now(), (now - started_at) / 1_000_000, format!("{rate} operations/s"));
                 shown = (now, self.history.acknowledged);
             }
-            let sleep = if self.take_answers(&mut stretch) { 0 } else { self.sleep_nanos(&stretch, now) };
+            let sleep = if self.process_replies(&mut phase) { 0 } else { self.sleep_nanos(&phase, now) };
             self.backend.wait(Duration::from_nanos(sleep));
         }
-        self.count_remaining(&mut stretch, interrupt);
+        self.count_remaining(&mut phase, interrupt);
     }
 
     /// Counts the operations that got no reply and the operations that were never sent. An operation without a reply
     /// keeps its slot, because the reply may still arrive.
-    fn count_remaining(&self, stretch: &mut Stretch<'_>, interrupt: &Interrupt) {
+    fn count_remaining(&self, phase: &mut LoadPhase<'_>, interrupt: &Interrupt) {
         let (now, free) = (self.backend.now_nanos(), BTreeSet::from_iter(&self.free));
-        for slot in (0..self.under_way.len()).filter(|slot| !free.contains(slot)) {
-            stretch.note_unfinished(self.under_way[slot].due, now);
+        for slot in (0..self.in_flight.len()).filter(|slot| !free.contains(slot)) {
+            phase.note_unfinished(self.in_flight[slot].due, now);
         }
-        while let Some(due) = stretch.schedule.as_mut().and_then(|schedule| schedule.pop_due(now))
+        while let Some(due) = phase.schedule.as_mut().and_then(|schedule| schedule.pop_due(now))
             && !interrupt.is_set()
         {
-            stretch.window.note_unfinished(due, now);
+            phase.window.note_unfinished(due, now);
         }
     }
 
-    /// Returns the stretch and the time at which its warm-up starts.
-    fn prepare<'a>(&mut self, plan: Plan, into: &'a mut Measurement) -> (Stretch<'a>, u64) {
+    /// Returns the phase and the time at which its warm-up starts.
+    fn prepare<'a>(&mut self, plan: Plan, into: &'a mut Measurement) -> (LoadPhase<'a>, u64) {
         if self.timelines.is_some() {
             into.stages.get_or_insert_with(StageRecorders::new);
         }
-        let mut began = 0;
+        let mut started_at = 0;
         let window = Window::new(into, plan.duration, || {
-            began = self.backend.now_nanos();
-            began + plan.warmup.as_nanos() as u64
+            started_at = self.backend.now_nanos();
+            started_at + plan.warmup.as_nanos() as u64
         });
         let schedule =
-            plan.rate.map(|rate| Schedule::new(self.arrivals, rate, self.random.next(), began, window.end()));
+            plan.rate.map(|rate| Schedule::new(self.arrivals, rate, self.random.next(), started_at, window.end()));
         let cutoff = window.end() + if schedule.is_some() { GRACE_NANOS } else { 0 };
-        (Stretch { window, schedule, paced_until: began, cutoff }, began)
+        (LoadPhase { window, schedule, paced_until: started_at, cutoff }, started_at)
     }
 
-    fn sleep_nanos(&self, stretch: &Stretch<'_>, now: u64) -> u64 {
+    fn sleep_nanos(&self, phase: &LoadPhase<'_>, now: u64) -> u64 {
         let next_attempt = self.waiting.front().map_or(u64::MAX, |(at, _)| *at);
-        let until = next_attempt.min(stretch.window.next_tick).min(now + REDRAW_NANOS);
-        match stretch.schedule.as_ref().and_then(Schedule::peek) {
-            Some(due) if !self.free.is_empty() && now < stretch.cutoff => {
-                until.min(due.max(stretch.paced_until)).saturating_sub(self.backend.now_nanos())
+        let until = next_attempt.min(phase.window.next_tick).min(now + REDRAW_NANOS);
+        match phase.schedule.as_ref().and_then(Schedule::peek) {
+            Some(due) if !self.free.is_empty() && now < phase.cutoff => {
+                until.min(due.max(phase.paced_until)).saturating_sub(self.backend.now_nanos())
             }
             _ => until.saturating_sub(now),
         }
     }
 
     /// Starts the operations that are due, while there are free slots.
-    fn begin_due(&mut self, stretch: &mut Stretch<'_>, now: u64) {
+    fn start_due(&mut self, phase: &mut LoadPhase<'_>, now: u64) {
         while let Some(&slot) = self.free.last()
-            && now < stretch.cutoff
+            && now < phase.cutoff
         {
-            let Some(due) = stretch.schedule.as_mut().map_or(Some(now), |schedule| schedule.pop_due(now)) else {
+            let Some(due) = phase.schedule.as_mut().map_or(Some(now), |schedule| schedule.pop_due(now)) else {
                 return;
             };
             self.free.pop();
-            stretch.paced_until = now + PACE_NANOS_MIN;
+            phase.paced_until = now + PACE_NANOS_MIN;
             let group = self.workload.next_group();
-            let write = (!self.workload.next_is_read()).then(|| self.history.begin(GroupId(u64::from(group) + 1)));
+            let write = (!self.workload.next_is_read()).then(|| self.history.start(GroupId(u64::from(group) + 1)));
             let value_bytes = self.workload.next_value_bytes();
-            self.under_way[slot] = UnderWay { write, value_bytes, group, due, submitted: due, asked: 0 };
+            self.in_flight[slot] = InFlight { write, value_bytes, group, due, submitted: due, asked: 0 };
             self.attempt(slot);
         }
     }
 
     fn attempt(&mut self, slot: usize) {
-        let operation = &mut self.under_way[slot];
+        let operation = &mut self.in_flight[slot];
         operation.asked = self.leaders[operation.group as usize];
         let value = operation.write.map(|id| self.workload.value(id, operation.value_bytes));
         if self.timelines.is_some() {
@@ -203,37 +203,37 @@ impl<B: Backend> Client<B> {
     }
 
     /// Processes the available replies, and returns whether there were any.
-    fn take_answers(&mut self, stretch: &mut Stretch<'_>) -> bool {
+    fn process_replies(&mut self, phase: &mut LoadPhase<'_>) -> bool {
         // The loop is bounded, because each reply starts an operation that may complete immediately.
-        for taken in 0..self.under_way.len() {
-            let Some((slot, answer)) = self.backend.poll_answer() else { return taken > 0 };
+        for taken in 0..self.in_flight.len() {
+            let Some((slot, answer)) = self.backend.poll_reply() else { return taken > 0 };
             let now = self.backend.now_nanos();
             if let Answer::Unknown(kind) | Answer::Refused(kind, _) = answer {
                 *self.history.errors.entry(kind).or_default() += 1;
             }
             match answer {
-                Answer::Done(index) => self.acknowledge(stretch, slot, index, now),
-                Answer::Unknown(_) => self.give_up(stretch, slot, Outcome::Unknown, now),
-                Answer::Refused(..) if now >= stretch.cutoff => self.give_up(stretch, slot, Outcome::NotProposed, now),
+                Answer::Done(index) => self.acknowledge(phase, slot, index, now),
+                Answer::Unknown(_) => self.give_up(phase, slot, Outcome::Unknown, now),
+                Answer::Refused(..) if now >= phase.cutoff => self.give_up(phase, slot, Outcome::NotProposed, now),
                 Answer::Refused(_, retry) => self.retry(slot, retry, now),
             }
-            self.begin_due(stretch, now);
+            self.start_due(phase, now);
         }
         true
     }
 
-    fn acknowledge(&mut self, stretch: &mut Stretch<'_>, slot: usize, index: LogIndex, now: u64) {
-        let UnderWay { write, group, due, submitted, .. } = self.under_way[slot];
+    fn acknowledge(&mut self, phase: &mut LoadPhase<'_>, slot: usize, index: LogIndex, now: u64) {
+        let InFlight { write, group, due, submitted, .. } = self.in_flight[slot];
         self.settle(slot, Outcome::Acknowledged(index));
         self.history.acknowledged += 1;
         self.acknowledged.store(self.history.acknowledged, Ordering::Relaxed);
-        stretch.window.note_acknowledged(due, now);
+        phase.window.note_acknowledged(due, now);
         // An open loop counts every operation that was due in the window, however late it completes.
-        let counts = stretch.window.contains(if stretch.schedule.is_some() { due } else { now });
-        if !counts && stretch.schedule.is_none() {
-            stretch.window.note_omitted(due, now);
+        let counts = phase.window.contains(if phase.schedule.is_some() { due } else { now });
+        if !counts && phase.schedule.is_none() {
+            phase.window.note_omitted(due, now);
         }
-        let Measurement { writes, reads, stages, .. } = &mut *stretch.window.measurement;
+        let Measurement { writes, reads, stages, .. } = &mut *phase.window.measurement;
         if counts {
             if write.is_some() { writes } else { reads }.record(now - due);
         }
@@ -243,13 +243,13 @@ impl<B: Backend> Client<B> {
         }
     }
 
-    fn give_up(&mut self, stretch: &mut Stretch<'_>, slot: usize, outcome: Outcome, now: u64) {
-        stretch.note_unfinished(self.under_way[slot].due, now);
+    fn give_up(&mut self, phase: &mut LoadPhase<'_>, slot: usize, outcome: Outcome, now: u64) {
+        phase.note_unfinished(self.in_flight[slot].due, now);
         self.settle(slot, outcome);
     }
 
     fn settle(&mut self, slot: usize, outcome: Outcome) {
-        if let Some(id) = self.under_way[slot].write {
+        if let Some(id) = self.in_flight[slot].write {
             self.history.settle(id, outcome);
         }
         self.free.push(slot);
@@ -258,7 +258,7 @@ impl<B: Backend> Client<B> {
     /// Schedules another attempt. If the reply names no leader, or names the replying node, the attempt goes to the
     /// next node, unless another operation has updated the presumed leader in the meantime.
     fn retry(&mut self, slot: usize, retry: Retry, now: u64) {
-        let UnderWay { group, asked, .. } = self.under_way[slot];
+        let InFlight { group, asked, .. } = self.in_flight[slot];
         let leader = &mut self.leaders[group as usize];
         match retry {
             Retry::Leader(node) if node < self.backend.nodes() && node != asked => {
@@ -271,12 +271,12 @@ impl<B: Backend> Client<B> {
         self.waiting.push_back((now + BACK_OFF_NANOS, slot));
     }
 
-    fn resume_waiting(&mut self, stretch: &mut Stretch<'_>, now: u64) {
+    fn resume_waiting(&mut self, phase: &mut LoadPhase<'_>, now: u64) {
         while let Some((_, slot)) = self.waiting.pop_front_if(|(at, _)| *at <= now) {
-            if now < stretch.cutoff {
+            if now < phase.cutoff {
                 self.attempt(slot);
             } else {
-                self.give_up(stretch, slot, Outcome::NotProposed, now);
+                self.give_up(phase, slot, Outcome::NotProposed, now);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The outcomes that the client received.
 
-use crate::bounded::{Expected, Settled};
+use crate::bounded::{Expected, SharedOutcomes};
 use crate::verify::{Operation, OperationId, Outcome};
 use raftyard_node::GroupId;
 use std::collections::BTreeMap;
@@ -29,12 +29,12 @@ pub(crate) struct History {
 
 impl History {
     /// Creates a history that keeps only the most recent writes, and reports its progress to `settled`.
-    pub(crate) fn bounded(groups: u32, settled: Arc<Settled>) -> History {
+    pub(crate) fn bounded(groups: u32, settled: Arc<SharedOutcomes>) -> History {
         History { expected: Some(Expected::new(groups, settled)), ..History::default() }
     }
 
     /// Records a new write, and returns its id.
-    pub(crate) fn begin(&mut self, group: GroupId) -> OperationId {
+    pub(crate) fn start(&mut self, group: GroupId) -> OperationId {
         let id = self.first + self.writes.len() as u64;
         if id.is_multiple_of(FOLD_EVERY) {
             self.fold();

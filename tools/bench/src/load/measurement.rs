@@ -64,7 +64,7 @@ pub(super) struct Window<'a> {
     current: usize,
     pub(super) next_tick: u64,
     /// The usage when the window started.
-    began: Option<Usage>,
+    started_at: Option<Usage>,
     /// The time and the process's CPU time at the last tick.
     ticked: (u64, Duration),
 }
@@ -79,7 +79,7 @@ impl<'a> Window<'a> {
         measurement.intervals.extend((0..count).map(|_| Interval { length, latencies: Recorder::coarse(), cpus: 0.0 }));
         let start = start();
         let (span, ticked) = (start..start + interval_nanos * count, (start, Duration::ZERO));
-        Window { measurement, span, interval_nanos, first, current: first, next_tick: start, began: None, ticked }
+        Window { measurement, span, interval_nanos, first, current: first, next_tick: start, started_at: None, ticked }
     }
 
     pub(super) fn end(&self) -> u64 {
@@ -100,8 +100,8 @@ impl<'a> Window<'a> {
 
     #[cold]
     fn tick(&mut self, now: u64) {
-        let began = *self.began.get_or_insert_with(Usage::now);
-        let cpu = crate::usage::cpu_time().saturating_sub(began.process);
+        let started_at = *self.started_at.get_or_insert_with(Usage::now);
+        let cpu = crate::usage::cpu_time().saturating_sub(started_at.process);
         let (then, cpu_then) = std::mem::replace(&mut self.ticked, (now, cpu));
         let ended = (now.min(self.span.end) - self.span.start) / self.interval_nanos;
         let before = std::mem::replace(&mut self.current, self.first + ended as usize);
@@ -111,7 +111,7 @@ impl<'a> Window<'a> {
         self.next_tick = self.span.start + (ended + 1) * self.interval_nanos;
         if now >= self.span.end {
             self.next_tick = u64::MAX;
-            self.measurement.usage.add_since(began);
+            self.measurement.usage.add_since(started_at);
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) trait Backend {
     fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>);
 
     /// Returns the next available reply and its slot.
-    fn poll_answer(&mut self) -> Option<(usize, Answer)>;
+    fn poll_reply(&mut self) -> Option<(usize, Answer)>;
 
     /// Sends the submitted requests and waits for replies. It may return early.
     fn wait(&mut self, at_most: Duration);

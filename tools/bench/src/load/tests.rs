@@ -28,7 +28,7 @@ impl<F: FnMut(u16, u32, Vec<u8>) -> (Answer, u64)> Backend for Queue<F> {
         self.answers.push_back((free + micros * 1000, slot, answer));
     }
 
-    fn poll_answer(&mut self) -> Option<(usize, Answer)> {
+    fn poll_reply(&mut self) -> Option<(usize, Answer)> {
         self.answers.pop_front_if(|first| first.0 <= self.now).map(|(_, slot, answer)| (slot, answer))
     }
 

@@ -16,7 +16,7 @@ pub(crate) struct Config {
 impl Config {
     /// The lines before the table.
     pub(crate) fn introduction(&self) -> String {
-        let mut text = format!("raftyard bench: {}\n", super::table::printable(&self.described()));
+        let mut text = format!("raftyard bench: {}\n", super::table::printable(&self.description()));
         if !self.pinned && self.args.target.is_empty() {
             let (cores, machine) = (self.args.cores(), self.machine_cores);
             text += &format!("unpinned: the cluster has {cores} cores in total, but this host has {machine} CPUs\n");
@@ -24,7 +24,7 @@ impl Config {
         text
     }
 
-    pub(super) fn described(&self) -> String {
+    pub(super) fn description(&self) -> String {
         let args = &self.args;
         let nodes = match args.target.first() {
             Some(target) => format!("{} nodes at {target}", args.nodes),

@@ -64,7 +64,7 @@ pub(crate) fn read(path: &Path) -> Result<Report, BenchError> {
         File::open(path).and_then(parse).map_err(|source| BenchError::Input { path: path.to_owned(), source })?;
     report.config.args.label.get_or_insert_with(|| path.with_extension("").display().to_string());
     // Earlier versions did not write the ratios.
-    report.divide_by_floor();
+    report.divide_by_baseline();
     Ok(report)
 }
 

@@ -13,13 +13,13 @@ pub(super) mod table;
 pub(super) use compare::Comparison;
 pub(super) use config::Config;
 
-use super::baseline::{Floor, Pair};
+use super::baseline::{Baseline, Pair};
 use super::disk::Written;
 use super::environment::Environment;
 use super::histogram::Latency;
 use super::load::{History, Interval};
 use super::long_run::LongRun;
-use super::paced_baseline::PacedFloor;
+use super::paced_baseline::PacedBaseline;
 use super::run::Measured;
 use super::stages::{Stage, StageRecorders, Traced};
 use super::sweep::Sweep;
@@ -40,7 +40,7 @@ pub(super) struct Report {
     rss_bytes: u64,
     /// The memory that creating the groups and electing their leaders added, per replica.
     pub(super) rss_bytes_per_replica: Option<f64>,
-    floor: Floor,
+    floor: Baseline,
     /// The number of operations acknowledged within the window. Throughput is based on this number.
     pub(super) acknowledged: u64,
     /// The total number of acknowledged operations, including the warm-up and the last replies. All of them were
@@ -76,7 +76,7 @@ pub(super) struct Report {
     #[serde(default)]
     pub(super) notes: Vec<String>,
     /// Open loop: bare durable writes at the pace of the load.
-    paced_floor: Option<PacedFloor>,
+    paced_floor: Option<PacedBaseline>,
     /// The latency divided by the duration of those writes, at the same percentile.
     p50_over_paced_floor: Option<f64>,
     p99_over_paced_floor: Option<f64>,
@@ -163,11 +163,11 @@ impl Report {
             device_bytes_per_batch_byte: written.and_then(Written::ratio),
             long_run,
         };
-        report.divide_by_floor();
+        report.divide_by_baseline();
         report
     }
 
-    fn divide_by_floor(&mut self) {
+    fn divide_by_baseline(&mut self) {
         let floor = &self.floor.pooled;
         self.p50_over_floor = ratio(self.latency_us.p50, floor.own.p50());
         self.p99_over_contended_floor = ratio(self.latency_us.p99, floor.contended.map_or(0.0, Pair::p99));
@@ -217,7 +217,7 @@ mod tests {
         history.unknown = 1;
         let quantiles = |p50, p99| Quantiles { p50, p99, count: 100 };
         let pair = |p50, p99| Pair { durable_write_us: quantiles(p50, p99), loopback_rtt_us: quantiles(95.0, 100.0) };
-        let mut floor = Floor::default();
+        let mut floor = Baseline::default();
         (floor.pooled.own, floor.pooled.contended) = (pair(105.0, 153.0), Some(pair(200.0, 900.0)));
         let config = Config { args: BenchArgs::default(), pinned: false, machine_cores: 2 };
         let verified =

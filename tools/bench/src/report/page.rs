@@ -71,7 +71,7 @@ pub(super) fn render(comparison: Comparison<'_>) -> String {
     let mut page = format!("{HEAD}<title>raftyard bench: {title}</title>\n<style>\n{style}</style></head>\n");
     page += "<body><main><h1>raftyard bench</h1>\n";
     for &(index, run) in &runs {
-        page += &format!("<p><b>{}</b> <small>{}</small></p>\n", name(index, run), escape(&run.config.described()));
+        page += &format!("<p><b>{}</b> <small>{}</small></p>\n", name(index, run), escape(&run.config.description()));
     }
     for warning in comparison.warnings() {
         page += &format!("<p class='warning'>{}</p>\n", escape(&warning));
@@ -88,7 +88,7 @@ pub(super) fn render(comparison: Comparison<'_>) -> String {
     page += &section("Long run", &each(|run| table(&run.long_run_rows())));
     page += &section("Stages", &each(stages));
     page += &section("Sweep", &each(|run| table(&run.sweep_rows())));
-    page += &section("Hardware baseline", &each(|run| table(&run.floor_rows()) + &table(&run.ratio_rows())));
+    page += &section("Hardware baseline", &each(|run| table(&run.baseline_rows()) + &table(&run.ratio_rows())));
     page += &section("Operations", &each(operations));
     page += &section("Environment", &each(environment));
     page + "</main></body></html>\n"

@@ -11,7 +11,7 @@ use raftyard_terminal::numbers::{figure, thousands};
 const STEAL_PERCENT_MAX: f64 = 1.0;
 
 /// The names of the measurements in [`Probes::all`].
-const FLOORS: [&str; 2] = ["durable 4 KiB write", "128 B round trip"];
+const BASELINES: [&str; 2] = ["durable 4 KiB write", "128 B round trip"];
 
 /// A name and its cells. The first row of a table is its header.
 pub(super) type Row = (String, Vec<String>);
@@ -60,14 +60,14 @@ impl Report {
             .collect()
     }
 
-    pub(super) fn floor_rows(&self) -> Vec<Row> {
+    pub(super) fn baseline_rows(&self) -> Vec<Row> {
         let (floor, writers) = (&self.floor, self.writers());
         let line = |name: &str, p99, value: &dyn Fn(&Probes) -> Option<f64>| {
             let moments = floor.moments().map(|moment| moment.and_then(value));
             row(name, [value(&floor.pooled), p99].into_iter().chain(moments).map(cell))
         };
         let mut rows = vec![row("baseline in this run", ["p50", "p99", "p50 before", "during", "after"])];
-        for (kind, name) in FLOORS.iter().enumerate() {
+        for (kind, name) in BASELINES.iter().enumerate() {
             let names = [
                 format!("{name}, us"),
                 "  raw system calls".to_owned(),
@@ -144,7 +144,7 @@ impl Report {
 
     pub(super) fn facts(&self) -> Vec<(String, String)> {
         let own = [
-            ("durability", self.config.args.durability.described().to_owned()),
+            ("durability", self.config.args.durability.description().to_owned()),
             ("version", self.raftyard_version.clone()),
             ("host CPUs", self.config.machine_cores.to_string()),
         ];

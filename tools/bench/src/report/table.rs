@@ -26,7 +26,7 @@ pub(crate) fn of_run(report: &Report) -> String {
     ];
     summary.extend(costs.into_iter().filter_map(|(name, cost)| Some(row(name, [figure(cost?)]))));
     let facts = report.facts().into_iter().map(|(name, fact)| row(&name, [format!("{fact:WIDTH$}")])).collect();
-    let (sweep, stages, floor) = (report.sweep_rows(), report.stage_rows(), report.floor_rows());
+    let (sweep, stages, floor) = (report.sweep_rows(), report.stage_rows(), report.baseline_rows());
     let (long_run, ratios) = (report.long_run_rows(), report.ratio_rows());
     lay_out(&[facts, sweep, summary, long_run, stages, floor, ratios, report.outcome_rows()], &report.warnings())
 }
@@ -34,7 +34,7 @@ pub(crate) fn of_run(report: &Report) -> String {
 pub(crate) fn of_comparison(comparison: Comparison<'_>) -> String {
     let mut text = String::new();
     for (index, run) in comparison.runs.iter().enumerate() {
-        text += &(printable(&format!("{}  {}: {}", letter(index), run.label(), run.config.described())) + "\n");
+        text += &(printable(&format!("{}  {}: {}", letter(index), run.label(), run.config.description())) + "\n");
     }
     text + &lay_out(&[comparison.figure_rows(), comparison.stage_rows()], &comparison.warnings())
 }

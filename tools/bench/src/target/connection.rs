@@ -22,25 +22,32 @@ pub(super) struct Connection<R> {
     received: Vec<u8>,
     waiting: VecDeque<R>,
     /// The time at which the connection last received data or started to wait for a reply.
-    heard: Instant,
+    last_received: Instant,
     connect_at: Instant,
 }
 
 impl<R> Connection<R> {
     pub(super) fn new() -> Connection<R> {
         let (unsent, received, waiting) = Default::default();
-        Connection { socket: None, unsent, received, waiting, heard: Instant::now(), connect_at: Instant::now() }
+        Connection {
+            socket: None,
+            unsent,
+            received,
+            waiting,
+            last_received: Instant::now(),
+            connect_at: Instant::now(),
+        }
     }
 
     /// Connects if necessary. Returns whether it is open.
     pub(super) fn open(&mut self, access: &Access, name: &str, addresses: &[SocketAddr]) -> bool {
         if self.socket.is_none() && self.connect_at <= Instant::now() {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let socket = access.open(name, addresses, CONNECT_TIMEOUT).ok();
             self.socket = socket.filter(|stream| stream.socket().set_nonblocking(true).is_ok());
             // The whole load stalls while it connects to an unresponsive host, so retry such a host rarely.
-            let pause = if self.socket.is_some() { Duration::ZERO } else { began.elapsed() * 100 };
-            self.connect_at = began + RECONNECT_AFTER.max(pause);
+            let pause = if self.socket.is_some() { Duration::ZERO } else { started_at.elapsed() * 100 };
+            self.connect_at = started_at + RECONNECT_AFTER.max(pause);
         }
         self.socket.is_some()
     }
@@ -55,7 +62,7 @@ impl<R> Connection<R> {
 
     pub(super) fn queue(&mut self, command: &[&[u8]], request: R) {
         if self.is_idle() {
-            self.heard = Instant::now();
+            self.last_received = Instant::now();
         }
         resp::encode(command, &mut self.unsent);
         self.waiting.push_back(request);
@@ -77,7 +84,7 @@ impl<R> Connection<R> {
     /// Passes the received replies to `take`. If the connection has failed, passes its pending requests without a
     /// reply.
     pub(super) fn receive(&mut self, ready: bool, chunk: &mut [u8], mut take: impl FnMut(R, Option<Reply<'_>>)) {
-        if ready && self.read(chunk, &mut take).is_err() || self.heard.elapsed() > SILENCE_MAX {
+        if ready && self.read(chunk, &mut take).is_err() || self.last_received.elapsed() > SILENCE_MAX {
             self.waiting.drain(..).for_each(|request| take(request, None));
             *self = Connection { connect_at: self.connect_at, ..Connection::new() };
         }
@@ -89,7 +96,7 @@ impl<R> Connection<R> {
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
             read => self.received.extend_from_slice(&chunk[..read?]),
         }
-        self.heard = Instant::now();
+        self.last_received = Instant::now();
         let mut rest = &self.received[..];
         while let Some(reply) = resp::decode(&mut rest)? {
             take(self.waiting.pop_front().ok_or(ErrorKind::InvalidData)?, Some(reply));

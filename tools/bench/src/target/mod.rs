@@ -22,7 +22,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant, SystemTime};
 
 /// How long the final reads and deletions are retried. This is long enough for an election.
-const FINISH_PATIENCE: Duration = Duration::from_secs(10);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(10);
 const FINISH_BACK_OFF: Duration = Duration::from_millis(20);
 /// Maximum number of bytes that are read from a socket at a time.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -90,7 +90,7 @@ impl Target {
 
     /// Reads every key once more and deletes it, in all groups that respond.
     pub(super) fn finish(&mut self) -> Result<(), TargetError> {
-        self.take_all_answers();
+        self.process_all_replies();
         let read = self.for_all_groups(|target, node, group| target.submit(group as usize, node, group, None));
         self.for_all_groups(|target, node, group| target.send(group as usize, node, group, Request::Delete, &[]))
             .and(read)
@@ -103,14 +103,15 @@ impl Target {
     /// Retries a request on each node in turn until it has succeeded in every group. The group's index is used as the
     /// request's slot.
     fn for_all_groups(&mut self, request: impl Fn(&mut Self, u16, u32)) -> Result<(), TargetError> {
-        let (began, mut round) = (Instant::now(), 0);
+        let (started_at, mut round) = (Instant::now(), 0);
         let mut groups = (0..self.keys.len()).collect::<Vec<_>>();
-        while began.elapsed() < FINISH_PATIENCE || round < self.topology.nodes.len() {
+        while started_at.elapsed() < FINISH_TIMEOUT || round < self.topology.nodes.len() {
             for group in groups {
                 let node = (usize::from(self.topology.leaders[group]) + round) % self.topology.nodes.len();
                 request(self, node as u16, group as u32);
             }
-            let failed = self.take_all_answers().into_iter().filter(|(_, answer)| !matches!(answer, Answer::Done(_)));
+            let failed =
+                self.process_all_replies().into_iter().filter(|(_, answer)| !matches!(answer, Answer::Done(_)));
             groups = failed.map(|(group, _)| group).collect();
             if groups.is_empty() {
                 return Ok(());
@@ -121,7 +122,7 @@ impl Target {
         Err(TargetError::Unavailable { groups: groups.len(), prefix: self.prefix.clone() })
     }
 
-    fn take_all_answers(&mut self) -> VecDeque<(usize, Answer)> {
+    fn process_all_replies(&mut self) -> VecDeque<(usize, Answer)> {
         while !self.connections.iter().all(Connection::is_idle) {
             self.wait(FINISH_BACK_OFF);
         }
@@ -155,13 +156,13 @@ impl Backend for Target {
 
     fn submit(&mut self, slot: usize, node: u16, group: u32, value: Option<Vec<u8>>) {
         let request = match &value {
-            Some(value) => Request::Set { id: self.registers.begin_write(group, value) },
+            Some(value) => Request::Set { id: self.registers.start_write(group, value) },
             None => Request::Get { group, newest: self.registers.newest(group) },
         };
         self.send(slot, node, group, request, &value.unwrap_or_default());
     }
 
-    fn poll_answer(&mut self) -> Option<(usize, Answer)> {
+    fn poll_reply(&mut self) -> Option<(usize, Answer)> {
         self.answers.pop_front()
     }
 

@@ -21,7 +21,7 @@ impl Registers {
     }
 
     /// Records a write, which may be a retry, and returns its id.
-    pub(super) fn begin_write(&mut self, group: u32, value: &[u8]) -> u64 {
+    pub(super) fn start_write(&mut self, group: u32, value: &[u8]) -> u64 {
         let id = id_of(value).expect("every value begins with its id");
         if id == self.writes.len() as u64 {
             self.writes.push((group, crc32c(value), u64::MAX));
@@ -61,9 +61,9 @@ mod tests {
     fn a_read_may_return_either_overlapping_write_but_no_other_value() {
         let mut registers = Registers::new(2);
         let values = [0, 1, 2, 3, 4].map(u64::to_le_bytes);
-        registers.begin_write(0, &values[0]);
+        registers.start_write(0, &values[0]);
         registers.acknowledge(0);
-        for id in [(0, 1), (0, 2), (1, 3)].map(|(group, id)| registers.begin_write(group, &values[id])) {
+        for id in [(0, 1), (0, 2), (1, 3)].map(|(group, id)| registers.start_write(group, &values[id])) {
             registers.acknowledge(id);
         }
         let stale = [0, 1, 2, 3, 4, 5].map(|id| {

@@ -18,7 +18,7 @@ pub(super) enum Reply<'a> {
     Array(Vec<Reply<'a>>),
 }
 
-enum Stop {
+enum ParseError {
     Incomplete,
     Malformed,
 }
@@ -41,30 +41,30 @@ pub(super) fn decode<'a>(bytes: &mut &'a [u8]) -> io::Result<Option<Reply<'a>>> 
             *bytes = rest;
             Ok(Some(reply))
         }
-        Err(Stop::Incomplete) if bytes.len() <= REPLY_BYTES_MAX => Ok(None),
+        Err(ParseError::Incomplete) if bytes.len() <= REPLY_BYTES_MAX => Ok(None),
         Err(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "the reply is not in the Redis protocol")),
     }
 }
 
-fn parse<'a>(bytes: &mut &'a [u8], depth: usize) -> Result<Reply<'a>, Stop> {
-    let (kind, rest) = bytes.split_first().ok_or(Stop::Incomplete)?;
-    let end = rest.windows(2).position(|pair| pair == b"\r\n").ok_or(Stop::Incomplete)?;
-    let line = str::from_utf8(&rest[..end]).map_err(|_| Stop::Malformed)?;
+fn parse<'a>(bytes: &mut &'a [u8], depth: usize) -> Result<Reply<'a>, ParseError> {
+    let (kind, rest) = bytes.split_first().ok_or(ParseError::Incomplete)?;
+    let end = rest.windows(2).position(|pair| pair == b"\r\n").ok_or(ParseError::Incomplete)?;
+    let line = str::from_utf8(&rest[..end]).map_err(|_| ParseError::Malformed)?;
     *bytes = &rest[end + 2..];
-    let length = || line.parse::<usize>().ok().filter(|length| *length <= REPLY_BYTES_MAX).ok_or(Stop::Malformed);
+    let length = || line.parse::<usize>().ok().filter(|length| *length <= REPLY_BYTES_MAX).ok_or(ParseError::Malformed);
     match kind {
         b'+' => Ok(Reply::Text(line.as_bytes())),
         b'-' => Ok(Reply::Error(line)),
-        b':' => line.parse().map(Reply::Integer).map_err(|_| Stop::Malformed),
+        b':' => line.parse().map(Reply::Integer).map_err(|_| ParseError::Malformed),
         b'$' | b'*' if line == "-1" => Ok(Reply::Null),
         b'$' => {
-            let text = bytes.split_off(..length()? + 2).ok_or(Stop::Incomplete)?;
-            text.strip_suffix(b"\r\n").map(Reply::Text).ok_or(Stop::Malformed)
+            let text = bytes.split_off(..length()? + 2).ok_or(ParseError::Incomplete)?;
+            text.strip_suffix(b"\r\n").map(Reply::Text).ok_or(ParseError::Malformed)
         }
         b'*' if depth < DEPTH_MAX => {
             (0..length()?).map(|_| parse(bytes, depth + 1)).collect::<Result<_, _>>().map(Reply::Array)
         }
-        _ => Err(Stop::Malformed),
+        _ => Err(ParseError::Malformed),
     }
 }
 

@@ -64,9 +64,9 @@ impl Topology {
 
     /// Processes one element of the reply to `CLUSTER SLOTS`.
     fn add_range(&mut self, range: &Reply<'_>) -> io::Result<()> {
-        let Reply::Array(range) = range else { return Err(foreign()) };
+        let Reply::Array(range) = range else { return Err(not_raftyard()) };
         let [Reply::Integer(first), Reply::Integer(last), leader, others @ ..] = &range[..] else {
-            return Err(foreign());
+            return Err(not_raftyard());
         };
         let leader = self.add_node(leader)?;
         for group in self.group_of(*first)..=self.group_of(*last) {
@@ -76,8 +76,8 @@ impl Topology {
     }
 
     fn add_node(&mut self, node: &Reply<'_>) -> io::Result<u16> {
-        let Reply::Array(node) = node else { return Err(foreign()) };
-        let [Reply::Text(host), Reply::Integer(port), ..] = node[..] else { return Err(foreign()) };
+        let Reply::Array(node) = node else { return Err(not_raftyard()) };
+        let [Reply::Text(host), Reply::Integer(port), ..] = node[..] else { return Err(not_raftyard()) };
         self.find_or_add(&format!("{}:{port}", String::from_utf8_lossy(host)))
     }
 
@@ -87,7 +87,7 @@ impl Topology {
             return Ok(known as u16);
         }
         if self.nodes.len() == NODES_MAX {
-            return Err(foreign());
+            return Err(not_raftyard());
         }
         let unresolved = |error| io::Error::other(format!("cannot resolve the node address {name:?}: {error}"));
         let addresses = name.to_socket_addrs().map_err(unresolved)?.collect();
@@ -99,10 +99,11 @@ impl Topology {
 fn ask(seed: &str, access: &Access) -> io::Result<Topology> {
     let mut socket = access.open(seed, seed.to_socket_addrs()?.as_slice(), TIMEOUT)?;
     let mut topology = call(&mut socket, &[b"INFO"], |reply| {
-        let Reply::Text(info) = reply else { return Err(foreign()) };
+        let Reply::Text(info) = reply else { return Err(not_raftyard()) };
         let info = String::from_utf8_lossy(info);
-        let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).ok_or_else(foreign);
-        let groups = field("groups:")?.parse().ok().filter(|it| (1..=HASH_SLOTS).contains(it)).ok_or_else(foreign)?;
+        let field = |name| info.lines().find_map(|line| line.strip_prefix(name)).ok_or_else(not_raftyard);
+        let groups =
+            field("groups:")?.parse().ok().filter(|it| (1..=HASH_SLOTS).contains(it)).ok_or_else(not_raftyard)?;
         Ok(Topology {
             processes: field("nodes:").ok().and_then(|it| it.parse().ok()).filter(|it| *it > 0),
             leaders: vec![0; groups],
@@ -112,17 +113,17 @@ fn ask(seed: &str, access: &Access) -> io::Result<Topology> {
     })?;
     call(&mut socket, &[b"CLUSTER", b"SLOTS"], |reply| match reply {
         Reply::Array(ranges) => ranges.iter().try_for_each(|range| topology.add_range(range)),
-        _ => Err(foreign()),
+        _ => Err(not_raftyard()),
     })?;
     let durability = call(&mut socket, &[b"CONFIG", b"GET", b"appendfsync"], |reply| match reply {
         Reply::Array(pair) if pair.last() == Some(&Reply::Text(b"always")) => Ok(DurabilityArg::Sync),
         Reply::Array(pair) if pair.last() == Some(&Reply::Text(b"no")) => Ok(DurabilityArg::None),
-        _ => Err(foreign()),
+        _ => Err(not_raftyard()),
     });
     Ok(Topology { durability: durability.unwrap_or(DurabilityArg::Unknown), access: access.clone(), ..topology })
 }
 
-fn foreign() -> io::Error {
+fn not_raftyard() -> io::Error {
     io::Error::other("the server is not a Raftyard node")
 }
 

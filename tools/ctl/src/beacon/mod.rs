@@ -10,8 +10,8 @@ use raftyard_beacon::{
 use raftyard_terminal::beacon_file::{self, FileError};
 use raftyard_terminal::exit::{self, CommandError};
 use raftyard_terminal::interrupt::Signals;
-use raftyard_terminal::log_writer::Voice;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::log_writer::LogWriter;
+use raftyard_terminal::stdout::print;
 use std::fmt::Write;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ pub struct BeaconArgs {
 #[derive(Debug, Subcommand)]
 enum BeaconCommand {
     /// Show a running member's role, the current leader, and the term and version of the member's configuration.
-    Status(At),
+    Status(UrlArg),
     /// Publish a file as the new configuration. The request is sent to the leader automatically.
     Publish {
         /// The file to publish, or `-` for standard input.
@@ -45,14 +45,14 @@ enum BeaconCommand {
         #[arg(long, value_name = "TERM.VERSION")]
         replaces: Option<Stamp>,
         #[command(flatten)]
-        at: At,
+        at: UrlArg,
     },
     /// Follow the configuration: print each new version, write it to a file, or pass it to a command.
     Watch(WatchArgs),
 }
 
 #[derive(Debug, Args)]
-struct At {
+struct UrlArg {
     /// The address of any member.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:19877")]
     url: String,
@@ -96,7 +96,7 @@ fn dispatch(args: BeaconArgs) -> Result<(), BeaconCommandError> {
         None => member(args.config.as_deref()),
         Some(BeaconCommand::Status(at)) => {
             let status = client(&at)?.status()?;
-            say(&in_words(&status)).map_err(BeaconCommandError::Output)
+            print(&describe_status(&status)).map_err(BeaconCommandError::Output)
         }
         Some(BeaconCommand::Publish { file, replaces, at }) => {
             let (mut client, configuration) = (client(&at)?, read(&file)?);
@@ -104,13 +104,13 @@ fn dispatch(args: BeaconArgs) -> Result<(), BeaconCommandError> {
                 Some(replaces) => client.replace(replaces, configuration)?,
                 None => client.publish(configuration)?,
             };
-            say(&format!("published: {stamp}\n")).map_err(BeaconCommandError::Output)
+            print(&format!("published: {stamp}\n")).map_err(BeaconCommandError::Output)
         }
         Some(BeaconCommand::Watch(args)) => watch::run(&args),
     }
 }
 
-fn client(at: &At) -> Result<Client, BeaconCommandError> {
+fn client(at: &UrlArg) -> Result<Client, BeaconCommandError> {
     Ok(Client::new(&at.url, TlsFiles::from_env()?.as_ref())?)
 }
 
@@ -133,40 +133,40 @@ fn member(file: Option<&Path>) -> Result<(), BeaconCommandError> {
         Some(path) => beacon_file::load(path)?,
         None => BeaconConfig::from_env()?,
     };
-    let voice = Voice::new(io::stdout());
+    let writer = LogWriter::new(io::stdout());
     let data_dir = config.data_dir.clone();
     let beacon = Beacon::start(config)?;
-    let mut told = beacon.status();
-    voice.say(format!("member {} is running; its data directory is {}\n", told.id, data_dir.display()));
+    let mut reported = beacon.status();
+    writer.send(format!("member {} is running; its data directory is {}\n", reported.id, data_dir.display()));
     let mut configurations = beacon.subscribe();
-    let other = voice.clone();
+    let other = writer.clone();
     std::thread::spawn(move || {
         while let Some(Configuration { stamp, bytes }) = configurations.wait() {
-            other.say(format!("configuration: {stamp}, {} bytes\n", bytes.len()));
+            other.send(format!("configuration: {stamp}, {} bytes\n", bytes.len()));
         }
     });
-    while !signals.should_end() && !beacon.has_ended() {
+    while !signals.should_stop() && !beacon.has_ended() {
         if signals.take_reload() {
-            voice.say(
+            writer.send(
                 "SIGHUP ignored: certificates are reloaded automatically within seconds, and other settings need a \
                  restart\n",
             );
         }
         let status = beacon.status();
-        if (status.role, &status.leader_url) != (told.role, &told.leader_url) {
+        if (status.role, &status.leader_url) != (reported.role, &reported.leader_url) {
             let leader = status.leader_url.as_deref().unwrap_or("unknown");
             let role = format!("{:?}", status.role).to_lowercase();
-            voice.say(format!("{role}, term {}; leader: {leader}\n", status.term));
-            told = status;
+            writer.send(format!("{role}, term {}; leader: {leader}\n", status.term));
+            reported = status;
         }
         std::thread::sleep(LOOK_INTERVAL);
     }
     let ended = beacon.shutdown();
-    voice.finish();
+    writer.finish();
     Ok(ended?)
 }
 
-fn in_words(status: &StatusReport) -> String {
+fn describe_status(status: &StatusReport) -> String {
     let unknown = || "unknown".to_owned();
     let mut text =
         format!("member         {}\nrole           {}\nterm           {}\n", status.id, status.role, status.term);

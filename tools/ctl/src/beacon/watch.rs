@@ -4,8 +4,8 @@ use super::BeaconCommandError;
 use bytes::Bytes;
 use clap::Args;
 use raftyard_beacon::{Client, ClientError, Configuration, Stamp, TlsFiles, Watched};
-use raftyard_terminal::complain;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::print_error;
+use raftyard_terminal::stdout::print;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -48,7 +48,11 @@ pub(crate) enum WatchError {
 
 pub(super) fn run(args: &WatchArgs) -> Result<(), BeaconCommandError> {
     let members = Members::new(&args.urls)?;
-    if args.to.is_none() && args.command.is_empty() { print(members, args.once) } else { keep(members, args) }
+    if args.to.is_none() && args.command.is_empty() {
+        print_configurations(members, args.once)
+    } else {
+        deliver_forever(members, args)
+    }
 }
 
 /// The members to query. Only one member is used at a time.
@@ -78,7 +82,7 @@ impl Members<'_> {
             let next = self.client.watch_next(seen);
             if !matches!(next, Ok(Some(_))) {
                 // A member that has had no update for a long time may be partitioned from the members that have one.
-                self.take_turn()?;
+                self.connect_next()?;
             }
             match next {
                 Err(_) if tries > 0 => {}
@@ -88,7 +92,7 @@ impl Members<'_> {
     }
 
     /// Connects to the next member, with the current certificates.
-    fn take_turn(&mut self) -> Result<(), ClientError> {
+    fn connect_next(&mut self) -> Result<(), ClientError> {
         self.turns += 1;
         self.client = Client::new(&self.urls[self.turns % self.urls.len()], self.tls.as_ref())?;
         Ok(())
@@ -96,8 +100,8 @@ impl Members<'_> {
 }
 
 /// Prints each configuration until standard output is closed.
-fn print(mut members: Members<'_>, once: bool) -> Result<(), BeaconCommandError> {
-    std::thread::spawn(end_without_reader);
+fn print_configurations(mut members: Members<'_>, once: bool) -> Result<(), BeaconCommandError> {
+    std::thread::spawn(exit_when_stdout_closes);
     let mut seen = Stamp::default();
     loop {
         let Some(Watched { configuration: Configuration { stamp, bytes }, missed, .. }) = members.next(seen)? else {
@@ -124,7 +128,7 @@ fn print(mut members: Members<'_>, once: bool) -> Result<(), BeaconCommandError>
 }
 
 /// Exits the process as soon as the reader of standard output has closed it, even if there is nothing to print.
-fn end_without_reader() {
+fn exit_when_stdout_closes() {
     let out = io::stdout();
     loop {
         let mut watched = [PollFd::new(&out, PollFlags::empty())];
@@ -138,7 +142,7 @@ fn end_without_reader() {
 }
 
 /// Delivers each new configuration to a file, a command, or both, and keeps running when members fail.
-fn keep(mut members: Members<'_>, args: &WatchArgs) -> Result<(), BeaconCommandError> {
+fn deliver_forever(mut members: Members<'_>, args: &WatchArgs) -> Result<(), BeaconCommandError> {
     let mut seen = Stamp::default();
     let mut done: Option<Bytes> = None;
     let mut is_cut_off = false;
@@ -148,7 +152,7 @@ fn keep(mut members: Members<'_>, args: &WatchArgs) -> Result<(), BeaconCommandE
             Ok(Some(next)) => next,
             Err(error) => {
                 if !std::mem::replace(&mut is_cut_off, true) {
-                    complain(&format!("raftyard beacon: {error}; retrying until a member replies"));
+                    print_error(&format!("raftyard beacon: {error}; retrying until a member replies"));
                 }
                 std::thread::sleep(RETRY_INTERVAL);
                 continue;
@@ -157,31 +161,31 @@ fn keep(mut members: Members<'_>, args: &WatchArgs) -> Result<(), BeaconCommandE
         is_cut_off = false;
         seen = configuration.stamp;
         if missed > 0 && !args.command.is_empty() {
-            complain(&format!("raftyard beacon: configurations missed before {seen}: {missed}"));
+            print_error(&format!("raftyard beacon: configurations missed before {seen}: {missed}"));
         }
         // A new leader republishes the current configuration under a new stamp. That is not a change.
         if done.as_ref() == Some(&configuration.bytes) {
             continue;
         }
-        match hand_over(&configuration, args, done.is_none()) {
+        match deliver(&configuration, args, done.is_none()) {
             Ok(()) => done = Some(configuration.bytes),
             // If delivery has never succeeded, the cause is more likely a wrong argument than a transient failure.
             Err(error) if args.once || done.is_none() && !matches!(error, WatchError::Failed { .. }) => {
                 return Err(error.into());
             }
-            Err(error) => complain(&format!("raftyard beacon: {error}")),
+            Err(error) => print_error(&format!("raftyard beacon: {error}")),
         }
         if args.once {
             // Print the stamp for a user who edits the file and publishes it as a replacement. With a command, the
             // output belongs to that command.
-            let told = if args.command.is_empty() { say(&format!("{seen}\n")) } else { Ok(()) };
-            return told.map_err(BeaconCommandError::Output);
+            let printed = if args.command.is_empty() { print(&format!("{seen}\n")) } else { Ok(()) };
+            return printed.map_err(BeaconCommandError::Output);
         }
     }
 }
 
 /// Writes the file first, so that the command can read it.
-fn hand_over(configuration: &Configuration, args: &WatchArgs, is_first: bool) -> Result<(), WatchError> {
+fn deliver(configuration: &Configuration, args: &WatchArgs, is_first: bool) -> Result<(), WatchError> {
     if let Some(path) = &args.to {
         let mut replaced = replace(path, &configuration.bytes);
         // If the file was written successfully before, keep retrying, because the error is probably transient, such as
@@ -191,13 +195,13 @@ fn hand_over(configuration: &Configuration, args: &WatchArgs, is_first: bool) ->
             if is_first {
                 return Err(error);
             }
-            complain(&format!("raftyard beacon: {error}; retrying"));
+            print_error(&format!("raftyard beacon: {error}; retrying"));
             std::thread::sleep(10 * RETRY_INTERVAL);
             replaced = replace(path, &configuration.bytes);
         }
     }
     match args.command.split_first() {
-        Some((command, arguments)) => feed(command, arguments, configuration),
+        Some((command, arguments)) => run_command(command, arguments, configuration),
         None => Ok(()),
     }
 }
@@ -231,7 +235,7 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Runs a command and waits for it to exit.
-fn feed(command: &OsString, arguments: &[OsString], configuration: &Configuration) -> Result<(), WatchError> {
+fn run_command(command: &OsString, arguments: &[OsString], configuration: &Configuration) -> Result<(), WatchError> {
     let failed = |error| WatchError::Start { command: command.clone(), error };
     let mut child = Command::new(command).args(arguments).stdin(Stdio::piped()).spawn().map_err(failed)?;
     // The command may exit without reading all of its input.

@@ -2,7 +2,7 @@
 
 use super::WalCommandError;
 use super::format::{at, groups};
-use super::target::{Found, Target};
+use super::target::{SelectedLogs, Target};
 use clap::Args;
 use raftyard_raft::{DiskLoss, NodeId};
 use raftyard_storage::format::segment::BatchPlace;
@@ -10,7 +10,7 @@ use raftyard_storage::incarnations::Incarnation;
 use raftyard_storage::wal::StoreId;
 use raftyard_storage::wal::tools::{GroupSummary, Inspection, SegmentState, SegmentSummary, inspect};
 use raftyard_terminal::numbers::thousands;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -37,7 +37,7 @@ pub(super) fn run(args: &InspectArgs) -> Result<(), WalCommandError> {
         logs.push(inspected.map_err(|source| WalCommandError::Wal { root: found.root.clone(), source })?);
     }
     let shown = if args.json {
-        let mut value = whose(&found);
+        let mut value = owner_json(&found);
         value["logs"] = logs.iter().map(|log| log_json(log, args.groups)).collect();
         format!("{value:#}\n")
     } else {
@@ -45,11 +45,11 @@ pub(super) fn run(args: &InspectArgs) -> Result<(), WalCommandError> {
         logs.iter().for_each(|log| text.push_str(&log_text(log, args.groups)));
         text
     };
-    say(&shown).map_err(WalCommandError::Stdout)
+    print(&shown).map_err(WalCommandError::Stdout)
 }
 
 /// Describes the node that owns the directory, and adds a line if a node is running on it.
-pub(super) fn describe(found: &Found) -> String {
+pub(super) fn describe(found: &SelectedLogs) -> String {
     let mut text = found.root.display().to_string();
     if let Some(manifest) = &found.manifest {
         let (node, cluster, store) = (manifest.node, manifest.cluster, manifest.store);
@@ -78,7 +78,7 @@ pub(super) fn describe(found: &Found) -> String {
 }
 
 /// Describes the directory's owner as JSON.
-pub(super) fn whose(found: &Found) -> Value {
+pub(super) fn owner_json(found: &SelectedLogs) -> Value {
     let manifest = found.manifest.as_ref().map(|manifest| {
         json!({
             "node": manifest.node.0,
@@ -131,7 +131,10 @@ fn log_text(log: &Inspection, with_groups: bool) -> String {
         (false, None) => "not cleanly, or still running".to_owned(),
     };
     line("shut down", ended);
-    line("checkpoints", log.checkpoints.iter().flatten().map(place).reduce(|a, b| a + "; " + &b).unwrap_or_else(none));
+    line(
+        "checkpoints",
+        log.checkpoints.iter().flatten().map(position_text).reduce(|a, b| a + "; " + &b).unwrap_or_else(none),
+    );
     line("first segment", stats.first_segment.0.max(1).to_string());
     line("recovery reads", format!("{} batches, {} bytes", thousands(stats.batches), thousands(stats.bytes)));
     line("groups", format!("{}, and {} permanently removed", thousands(log.groups.len() as u64), log.removed));
@@ -156,7 +159,7 @@ fn none() -> String {
     "none".to_owned()
 }
 
-fn place(place: &BatchPlace) -> String {
+fn position_text(place: &BatchPlace) -> String {
     format!("batch {} in segment {} at byte {}", place.sequence, place.segment.0, place.offset)
 }
 
@@ -214,7 +217,7 @@ fn log_json(log: &Inspection, with_groups: bool) -> Value {
         "durable_upto": stats.durable_upto.0,
         "clean": stats.clean,
         "tear": stats.tear.map(|(file, offset)| json!({ "file": file.to_string(), "offset": offset })),
-        "checkpoints": log.checkpoints.iter().flatten().map(place_json).collect::<Vec<_>>(),
+        "checkpoints": log.checkpoints.iter().flatten().map(position_json).collect::<Vec<_>>(),
         "first_segment": stats.first_segment.0.max(1),
         "start": { "batches": stats.batches, "records": stats.records, "bytes": stats.bytes },
         "groups_count": log.groups.len(),
@@ -252,7 +255,7 @@ fn segment_json(segment: &SegmentSummary) -> Value {
     })
 }
 
-fn place_json(place: &BatchPlace) -> Value {
+fn position_json(place: &BatchPlace) -> Value {
     json!({ "segment": place.segment.0, "offset": place.offset, "sequence": place.sequence.0 })
 }
 

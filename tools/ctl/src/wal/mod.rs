@@ -67,10 +67,10 @@ pub(crate) enum WalCommandError {
         logs: usize,
     },
     /// Corruption was found.
-    #[error("found corruption (locations: {places}, affected logs: {logs})")]
-    Damaged {
+    #[error("found corruption (locations: {locations}, affected logs: {logs})")]
+    Corrupt {
         /// The number of corrupt locations.
-        places: usize,
+        locations: usize,
         /// The number of affected logs.
         logs: usize,
     },
@@ -85,7 +85,7 @@ pub(crate) enum WalCommandError {
 /// Runs a command.
 pub fn run(command: &Wal) -> Result<(), CommandError> {
     dispatch(command).map_err(|error| match error {
-        WalCommandError::Damaged { .. } => CommandError::new(error, exit::CORRUPT),
+        WalCommandError::Corrupt { .. } => CommandError::new(error, exit::CORRUPT),
         WalCommandError::Probe(ProbeError::Interrupted) => CommandError::new(error, exit::INTERRUPTED),
         _ => CommandError::failed(error),
     })

@@ -63,7 +63,7 @@ pub(crate) enum TargetError {
 
 /// The logs that a command reads.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct SelectedLogs {
     pub(super) root: PathBuf,
     pub(super) disk: ReadOnlyDisk,
     /// The directory's manifest. It is not loaded if a single log was specified.
@@ -74,7 +74,7 @@ pub(super) struct Found {
 }
 
 impl Target {
-    pub(super) fn find(&self) -> Result<Found, TargetError> {
+    pub(super) fn find(&self) -> Result<SelectedLogs, TargetError> {
         let named = |source| TargetError::Directory { path: self.directory.clone(), source };
         // Canonicalise the path, so that `.` has a name and a parent.
         let path = std::fs::canonicalize(&self.directory).map_err(named)?;
@@ -87,14 +87,26 @@ impl Target {
             let (root, wal) =
                 split(&path).or_else(of_link).ok_or(TargetError::NoLog { path: self.directory.clone() })?;
             let live = is_live(&root);
-            return Ok(Found { disk: ReadOnlyDisk::new(root.clone()), root, manifest: None, logs: vec![wal], live });
+            return Ok(SelectedLogs {
+                disk: ReadOnlyDisk::new(root.clone()),
+                root,
+                manifest: None,
+                logs: vec![wal],
+                live,
+            });
         }
         let mut disk = ReadOnlyDisk::new(path.clone());
         let manifest = Manifest::read(&mut disk)
             .map_err(|source| TargetError::Manifest { path: self.directory.clone(), source })?
             .ok_or_else(|| TargetError::NoManifest { path: self.directory.clone() })?;
         let live = is_live(&path);
-        Ok(Found { root: self.directory.clone(), disk, logs: manifest.wals.clone(), manifest: Some(manifest), live })
+        Ok(SelectedLogs {
+            root: self.directory.clone(),
+            disk,
+            logs: manifest.wals.clone(),
+            manifest: Some(manifest),
+            live,
+        })
     }
 }
 

@@ -2,14 +2,14 @@
 
 use super::WalCommandError;
 use super::format::{at, groups};
-use super::inspect::{describe, whose};
+use super::inspect::{describe, owner_json};
 use super::target::Target;
 use clap::Args;
 use raftyard_node::GroupId;
 use raftyard_storage::wal::tools::{Fault, Finding, Verification, VerifyStep, verify};
 use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::progress::Progress;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use serde_json::{Value, json};
 use std::fmt::Write;
 use std::time::Instant;
@@ -27,7 +27,7 @@ pub struct VerifyArgs {
 /// Runs `raftyard wal verify`.
 pub(super) fn run(args: &VerifyArgs) -> Result<(), WalCommandError> {
     let mut found = args.target.find()?;
-    let mut bar = Bar::new();
+    let mut bar = VerifyProgress::new();
     let mut logs = Vec::with_capacity(found.logs.len());
     for &wal in &found.logs {
         let verified = verify(&mut found.disk, wal, &mut |step| bar.step(step));
@@ -36,7 +36,7 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), WalCommandError> {
     bar.progress.clear();
     let logs = logs.into_iter().collect::<Result<Vec<_>, _>>()?;
     let shown = if args.json {
-        let mut value = whose(&found);
+        let mut value = owner_json(&found);
         value["whole"] = logs.iter().all(|log| log.findings.is_empty()).into();
         value["logs"] = logs.iter().map(log_json).collect();
         format!("{value:#}\n")
@@ -45,21 +45,21 @@ pub(super) fn run(args: &VerifyArgs) -> Result<(), WalCommandError> {
         logs.iter().for_each(|log| text.push_str(&log_text(log)));
         text
     };
-    say(&shown).map_err(WalCommandError::Stdout)?;
-    let damaged = logs.iter().filter(|log| !log.findings.is_empty());
-    let places = damaged.clone().map(|log| log.findings.len()).sum();
-    if places > 0 { Err(WalCommandError::Damaged { places, logs: damaged.count() }) } else { Ok(()) }
+    print(&shown).map_err(WalCommandError::Stdout)?;
+    let corrupt = logs.iter().filter(|log| !log.findings.is_empty());
+    let locations = corrupt.clone().map(|log| log.findings.len()).sum();
+    if locations > 0 { Err(WalCommandError::Corrupt { locations, logs: corrupt.count() }) } else { Ok(()) }
 }
 
 /// The progress bar, phase by phase.
-struct Bar {
+struct VerifyProgress {
     progress: Progress,
     phase: &'static str,
 }
 
-impl Bar {
-    fn new() -> Bar {
-        Bar { progress: Progress::new(), phase: "" }
+impl VerifyProgress {
+    fn new() -> VerifyProgress {
+        VerifyProgress { progress: Progress::new(), phase: "" }
     }
 
     fn step(&mut self, step: VerifyStep) {

@@ -95,11 +95,11 @@ impl Tables {
         self.sizes().map(|(keys, links)| keys * (NODE_LINKS + links / 2)).max().unwrap_or(0) / STEP_LINKS
     }
 
-    fn add(&mut self, place: impl Fn(usize) -> usize) {
+    fn add(&mut self, position: impl Fn(usize) -> usize) {
         self.keys += 1;
         for (size, longest) in self.longest.iter_mut().enumerate() {
             let nodes = NODES_MIN << size;
-            let links = self.chains.entry(nodes + place(nodes)).or_default();
+            let links = self.chains.entry(nodes + position(nodes)).or_default();
             *links += 1;
             *longest = nodes.min(*links).max(*longest);
         }
@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn computed_key_positions_match_those_in_lua() {
         let lua = mlua::Lua::new();
-        let (table, mut places) = (lua.create_table_with_capacity(0, NODES_MIN).unwrap(), Vec::new());
+        let (table, mut positions) = (lua.create_table_with_capacity(0, NODES_MIN).unwrap(), Vec::new());
         for n in 0..40 {
             let (mut tables, text, number) = (Tables::default(), format!("{n}äb").repeat(n), -0.3 * n as f64);
             if n % 2 == 0 {
@@ -127,12 +127,12 @@ mod tests {
             } else {
                 tables.add_number(number)
             }
-            let place = tables.chains.into_keys().min().unwrap();
-            if !places.contains(&place) {
-                places.push(place);
-                if n % 2 == 0 { table.set(text, place) } else { table.set(number, place) }.unwrap();
+            let position = tables.chains.into_keys().min().unwrap();
+            if !positions.contains(&position) {
+                positions.push(position);
+                if n % 2 == 0 { table.set(text, position) } else { table.set(number, position) }.unwrap();
             }
         }
-        assert!(places.len() > 16 && table.pairs::<mlua::Value, usize>().map(|pair| pair.unwrap().1).is_sorted());
+        assert!(positions.len() > 16 && table.pairs::<mlua::Value, usize>().map(|pair| pair.unwrap().1).is_sorted());
     }
 }

@@ -27,7 +27,7 @@ struct Scope {
 
 /// Wraps a valid chunk in a chunk that takes `store` and `join` and returns the original as a function. Line numbers
 /// are preserved.
-pub(super) fn mark(chunk: &[u8]) -> Vec<u8> {
+pub(super) fn instrument(chunk: &[u8]) -> Vec<u8> {
     let (mut marked, words): (Vec<_>, Vec<_>) =
         tokens(chunk).map(|(space, word)| (Token { space, text: word.into(), joins: 0 }, word)).unzip();
     let (mut scope, mut outer) = (Scope::default(), Vec::new());
@@ -106,7 +106,8 @@ mod tests {
             ("a=function() if b then c=1 end end..d", "a= join(1) .. function() if b then c=1 end end..d"),
             ("a=b~=c..[[..]]", "a=b~= join(1) .. c..[[..]]"),
         ] {
-            let all = String::from_utf8(mark(format!("do {text} end").as_bytes())).unwrap().replace("__raftyard_", "");
+            let all =
+                String::from_utf8(instrument(format!("do {text} end").as_bytes())).unwrap().replace("__raftyard_", "");
             assert!(all.ends_with(&format!("do {marked} end end")), "{all}");
         }
     }

@@ -1,4 +1,4 @@
-//! The functions through which `library.lua` and a [marked](super::instrument) script are charged.
+//! The functions through which `library.lua` and an [instrumented](super::instrument) script are charged.
 
 use super::{Meter, NUMBER_STEPS, instrument};
 use crate::machine::script::{Budget, compile, precompile};
@@ -17,15 +17,15 @@ pub(in crate::machine::script) fn install(lua: &Lua, budget: &Budget, guarded: &
     let exports = Exports { lua, budget, table: lua.create_table()? };
     exports.add("charge", |meter, steps: f64| meter.budget.charge(steps as usize))?;
     exports.add("parsed", |meter, count| meter.parsed(count))?;
-    exports.add("made", |meter, text: LuaString| meter.made(&text).map(|()| text))?;
+    exports.add("made", |meter, text: LuaString| meter.charge_string(&text).map(|()| text))?;
     exports.add("written", |meter, text: LuaString| meter.written(&text).map(|()| text))?;
     exports.add("built", |meter, text: LuaString| {
         meter.pieces(text.as_bytes().len())?;
-        meter.made(&text).map(|()| text)
+        meter.charge_string(&text).map(|()| text)
     })?;
     exports.add("join", |meter, count| meter.join(count))?;
     exports.add("joined", |meter, (_, value): (Value, Value)| {
-        value.as_string().map_or(Ok(()), |text| meter.made(text)).map(|()| value)
+        value.as_string().map_or(Ok(()), |text| meter.charge_string(text)).map(|()| value)
     })?;
     exports.add("store", |meter, key: Value| meter.store(&key).map(|()| key))?;
     exports.add("metatable", |meter, ()| {
@@ -36,7 +36,7 @@ pub(in crate::machine::script) fn install(lua: &Lua, budget: &Budget, guarded: &
     exports.add("concat", concat)?;
     exports.add("shift", shift)?;
     let join: Function = lua.load(&LIBRARY[..]).set_mode(ChunkMode::Binary).call(&exports.table)?;
-    compile(lua, &instrument::mark(guarded))?.call((exports.table.raw_get::<Function>("store")?, join))
+    compile(lua, &instrument::instrument(guarded))?.call((exports.table.raw_get::<Function>("store")?, join))
 }
 
 /// Call this after the sandbox has captured the libraries. Otherwise mlua would search them on every error, and a

@@ -44,7 +44,7 @@ const STEP_WORD_PAIRS: usize = 128;
 const METATABLES_MAX: usize = 100;
 const METATABLE_LINKS: usize = 4;
 /// The libraries build a long string from chunks of this size.
-const PIECE_BYTES: usize = 8 << 10;
+const CHUNK_BYTES: usize = 8 << 10;
 
 /// The strings and keys that a script has created so far.
 #[derive(Debug, Default)]
@@ -93,7 +93,7 @@ impl Meter<'_> {
                 _ if instrument::is_name(token) => self.lua.create_string(token)?,
                 _ => continue,
             };
-            self.made(&constant)?;
+            self.charge_string(&constant)?;
             self.key(&Value::String(constant))?;
         }
         self.budget.charge(START_STEPS + jumps * jumps / STEP_JUMP_PAIRS + words * words / STEP_WORD_PAIRS)
@@ -114,7 +114,7 @@ impl Meter<'_> {
     }
 
     /// Charges for creating a string, which may already be interned.
-    pub(super) fn made(self, string: &LuaString) -> Result<()> {
+    pub(super) fn charge_string(self, string: &LuaString) -> Result<()> {
         let (mut seen, text) = (self.seen.borrow_mut(), string.as_bytes());
         let is_new = seen.known_strings.insert(string.to_pointer().addr());
         if is_new {
@@ -130,7 +130,7 @@ impl Meter<'_> {
             return Ok(());
         }
         self.budget.charge(NUMBER_STEPS.min(4 * text.len()))?;
-        self.made(string)
+        self.charge_string(string)
     }
 
     /// Charges for inserting a key into a table that only grows.
@@ -156,7 +156,7 @@ impl Meter<'_> {
         self.budget.charge(ERROR_STEPS + self.memory() / STEP_ERROR_BYTES)?;
         self.searched(METATABLES_MAX)?;
         self.unseen(1, self.budget.largest(self.lua))?;
-        error.as_string().map_or(Ok(()), |text| self.made(text))
+        error.as_string().map_or(Ok(()), |text| self.charge_string(text))
     }
 
     fn store(self, key: &Value) -> Result<()> {
@@ -175,7 +175,7 @@ impl Meter<'_> {
 
     fn pieces(self, bytes: usize) -> Result<()> {
         self.budget.charge_bytes(bytes)?;
-        (0..bytes / PIECE_BYTES).try_for_each(|_| self.unseen_within(PIECE_BYTES, self.memory() + bytes))
+        (0..bytes / CHUNK_BYTES).try_for_each(|_| self.unseen_within(CHUNK_BYTES, self.memory() + bytes))
     }
 
     fn unseen(self, count: usize, bytes: usize) -> Result<()> {

@@ -121,8 +121,8 @@ impl fmt::Display for Advice {
             )?;
         }
         write!(f, "  A command that arrives during a 64 KiB write waits about")?;
-        for (place, (depth, wait)) in self.waits_us.iter().enumerate() {
-            let between = if place == 0 { "" } else { "," };
+        for (index, (depth, wait)) in self.waits_us.iter().enumerate() {
+            let between = if index == 0 { "" } else { "," };
             write!(f, "{between} {wait:.0} us with wal_depth = {depth}")?;
         }
         writeln!(f, ".")?;

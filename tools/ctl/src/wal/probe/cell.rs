@@ -108,7 +108,7 @@ impl Measurement {
     }
 
     /// Summarises all passes, or returns `None` if no write was measured.
-    pub(super) fn sum_up(&self) -> Option<Measured> {
+    pub(super) fn summarize(&self) -> Option<Measured> {
         if self.latencies.is_empty() {
             return None;
         }

@@ -14,7 +14,7 @@ use clap::Args;
 use raftyard_storage::device::{self, RawFile, RawFileError};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;
-use raftyard_terminal::stdout::say;
+use raftyard_terminal::stdout::print;
 use serde::Serialize;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -114,9 +114,9 @@ pub(crate) fn run(args: &ProbeArgs) -> Result<(), ProbeError> {
     if args.json {
         let json = serde_json::to_string_pretty(&report).map_err(std::io::Error::from);
         let json = json.map_err(ProbeError::Stdout)?;
-        return say(&format_args!("{json}\n")).map_err(ProbeError::Stdout);
+        return print(&format_args!("{json}\n")).map_err(ProbeError::Stdout);
     }
-    say(&Table(&report)).map_err(ProbeError::Stdout)
+    print(&Table(&report)).map_err(ProbeError::Stdout)
 }
 
 /// Measures every configuration. Also returns whether registration was allowed.
@@ -154,7 +154,7 @@ fn measure(
             }
         }
     }
-    Ok((cells.iter().filter_map(Measurement::sum_up).collect(), registration_allowed))
+    Ok((cells.iter().filter_map(Measurement::summarize).collect(), registration_allowed))
 }
 
 fn cpus() -> usize {
