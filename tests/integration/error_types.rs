@@ -78,6 +78,7 @@ errors!(BEACON_ERRORS:
     raftyard::beacon::ClientError,
     raftyard::beacon::EnvironmentError,
     raftyard::beacon::MemberIdError,
+    raftyard::beacon::NodeAddressError,
     raftyard::beacon::PlaceError,
     raftyard::beacon::PublishError,
     raftyard::beacon::ReplaceError,

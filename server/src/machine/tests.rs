@@ -330,7 +330,7 @@ fn the_step_limit_is_stable() {
 }
 
 #[test]
-fn a_script_pays_for_what_lua_does_within_an_instruction() {
+fn a_script_is_charged_for_work_within_an_instruction() {
     for (name, rounds, first, each) in slow_scripts::all() {
         let run = |rounds| Machine::new().eval(&format!("{first} for i = 1, {rounds} do {each} end"));
         assert_eq!(run(0), Reply::Missing, "{name}");

@@ -273,8 +273,8 @@ impl Membership {
         let mut cluster_state = self.cluster_state();
         if cluster_state.locate(&self.nodes) {
             let present = cluster_state.addresses.iter().filter(|(id, _)| !cluster_state.is_superseded(**id));
-            let group_indexes = present.map(|(id, ports)| (NodeId(*id), ports.node_address(None)));
-            self.resolver.set_others(group_indexes.collect());
+            let addresses = present.map(|(id, ports)| (NodeId(*id), ports.node_address(None)));
+            self.resolver.set_others(addresses.collect());
         }
         cluster_state.own.log_level = self.log_level();
         cluster_state.own.beacon_trouble = self.nodes.beacon_trouble();

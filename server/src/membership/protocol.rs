@@ -400,3 +400,22 @@ pub(crate) struct Exported {
     pub(crate) bytes: u64,
     pub(crate) sha1: String,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_index_of_a_group_keeps_the_json_key_of_earlier_releases() {
+        let requests = [
+            Request::Force { group_index: 7 },
+            Request::Recreate { group_index: 7 },
+            Request::Export { group_index: 7 },
+            Request::Verify { group_index: 7, timeout_seconds: 1 },
+        ];
+        let lead = Lead { group_index: 7, term: 1, members: Vec::new(), highest: 1, committed: true };
+        let replica = Replica { group_index: 7, id: 1, last: (1, 1), voters: Vec::new(), restricted: false };
+        let json = serde_json::to_string(&(requests, lead, replica)).expect("plain data");
+        assert_eq!(json.matches(r#""place":7"#).count(), 6, "{json}");
+    }
+}
