@@ -3,7 +3,8 @@
 //! back.
 
 use super::membership::{Membership, View};
-use raftyard_node::{GroupStatus, Node, NodeId, PeerStatus};
+use raftyard_node::status::{GroupStatus, PeerStatus};
+use raftyard_node::{Node, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

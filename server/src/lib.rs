@@ -41,9 +41,8 @@ pub use tls::{TlsError, client_config as tls_client_config, server_name as tls_s
 
 use options::OptionError;
 use raftyard_beacon::{BeaconLost, StartBeaconError};
-use raftyard_node::{
-    BackupError, ConfigurationError, CoreLost, CreateGroupError, GroupId, NodeId, OpenError, Unavailable,
-};
+use raftyard_node::errors::{BackupError, ConfigurationError, CoreLost, CreateGroupError, OpenError, Unavailable};
+use raftyard_node::{GroupId, NodeId};
 use raftyard_terminal::exit::{self, CommandError};
 use std::io;
 use std::net::SocketAddr;

@@ -20,7 +20,8 @@ use super::slots::Slots;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use keys::{KEYS, Key};
 use raftyard_beacon::{Address, EnvironmentError, MemberId, TlsFiles, variable_text};
-use raftyard_node::{NodeConfig, NodeId};
+use raftyard_node::NodeId;
+use raftyard_node::settings::NodeConfig;
 use raftyard_terminal::beacon_file::FileError;
 use raftyard_terminal::password;
 use raftyard_terminal::toml_file::{self, TomlFileError, to_setting_text};
@@ -65,7 +66,7 @@ pub(super) struct Options {
     pub(super) admin: AdminPort,
     pub(super) credentials: Credentials,
     pub(super) tls_dir: Option<PathBuf>,
-    pub(super) tls_peers: raftyard_node::TlsMode,
+    pub(super) tls_peers: raftyard_node::settings::TlsMode,
     pub(super) tls_clients: bool,
     pub(super) tls_admin: bool,
     tls_beacon: bool,

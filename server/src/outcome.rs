@@ -15,7 +15,8 @@ use super::request::Request;
 use super::slots::{SLOTS, Slots};
 use futures_lite::future::Boxed;
 use futures_timer::Delay;
-use raftyard_node::{NodeId, NotProposed, ProposeError, ReadError, Unavailable};
+use raftyard_node::NodeId;
+use raftyard_node::errors::{NotProposed, ProposeError, ReadError, Unavailable};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -11,7 +11,9 @@ use super::nodes::Nodes;
 use super::options::Options;
 use super::tls::Tls;
 use super::{ServeArgs, ServeError, handover};
-use raftyard_node::{CoreLost, Node, NodeOptions, OpenError};
+use raftyard_node::errors::{CoreLost, OpenError};
+use raftyard_node::settings::NodeOptions;
+use raftyard_node::{Node, NodeBuilder};
 use raftyard_terminal::interrupt::Signals;
 use raftyard_terminal::log_writer::LogWriter;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -145,12 +147,12 @@ impl Process<'_> {
     }
 
     fn run_node(&self) -> Result<(), ServeError> {
-        let (config, mut further) = self.membership.node_config(&self.options);
+        let (config, mut node_options) = self.membership.node_config(&self.options);
         // A node that was assigned a different id than it requested needs a certificate for the assigned id.
         let certify = || {
             let Some(tls) = &self.tls else { return Ok(Progress::Done) };
             match tls.reload().and_then(|()| tls.for_node(config.cluster, config.node, self.options.tls_peers)) {
-                Ok(tls) => further.tls = Some(tls),
+                Ok(tls) => node_options.tls = Some(tls),
                 Err(error) if self.membership.nodes().asked == Some(config.node.0) => return Err(error.into()),
                 Err(error) => return Ok(Progress::Waiting(error.to_string())),
             }
@@ -163,7 +165,7 @@ impl Process<'_> {
         let clocks = Arc::new(Clocks::new(config.node, Arc::clone(usage), Arc::clone(applied_rules)));
         let (of_groups, descriptors) = (Arc::clone(&clocks), config.descriptors_max());
         let machines = move |group| Machine::with_clock(of_groups.of(group));
-        let mut node = Arc::new(Node::open_with_options(config, further, machines)?);
+        let mut node = Arc::new(NodeBuilder::from_settings(config, node_options).open(machines)?);
         let served = allow_clients(&self.options, descriptors).and_then(|()| self.serve(&node, &clocks));
         self.admin.detach();
         self.membership.detach(self.closing_phase());

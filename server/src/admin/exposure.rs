@@ -5,7 +5,7 @@
 
 use crate::nodes::Nodes;
 use crate::options::Options;
-use raftyard_node::TlsMode;
+use raftyard_node::settings::TlsMode;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

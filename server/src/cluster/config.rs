@@ -6,7 +6,7 @@ use crate::machine::glob::Glob;
 use crate::reply::Reply;
 use crate::request::Request;
 use crate::session::{help, unknown_subcommand};
-use raftyard_node::Durability;
+use raftyard_node::settings::Durability;
 
 const SUBCOMMANDS: &[&str] = &["GET", "HELP"];
 /// Maximum size of a request. Each pattern in the request is matched against every name.

@@ -14,7 +14,7 @@ use super::options::Options;
 use super::reply::Reply;
 use clients::Clients;
 use counters::Counters;
-use raftyard_node::Durability;
+use raftyard_node::settings::Durability;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};

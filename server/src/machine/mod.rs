@@ -27,7 +27,9 @@ use bytes::Bytes;
 use clock::{Clock, SharedClock};
 use command::{Command, Operation, Rules};
 use keys::{Keys, Time};
-use raftyard_node::{Checksum, Commands, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine, Term};
+use raftyard_node::entries::Term;
+use raftyard_node::machine::{Checksum, SnapshotSink, SnapshotSource};
+use raftyard_node::{Commands, NodeId, Responses, StateMachine};
 use snapshot::{SnapshotReader, SnapshotWriter};
 use std::time::Duration;
 

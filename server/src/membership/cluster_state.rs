@@ -9,7 +9,9 @@ use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology}
 use super::{Phase, random};
 use crate::nodes::{Nodes, Ports};
 use raftyard_beacon::Address;
-use raftyard_node::{GroupStatus, LogIndex, Member, RoleName};
+use raftyard_node::Member;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::status::{GroupStatus, RoleName};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

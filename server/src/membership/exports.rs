@@ -3,7 +3,7 @@
 use super::protocol::{Exported, Failure};
 use super::{Membership, blocking, coordinator, lock, random};
 use crate::archive;
-use raftyard_node::BackupError;
+use raftyard_node::errors::BackupError;
 use raftyard_node::fs::create_dir_durably;
 use std::collections::BTreeMap;
 use std::fs::{self, File};

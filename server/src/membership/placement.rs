@@ -2,7 +2,7 @@
 
 use super::topology::{Id, NodeRecord, NodeState};
 use crate::slots::Slots;
-use raftyard_node::default_core_of;
+use raftyard_node::cores::default_core_of;
 use std::collections::BTreeMap;
 
 /// The minimum number of replicas of the topology group, if the cluster has that many nodes.

@@ -9,7 +9,9 @@ use super::cluster_state::ClusterState;
 use super::protocol::Lead;
 use super::steps::{Group, Step};
 use super::topology::{Id, Topology};
-use raftyard_node::{GroupId, LogIndex, Member, MemberChange, Node, NodeId, ReplicaId};
+use raftyard_node::entries::LogIndex;
+use raftyard_node::requests::MemberChange;
+use raftyard_node::{GroupId, Member, Node, NodeId, ReplicaId};
 
 const LOG_TARGET: &str = "raftyard::serve::membership::reconcile";
 

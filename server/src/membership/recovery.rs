@@ -3,7 +3,8 @@
 use super::cluster_state::ClusterState;
 use super::protocol::{ClusterStatus, Failure, NodeStatus, Replica};
 use super::topology::Id;
-use raftyard_node::{Configuration, GroupStatus, Member, NodeId, RoleName};
+use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_node::{Configuration, Member, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The groups without a majority, each with the node of its best replica, if there is one.

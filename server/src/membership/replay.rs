@@ -5,7 +5,9 @@
 
 use super::cluster_state::ClusterState;
 use super::{Membership, TICK};
-use raftyard_node::{GroupStatus, LogIndex, Node};
+use raftyard_node::Node;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::status::GroupStatus;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -87,7 +89,9 @@ mod tests {
     use super::super::steps::tests::status;
     use super::super::topology::Topology;
     use crate::slots::Slots;
-    use raftyard_node::{GroupStatus, LogIndex, NodeId, RoleName};
+    use raftyard_node::NodeId;
+    use raftyard_node::entries::LogIndex;
+    use raftyard_node::status::{GroupStatus, RoleName};
 
     /// Whether a follower has caught up after polls that saw these applied and last indexes. The follower knows of no
     /// later commit.

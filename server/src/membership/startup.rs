@@ -14,10 +14,9 @@ use crate::nodes::Nodes;
 use crate::options::Options;
 use crate::slots::Slots;
 use raftyard_beacon::Directory;
-use raftyard_node::{
-    BackupError, Configuration, CreateGroupError, GroupConfig, Member, Node, NodeConfig, NodeId, NodeOptions,
-    OpenError, ReplicaId, SnapshotError,
-};
+use raftyard_node::errors::{BackupError, CreateGroupError, OpenError, SnapshotError};
+use raftyard_node::settings::{NodeConfig, NodeOptions};
+use raftyard_node::{Configuration, GroupConfig, Member, Node, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};

@@ -6,7 +6,10 @@
 //! group would depend on the new node although the old majority is intact.
 
 use super::topology::Id;
-use raftyard_node::{GroupStatus, LogIndex, Member, MemberChange};
+use raftyard_node::Member;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::requests::MemberChange;
+use raftyard_node::status::GroupStatus;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -151,7 +154,9 @@ fn exchange(promoted: &[Member], removed: &[Member]) -> Option<Step> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use raftyard_node::{Configuration, GroupId, NodeId, PeerStatus, ReplicaId, RoleName, Term};
+    use raftyard_node::entries::Term;
+    use raftyard_node::status::{PeerStatus, RoleName};
+    use raftyard_node::{Configuration, GroupId, NodeId, ReplicaId};
 
     fn members(ids: &[Id]) -> Vec<Member> {
         ids.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect()

@@ -5,8 +5,9 @@ use super::protocol::{Failure, Lead, Report};
 use super::topology::{Id, replicas_expected};
 use crate::nodes::Ports;
 use raftyard_beacon::Address;
-use raftyard_node::default_core_of;
-use raftyard_node::{GroupStatus, NodeId};
+use raftyard_node::NodeId;
+use raftyard_node::cores::default_core_of;
+use raftyard_node::status::GroupStatus;
 use std::collections::BTreeMap;
 use std::time::Instant;
 

@@ -9,7 +9,8 @@ mod usage;
 pub(super) use limit::Setting;
 pub(super) use usage::{Gauge, Usage};
 
-use raftyard_node::{NodeConfig, NodeId};
+use raftyard_node::NodeId;
+use raftyard_node::settings::NodeConfig;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;

@@ -11,10 +11,13 @@ use crate::machine::Machine;
 use crate::membership::DataDir;
 use crate::membership::recovery::has_state;
 use crate::slots::Slots;
+use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::WalError;
 use raftyard_node::fs::create_dir_durably;
 use raftyard_node::offline::StoppedNode;
-use raftyard_node::{GroupHandle, GroupStatus, LogIndex, LogPosition, Node, NodeConfig, RoleName, StateMachine};
+use raftyard_node::settings::NodeConfig;
+use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_node::{GroupHandle, Node, NodeBuilder, StateMachine};
 use raftyard_terminal::progress::Progress;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -139,7 +142,9 @@ impl Salvage<'_> {
         })?;
         let (cluster, node, data_dir) = (survivor.stopped.cluster(), survivor.stopped.node(), copy.clone());
         let config = NodeConfig { cluster, node, data_dir, cores: 1, pin: false, ..NodeConfig::default() };
-        let node = Node::open(config, |_| Machine::new()).map_err(|error| failed_in(&survivor.path, error))?;
+        let node = NodeBuilder::from_settings(config, Default::default())
+            .open(|_| Machine::new())
+            .map_err(|error| failed_in(&survivor.path, error))?;
         let exported = self.export_newer(&node, survivor.slots, &replicas);
         let closed = node.shutdown();
         exported.and_then(|()| Ok(closed?)).map_err(|error| failed_in(&survivor.path, error))?;
@@ -190,7 +195,7 @@ impl Salvage<'_> {
         for group_index in &missing {
             let mut empty = Machine::new().snapshot().expect("the state machine supports snapshots");
             let path = self.directory.join(archive::file_name(*group_index));
-            raftyard_node::export_state(&mut *empty, path).map_err(|error| failed_in(self.directory, error))?;
+            raftyard_node::backup::export_state(&mut *empty, path).map_err(|error| failed_in(self.directory, error))?;
         }
         Ok(missing)
     }

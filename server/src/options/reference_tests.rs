@@ -3,7 +3,8 @@
 use super::Options;
 use super::keys::{KEYS, Key};
 use super::tests::read;
-use raftyard_node::{NodeConfig, NodeId};
+use raftyard_node::NodeId;
+use raftyard_node::settings::NodeConfig;
 
 /// The page is outside this package, so the tests read it at run time.
 const REFERENCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/server-configuration.md");

@@ -1,7 +1,9 @@
 //! `raftyard certs`: a certificate authority, and certificates that it signs. It never overwrites a file.
 
 use super::{AUTHORITY_FILE, CERTIFICATE_FILE, KEY_FILE, server_name};
-use raftyard_node::{CertificateError, NodeId, NodeTls};
+use raftyard_node::NodeId;
+use raftyard_node::errors::CertificateError;
+use raftyard_node::settings::NodeTls;
 use raftyard_terminal::stdout;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,

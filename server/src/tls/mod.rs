@@ -5,7 +5,9 @@ pub(super) mod expiry;
 
 use expiry::Expiry;
 use raftyard_beacon::TlsFiles;
-use raftyard_node::{CertificateError, NodeId, NodeTls, TlsMode};
+use raftyard_node::NodeId;
+use raftyard_node::errors::CertificateError;
+use raftyard_node::settings::{NodeTls, TlsMode};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};

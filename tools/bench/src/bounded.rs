@@ -8,7 +8,8 @@
 //! most violations, and not the operation.
 
 use super::verify::{AppliedOperation, AppliedSequence, Operation, OperationId, Outcome, Verdict};
-use raftyard_node::{GroupId, LogIndex, NodeId};
+use raftyard_node::entries::LogIndex;
+use raftyard_node::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -4,10 +4,10 @@ use super::data_dir::DataDir;
 use super::ledger::Ledger;
 use super::options::{BenchArgs, DurabilityArg, ReadModeArg};
 use super::ports;
-use raftyard_node::{
-    Configuration, CoreLost, CreateGroupError, Durability, GroupConfig, GroupHandle, GroupId, GroupStatus, Member,
-    Node, NodeConfig, NodeId, NodeOptions, OpenError, ReplicaId, Trace,
-};
+use raftyard_node::errors::{CoreLost, CreateGroupError, OpenError};
+use raftyard_node::settings::{Durability, NodeConfig, NodeOptions};
+use raftyard_node::status::{GroupStatus, Trace};
+use raftyard_node::{Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;
 use std::ops::Range;
@@ -173,7 +173,7 @@ impl Cluster {
         &self,
         group: u32,
         node: usize,
-        creation: raftyard_node::CreateGroup,
+        creation: raftyard_node::requests::CreateGroup,
     ) -> Result<(), ClusterError> {
         let mut result = creation.wait();
         while matches!(result, Err(CreateGroupError::Overloaded)) {
@@ -297,7 +297,7 @@ fn open_node(
             // If this fails, the nodes share CPUs, which is slower but still correct.
             let _ = rustix::thread::sched_setaffinity(None, &set);
         }
-        Node::open_with_options(config, options, move |group| ledger.machine(node, group))
+        NodeBuilder::from_settings(config, options).open(move |group| ledger.machine(node, group))
     };
     std::thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
@@ -305,7 +305,9 @@ fn open_node(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard_node::{Commands, ProposeError, Responses, StateMachine, StateMachineFactory};
+    use raftyard_node::errors::ProposeError;
+    use raftyard_node::machine::StateMachineFactory;
+    use raftyard_node::{Commands, Responses, StateMachine};
     use std::sync::Barrier;
 
     const SERVES: GroupId = GroupId(1);
@@ -347,7 +349,9 @@ mod tests {
             let data_dir = scratch.path().join(node.to_string());
             let config =
                 NodeConfig { node, data_dir, listen, peers: peers.clone(), pin: false, ..NodeConfig::default() };
-            Node::open(config, Machines(node, Arc::clone(&ledger), Arc::clone(&barrier))).expect("it starts")
+            NodeBuilder::from_settings(config, NodeOptions::default())
+                .open(Machines(node, Arc::clone(&ledger), Arc::clone(&barrier)))
+                .expect("it starts")
         };
         let nodes = peers.iter().map(open).collect::<Vec<_>>();
         let handles = nodes.iter().flat_map(|node| [SERVES, HOLDS_UP].map(|group| node.group(group))).collect();

@@ -93,7 +93,8 @@ fn device_bytes() -> u64 {
 mod tests {
     use super::*;
     use crate::ledger::Ledger;
-    use raftyard_node::{Configuration, GroupConfig, GroupId, Member, NodeConfig, NodeId, ReplicaId};
+    use raftyard_node::settings::NodeConfig;
+    use raftyard_node::{Configuration, GroupConfig, GroupId, Member, NodeBuilder, NodeId, ReplicaId};
 
     #[test]
     fn small_and_large_batches_are_counted_across_segments() {
@@ -103,7 +104,8 @@ mod tests {
         let listen = raftyard_testkit::free_address();
         let config = NodeConfig { node, data_dir: data_dir.clone(), listen, pin: false, ..NodeConfig::default() };
         let ledger = Ledger::new(1, 1, None);
-        let running = Node::open(config.with_segment_bytes(2 << 20), move |group| ledger.machine(node, group));
+        let running = NodeBuilder::from_settings(config.with_segment_bytes(2 << 20), Default::default())
+            .open(move |group| ledger.machine(node, group));
         let running = running.expect("the node starts");
         let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node }]).expect("one voter");
         running

@@ -3,7 +3,8 @@
 
 use super::bounded::{Folded, SharedOutcomes};
 use super::verify::{AppliedSequence, GroupReplicas};
-use raftyard_node::{Base, Bytes, Commands, GroupId, NodeId, Responses, SnapshotSink, SnapshotSource, StateMachine};
+use raftyard_node::machine::{Base, SnapshotSink, SnapshotSource};
+use raftyard_node::{Bytes, Commands, GroupId, NodeId, Responses, StateMachine};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -149,7 +150,7 @@ impl SnapshotSink for Staging {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard_node::LogIndex;
+    use raftyard_node::entries::LogIndex;
 
     #[test]
     fn sequences_are_found_by_group_and_node() {

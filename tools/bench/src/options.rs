@@ -3,7 +3,7 @@
 use super::baseline::TOLERANCE_PERCENT;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
-use raftyard_node::NodeConfig;
+use raftyard_node::settings::NodeConfig;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
 use std::ops::RangeInclusive;

@@ -6,7 +6,9 @@
 
 use super::histogram::{Latency, Recorder};
 use super::options::NODES_MAX;
-use raftyard_node::{GroupId, LogIndex, NodeId, Trace, TraceEvent, TracePoint};
+use raftyard_node::entries::LogIndex;
+use raftyard_node::status::{Trace, TraceEvent, TracePoint};
+use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

@@ -3,7 +3,8 @@
 //! This module sees only operations and sequences, and has no access to nodes or clocks. The benchmark and the
 //! process-kill tests call it with the data that they recorded.
 
-use raftyard_node::{GroupId, LogIndex, NodeId};
+use raftyard_node::entries::LogIndex;
+use raftyard_node::{GroupId, NodeId};
 use std::fmt;
 
 /// Identifies an operation by its position among all operations of a run.

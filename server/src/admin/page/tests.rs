@@ -6,8 +6,9 @@ use super::super::status::{NodeRow, Phase, Problem, UnhealthyGroup};
 use super::*;
 use crate::membership::View;
 use crate::slots::Slots;
+use raftyard_node::settings::NodeConfig;
 use raftyard_node::{
-    Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, StateMachine,
+    Commands, Configuration, GroupConfig, GroupId, Member, NodeBuilder, NodeId, ReplicaId, Responses, StateMachine,
 };
 use std::time::{Duration, Instant};
 
@@ -64,7 +65,7 @@ fn a_hundred_thousand_groups_make_a_small_page() {
     let (home, own) = (tempfile::tempdir().expect("a directory"), NodeId(1));
     let listen = ([127, 0, 0, 1], 0).into();
     let config = NodeConfig { node: own, data_dir: home.path().join("data"), listen, ..NodeConfig::default() };
-    let node = Node::open(config, |_| Idle).expect("a node");
+    let node = NodeBuilder::from_settings(config, Default::default()).open(|_| Idle).expect("a node");
     let alone = Configuration::new(vec![Member { replica: ReplicaId(1), node: own }]).expect("one member");
     let group = |id| GroupConfig { group: GroupId(id), configuration: alone.clone(), preferred_leader: None };
     node.create_groups((1..=LED).map(group).collect()).wait().expect("new groups");

@@ -4,7 +4,8 @@
 use crate::commands::store::{Group, Store};
 use crate::machine::clock::Role;
 use crate::memory::{Replicas, Report, UNLIMITED};
-use raftyard_node::{NodeId, Unavailable};
+use raftyard_node::NodeId;
+use raftyard_node::errors::Unavailable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

@@ -3,9 +3,10 @@
 //! All replicas hold a prefix of a single log, so the model never rolls an entry back.
 
 use crate::membership::topology::Id;
-use raftyard_node::{
-    Configuration, GroupId, GroupStatus, LogIndex, Member, MemberChange, NodeId, PeerStatus, ReplicaId, RoleName, Term,
-};
+use raftyard_node::entries::{LogIndex, Term};
+use raftyard_node::requests::MemberChange;
+use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
+use raftyard_node::{Configuration, GroupId, Member, NodeId, ReplicaId};
 use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -14,7 +14,8 @@ pub(super) use history::History;
 pub(super) use measurement::{Interval, Measurement};
 pub(super) use schedule::{Plan, Schedule};
 
-use raftyard_node::{LogIndex, Trace};
+use raftyard_node::entries::LogIndex;
+use raftyard_node::status::Trace;
 use std::time::Duration;
 
 /// The client's view of a cluster. Node and group indexes are zero-based. Each slot has at most one request in flight.

@@ -207,7 +207,7 @@ mod tests {
     use crate::baseline::Quantiles;
     use crate::load::{self, Answer};
     use crate::options::BenchArgs;
-    use raftyard_node::LogIndex;
+    use raftyard_node::entries::LogIndex;
 
     /// A one-second run of 2,000 operations that take 4 ms each.
     pub(super) fn sample() -> Report {

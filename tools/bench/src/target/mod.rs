@@ -14,7 +14,7 @@ pub(super) use topology::Topology;
 
 use super::load::{Answer, Backend, Retry};
 use connection::Connection;
-use raftyard_node::LogIndex;
+use raftyard_node::entries::LogIndex;
 use registers::Registers;
 use resp::Reply;
 use rustix::event::{Timespec, poll};

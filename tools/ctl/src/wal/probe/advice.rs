@@ -1,7 +1,7 @@
 //! Derives recommended node settings from the measurements.
 
 use super::cell::{Cell, DEPTHS, MODES, Measured, SIZES, mode_name};
-use raftyard_node::WriteMode;
+use raftyard_node::settings::WriteMode;
 use serde::Serialize;
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! One write configuration and its measurements.
 
 use hdrhistogram::Histogram;
-use raftyard_node::WriteMode;
+use raftyard_node::settings::WriteMode;
 use raftyard_storage::device::{RawFile, RawWrites};
 use serde::{Serialize, Serializer};
 use std::fmt;
