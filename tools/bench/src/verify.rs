@@ -95,7 +95,7 @@ const FAULTS_LISTED_MAX: usize = 20;
 #[derive(Debug)]
 pub(crate) struct Verdict<F = Fault> {
     /// The first faults, to be printed.
-    pub(crate) listed: Vec<F>,
+    pub(crate) told: Vec<F>,
     /// The number of faults in which replicas differ or applied entries out of order.
     pub(crate) unequal: u64,
     /// The number of faults in which an operation was lost, was duplicated, or did not match its reply.
@@ -104,7 +104,7 @@ pub(crate) struct Verdict<F = Fault> {
 
 impl<F> Default for Verdict<F> {
     fn default() -> Verdict<F> {
-        Verdict { listed: Vec::new(), unequal: 0, broken: 0 }
+        Verdict { told: Vec::new(), unequal: 0, broken: 0 }
     }
 }
 
@@ -122,8 +122,8 @@ impl<F> Verdict<F> {
 
     /// Keeps a fault for printing, unless enough faults have been kept.
     pub(crate) fn list(&mut self, fault: F) {
-        if self.listed.len() < FAULTS_LISTED_MAX {
-            self.listed.push(fault);
+        if self.told.len() < FAULTS_LISTED_MAX {
+            self.told.push(fault);
         }
     }
 }
@@ -334,7 +334,7 @@ mod tests {
     }
 
     fn kinds(verdict: &Verdict) -> Vec<&FaultKind> {
-        verdict.listed.iter().map(|fault| &fault.kind).collect()
+        verdict.told.iter().map(|fault| &fault.kind).collect()
     }
 
     #[test]
@@ -422,6 +422,6 @@ mod tests {
     fn all_faults_are_counted_but_only_the_first_are_listed() {
         let many = vec![Operation { group: GROUP, outcome: Outcome::Acknowledged(LogIndex(1)) }; 100];
         let verdict = check(&many, &[const { &[] }; 3].map(|s| sequence(s)));
-        assert_eq!((verdict.broken, verdict.listed.len()), (300, FAULTS_LISTED_MAX));
+        assert_eq!((verdict.broken, verdict.told.len()), (300, FAULTS_LISTED_MAX));
     }
 }
