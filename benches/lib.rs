@@ -1,6 +1,6 @@
-//! Code shared by the log benchmarks. They are in a separate crate to keep their dependencies out of users' builds. The
+//! Code shared by the benchmarks. They are in a separate crate to keep their dependencies out of users' builds. The
 //! protocol's benchmark is `cargo bench -p raftyard-raft`.
 
 pub mod count;
 pub mod log;
-pub mod random;
+pub mod memory;

@@ -25,9 +25,9 @@ pub struct Log {
     pub disk: UringDisk,
     members: Configuration,
     /// The eventfd that the device signals. `None` if the thread waits on the device's ring instead.
-    bell: Option<OwnedFd>,
+    notifier: Option<OwnedFd>,
     /// Bytes submitted to the device, including zero-filling.
-    pub handed: u64,
+    pub submitted_bytes: u64,
     /// Number of batches submitted to the device.
     pub batches: u64,
     /// Total size of the submitted batches.
@@ -35,32 +35,32 @@ pub struct Log {
 }
 
 impl Log {
-    /// Opens or creates a log. With `bell`, the thread waits on an eventfd, like a core, which waits for more than the disk.
+    /// Opens or creates a log. With `notifier`, the thread waits on an eventfd, like a core, which waits for more than the disk.
     ///
     /// # Errors
     /// Returns the error of the operating system or the log.
-    pub fn open(dir: &Path, config: WalConfig, bell: bool) -> Result<(Log, Recovered), Failure> {
+    pub fn open(dir: &Path, config: WalConfig, notifier: bool) -> Result<(Log, Recovered), Failure> {
         let mut disk = UringDisk::open(dir.to_owned(), RING_ENTRIES)?;
         let (wal, recovered) = Wal::open(&mut disk, config, 1)?;
-        let bell = bell.then(|| eventfd(0, EventfdFlags::CLOEXEC)).transpose()?;
-        if let Some(bell) = &bell {
-            disk.register_eventfd(bell.as_fd())?;
+        let notifier = notifier.then(|| eventfd(0, EventfdFlags::CLOEXEC)).transpose()?;
+        if let Some(notifier) = &notifier {
+            disk.register_eventfd(notifier.as_fd())?;
         }
         let members = Configuration::new(vec![Member { replica: REPLICA, node: NodeId(1) }])?;
-        Ok((Log { wal, disk, members, bell, handed: 0, batches: 0, batch_bytes: 0 }, recovered))
+        Ok((Log { wal, disk, members, notifier, submitted_bytes: 0, batches: 0, batch_bytes: 0 }, recovered))
     }
 
     /// Returns the eventfd that wakes the log's thread, if there is one.
     #[must_use]
-    pub fn bell(&self) -> Option<&OwnedFd> {
-        self.bell.as_ref()
+    pub fn notifier(&self) -> Option<&OwnedFd> {
+        self.notifier.as_ref()
     }
 
     /// Creates groups 1 to `groups`, and waits until their creation is durable.
     ///
     /// # Errors
     /// The log or its device failed.
-    pub fn found_groups(&mut self, groups: u64) -> Result<(), Failure> {
+    pub fn create_groups(&mut self, groups: u64) -> Result<(), Failure> {
         for group in 1..=groups {
             while !self.has_room() {
                 self.turn()?;
@@ -97,11 +97,11 @@ impl Log {
         while let Some((id, op)) = self.wal.poll_io() {
             match &op {
                 IoOp::Write { buffer, .. } => {
-                    self.handed += buffer.len() as u64;
+                    self.submitted_bytes += buffer.len() as u64;
                     self.batches += 1;
                     self.batch_bytes += buffer.len() as u64;
                 }
-                IoOp::Zero { len, .. } => self.handed += len,
+                IoOp::Zero { len, .. } => self.submitted_bytes += len,
                 _ => {}
             }
             self.disk.submit(id, op);
@@ -121,9 +121,9 @@ impl Log {
     /// # Errors
     /// Returns the error of the operating system.
     pub fn sleep(&mut self) -> Result<(), Failure> {
-        let Some(bell) = &self.bell else { return Ok(self.disk.wait()?) };
+        let Some(notifier) = &self.notifier else { return Ok(self.disk.wait()?) };
         self.disk.flush()?;
-        rustix::io::read(bell, &mut [0; 8])?;
+        rustix::io::read(notifier, &mut [0; 8])?;
         Ok(())
     }
 

@@ -36,7 +36,7 @@ fn frames(criterion: &mut Criterion) {
         let mut reader = BatchReader::default();
         group.bench_function(format!("read {count}"), |bencher| {
             bencher.iter(|| {
-                let frame = Frame::parse(&out, 1 << 20).ok().flatten().expect("a whole frame").0;
+                let frame = Frame::parse(&out, 1 << 20).ok().flatten().expect("a complete frame").0;
                 let mut batch = reader.open(&frame).expect("a valid batch");
                 while let Some(message) = batch.read().expect("a valid batch") {
                     black_box(message.term);

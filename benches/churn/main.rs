@@ -16,34 +16,34 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
-/// The log may use `HALVES_MAX / 2` times its live data, plus `SEGMENTS_BESIDE` segments of fixed overhead. The overhead covers
+/// The log may use `LIVE_HALVES_MAX / 2` times its live data, plus `OVERHEAD_SEGMENTS` segments of fixed overhead. The overhead covers
 /// the active segment, the next segment, the reserve for a full disk, and segments that wait for two checkpoints.
-const HALVES_MAX: u64 = 4;
-const SEGMENTS_BESIDE: u64 = 8;
+const LIVE_HALVES_MAX: u64 = 4;
+const OVERHEAD_SEGMENTS: u64 = 8;
 
-/// A log under churn: how much room it takes beside what counts in it
+/// Measures a log's disk usage relative to its live data while groups are written and compacted
 #[derive(Clone, Debug, Parser)]
 #[command(name = "churn")]
 struct Options {
-    /// GiB to write, padding and relocation included
+    /// GiB to write, including padding and relocation
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     gib: u64,
-    /// Groups; every sixteenth hardly ever changes
+    /// Number of groups; every sixteenth group is nearly idle
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     groups: u64,
-    /// Entries that a group keeps when it is compacted, which it is at twice as many
+    /// Entries that a group retains; it is compacted when it has twice as many
     #[arg(long, value_name = "N", default_value_t = 32, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     keep: u64,
-    /// Entries of a turn, each of another group
+    /// Entries per write, each in a random group
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=4096))]
     batch: u64,
-    /// Bytes of the largest entry; the smallest has 64
+    /// Maximum entry size in bytes; the minimum is 64
     #[arg(long, value_name = "N", default_value_t = 2048, value_parser = clap::value_parser!(u64).range(65..=1_000_000))]
     value_bytes_max: u64,
-    /// MiB of a segment
+    /// Segment size in MiB
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(16..=1024))]
     segment_mib: u16,
-    /// Where the log goes, into a new folder that is removed at the end; needs direct I/O
+    /// Parent of the log's temporary directory; must support direct I/O
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 }
@@ -63,7 +63,7 @@ fn run(options: &Options) -> Result<bool, Failure> {
     let dir = tempfile::Builder::new().prefix("raftyard-churn-").tempdir_in(&options.dir)?;
     let mut load = Load::new(options.groups, options.keep, options.value_bytes_max);
     let (mut log, _) = Log::open(dir.path(), config(options, false), false)?;
-    log.found_groups(options.groups)?;
+    log.create_groups(options.groups)?;
     println!(
         "{} groups, {} to {} entries each, segments of {} MiB",
         options.groups,
@@ -73,7 +73,7 @@ fn run(options: &Options) -> Result<bool, Failure> {
     );
     println!(
         "{:>8}{:>10}{:>10}{:>10}{:>8}{:>12}{:>12}{:>10}{:>10}{:>10}",
-        "written", "counts", "on disk", "allowed", "", "entries/s", "written B/B", "p50 us", "p99 us", "max us"
+        "written", "live", "on disk", "allowed", "", "entries/s", "written B/B", "p50 us", "p99 us", "max us"
     );
     let bar = ProgressBar::new(options.gib);
     bar.set_style(ProgressStyle::with_template("{pos}/{len} GiB [{bar:40}] {eta} left")?.progress_chars("=> "));
@@ -85,11 +85,13 @@ fn run(options: &Options) -> Result<bool, Failure> {
         bar.inc(1);
     }
     bar.finish_and_clear();
-    println!("at most {worst} % of what is allowed: {HALVES_MAX}/2 of what counts, and {SEGMENTS_BESIDE} segments");
+    println!(
+        "peak disk usage is {worst} % of the limit: {LIVE_HALVES_MAX}/2 of the live data plus {OVERHEAD_SEGMENTS} segments"
+    );
     log.close()?;
     let (mut log, took) = reopen(options, dir.path())?;
     println!(
-        "opened in {:.0} ms after a clean stop; {} entries are right",
+        "opened in {:.0} ms after a clean shutdown; {} entries verified",
         took.as_secs_f64() * 1e3,
         load.verify(&mut log)?
     );
@@ -99,11 +101,7 @@ fn run(options: &Options) -> Result<bool, Failure> {
     log.settle()?;
     drop(log);
     let (mut log, took) = reopen(options, dir.path())?;
-    println!(
-        "opened in {:.0} ms after an abrupt end; {} entries are right",
-        took.as_secs_f64() * 1e3,
-        load.verify(&mut log)?
-    );
+    println!("opened in {:.0} ms after a crash; {} entries verified", took.as_secs_f64() * 1e3, load.verify(&mut log)?);
     Ok(worst <= 100)
 }
 
@@ -113,11 +111,11 @@ fn config(options: &Options, initialised: bool) -> WalConfig {
 }
 
 fn reopen(options: &Options, dir: &Path) -> Result<(Log, Duration), Failure> {
-    let began = Instant::now();
+    let started = Instant::now();
     let (log, recovered) = Log::open(dir, config(options, true), false)?;
-    let took = began.elapsed();
+    let took = started.elapsed();
     if !recovered.damage.is_empty() {
-        return Err(format!("damage where there is none: {:?}", recovered.damage).into());
+        return Err(format!("unexpected corruption: {:?}", recovered.damage).into());
     }
     Ok((log, took))
 }
@@ -135,8 +133,9 @@ struct Row {
 impl Row {
     fn measure(log: &mut Log, load: &mut Load, options: &Options, dir: &Path, until: u64) -> Result<Row, Failure> {
         let mut turns = Histogram::new_with_bounds(1, 10_000_000_000, 3)?;
-        let (began, entries, bytes, handed) = (Instant::now(), load.entries, load.bytes, log.handed);
-        while log.handed < until {
+        let (started, entries, bytes, submitted_bytes) =
+            (Instant::now(), load.entries, load.bytes, log.submitted_bytes);
+        while log.submitted_bytes < until {
             let turn = Instant::now();
             load.turn(log, options.batch)?;
             turns.saturating_record(u64::try_from(turn.elapsed().as_nanos())?);
@@ -146,9 +145,9 @@ impl Row {
         Ok(Row {
             live,
             on_disk: on_disk.sum::<std::io::Result<u64>>()?,
-            allowed: live * HALVES_MAX / 2 + SEGMENTS_BESIDE * (u64::from(options.segment_mib) << 20),
-            entries_per_s: (load.entries - entries) as f64 / began.elapsed().as_secs_f64(),
-            amplification: (log.handed - handed) as f64 / (load.bytes - bytes) as f64,
+            allowed: live * LIVE_HALVES_MAX / 2 + OVERHEAD_SEGMENTS * (u64::from(options.segment_mib) << 20),
+            entries_per_s: (load.entries - entries) as f64 / started.elapsed().as_secs_f64(),
+            amplification: (log.submitted_bytes - submitted_bytes) as f64 / (load.bytes - bytes) as f64,
             turns,
         })
     }

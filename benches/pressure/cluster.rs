@@ -6,15 +6,12 @@ use raftyard::{
     Base, Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeConfig, NodeId,
     ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
 };
+use raftyard_testkit::{TIMEOUT, free_addresses, poll_within};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tempfile::TempDir;
-
-/// Maximum time for all groups to elect leaders.
-const LEADERS_WITHIN: Duration = Duration::from_secs(60);
 
 /// Nanoseconds since the first call.
 pub(crate) fn nanos() -> u64 {
@@ -34,23 +31,23 @@ impl StateMachine for Clock {
 
     // There is no state, but supporting snapshots allows the log to be compacted.
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(Nothing))
+        Some(Box::new(EmptySnapshot))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
-        Some(Box::new(Nothing))
+        Some(Box::new(EmptySnapshot))
     }
 }
 
-struct Nothing;
+struct EmptySnapshot;
 
-impl SnapshotSource for Nothing {
+impl SnapshotSource for EmptySnapshot {
     fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
         Ok(None)
     }
 }
 
-impl SnapshotSink for Nothing {
+impl SnapshotSink for EmptySnapshot {
     fn write(&mut self, _: &[u8]) -> io::Result<()> {
         Ok(())
     }
@@ -85,11 +82,7 @@ impl Cluster {
         open: impl Fn(NodeConfig) -> Result<Node, Failure>,
     ) -> Result<Cluster, Failure> {
         let dir = tempfile::Builder::new().prefix("raftyard-pressure-").tempdir_in(&options.dir)?;
-        let held: Vec<_> =
-            (0..options.nodes).map(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
-        let addresses: Vec<SocketAddr> = held.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
-        let peers: BTreeMap<_, _> = (1..).map(NodeId).zip(addresses.iter().copied()).collect();
-        drop(held);
+        let peers: BTreeMap<_, _> = (1..).map(NodeId).zip(free_addresses(options.nodes as usize)).collect();
         let configs = peers.iter().map(|(&node, &listen)| {
             let data_dir = dir.path().join(format!("node-{node}"));
             let config = NodeConfig { node, data_dir, listen, peers: peers.clone(), pin: false, ..config.clone() };
@@ -111,27 +104,18 @@ impl Cluster {
         let handles = handles.map(|group| nodes.iter().map(|node| node.group(group)).collect()).collect();
         let nodes = nodes.into_iter().map(Some).collect();
         let mut cluster = Cluster { nodes, configs, handles, leaders: Vec::new(), _dir: dir };
-        cluster.wait_for_leaders(options.groups as usize)?;
+        let leaders = poll_within(TIMEOUT, || cluster.find_leaders().transpose());
+        cluster.leaders = leaders.ok_or("some groups have no leader")??;
         Ok(cluster)
     }
 
-    fn wait_for_leaders(&mut self, groups: usize) -> Result<(), Failure> {
-        let began = Instant::now();
-        loop {
-            let statuses = self.nodes().next().ok_or("no node is up")?.statuses().wait()?;
-            let mut leaders = vec![None; groups];
-            for status in statuses {
-                leaders[status.group.0 as usize - 1] = status.leader.map(|node| node.0 as usize - 1);
-            }
-            if let Some(leaders) = leaders.into_iter().collect() {
-                self.leaders = leaders;
-                return Ok(());
-            }
-            if began.elapsed() > LEADERS_WITHIN {
-                return Err("some groups have no leader".into());
-            }
-            std::thread::sleep(Duration::from_millis(20));
+    /// Returns the index of each group's leader, or `None` if a group has no leader yet.
+    fn find_leaders(&self) -> Result<Option<Vec<usize>>, Failure> {
+        let mut leaders = vec![None; self.handles.len()];
+        for status in self.nodes().next().ok_or("no node is up")?.statuses().wait()? {
+            leaders[status.group.0 as usize - 1] = status.leader.map(|node| node.0 as usize - 1);
         }
+        Ok(leaders.into_iter().collect())
     }
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
@@ -144,7 +128,7 @@ impl Cluster {
     }
 
     /// Shuts a node down. Its peers see the connections close, as they would if it were killed.
-    pub(crate) fn end(&mut self, node: usize) -> Result<(), Failure> {
+    pub(crate) fn stop(&mut self, node: usize) -> Result<(), Failure> {
         Ok(self.nodes[node].take().ok_or("the node is down")?.shutdown()?)
     }
 

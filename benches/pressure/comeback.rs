@@ -7,24 +7,24 @@ use crate::cluster::{Cluster, nanos};
 use crate::load::{Load, Tally};
 use clap::Args;
 use raftyard::NodeConfig;
-use raftyard_benches::random::Random;
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// Interval between checks of the leader distribution.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Options {
-    /// Operations a second
+    /// Operations per second
     #[arg(long, value_name = "N", default_value_t = 1000.0)]
     rate: f64,
-    /// Leaderships that a core hands over in a second; 0: none
+    /// Leadership transfers per core and second; 0 disables them
     #[arg(long, value_name = "N", default_value_t = NodeConfig::default().leader_handovers_per_second)]
     handovers: u32,
-    /// How long the node is away, and how long is watched before and after
+    /// Duration of the outage, and of each measurement before and after it
     #[arg(long, value_name = "S", default_value_t = 8)]
     seconds: u64,
-    /// Leaderships that never come back are waited for so long
+    /// Maximum time to wait until leadership is balanced again
     #[arg(long, value_name = "S", default_value_t = 300)]
     patience: u64,
 }
@@ -35,31 +35,34 @@ struct Run<'a> {
     rate: f64,
     /// For each group, the node that clients try first.
     leaders: Vec<usize>,
-    random: Random,
+    rng: Rng,
 }
 
 pub(crate) fn run(options: &crate::Options, comeback: &Options) -> Result<(), Failure> {
     let config = NodeConfig { leader_handovers_per_second: comeback.handovers, ..NodeConfig::default() };
     let cluster = Cluster::open(options, &config)?;
     let leaders = cluster.leaders.clone();
-    let mut run = Run { cluster, options, rate: comeback.rate, leaders, random: Random(5) };
+    let mut run = Run { cluster, options, rate: comeback.rate, leaders, rng: Rng::new(5) };
     let window = Duration::from_secs(comeback.seconds);
     println!(
         "{:>26}{:>10}{:>10}{:>10}{:>10}{:>10}{:>10}",
         "", "seconds", "p50 ms", "p99 ms", "p99.9 ms", "max ms", "unknown"
     );
     run.load("all nodes", window, |_| Ok(false))?;
-    run.cluster.end(0)?;
-    run.load("one is gone", window, |_| Ok(false))?;
+    run.cluster.stop(0)?;
+    run.load("one node down", window, |_| Ok(false))?;
     run.cluster.start(0)?;
-    let (led, away) = run.cluster.led()?;
+    let (led, displaced) = run.cluster.led()?;
     // Leadership returns to the node only after it has been healthy for a while.
-    run.load("it is back", window, |_| Ok(false))?;
+    run.load("node restarted", window, |_| Ok(false))?;
     let patience = Duration::from_secs(if comeback.handovers == 0 { comeback.seconds } else { comeback.patience });
-    let took = run.load("it is given its leaders", patience, |cluster| Ok(cluster.led()? == (led.max(1), 0)))?;
-    run.load("all as before", window, |_| Ok(false))?;
+    let took = run.load("rebalancing", patience, |cluster| Ok(cluster.led()? == (led.max(1), 0)))?;
+    run.load("balanced", window, |_| Ok(false))?;
     let (_, left) = run.cluster.led()?;
-    println!("{away} of {led} groups were led for others; {left} are, {:.0} s later", (took + window).as_secs_f64());
+    println!(
+        "{displaced} of {led} groups were not led by their preferred node; {left} remain after {:.0} s",
+        (took + window).as_secs_f64()
+    );
     run.cluster.shutdown()
 }
 
@@ -67,45 +70,45 @@ impl Run<'_> {
     /// Writes to random groups until `done` returns true or the window ends. Returns the elapsed time.
     fn load(
         &mut self,
-        what: &str,
+        label: &str,
         window: Duration,
         done: impl Fn(&Cluster) -> Result<bool, Failure>,
     ) -> Result<Duration, Failure> {
-        let (began, mut looked) = (nanos(), nanos());
-        let end = began + window.as_nanos() as u64;
+        let (started, mut last_check) = (nanos(), nanos());
+        let end = started + window.as_nanos() as u64;
         let mut load = Load::persistent(&self.cluster, std::mem::take(&mut self.leaders), self.options.value_bytes);
-        let mut over = None;
-        while over.is_none() || load.under_way() > 0 {
+        let mut ended_at = None;
+        while ended_at.is_none() || load.in_flight() > 0 {
             let now = nanos();
-            if over.is_none() {
-                let due = (self.rate * (now - began) as f64 / 1e9) as u64;
+            if ended_at.is_none() {
+                let due = (self.rate * (now - started) as f64 / 1e9) as u64;
                 for _ in load.tally.offered..due {
-                    load.offer(self.random.below(self.options.groups) as usize);
+                    load.offer(self.rng.below(self.options.groups) as usize);
                 }
                 if now >= end {
-                    over = Some(now);
-                } else if now - looked >= LOOK_EVERY.as_nanos() as u64 {
-                    looked = now;
-                    over = done(&self.cluster)?.then_some(now);
+                    ended_at = Some(now);
+                } else if now - last_check >= CHECK_INTERVAL.as_nanos() as u64 {
+                    last_check = now;
+                    ended_at = done(&self.cluster)?.then_some(now);
                 }
             }
             load.collect();
             std::thread::sleep(Duration::from_micros(100));
         }
-        let took = Duration::from_nanos(over.unwrap_or(end) - began);
+        let took = Duration::from_nanos(ended_at.unwrap_or(end) - started);
         let (tally, leaders) = load.into_parts();
         self.leaders = leaders;
-        print(what, took, &tally);
+        print(label, took, &tally);
         Ok(took)
     }
 }
 
-fn print(what: &str, took: Duration, tally: &Tally) {
+fn print(label: &str, took: Duration, tally: &Tally) {
     let seconds = took.as_secs_f64();
     let [p50, p99, p999, max] = [0.5, 0.99, 0.999, 1.0].map(|quantile| tally.quantile(quantile));
     let unknown: u64 = tally.unknown.values().sum();
-    println!("{what:>26}{seconds:>10.1}{p50:>10.2}{p99:>10.2}{p999:>10.2}{max:>10.1}{unknown:>10}");
-    for (why, count) in &tally.refused {
-        println!("{:26}{count:>10} tried again: {why}", "");
+    println!("{label:>26}{seconds:>10.1}{p50:>10.2}{p99:>10.2}{p999:>10.2}{max:>10.1}{unknown:>10}");
+    for (reason, count) in &tally.rejected {
+        println!("{:26}{count:>10} retried: {reason}", "");
     }
 }

@@ -10,7 +10,7 @@ use crate::load::median;
 use clap::Args;
 use example::{Partition, open_store};
 use raftyard::{ApplyThreads, Bytes, Command, GroupId, LogIndex, Node, NodeConfig, Term};
-use raftyard_benches::random::Random;
+use raftyard_testkit::Rng;
 use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
@@ -23,22 +23,22 @@ pub(crate) struct Options {
     /// Rounds, each with new databases
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
-    /// Seconds of each part of a round
+    /// Duration of each part of a round in seconds
     #[arg(long, value_name = "S", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Writes under way; alone, so many share a sync
+    /// Writes in flight; without Raftyard, this many writes share an fsync
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=4096))]
     writers: u64,
 }
 
 pub(crate) fn run(options: &crate::Options, engine: &Options) -> Result<(), Failure> {
-    println!("{:>8}{:>16}{:>16}{:>16}{:>16}", "writes/s", "alone, unsynced", "alone, synced", "one node", "replicated");
+    println!("{:>8}{:>16}{:>16}{:>16}{:>16}", "writes/s", "bare, no fsync", "bare, fsync", "one node", "replicated");
     let print = |name: &str, [a, b, c, d]: [f64; 4]| println!("{name:>8}{a:>16.0}{b:>16.0}{c:>16.0}{d:>16.0}");
     let (one, mut rounds) = (crate::Options { nodes: 1, ..options.clone() }, Vec::new());
     for round in 1..=engine.rounds {
         let rates = [
-            alone(options, engine, false)?,
-            alone(options, engine, true)?,
+            standalone(options, engine, false)?,
+            standalone(options, engine, true)?,
             hosted(&one, engine)?,
             hosted(options, engine)?,
         ];
@@ -49,7 +49,7 @@ pub(crate) fn run(options: &crate::Options, engine: &Options) -> Result<(), Fail
     Ok(())
 }
 
-fn alone(options: &crate::Options, engine: &Options, synced: bool) -> Result<f64, Failure> {
+fn standalone(options: &crate::Options, engine: &Options, synced: bool) -> Result<f64, Failure> {
     let dir = tempfile::tempdir_in(&options.dir)?;
     let store = open_store(&dir.path().join("alone.redb"))?;
     let mut partitions = (1..=options.groups).map(|id| Partition::open(&store, id)).collect::<Result<Vec<_>, _>>()?;
@@ -73,11 +73,11 @@ fn hosted(options: &crate::Options, engine: &Options) -> Result<f64, Failure> {
             Ok(Node::open(config, ApplyThreads::new(1, partitions))?)
         },
     )?;
-    let mut under_way = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     let rate = rate(options, engine, |_, partition, data| {
-        under_way.push_back(cluster.handle(partition, cluster.leaders[partition]).propose(data));
-        let full = under_way.len() as u64 == engine.writers;
-        Ok(under_way.pop_front_if(|_| full).map(raftyard::Propose::wait).transpose()?.is_some().into())
+        in_flight.push_back(cluster.handle(partition, cluster.leaders[partition]).propose(data));
+        let full = in_flight.len() as u64 == engine.writers;
+        Ok(in_flight.pop_front_if(|_| full).map(raftyard::Propose::wait).transpose()?.is_some().into())
     });
     cluster.shutdown()?;
     rate
@@ -90,11 +90,11 @@ fn rate(
     engine: &Options,
     mut write: impl FnMut(u64, usize, Bytes) -> Result<u64, Failure>,
 ) -> Result<f64, Failure> {
-    let (mut random, mut done, began) = (Random(5), 0, Instant::now());
-    for number in (1..).take_while(|_| began.elapsed() < Duration::from_secs(engine.seconds)) {
-        let mut command = format!("{}=", random.below(KEYS)).into_bytes();
+    let (mut rng, mut done, started) = (Rng::new(5), 0, Instant::now());
+    for number in (1..).take_while(|_| started.elapsed() < Duration::from_secs(engine.seconds)) {
+        let mut command = format!("{}=", rng.below(KEYS)).into_bytes();
         command.resize(options.value_bytes.max(command.len()), b'v');
-        done += write(number, random.below(options.groups) as usize, command.into())?;
+        done += write(number, rng.below(options.groups) as usize, command.into())?;
     }
-    Ok(done as f64 / began.elapsed().as_secs_f64())
+    Ok(done as f64 / started.elapsed().as_secs_f64())
 }

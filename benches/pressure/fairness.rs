@@ -5,7 +5,7 @@ use crate::cluster::{Cluster, nanos};
 use crate::load::{Load, Tally, median};
 use clap::Args;
 use raftyard::NodeConfig;
-use raftyard_benches::random::Random;
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
@@ -13,26 +13,26 @@ pub(crate) struct Options {
     /// Rounds, each with and without the greedy group
     #[arg(long, value_name = "N", default_value_t = 7)]
     rounds: usize,
-    /// Seconds of each half of a round
+    /// Duration of each half of a round in seconds
     #[arg(long, value_name = "S", default_value_t = 3)]
     seconds: u64,
-    /// Operations a second of all light groups together
+    /// Total operations per second of all light groups
     #[arg(long, value_name = "N", default_value_t = 2000.0)]
     rate: f64,
-    /// Proposals of the greedy group under way
+    /// Proposals in flight for the greedy group
     #[arg(long, value_name = "N", default_value_t = 4096)]
     greed: usize,
 }
 
 pub(crate) fn run(options: &crate::Options, fairness: &Options) -> Result<(), Failure> {
     if options.groups < 2 {
-        return Err("--groups: there must be light groups beside the greedy one".into());
+        return Err("--groups: at least 2 are required, one greedy and one light".into());
     }
     let cluster = Cluster::open(options, &NodeConfig::default())?;
     let mut ratios = Vec::new();
     println!(
         "{:>8}{:>12}{:>12}{:>12}{:>12}{:>9}{:>14}",
-        "round", "p50 ms", "p99 ms", "p50 beside", "p99 beside", "times", "greedy op/s"
+        "round", "p50 ms", "p99 ms", "p50 with", "p99 with", "ratio", "greedy op/s"
     );
     for round in 0..=fairness.rounds {
         // Alternate the order, so that neither half benefits from running first.
@@ -52,12 +52,12 @@ pub(crate) fn run(options: &crate::Options, fairness: &Options) -> Result<(), Fa
             with.quantile(0.5),
             with.quantile(0.99),
         );
-        for (why, count) in with.refused.iter().chain(&with.unknown) {
-            println!("{:8}{count:>12} light: {why}", "");
+        for (reason, count) in with.rejected.iter().chain(&with.unknown) {
+            println!("{:8}{count:>12} light: {reason}", "");
         }
         ratios.push(ratio);
     }
-    println!("median: the light groups' p99 is {:.2} times theirs without the greedy one", median(ratios));
+    println!("median: the light groups' p99 is {:.2} times their p99 without the greedy group", median(ratios));
     cluster.shutdown()
 }
 
@@ -66,22 +66,22 @@ fn half(cluster: &Cluster, options: &crate::Options, fairness: &Options, greed: 
     let leader = cluster.leaders[0];
     // Use only the groups that are led by the same core as the greedy group.
     let light: Vec<usize> = (1..options.groups as usize).filter(|&group| cluster.leaders[group] == leader).collect();
-    let mut random = Random(3);
-    let began = nanos();
+    let mut rng = Rng::new(3);
+    let started = nanos();
     let window = Duration::from_secs(fairness.seconds).as_nanos() as u64;
     let mut load = Load::new(cluster, options.value_bytes);
     let mut greedy = Load::new(cluster, options.value_bytes);
     loop {
-        let passed = nanos() - began;
-        if passed >= window && load.under_way() + greedy.under_way() == 0 {
+        let elapsed = nanos() - started;
+        if elapsed >= window && load.in_flight() + greedy.in_flight() == 0 {
             return (load.tally, greedy.tally);
         }
-        if passed < window {
-            let due = (fairness.rate * passed as f64 / 1e9) as u64;
+        if elapsed < window {
+            let due = (fairness.rate * elapsed as f64 / 1e9) as u64;
             for _ in load.tally.offered..due {
-                load.offer(light[random.below(light.len() as u64) as usize]);
+                load.offer(light[rng.index(light.len())]);
             }
-            for _ in 0..greed.saturating_sub(greedy.under_way()).min(64) {
+            for _ in 0..greed.saturating_sub(greedy.in_flight()).min(64) {
                 greedy.offer(0);
             }
         }

@@ -20,7 +20,7 @@ pub(crate) struct Tally {
     pub(crate) offered: u64,
     pub(crate) applied: u64,
     /// Number of rejections, by reason.
-    pub(crate) refused: BTreeMap<String, u64>,
+    pub(crate) rejected: BTreeMap<String, u64>,
     pub(crate) unknown: BTreeMap<String, u64>,
     /// Nanoseconds from the proposal to its application on the leader.
     pub(crate) latencies: Histogram<u64>,
@@ -29,11 +29,11 @@ pub(crate) struct Tally {
 impl Tally {
     pub(crate) fn new() -> Tally {
         let latencies = Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3).expect("valid bounds");
-        Tally { offered: 0, applied: 0, refused: BTreeMap::new(), unknown: BTreeMap::new(), latencies }
+        Tally { offered: 0, applied: 0, rejected: BTreeMap::new(), unknown: BTreeMap::new(), latencies }
     }
 
-    pub(crate) fn answers(&self) -> u64 {
-        self.applied + self.refused.values().sum::<u64>() + self.unknown.values().sum::<u64>()
+    pub(crate) fn responses(&self) -> u64 {
+        self.applied + self.rejected.values().sum::<u64>() + self.unknown.values().sum::<u64>()
     }
 
     /// Returns a latency quantile in milliseconds.
@@ -43,16 +43,16 @@ impl Tally {
 }
 
 /// A proposal in flight.
-struct UnderWay {
+struct InFlight {
     group: usize,
-    began: u64,
-    answer: Propose,
+    started: u64,
+    response: Propose,
 }
 
-/// A rejected proposal that will be retried at `due`. Its latency counts from `began`, the time of the first attempt.
-struct Again {
+/// A rejected proposal that will be retried at `due`. Its latency counts from `started`, the time of the first attempt.
+struct Retry {
     group: usize,
-    began: u64,
+    started: u64,
     due: u64,
 }
 
@@ -63,29 +63,29 @@ pub(crate) struct Load<'a> {
     leaders: Vec<usize>,
     value: Bytes,
     /// The proposals in flight on each node, oldest first.
-    under_way: Vec<VecDeque<UnderWay>>,
+    in_flight: Vec<VecDeque<InFlight>>,
     /// Proposals that wait for a retry. If this is `Some`, a rejected proposal is retried until it is accepted, as a client
     /// would do.
-    again: Option<VecDeque<Again>>,
+    retries: Option<VecDeque<Retry>>,
     pub(crate) tally: Tally,
 }
 
 impl<'a> Load<'a> {
     pub(crate) fn new(cluster: &'a Cluster, value_bytes: usize) -> Load<'a> {
-        let under_way = (0..cluster.len()).map(|_| VecDeque::new()).collect();
+        let in_flight = (0..cluster.len()).map(|_| VecDeque::new()).collect();
         Load {
             cluster,
             leaders: cluster.leaders.clone(),
             value: vec![7; value_bytes].into(),
-            under_way,
-            again: None,
+            in_flight,
+            retries: None,
             tally: Tally::new(),
         }
     }
 
     /// Creates a load that retries rejected proposals, so its latencies include the time to find the leader.
     pub(crate) fn persistent(cluster: &'a Cluster, leaders: Vec<usize>, value_bytes: usize) -> Load<'a> {
-        Load { leaders, again: Some(VecDeque::new()), ..Load::new(cluster, value_bytes) }
+        Load { leaders, retries: Some(VecDeque::new()), ..Load::new(cluster, value_bytes) }
     }
 
     /// Returns the tally and the presumed leaders.
@@ -93,8 +93,8 @@ impl<'a> Load<'a> {
         (self.tally, self.leaders)
     }
 
-    pub(crate) fn under_way(&self) -> usize {
-        self.under_way.iter().map(VecDeque::len).sum::<usize>() + self.again.as_ref().map_or(0, VecDeque::len)
+    pub(crate) fn in_flight(&self) -> usize {
+        self.in_flight.iter().map(VecDeque::len).sum::<usize>() + self.retries.as_ref().map_or(0, VecDeque::len)
     }
 
     /// Proposes a command to a group. Group indexes start at 0.
@@ -103,63 +103,63 @@ impl<'a> Load<'a> {
         self.propose(group, nanos());
     }
 
-    fn propose(&mut self, group: usize, began: u64) {
+    fn propose(&mut self, group: usize, started: u64) {
         let node = self.leaders[group];
-        let mut answer = self.cluster.handle(group, node).propose(self.value.clone());
-        match poll(&mut answer) {
-            Some(answer) => self.count(group, began, answer),
-            None => self.under_way[node].push_back(UnderWay { group, began, answer }),
+        let mut response = self.cluster.handle(group, node).propose(self.value.clone());
+        match poll(&mut response) {
+            Some(response) => self.count(group, started, response),
+            None => self.in_flight[node].push_back(InFlight { group, started, response }),
         }
     }
 
     /// Sends the retries that are due, and collects each node's responses up to its first pending proposal.
     pub(crate) fn collect(&mut self) {
         let now = nanos();
-        while let Some(Again { group, began, .. }) =
-            self.again.as_mut().and_then(|again| again.pop_front_if(|again| again.due <= now))
+        while let Some(Retry { group, started, .. }) =
+            self.retries.as_mut().and_then(|retries| retries.pop_front_if(|retries| retries.due <= now))
         {
-            self.propose(group, began);
+            self.propose(group, started);
         }
-        for node in 0..self.under_way.len() {
-            while let Some(first) = self.under_way[node].front_mut()
-                && let Some(answer) = poll(&mut first.answer)
+        for node in 0..self.in_flight.len() {
+            while let Some(first) = self.in_flight[node].front_mut()
+                && let Some(response) = poll(&mut first.response)
             {
-                let UnderWay { group, began, .. } = self.under_way[node].pop_front().expect("it was looked at");
-                self.count(group, began, answer);
+                let InFlight { group, started, .. } = self.in_flight[node].pop_front().expect("the queue is not empty");
+                self.count(group, started, response);
             }
         }
     }
 
-    fn count(&mut self, group: usize, began: u64, answer: Result<Applied, ProposeError>) {
-        match answer {
+    fn count(&mut self, group: usize, started: u64, response: Result<Applied, ProposeError>) {
+        match response {
             Ok(applied) => {
                 let at = u64::from_le_bytes(applied.response[..].try_into().expect("the response is a timestamp"));
                 self.tally.applied += 1;
-                self.tally.latencies.saturating_record(at.saturating_sub(began).max(1));
+                self.tally.latencies.saturating_record(at.saturating_sub(started).max(1));
             }
-            Err(ProposeError::NotProposed(why)) => {
-                if let NotProposed::NotLeader { leader: Some(NodeId(leader)) } = why {
+            Err(ProposeError::NotProposed(reason)) => {
+                if let NotProposed::NotLeader { leader: Some(NodeId(leader)) } = reason {
                     self.leaders[group] = leader as usize - 1;
-                } else if self.again.is_some() {
+                } else if self.retries.is_some() {
                     self.leaders[group] = (self.leaders[group] + 1) % self.cluster.len();
                 }
-                if let Some(again) = &mut self.again {
-                    again.push_back(Again { group, began, due: nanos() + PAUSE_NANOS });
+                if let Some(retries) = &mut self.retries {
+                    retries.push_back(Retry { group, started, due: nanos() + PAUSE_NANOS });
                 }
-                let why = match why {
+                let reason = match reason {
                     NotProposed::Overloaded(overload) => overload.limit.to_string(),
                     other => other.to_string(),
                 };
-                *self.tally.refused.entry(why).or_default() += 1;
+                *self.tally.rejected.entry(reason).or_default() += 1;
             }
-            Err(ProposeError::Unknown(why)) => *self.tally.unknown.entry(why.to_string()).or_default() += 1,
+            Err(ProposeError::Unknown(reason)) => *self.tally.unknown.entry(reason.to_string()).or_default() += 1,
         }
     }
 }
 
-fn poll(answer: &mut Propose) -> Option<Result<Applied, ProposeError>> {
-    match Pin::new(answer).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(answer) => Some(answer),
+fn poll(response: &mut Propose) -> Option<Result<Applied, ProposeError>> {
+    match Pin::new(response).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(response) => Some(response),
         Poll::Pending => None,
     }
 }

@@ -9,21 +9,21 @@ use raftyard::{
     ApplyThreads, Base, Bytes, Commands, Configuration, Engine, EngineSink, GroupConfig, GroupId, LogIndex,
     LogPosition, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, SnapshotSource, StateMachine,
 };
-use raftyard_benches::random::Random;
+use raftyard_testkit::Rng;
 use std::fs::File;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, Args)]
 struct Light {
     /// Rounds, each with and without the other group
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=1000))]
     rounds: u64,
-    /// Operations a second of all light groups together
+    /// Total operations per second of all light groups
     #[arg(long, value_name = "N", default_value_t = 500.0)]
     rate: f64,
 }
@@ -44,10 +44,10 @@ pub(crate) struct Snapshot {
     /// Size of the snapshot
     #[arg(long, value_name = "MIB", default_value_t = 1024)]
     mib: u32,
-    /// The nodes' limit for snapshots, if not the default
+    /// The nodes' snapshot bandwidth limit, if it differs from the default
     #[arg(long, value_name = "MIB")]
     mib_per_second: Option<u32>,
-    /// The engine that receives it writes it to the logs' disk and syncs it, instead of counting its bytes
+    /// Write and fsync the received snapshot on the logs' disk, instead of only counting its bytes
     #[arg(long)]
     to_disk: bool,
 }
@@ -78,18 +78,18 @@ impl Engine for Neighbour {
     }
 
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
-        Ok(Some(Box::new(Sent(self.snapshot_bytes))))
+        Ok(Some(Box::new(OutgoingSnapshot(self.snapshot_bytes))))
     }
 
     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
         let file = self.dir.as_ref().map(tempfile::tempfile_in).transpose()?;
-        Ok(Some(Box::new(Received { engine: self.clone(), file, bytes: 0 })))
+        Ok(Some(Box::new(IncomingSnapshot { engine: self.clone(), file, bytes: 0 })))
     }
 }
 
-struct Sent(usize);
+struct OutgoingSnapshot(usize);
 
-impl SnapshotSource for Sent {
+impl SnapshotSource for OutgoingSnapshot {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let bytes = self.0.min(bytes_max);
         self.0 -= bytes;
@@ -97,24 +97,24 @@ impl SnapshotSource for Sent {
     }
 }
 
-struct Received {
+struct IncomingSnapshot {
     engine: Neighbour,
     file: Option<File>,
     bytes: usize,
 }
 
-impl EngineSink for Received {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
+impl EngineSink for IncomingSnapshot {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
         /// Sync in small steps, because one large fsync at the end would stall the logs on the same disk.
         const SYNC_BYTES: usize = 256 << 10;
-        self.bytes += piece.len();
+        self.bytes += chunk.len();
         let Some(file) = &mut self.file else { return Ok(()) };
-        file.write_all(piece)?;
-        if self.bytes % SYNC_BYTES < piece.len() { file.sync_data() } else { Ok(()) }
+        file.write_all(chunk)?;
+        if self.bytes % SYNC_BYTES < chunk.len() { file.sync_data() } else { Ok(()) }
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
-        assert_eq!(self.bytes, self.engine.snapshot_bytes, "a snapshot comes whole");
+        assert_eq!(self.bytes, self.engine.snapshot_bytes, "the snapshot must be complete");
         self.file.iter().try_for_each(File::sync_data)?;
         Ok(Box::new(Neighbour { applied: base.position, _file: self.file.map(Arc::new), ..self.engine }))
     }
@@ -125,7 +125,7 @@ pub(crate) fn blocking(options: &crate::Options, blocking: &Blocking) -> Result<
     compare(options, &blocking.light, other, |nodes, group| {
         let config = led_by_first(group, nodes.len())?;
         nodes.iter().try_for_each(|node| node.create_group(config.clone()).wait())?;
-        nodes[0].group(group).wait_for_leader(PATIENCE)?;
+        nodes[0].group(group).wait_for_leader(TIMEOUT)?;
         for _ in 0..3000_u64.div_ceil(blocking.block_ms) {
             nodes[0].group(group).propose("x").wait()?;
         }
@@ -137,19 +137,21 @@ pub(crate) fn snapshot(options: &crate::Options, snapshot: &Snapshot) -> Result<
     let dir = snapshot.to_disk.then(|| options.dir.clone());
     let other = Neighbour { snapshot_bytes: (snapshot.mib as usize) << 20, dir, ..Neighbour::default() };
     compare(options, &snapshot.light, other, |nodes, group| {
-        let [sender, receiver, ..] = nodes else { return Err("--nodes: a snapshot needs two".into()) };
+        let [sender, receiver, ..] = nodes else {
+            return Err("--nodes: a snapshot transfer needs at least 2 nodes".into());
+        };
         if let Some(mib) = snapshot.mib_per_second {
             nodes.iter().for_each(|node| node.limit_snapshots(u64::from(mib) << 20));
         }
         let (config, leader) = (led_by_first(group, 2)?, sender.group(group));
         sender.create_group(config.clone()).wait()?;
-        leader.wait_for_leader(PATIENCE)?;
+        leader.wait_for_leader(TIMEOUT)?;
         leader.compact(leader.propose("x").wait()?.index).wait()?;
         receiver.create_group(config).wait()?;
-        let began = Instant::now();
+        let started = Instant::now();
         while receiver.group(group).status().wait()?.applied_index == LogIndex(0) {
-            if began.elapsed() > PATIENCE {
-                return Err("the snapshot does not arrive".into());
+            if started.elapsed() > TIMEOUT {
+                return Err("timed out waiting for the snapshot".into());
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -164,12 +166,12 @@ fn led_by_first(group: GroupId, nodes: usize) -> Result<GroupConfig, Failure> {
     Ok(GroupConfig { group, configuration, preferred_leader: None })
 }
 
-/// Each round runs `trouble` on a new group whose engines are `other`, and then measures an undisturbed period of equal length.
+/// Each round runs `disturb` on a new group whose engines are `other`, and then measures an undisturbed period of equal length.
 fn compare(
     options: &crate::Options,
     light: &Light,
     other: Neighbour,
-    trouble: impl Fn(&[&Node], GroupId) -> Result<(), Failure>,
+    disturb: impl Fn(&[&Node], GroupId) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let groups = options.groups;
     let engine = move |group: GroupId| Ok(if group.0 > groups { other.clone() } else { Neighbour::default() });
@@ -187,47 +189,51 @@ fn compare(
     let (terms_before, mut ratios) = (terms()?, Vec::new());
     println!(
         "{:>8}{:>10}{:>12}{:>12}{:>12}{:>12}{:>9}{:>9}",
-        "round", "seconds", "p50 ms", "p99 ms", "p50 beside", "p99 beside", "times", "failed"
+        "round", "seconds", "p50 ms", "p99 ms", "p50 with", "p99 with", "ratio", "failed"
     );
     for round in 1..=light.rounds {
-        let began = Instant::now();
-        let (with, done) = under_load(&cluster, options, light, || trouble(&nodes, GroupId(groups + round)));
+        let started = Instant::now();
+        let (with, done) = under_load(&cluster, options, light, || disturb(&nodes, GroupId(groups + round)));
         done?;
-        let took = began.elapsed();
+        let took = started.elapsed();
         let (without, ()) = under_load(&cluster, options, light, || std::thread::sleep(took));
-        let [p50, p99, p50_beside, p99_beside] =
+        let [p50, p99, p50_with, p99_with] =
             [without.quantile(0.5), without.quantile(0.99), with.quantile(0.5), with.quantile(0.99)];
-        let (seconds, ratio, failed) = (took.as_secs_f64(), p99_beside / p99, with.offered - with.applied);
+        let (seconds, ratio, failed) = (took.as_secs_f64(), p99_with / p99, with.offered - with.applied);
         println!(
-            "{round:>8}{seconds:>10.1}{p50:>12.3}{p99:>12.3}{p50_beside:>12.3}{p99_beside:>12.3}{ratio:>9.2}{failed:>9}"
+            "{round:>8}{seconds:>10.1}{p50:>12.3}{p99:>12.3}{p50_with:>12.3}{p99_with:>12.3}{ratio:>9.2}{failed:>9}"
         );
         ratios.push(ratio);
     }
     let (ratio, elections) = (median(ratios), terms()? - terms_before);
-    println!("median: the light groups' p99 is {ratio:.2} times theirs without the other one; {elections} elections");
+    println!(
+        "median: the light groups' p99 is {ratio:.2} times their p99 without the other group; {elections} elections"
+    );
     cluster.shutdown()
 }
 
 /// Measures the light groups while `work` runs.
 fn under_load<T>(cluster: &Cluster, options: &crate::Options, light: &Light, work: impl FnOnce() -> T) -> (Tally, T) {
-    let (goes_on, ends) = std::sync::mpsc::channel::<()>();
+    let (keep_running, stop_signal) = std::sync::mpsc::channel::<()>();
     std::thread::scope(|scope| {
         let load = scope.spawn(move || {
-            let (mut load, mut random, began) = (Load::new(cluster, options.value_bytes), Random(3), Instant::now());
-            while ends.recv_timeout(Duration::from_micros(400)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-                for _ in load.tally.offered..(light.rate * began.elapsed().as_secs_f64()) as u64 {
-                    load.offer(random.below(options.groups) as usize);
+            let (mut load, mut rng, started) = (Load::new(cluster, options.value_bytes), Rng::new(3), Instant::now());
+            while stop_signal.recv_timeout(Duration::from_micros(400))
+                == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+            {
+                for _ in load.tally.offered..(light.rate * started.elapsed().as_secs_f64()) as u64 {
+                    load.offer(rng.below(options.groups) as usize);
                 }
                 load.collect();
             }
-            while load.under_way() > 0 {
+            while load.in_flight() > 0 {
                 std::thread::yield_now();
                 load.collect();
             }
             load.tally
         });
         let done = work();
-        drop(goes_on);
+        drop(keep_running);
         (load.join().expect("the load does not panic"), done)
     })
 }

@@ -6,7 +6,8 @@ use crate::cluster::{Cluster, nanos};
 use crate::load::{Load, Tally};
 use clap::Args;
 use raftyard::NodeConfig;
-use raftyard_benches::random::Random;
+use raftyard_benches::memory::resident_bytes;
+use raftyard_testkit::Rng;
 use std::time::{Duration, Instant};
 
 /// Maximum number of proposals between two polls for responses.
@@ -14,22 +15,22 @@ const BURST_MAX: u64 = 1024;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Options {
-    /// Offers so many times what the cluster sustains
+    /// Offered load, as a multiple of the peak throughput
     #[arg(long, value_name = "N", default_value_t = 10.0)]
     times: f64,
-    /// For so many seconds
+    /// Duration of the overload in seconds
     #[arg(long, value_name = "S", default_value_t = 60)]
     seconds: u64,
-    /// Seconds to look for the peak, before and after
+    /// Duration of the peak measurements before and after the overload
     #[arg(long, value_name = "S", default_value_t = 10)]
     peak_seconds: u64,
     /// Memory for the log entries of each node
     #[arg(long, value_name = "MIB", default_value_t = 128)]
     log_mib: usize,
-    /// Proposals that a core may have under way
+    /// Maximum number of proposals in flight per core
     #[arg(long, value_name = "N", default_value_t = NodeConfig::default().proposals_max)]
     proposals_max: usize,
-    /// Proposals under way while the peak is looked for
+    /// Proposals in flight during the peak measurements
     #[arg(long, value_name = "N", default_value_t = 8192)]
     peak: usize,
 }
@@ -62,20 +63,20 @@ pub(crate) fn run(options: &crate::Options, overload: &Options) -> Result<(), Fa
         200.0 * applied / (before + after)
     );
     let [p50, p99, p999, max] = [0.5, 0.99, 0.999, 1.0].map(|quantile| tally.quantile(quantile));
-    println!("latency         p50 {p50:.1}, p99 {p99:.1}, p99.9 {p999:.1}, max {max:.1} ms, of those applied");
-    for (why, count) in tally.refused.iter().chain(&tally.unknown) {
-        println!("not applied     {count:>12} {why}");
+    println!("latency         p50 {p50:.1}, p99 {p99:.1}, p99.9 {p999:.1}, max {max:.1} ms for applied proposals");
+    for (reason, count) in tally.rejected.iter().chain(&tally.unknown) {
+        println!("not applied     {count:>12} {reason}");
     }
-    println!("answers         {:>12} of {} proposals", tally.answers(), tally.offered);
+    println!("responses       {:>12} of {} proposals", tally.responses(), tally.offered);
     let budget = budget(&config) * options.nodes as usize;
     println!(
-        "memory          {:>12} MiB more than without load at most, {} MiB allowed to {} nodes",
+        "memory          {:>12} MiB peak above idle; the limit is {} MiB for {} nodes",
         highest.saturating_sub(resident) >> 20,
         budget >> 20,
         options.nodes
     );
     cluster.shutdown()?;
-    if tally.answers() == tally.offered { Ok(()) } else { Err("some proposals were not answered".into()) }
+    if tally.responses() == tally.offered { Ok(()) } else { Err("some proposals got no response".into()) }
 }
 
 /// Returns the maximum memory that a single-core node may use for requests, entries and messages.
@@ -85,30 +86,30 @@ fn budget(config: &NodeConfig) -> usize {
     config.mailbox_bytes_max + config.log_bytes_max / 4 * 5 + others * 2 * config.send_buffer_bytes_max
 }
 
-/// Measures peak throughput in a closed loop with `under_way` proposals in flight.
-fn peak(cluster: &Cluster, options: &crate::Options, under_way: usize, window: Duration) -> Result<f64, Failure> {
+/// Measures peak throughput in a closed loop with `in_flight` proposals in flight.
+fn peak(cluster: &Cluster, options: &crate::Options, in_flight: usize, window: Duration) -> Result<f64, Failure> {
     let groups = options.groups;
     let mut load = Load::new(cluster, options.value_bytes);
-    let mut random = Random(1);
+    let mut rng = Rng::new(1);
     let warm = Instant::now() + window / 5;
-    let mut began = None;
+    let mut started = None;
     loop {
         let now = Instant::now();
-        match began {
-            None if now >= warm => began = Some((now, load.tally.applied)),
-            Some((began, before)) if now >= began + window => {
-                let rate = (load.tally.applied - before) as f64 / (now - began).as_secs_f64();
+        match started {
+            None if now >= warm => started = Some((now, load.tally.applied)),
+            Some((started, before)) if now >= started + window => {
+                let rate = (load.tally.applied - before) as f64 / (now - started).as_secs_f64();
                 finish(&mut load)?;
                 return Ok(rate);
             }
             _ => {}
         }
-        let mut free = under_way.saturating_sub(load.under_way()).min(BURST_MAX as usize);
+        let mut free = in_flight.saturating_sub(load.in_flight()).min(BURST_MAX as usize);
         if free == 0 {
             std::thread::sleep(Duration::from_micros(50));
         }
         while free > 0 {
-            load.offer(random.below(groups) as usize);
+            load.offer(rng.below(groups) as usize);
             free -= 1;
         }
         load.collect();
@@ -118,28 +119,28 @@ fn peak(cluster: &Cluster, options: &crate::Options, under_way: usize, window: D
 /// Offers `rate` operations per second in an open loop. Returns the tally and the peak resident memory.
 fn offer(cluster: &Cluster, options: &crate::Options, rate: f64, window: Duration) -> Result<(Tally, u64), Failure> {
     let mut load = Load::new(cluster, options.value_bytes);
-    let mut random = Random(2);
-    let (began, mut highest) = (nanos(), 0);
+    let mut rng = Rng::new(2);
+    let (started, mut highest) = (nanos(), 0);
     let mut shown = (0, 0);
     loop {
-        let passed = nanos() - began;
-        if passed >= window.as_nanos() as u64 {
+        let elapsed = nanos() - started;
+        if elapsed >= window.as_nanos() as u64 {
             break;
         }
         // If the generator is behind schedule, it catches up in bursts of at most `BURST_MAX` proposals.
-        let due = (rate * passed as f64 / 1e9) as u64;
+        let due = (rate * elapsed as f64 / 1e9) as u64;
         for _ in 0..due.saturating_sub(load.tally.offered).min(BURST_MAX) {
-            load.offer(random.below(options.groups) as usize);
+            load.offer(rng.below(options.groups) as usize);
         }
         load.collect();
-        let second = passed / 1_000_000_000;
+        let second = elapsed / 1_000_000_000;
         if second > shown.0 {
             let resident = resident_bytes()?;
             highest = highest.max(resident);
             let applied = load.tally.applied - shown.1;
             println!(
-                "  {second:>3} s {applied:>9} applied, {:>7} under way, {:>5} MiB",
-                load.under_way(),
+                "  {second:>3} s {applied:>9} applied, {:>7} in flight, {:>5} MiB",
+                load.in_flight(),
                 resident >> 20
             );
             shown = (second, load.tally.applied);
@@ -152,17 +153,12 @@ fn offer(cluster: &Cluster, options: &crate::Options, rate: f64, window: Duratio
 /// Waits for all outstanding responses. Each must arrive within the proposal timeout; this allows twice that time.
 fn finish(load: &mut Load<'_>) -> Result<(), Failure> {
     let until = Instant::now() + NodeConfig::default().proposal_timeout * 2;
-    while load.under_way() > 0 {
+    while load.in_flight() > 0 {
         load.collect();
         if Instant::now() > until {
-            return Err(format!("{} proposals have no answer", load.under_way()).into());
+            return Err(format!("{} proposals have no response", load.in_flight()).into());
         }
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(())
-}
-
-fn resident_bytes() -> Result<u64, Failure> {
-    let pages: u64 = std::fs::read_to_string("/proc/self/statm")?.split(' ').nth(1).ok_or("no statm")?.parse()?;
-    Ok(pages * rustix::param::page_size() as u64)
 }

@@ -8,9 +8,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use raft::eraftpb::Entry;
 use raft_engine::{Config, Engine, LogBatch, MessageExt};
 use raftyard_benches::log::{Failure, Log};
-use raftyard_benches::random::Random;
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::WalConfig;
+use raftyard_testkit::Rng;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -18,23 +18,23 @@ use std::time::{Duration, Instant};
 /// Number of entries per write. Each entry belongs to a different group.
 const BATCH: u64 = 512;
 
-/// How long a log of many entries takes to open
+/// Measures how long a large log takes to open
 #[derive(Clone, Debug, Parser)]
 #[command(name = "reopen")]
 struct Options {
-    /// Entries of all groups together
+    /// Total number of entries in all groups
     #[arg(long, value_name = "N", default_value_t = 3_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     entries: u64,
-    /// Groups
+    /// Number of groups
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     groups: u64,
-    /// Bytes of an entry
+    /// Entry size in bytes
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     value_bytes: u32,
-    /// How often each start is timed; before each abrupt end more is written
+    /// Number of measurements for each kind of startup; more entries are written before each crash
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     times: u32,
-    /// Where the logs go, into new folders that are removed at the end; needs direct I/O
+    /// Parent of the logs' temporary directories; must support direct I/O
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
 }
@@ -50,13 +50,13 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<(), Failure> {
-    let mut random = Random(1);
-    let pool: Vec<u8> = (0..1 << 17).flat_map(|_| random.next().to_le_bytes()).collect();
+    let mut rng = Rng::new(1);
+    let pool: Vec<u8> = (0..1 << 17).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
     let load = Load { options, pool: pool.into() };
     println!("{} entries of {} B in {} groups", options.entries, options.value_bytes, options.groups);
     let (clean, abrupt) = load.ours()?;
-    print("raftyard, after a clean stop", clean);
-    print("raftyard, after an abrupt end", abrupt);
+    print("raftyard, after a clean shutdown", clean);
+    print("raftyard, after a crash", abrupt);
     print("raft-engine 0.4", load.rival()?);
     Ok(())
 }
@@ -64,7 +64,7 @@ fn run(options: &Options) -> Result<(), Failure> {
 fn print(name: &str, mut times: Vec<Duration>) {
     times.sort_unstable();
     let [median, max] = [times[times.len() / 2], times[times.len() - 1]].map(|time| time.as_secs_f64() * 1e3);
-    println!("{name:32}{median:>8.0} ms median{max:>8.0} ms at most");
+    println!("{name:32}{median:>8.0} ms median{max:>8.0} ms maximum");
 }
 
 struct Load<'a> {
@@ -76,14 +76,14 @@ impl Load<'_> {
     /// Returns the group, index and data of the `n`-th entry. Groups and indexes start at 1.
     fn entry(&self, n: u64) -> (u64, u64, Bytes) {
         let len = self.options.value_bytes as usize;
-        let at = Random(n).below((self.pool.len().saturating_sub(len)) as u64) as usize;
+        let at = Rng::new(n).below((self.pool.len().saturating_sub(len)) as u64) as usize;
         (n % self.options.groups + 1, n / self.options.groups + 1, self.pool.slice(at..at + len.min(self.pool.len())))
     }
 
     fn ours(&self) -> Result<(Vec<Duration>, Vec<Duration>), Failure> {
         let dir = tempfile::Builder::new().prefix("raftyard-reopen-").tempdir_in(&self.options.dir)?;
         let (mut log, _) = Log::open(dir.path(), config(false), false)?;
-        log.found_groups(self.options.groups)?;
+        log.create_groups(self.options.groups)?;
         self.write(&mut log, 0, self.options.entries)?;
         log.close()?;
         let (mut clean, mut abrupt, mut written) = (Vec::new(), Vec::new(), self.options.entries);
@@ -103,9 +103,9 @@ impl Load<'_> {
     }
 
     fn open(&self, dir: &Path, written: u64, clean: bool) -> Result<(Log, Duration), Failure> {
-        let began = Instant::now();
+        let started = Instant::now();
         let (log, recovered) = Log::open(dir, config(true), false)?;
-        let took = began.elapsed();
+        let took = started.elapsed();
         let found: u64 = recovered.groups.iter().map(|group| group.last.index.0).sum();
         if found != written || recovered.stats.clean != clean || !recovered.damage.is_empty() {
             return Err(format!("{found} entries of {written} found; {:?}", recovered.stats).into());
@@ -146,9 +146,9 @@ impl Load<'_> {
         drop(engine);
         let mut times = Vec::new();
         for _ in 0..self.options.times {
-            let began = Instant::now();
+            let started = Instant::now();
             drop(Engine::open(config())?);
-            times.push(began.elapsed());
+            times.push(started.elapsed());
         }
         Ok(times)
     }

@@ -2,9 +2,10 @@
 
 use crate::Failure;
 use crate::node::{Request, Usage, clock};
+use raftyard_testkit::free_addresses;
 use serde::de::DeserializeOwned;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
@@ -32,11 +33,7 @@ impl Drop for Cluster {
 impl Cluster {
     /// Starts the nodes; their data goes below `dir`.
     pub(crate) fn start(dir: PathBuf) -> Result<Cluster, Failure> {
-        // Hold all ports until all are chosen. If another process takes a port before the node binds it, the node reports an
-        // error.
-        let held = (0..NODES).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
-        let listen = held.iter().map(TcpListener::local_addr).collect::<Result<_, _>>()?;
-        drop(held);
+        let listen = free_addresses(NODES);
         let mut cluster = Cluster { dir, listen, nodes: (0..NODES).map(|_| None).collect() };
         (0..NODES).try_for_each(|node| cluster.start_node(node))?;
         Ok(cluster)
@@ -66,39 +63,39 @@ impl Cluster {
     }
 
     /// Sends a request to all running nodes concurrently, and returns their responses.
-    pub(crate) fn ask<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Vec<T>, Failure> {
+    pub(crate) fn broadcast<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Vec<T>, Failure> {
         let mut line = serde_json::to_string(request)?;
         line.push('\n');
         for process in self.nodes.iter_mut().flatten() {
             process.input.write_all(line.as_bytes())?;
         }
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         for process in self.nodes.iter_mut().flatten() {
-            let mut answer = String::new();
-            if process.output.read_line(&mut answer)? == 0 {
-                return Err("a node ended; what it said stands above".into());
+            let mut response = String::new();
+            if process.output.read_line(&mut response)? == 0 {
+                return Err("a node exited; see its output above".into());
             }
-            answers.push(serde_json::from_str(&answer)?);
+            responses.push(serde_json::from_str(&response)?);
         }
-        Ok(answers)
+        Ok(responses)
     }
 
     pub(crate) fn usage(&mut self) -> Result<Vec<Usage>, Failure> {
-        self.ask(&Request::Usage)
+        self.broadcast(&Request::Usage)
     }
 
     /// Waits until `groups` groups have started serving after `moment`. Returns their delays in milliseconds, in ascending
     /// order.
-    pub(crate) fn serving(&mut self, moment: u64, groups: usize, patience: Duration) -> Result<Vec<f64>, Failure> {
+    pub(crate) fn serving(&mut self, moment: u64, groups: usize, timeout: Duration) -> Result<Vec<f64>, Failure> {
         loop {
-            let served: Vec<Vec<u64>> = self.ask(&Request::ServedSince(moment))?;
+            let served: Vec<Vec<u64>> = self.broadcast(&Request::ServedSince(moment))?;
             let mut times: Vec<f64> = served.iter().flatten().map(|at| (at - moment) as f64 / 1e6).collect();
             if times.len() >= groups {
                 times.sort_by(f64::total_cmp);
                 return Ok(times);
             }
-            if clock() - moment > patience.as_nanos() as u64 {
-                return Err(format!("only {} of {groups} groups serve after {patience:?}", times.len()).into());
+            if clock() - moment > timeout.as_nanos() as u64 {
+                return Err(format!("only {} of {groups} groups serve after {timeout:?}", times.len()).into());
             }
             std::thread::sleep(Duration::from_millis(200));
         }
@@ -108,17 +105,9 @@ impl Cluster {
     pub(crate) fn bytes_sent(&self) -> Option<u64> {
         let ports = self.listen.iter().map(|address| format!("sport = :{0} or dport = :{0}", address.port()));
         let filter = ports.collect::<Vec<_>>().join(" or ");
-        let told = Command::new("ss").args(["-tniH", &filter]).output().ok().filter(|told| told.status.success())?;
-        let text = String::from_utf8(told.stdout).ok()?;
+        let output =
+            Command::new("ss").args(["-tniH", &filter]).output().ok().filter(|output| output.status.success())?;
+        let text = String::from_utf8(output.stdout).ok()?;
         Some(text.split_whitespace().filter_map(|word| word.strip_prefix("bytes_sent:")?.parse::<u64>().ok()).sum())
     }
-}
-
-/// Binds a port below the ephemeral range. Otherwise a node that dials a peer which is not up yet could be assigned the peer's
-/// port as its source port.
-fn free_port() -> Result<TcpListener, Failure> {
-    let seed = clock() as u16;
-    let ports = (0..15_000_u16).map(|step| 15_000 + seed.wrapping_add(step.wrapping_mul(101)) % 15_000);
-    let free = ports.into_iter().find_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok());
-    free.ok_or_else(|| "no free port from 15000 to 30000".into())
 }

@@ -15,32 +15,32 @@ use std::time::Duration;
 type Failure = Box<dyn std::error::Error>;
 
 /// Maximum time for the groups to start serving before the run fails.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What many groups cost at rest, and how soon they are back
+/// Measures the cost of many idle groups, and their failover and recovery times
 #[derive(Debug, Parser)]
 #[command(name = "scale", args_conflicts_with_subcommands = true)]
 struct Options {
     #[command(subcommand)]
     process: Option<Process>,
-    /// Groups, one run after the other
+    /// Numbers of groups, with one run for each
     #[arg(long, value_name = "N,..", value_delimiter = ',', default_value = "100,10000,100000",
         value_parser = clap::value_parser!(u64).range(1..=4_000_000))]
     groups: Vec<u64>,
-    /// How long the groups are watched at rest
+    /// Duration of the idle measurement
     #[arg(long, value_name = "SECONDS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3600))]
     rest: u64,
-    /// Where the nodes' data goes, into a new folder that is removed at the end; needs direct I/O
+    /// Parent of the nodes' temporary data directories; must support direct I/O
     #[arg(long, value_name = "DIR", default_value = ".")]
     dir: PathBuf,
-    /// Write the figures there as JSON
+    /// Write the results to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
 enum Process {
-    /// One node; the program starts these itself
+    /// Runs one node; the benchmark starts these processes itself
     #[command(hide = true)]
     Node(node::Start),
 }
@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<(), Failure> {
-    println!("three nodes of one core, durable, heartbeat 100 ms, election time-out 1 to 2 s; counter machines");
+    println!("three nodes of one core, durable, heartbeat 100 ms, election timeout 1 to 2 s; counter machines");
     println!(
         "{:>8} {:>8} {:>9} {:>9} {:>10} {:>10} {:>10} {:>10} {:>9}",
         "groups", "create s", "serve s", "idle cpu", "bytes/s", "B/replica", "1 dead p50", "p99 ms", "all back"
@@ -100,22 +100,22 @@ fn measure(groups: u64, options: &Options) -> Result<Figures, Failure> {
     let dir = tempfile::Builder::new().prefix("raftyard-scale-").tempdir_in(&options.dir)?;
     let mut cluster = Cluster::start(dir.path().to_owned())?;
     let empty = cluster.usage()?;
-    let began = clock();
-    let created: Vec<f64> = cluster.ask(&Request::Create(groups))?;
-    let served = cluster.serving(began, groups as usize, PATIENCE)?;
-    let rest = at_rest(&mut cluster, options)?;
+    let started = clock();
+    let created: Vec<f64> = cluster.broadcast(&Request::Create(groups))?;
+    let served = cluster.serving(started, groups as usize, TIMEOUT)?;
+    let rest = measure_idle(&mut cluster, options)?;
     let full = cluster.usage()?;
     let grown = full.iter().zip(&empty).map(|(full, empty)| full.resident_bytes.saturating_sub(empty.resident_bytes));
 
-    let led: Vec<usize> = cluster.ask(&Request::Led)?;
+    let led: Vec<usize> = cluster.broadcast(&Request::Led)?;
     let killed = clock();
     cluster.kill(0);
-    let taken_over = cluster.serving(killed, led[0], PATIENCE)?;
+    let taken_over = cluster.serving(killed, led[0], TIMEOUT)?;
 
     (0..NODES).for_each(|node| cluster.kill(node));
     let restarted = clock();
     (0..NODES).try_for_each(|node| cluster.start_node(node))?;
-    let back = cluster.serving(restarted, groups as usize, PATIENCE)?;
+    let back = cluster.serving(restarted, groups as usize, TIMEOUT)?;
     Ok(Figures {
         groups,
         create_seconds: highest(created),
@@ -130,21 +130,21 @@ fn measure(groups: u64, options: &Options) -> Result<Figures, Failure> {
 }
 
 /// Measures idle nodes. Returns the percentage of one core, and the bytes per second between a pair of nodes.
-fn at_rest(cluster: &mut Cluster, options: &Options) -> Result<(f64, Option<f64>), Failure> {
+fn measure_idle(cluster: &mut Cluster, options: &Options) -> Result<(f64, Option<f64>), Failure> {
     // Wait until leadership has returned to the preferred nodes, and the first heartbeats have synchronised the lists of
     // groups.
-    let began = clock();
-    while cluster.ask::<usize>(&Request::Astray)?.iter().sum::<usize>() > 0 {
-        if clock() - began > PATIENCE.as_nanos() as u64 {
-            return Err(format!("leaders are still where they should not be after {PATIENCE:?}").into());
+    let started = clock();
+    while cluster.broadcast::<usize>(&Request::Displaced)?.iter().sum::<usize>() > 0 {
+        if clock() - started > TIMEOUT.as_nanos() as u64 {
+            return Err(format!("leadership is still unbalanced after {TIMEOUT:?}").into());
         }
         std::thread::sleep(Duration::from_millis(200));
     }
     std::thread::sleep(Duration::from_secs(5));
-    let (usage, bytes, began) = (cluster.usage()?, cluster.bytes_sent(), clock());
+    let (usage, bytes, started) = (cluster.usage()?, cluster.bytes_sent(), clock());
     std::thread::sleep(Duration::from_secs(options.rest));
     let (later, sent) = (cluster.usage()?, cluster.bytes_sent());
-    let seconds = (clock() - began) as f64 / 1e9;
+    let seconds = (clock() - started) as f64 / 1e9;
     let used = later.iter().zip(&usage).map(|(later, usage)| later.cpu_seconds - usage.cpu_seconds);
     let pairs = (NODES * (NODES - 1) / 2) as f64;
     let bytes = bytes.zip(sent).map(|(before, after)| after.saturating_sub(before) as f64 / pairs / seconds);
@@ -157,8 +157,8 @@ fn highest(values: impl IntoIterator<Item = f64>) -> f64 {
 
 /// Returns a quantile of sorted values.
 fn quantile(sorted: &[f64], quantile: f64) -> f64 {
-    let place = (sorted.len() as f64 * quantile).ceil() as usize;
-    sorted.get(place.saturating_sub(1)).copied().unwrap_or_default()
+    let rank = (sorted.len() as f64 * quantile).ceil() as usize;
+    sorted.get(rank.saturating_sub(1)).copied().unwrap_or_default()
 }
 
 fn print(figures: &Figures) {

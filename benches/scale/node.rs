@@ -7,9 +7,9 @@ use raftyard::{
     Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses,
     StateMachine, Term,
 };
+use raftyard_benches::memory::resident_bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
-use std::fs;
 use std::io::{self, BufRead, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -23,14 +23,14 @@ const PROBES_MAX: usize = 4096;
 /// Delay before retrying a failed probe.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// What a node process is started with.
+/// The arguments of a node process.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Start {
     #[arg(long)]
     pub(crate) id: u64,
     #[arg(long)]
     pub(crate) dir: PathBuf,
-    /// Where the nodes listen, from node 1 on.
+    /// The listen addresses of all nodes, starting with node 1.
     #[arg(long, value_delimiter = ',')]
     pub(crate) listen: Vec<SocketAddr>,
 }
@@ -43,7 +43,7 @@ pub(crate) enum Request {
     /// Returns the number of groups that the node leads.
     Led,
     /// Returns the number of groups that the node leads although another node is preferred.
-    Astray,
+    Displaced,
     /// Returns the times at which groups started serving on this node after the given time. Times are in nanoseconds of
     /// `clock`.
     ServedSince(u64),
@@ -128,27 +128,27 @@ pub(crate) fn run(start: &Start) -> Result<(), Failure> {
     let prober = { (Arc::clone(&opened), Arc::clone(&leading)) };
     std::thread::spawn(move || probe(&prober.0, &led, &prober.1));
     for line in io::stdin().lock().lines() {
-        let answer = answer(&opened, &leading, serde_json::from_str(&line?)?, start.listen.len() as u64)?;
+        let response = respond(&opened, &leading, serde_json::from_str(&line?)?, start.listen.len() as u64)?;
         let mut out = io::stdout().lock();
-        writeln!(out, "{answer}")?;
+        writeln!(out, "{response}")?;
         out.flush()?;
     }
     Ok(())
 }
 
-fn answer(node: &Node, leading: &Shared, request: Request, nodes: u64) -> Result<String, Failure> {
+fn respond(node: &Node, leading: &Shared, request: Request, nodes: u64) -> Result<String, Failure> {
     Ok(match request {
         Request::Create(groups) => {
             let members = (1..=nodes).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
             let configuration = Configuration::new(members)?;
             let config =
                 |id| GroupConfig { group: GroupId(id), configuration: configuration.clone(), preferred_leader: None };
-            let began = clock();
+            let started = clock();
             node.create_groups((1..=groups).map(config).collect()).wait()?;
-            serde_json::to_string(&((clock() - began) as f64 / 1e9))?
+            serde_json::to_string(&((clock() - started) as f64 / 1e9))?
         }
         Request::Led => serde_json::to_string(&lock(leading).groups.len())?,
-        Request::Astray => {
+        Request::Displaced => {
             let cores = node.load().wait()?;
             serde_json::to_string(&cores.iter().map(|core| core.leads_for_others).sum::<usize>())?
         }
@@ -159,10 +159,9 @@ fn answer(node: &Node, leading: &Shared, request: Request, nodes: u64) -> Result
         }
         Request::Usage => {
             let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-            let pages: u64 = fs::read_to_string("/proc/self/statm")?.split(' ').nth(1).ok_or("no statm")?.parse()?;
             serde_json::to_string(&Usage {
                 cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
-                resident_bytes: pages * rustix::param::page_size() as u64,
+                resident_bytes: resident_bytes()?,
             })?
         }
     })

@@ -6,7 +6,6 @@
 use bytes::Bytes;
 use clap::Parser;
 use raftyard_benches::count::Count;
-use raftyard_benches::random::Random;
 use raftyard_raft::{Configuration, GroupId, Instant, LogIndex, Member, NodeId, ReplicaId, Role};
 use raftyard_runtime::core::port::{Input, LinkId, Output};
 use raftyard_runtime::group::GroupConfig;
@@ -15,6 +14,7 @@ use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::io::{IoId, IoOp, IoOutput, IoResult, WalId};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StoreId, Wal, WalConfig};
+use raftyard_testkit::Rng;
 use rustc_hash::FxHashMap;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -201,7 +201,7 @@ fn load(
     concurrency: u64,
     writes: u64,
     value: &Bytes,
-    random: &mut Random,
+    random: &mut Rng,
 ) -> Result<(), ProposeError> {
     let mut under_way: Vec<Answer> = Vec::new();
     let mut begun = 0;
@@ -249,7 +249,7 @@ fn run(options: &Options) -> Result<(), ProposeError> {
     for &groups in &options.groups {
         let mut cluster = Cluster::open(Duration::from_micros(options.turn_us));
         cluster.create(groups);
-        let mut random = Random(1);
+        let mut random = Rng::new(1);
         let value = Bytes::from(vec![7; options.value_bytes as usize]);
         load(&mut cluster, groups, options.concurrency, options.writes / 10 + 1, &value, &mut random)?;
         (cluster.turns, cluster.batches) = (0, 0);

@@ -1,7 +1,7 @@
 //! The benchmark cases for both logs, and their load generator.
 
 use bytes::Bytes;
-use raftyard_benches::random::Random;
+use raftyard_testkit::Rng;
 use serde::Serialize;
 use std::fmt;
 
@@ -67,13 +67,13 @@ pub(crate) struct Payloads(Bytes);
 
 impl Payloads {
     pub(crate) fn new() -> Payloads {
-        let mut random = Random(1);
-        let words = (0..POOL_BYTES / 8).flat_map(|_| random.next().to_le_bytes());
+        let mut rng = Rng::new(1);
+        let words = (0..POOL_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes());
         Payloads(words.collect::<Vec<_>>().into())
     }
 
-    fn cut(&self, random: &mut Random, len: usize) -> Bytes {
-        let at = random.below((POOL_BYTES - len) as u64) as usize;
+    fn slice_random(&self, rng: &mut Rng, len: usize) -> Bytes {
+        let at = rng.below((POOL_BYTES - len) as u64) as usize;
         self.0.slice(at..at + len)
     }
 }
@@ -81,14 +81,14 @@ impl Payloads {
 /// Generates the entries of one writer, for groups that no other writer uses.
 pub(crate) struct Writer {
     payloads: Payloads,
-    random: Random,
+    rng: Rng,
     value_bytes: usize,
     first_group: u64,
     stride: u64,
     /// The next index of each of its groups.
     next: Vec<u64>,
     /// The group of the next entry, as an index into `next`.
-    place: usize,
+    position: usize,
 }
 
 impl Writer {
@@ -96,33 +96,33 @@ impl Writer {
         let groups = if case.groups == 1 { 1 } else { (case.groups - number).div_ceil(case.writers) };
         Writer {
             payloads: payloads.clone(),
-            random: Random(0x5eed ^ number << 32),
+            rng: Rng::new(0x5eed ^ number << 32),
             value_bytes: case.value_bytes,
             first_group: 1 + number,
             stride: case.writers,
             next: vec![1; groups as usize],
-            place: 0,
+            position: 0,
         }
     }
 
     /// Chooses the first group of the next write. The write's entries belong to consecutive groups.
-    pub(crate) fn begin_write(&mut self) {
-        self.place = self.random.below(self.next.len() as u64) as usize;
+    pub(crate) fn start_write(&mut self) {
+        self.position = self.rng.index(self.next.len());
     }
 
     /// Group, index and payload of the next entry.
     pub(crate) fn next_entry(&mut self) -> (u64, u64, Bytes) {
-        let group = self.first_group + self.stride * self.place as u64;
-        let index = self.next[self.place];
-        self.next[self.place] += 1;
-        self.place = if self.place + 1 == self.next.len() { 0 } else { self.place + 1 };
-        (group, index, self.payloads.cut(&mut self.random, self.value_bytes))
+        let group = self.first_group + self.stride * self.position as u64;
+        let index = self.next[self.position];
+        self.next[self.position] += 1;
+        self.position = if self.position + 1 == self.next.len() { 0 } else { self.position + 1 };
+        (group, index, self.payloads.slice_random(&mut self.rng, self.value_bytes))
     }
 
     /// The groups of the next entries.
     pub(crate) fn next_groups(&self, entries: usize) -> impl Iterator<Item = u64> {
-        let places = (self.place..self.next.len()).chain(0..self.place).take(entries);
-        places.map(|place| self.first_group + self.stride * place as u64)
+        let places = (self.position..self.next.len()).chain(0..self.position).take(entries);
+        places.map(|position| self.first_group + self.stride * position as u64)
     }
 
     /// Returns the number of groups of this writer.

@@ -4,8 +4,8 @@
 //! In each round, every side runs every case once in a new directory, and the order of the sides alternates. The report shows
 //! medians over the rounds. Ratios are computed within a round, because the speed of a host drifts.
 
+mod baseline;
 mod case;
-mod floor;
 mod options;
 mod ours;
 mod queue;
@@ -45,14 +45,14 @@ fn main() -> ExitCode {
 fn run(options: Options) -> Result<(), Failure> {
     let cases = case::all().into_iter().filter(|case| case.to_string().contains(&options.only)).collect::<Vec<_>>();
     if cases.is_empty() {
-        return Err(format!("--only {:?}: no case is called so", options.only).into());
+        return Err(format!("--only {:?}: no case has a matching name", options.only).into());
     }
     if let Some(path) = &options.json {
         // Detect an unwritable path before the run instead of after it.
         std::fs::write(path, b"").map_err(|error| format!("--json {}: {error}", path.display()))?;
     }
     let bench = Bench::new(&options, (cases.len() * options.rounds as usize) as u64)?;
-    introduce(&options);
+    print_legend(&options);
     let mut reports = cases.iter().map(|case| CaseReport::new(*case)).collect::<Vec<_>>();
     for round in 0..options.rounds {
         for report in &mut reports {
@@ -70,16 +70,16 @@ fn run(options: Options) -> Result<(), Failure> {
     Ok(())
 }
 
-fn introduce(options: &Options) {
+fn print_legend(options: &Options) {
     println!(
-        "{} rounds of {} s a side after {} s of warm-up; medians, ratios within a round\n\
+        "{} rounds of {} s per side after {} s of warm-up; medians, ratios within a round\n\
          raftyard: one thread owns the log and its device, and writers are tasks on it, as in a node\n\
-         raft-engine 0.4: every writer is a thread, as its interface has it; sync on every write, {}\n\
+         raft-engine 0.4: every writer is a thread, as its API requires; sync on every write, {}\n\
          CPU: us of this process, kernel time included; machine: us of the whole machine, the kernel's own threads and \
-         strangers included\n\
-         elsewhere: share of the machine's CPU time that this process didn't get; rounds in which strangers had much of \
-         it are left out where any other is left\n\
-         written: bytes a byte of payload, padding and zero-filling included; write B: bytes of one write",
+         other processes included\n\
+         elsewhere: share of the machine's CPU time that this process didn't get; rounds in which other processes used much of \
+         it are excluded, unless no round would remain\n\
+         written: bytes per byte of payload, padding and zero-filling included; write B: bytes of one write",
         options.rounds,
         options.seconds,
         options.warmup,
@@ -105,7 +105,8 @@ impl Bench<'_> {
             signal_hook::flag::register_conditional_default(signal, interrupted.clone())?;
             signal_hook::flag::register(signal, interrupted.clone())?;
         }
-        let floor = floor::file(&options.dir).map_err(|error| format!("--dir {}: {error}", options.dir.display()))?;
+        let floor =
+            baseline::file(&options.dir).map_err(|error| format!("--dir {}: {error}", options.dir.display()))?;
         let bar = ProgressBar::new(steps);
         let style = ProgressStyle::with_template("{pos}/{len} [{bar:40}] {msg}, {eta} left");
         bar.set_style(style?.progress_chars("=> "));
@@ -118,7 +119,7 @@ impl Bench<'_> {
         self.bar.set_message(format!("round {}: {case}", round + 1));
         self.bar.tick();
         sample::wait_for_quiet(Duration::from_secs(self.options.patience.into()));
-        report.floor.push(floor::run(&self.floor, BLOCK_BYTES, self.options)?);
+        report.floor.push(baseline::run(&self.floor, BLOCK_BYTES, self.options)?);
         if round.is_multiple_of(2) {
             report.ours.push(self.side(ours::run, &case)?);
             report.rival.push(self.side(rival::run, &case)?);
@@ -131,14 +132,14 @@ impl Bench<'_> {
         }
         let batch_bytes = report.ours.last().map_or(0.0, |sample| sample.write_bytes) as usize;
         let batch_bytes = batch_bytes.next_multiple_of(BLOCK_BYTES).max(BLOCK_BYTES);
-        report.floor_of_batch.push(floor::run(&self.floor, batch_bytes, self.options)?);
+        report.floor_of_batch.push(baseline::run(&self.floor, batch_bytes, self.options)?);
         self.bar.inc(1);
         Ok(())
     }
 
     fn side(&self, side: Side, case: &Case) -> Result<Sample, Failure> {
         if self.interrupted.load(Ordering::Relaxed) {
-            return Err("interrupted; what it made is removed".into());
+            return Err("interrupted; the temporary files are removed".into());
         }
         sample::wait_for_quiet(Duration::from_secs(self.options.patience.into()));
         let dir = tempfile::Builder::new().prefix("raftyard-wal-bench-").tempdir_in(&self.options.dir)?;

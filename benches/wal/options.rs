@@ -6,23 +6,23 @@ use serde::Serialize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Times Raftyard's log beside raft-engine, in turns, in one process, with the bare device as the floor.
+/// Compares Raftyard's log with raft-engine in alternating rounds, with the bare device as the baseline.
 #[derive(Clone, Debug, Parser, Serialize)]
 #[command(name = "wal")]
 pub(crate) struct Options {
-    /// Rounds; in each, every side runs every case once
+    /// Number of rounds; every side runs every case once per round
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
 
-    /// Seconds that are measured, a side and round
+    /// Measured seconds per side and round
     #[arg(long, value_name = "S", default_value_t = 2.0, value_parser = seconds)]
     pub(crate) seconds: f64,
 
-    /// Seconds before them that don't count
+    /// Seconds of warm-up before each measurement
     #[arg(long, value_name = "S", default_value_t = 0.7, value_parser = seconds)]
     pub(crate) warmup: f64,
 
-    /// Where the logs go, each round into a new folder that is removed after it; needs direct I/O
+    /// Parent of each round's temporary directory; must support direct I/O
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
@@ -38,11 +38,11 @@ pub(crate) struct Options {
     #[arg(long, value_enum, default_value_t = Mode::Adaptive)]
     pub(crate) write_mode: Mode,
 
-    /// Batches that Raftyard's log writes at once
+    /// Maximum number of batches in flight in Raftyard's log
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=4))]
     pub(crate) depth: u8,
 
-    /// MiB of a segment of Raftyard's log
+    /// Segment size of Raftyard's log in MiB
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(16..=1024))]
     pub(crate) segment_mib: u16,
 
@@ -50,11 +50,11 @@ pub(crate) struct Options {
     #[arg(long, value_enum, default_value_t = Wake::Ring)]
     pub(crate) wake: Wake,
 
-    /// Seconds to wait at most, before each side of each round, for a machine that has nothing else to do
+    /// Maximum seconds to wait for an idle host before each measurement
     #[arg(long, value_name = "S", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=3600))]
     pub(crate) patience: u16,
 
-    /// Leave raft-engine's files as it makes them by default, instead of filling them before they are used
+    /// Do not prefill raft-engine's files, which is its default
     #[arg(long)]
     pub(crate) rival_unfilled: bool,
 }
@@ -66,16 +66,16 @@ pub(crate) enum Mode {
     Dsync,
     /// A write and a linked fdatasync
     LinkedSync,
-    /// Whichever has lately been faster
+    /// The mode that was faster recently
     Adaptive,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Wake {
-    /// It sleeps in the device's ring
+    /// The thread waits on the device's io_uring
     Ring,
-    /// The device rings an eventfd, as in a node, where the core waits for more than the disk
+    /// The device signals an eventfd, as in a node, where the core waits for more than the disk
     Eventfd,
 }
 

@@ -3,7 +3,7 @@
 use crate::ROUND_BYTES_MAX;
 use crate::case::{Case, Payloads, Writer};
 use crate::options::{Options, Wake};
-use crate::sample::{Mark, Sample, latencies, note};
+use crate::sample::{Mark, Sample, latencies, record_latency};
 use hdrhistogram::Histogram;
 use raftyard_benches::log::{Failure, Log};
 use raftyard_raft::GroupId;
@@ -22,14 +22,14 @@ pub(crate) fn open(dir: &Path, options: &Options, case: &Case, wake: Wake) -> Re
         ..WalConfig::new(WalId(0))
     };
     let (mut log, _) = Log::open(dir, config, wake == Wake::Eventfd)?;
-    log.found_groups(case.groups.max(case.writers))?;
+    log.create_groups(case.groups.max(case.writers))?;
     Ok(log)
 }
 
 /// The counters of a log at the start of the measured window.
 pub(crate) struct Window {
     begin: Mark,
-    handed: u64,
+    submitted_bytes: u64,
     batches: u64,
     batch_bytes: u64,
 }
@@ -37,19 +37,24 @@ pub(crate) struct Window {
 /// The counter differences over the measured window.
 pub(crate) struct Counted {
     marks: (Mark, Mark),
-    handed: u64,
+    submitted_bytes: u64,
     batch_bytes_mean: f64,
 }
 
 impl Window {
     pub(crate) fn begin(log: &Log) -> Window {
-        Window { begin: Mark::now(), handed: log.handed, batches: log.batches, batch_bytes: log.batch_bytes }
+        Window {
+            begin: Mark::now(),
+            submitted_bytes: log.submitted_bytes,
+            batches: log.batches,
+            batch_bytes: log.batch_bytes,
+        }
     }
 
     pub(crate) fn end(&self, log: &Log) -> Counted {
         Counted {
             marks: (self.begin, Mark::now()),
-            handed: log.handed - self.handed,
+            submitted_bytes: log.submitted_bytes - self.submitted_bytes,
             batch_bytes_mean: (log.batch_bytes - self.batch_bytes) as f64 / (log.batches - self.batches).max(1) as f64,
         }
     }
@@ -57,7 +62,7 @@ impl Window {
 
 impl Counted {
     pub(crate) fn sample(&self, latencies: &Histogram<u64>, case: &Case) -> Sample {
-        let sample = Sample::new(latencies, self.marks, case.payload_bytes(), Some(self.handed));
+        let sample = Sample::new(latencies, self.marks, case.payload_bytes(), Some(self.submitted_bytes));
         Sample { write_bytes: self.batch_bytes_mean, ..sample }
     }
 }
@@ -68,7 +73,7 @@ const PREFETCH_MAX: u64 = 16;
 /// A write in flight.
 struct Write {
     writer: usize,
-    began: Instant,
+    started: Instant,
     entries_left: u64,
     sequence: BatchSeq,
 }
@@ -81,29 +86,29 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
     let begin = Instant::now();
     let mut window: Option<(Instant, Window)> = None;
     // Two FIFO queues: writes that wait to be recorded, and recorded writes that wait to become durable.
-    let mut wanting = VecDeque::with_capacity(writers.len());
+    let mut unrecorded = VecDeque::with_capacity(writers.len());
     let mut waiting = VecDeque::<Write>::with_capacity(writers.len());
     for (writer, load) in writers.iter_mut().enumerate() {
-        load.begin_write();
-        wanting.push_back(Write { writer, began: begin, entries_left: case.entries, sequence: BatchSeq(0) });
+        load.start_write();
+        unrecorded.push_back(Write { writer, started: begin, entries_left: case.entries, sequence: BatchSeq(0) });
     }
     loop {
-        record(&mut log, &mut writers, &mut wanting, &mut waiting);
+        record(&mut log, &mut writers, &mut unrecorded, &mut waiting);
         log.submit();
         log.sleep()?;
         let released = log.take_completions()?;
         let now = Instant::now();
         while let Some(write) = waiting.pop_front_if(|write| write.sequence <= released) {
-            note(&mut latencies, now - write.began);
-            writers[write.writer].begin_write();
-            wanting.push_back(Write { began: now, entries_left: case.entries, ..write });
+            record_latency(&mut latencies, now - write.started);
+            writers[write.writer].start_write();
+            unrecorded.push_back(Write { started: now, entries_left: case.entries, ..write });
         }
         match &window {
             None if now - begin >= options.warmup() => {
                 latencies.reset();
                 window = Some((now, Window::begin(&log)));
             }
-            Some((since, window)) if now - *since >= options.window() || log.handed >= ROUND_BYTES_MAX => {
+            Some((since, window)) if now - *since >= options.window() || log.submitted_bytes >= ROUND_BYTES_MAX => {
                 return Ok(window.end(&log).sample(&latencies, case));
             }
             _ => {}
@@ -111,8 +116,8 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
     }
 }
 
-fn record(log: &mut Log, writers: &mut [Writer], wanting: &mut VecDeque<Write>, waiting: &mut VecDeque<Write>) {
-    while let Some(write) = wanting.front_mut() {
+fn record(log: &mut Log, writers: &mut [Writer], unrecorded: &mut VecDeque<Write>, waiting: &mut VecDeque<Write>) {
+    while let Some(write) = unrecorded.front_mut() {
         while write.entries_left > 0 {
             if !log.has_room() {
                 return;
@@ -125,6 +130,6 @@ fn record(log: &mut Log, writers: &mut [Writer], wanting: &mut VecDeque<Write>, 
             write.sequence = log.record(writers[write.writer].next_entry());
             write.entries_left -= 1;
         }
-        waiting.extend(wanting.pop_front());
+        waiting.extend(unrecorded.pop_front());
     }
 }

@@ -5,7 +5,7 @@ use crate::ROUND_BYTES_MAX;
 use crate::case::{Case, Payloads, Writer};
 use crate::options::{Options, Wake};
 use crate::ours::{self, Counted, Window};
-use crate::sample::{Sample, latencies, note};
+use crate::sample::{Sample, latencies, record_latency};
 use bytes::Bytes;
 use crossbeam_queue::ArrayQueue;
 use hdrhistogram::Histogram;
@@ -22,12 +22,12 @@ use std::time::Instant;
 /// State shared by the threads.
 struct Shared {
     queue: ArrayQueue<Request>,
-    bell: OwnedFd,
+    notifier: OwnedFd,
     /// Whether the log's thread sleeps or is about to.
     asleep: AtomicBool,
     /// Whether the measured window is open.
-    counts: AtomicBool,
-    ended: AtomicBool,
+    is_measuring: AtomicBool,
+    is_stopped: AtomicBool,
     /// How many writes of each writer are durable.
     durable: Vec<AtomicU64>,
 }
@@ -44,10 +44,10 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
     let mut log = ours::open(dir, options, case, Wake::Eventfd)?;
     let shared = Shared {
         queue: ArrayQueue::new(case.writers as usize),
-        bell: log.bell().ok_or("a bell was asked for")?.try_clone()?,
+        notifier: log.notifier().ok_or("the log has no eventfd")?.try_clone()?,
         asleep: AtomicBool::new(false),
-        counts: AtomicBool::new(false),
-        ended: AtomicBool::new(false),
+        is_measuring: AtomicBool::new(false),
+        is_stopped: AtomicBool::new(false),
         durable: (0..case.writers).map(|_| AtomicU64::new(0)).collect(),
     };
     let shared = Arc::new(shared);
@@ -57,8 +57,8 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
     });
     let threads = threads.collect::<Vec<JoinHandle<_>>>();
     let counted = serve(&mut log, &shared, options);
-    shared.counts.store(false, Ordering::SeqCst);
-    shared.ended.store(true, Ordering::SeqCst);
+    shared.is_measuring.store(false, Ordering::SeqCst);
+    shared.is_stopped.store(true, Ordering::SeqCst);
     threads.iter().for_each(|thread| thread.thread().unpark());
     let mut all = latencies();
     for thread in threads {
@@ -103,10 +103,10 @@ fn serve(log: &mut Log, shared: &Shared, options: &Options) -> Result<Counted, F
         }
         match &window {
             None if begin.elapsed() >= options.warmup() => {
-                shared.counts.store(true, Ordering::SeqCst);
+                shared.is_measuring.store(true, Ordering::SeqCst);
                 window = Some((Instant::now(), Window::begin(log)));
             }
-            Some((since, window)) if since.elapsed() >= options.window() || log.handed >= ROUND_BYTES_MAX => {
+            Some((since, window)) if since.elapsed() >= options.window() || log.submitted_bytes >= ROUND_BYTES_MAX => {
                 return Ok(window.end(log));
             }
             _ => {}
@@ -118,24 +118,24 @@ fn serve(log: &mut Log, shared: &Shared, options: &Options) -> Result<Counted, F
 fn write(shared: &Shared, case: &Case, number: usize, mut load: Writer) -> Histogram<u64> {
     let mut latencies = latencies();
     let mut writes = 0;
-    while !shared.ended.load(Ordering::SeqCst) {
-        load.begin_write();
-        let began = Instant::now();
+    while !shared.is_stopped.load(Ordering::SeqCst) {
+        load.start_write();
+        let started = Instant::now();
         let entries = (0..case.entries).map(|_| load.next_entry()).collect();
         let request = Request { writer: number, thread: std::thread::current(), entries };
-        assert!(shared.queue.push(request).is_ok(), "the queue has a place for each writer");
+        assert!(shared.queue.push(request).is_ok(), "the queue has a slot for each writer");
         if shared.asleep.swap(false, Ordering::SeqCst) {
-            rustix::io::write(&shared.bell, &1u64.to_ne_bytes()).expect("an eventfd takes a one");
+            rustix::io::write(&shared.notifier, &1u64.to_ne_bytes()).expect("the eventfd is writable");
         }
         writes += 1;
         while shared.durable[number].load(Ordering::Acquire) < writes {
-            if shared.ended.load(Ordering::SeqCst) {
+            if shared.is_stopped.load(Ordering::SeqCst) {
                 return latencies;
             }
             std::thread::park();
         }
-        if shared.counts.load(Ordering::Relaxed) {
-            note(&mut latencies, began.elapsed());
+        if shared.is_measuring.load(Ordering::Relaxed) {
+            record_latency(&mut latencies, started.elapsed());
         }
     }
     latencies

@@ -13,7 +13,7 @@ const WIDTH: usize = 12;
 /// The performance targets for Raftyard's log.
 const OPS_BY_RIVAL_MIN: f64 = 2.0;
 const P50_BY_FLOOR_MAX: f64 = 1.15;
-const ENTRIES_A_CPU_SECOND_BY_RIVAL_MIN: f64 = 2.0;
+const ENTRIES_PER_CPU_SECOND_BY_RIVAL_MIN: f64 = 2.0;
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
@@ -119,7 +119,7 @@ impl fmt::Display for CaseReport {
             false => writeln!(f, "{} ({} rounds, NONE ON A QUIET MACHINE)", self.name, self.rounds.len())?,
         }
         row(f, "", &heads)?;
-        let logs = [("raftyard", &self.ours), ("raft-engine", &self.rival), ("raftyard, by a queue", &self.queue)];
+        let logs = [("raftyard", &self.ours), ("raft-engine", &self.rival), ("raftyard, via a queue", &self.queue)];
         for (name, samples) in logs.iter().filter(|(_, samples)| !samples.is_empty()) {
             let s = self.medians(samples);
             let mut cells = cells(&s, entries).to_vec();
@@ -155,16 +155,16 @@ impl CaseReport {
         match (self.case.entries, self.case.writers) {
             (1, 1) => {
                 let reached = met(r.p50_by_floor <= P50_BY_FLOOR_MAX);
-                writeln!(f, "wanted: p50 at most {P50_BY_FLOOR_MAX} x the device's: {reached}")
+                writeln!(f, "target: p50 at most {P50_BY_FLOOR_MAX} x the device's: {reached}")
             }
             (1, _) => {
                 let reached = met(r.ops_per_s >= OPS_BY_RIVAL_MIN && r.p99 < 1.0);
-                writeln!(f, "wanted: {OPS_BY_RIVAL_MIN} x raft-engine's operations at a lower p99: {reached}")
+                writeln!(f, "target: {OPS_BY_RIVAL_MIN} x raft-engine's operations at a lower p99: {reached}")
             }
             _ => {
-                let reached = met(1.0 / r.cpu >= ENTRIES_A_CPU_SECOND_BY_RIVAL_MIN);
-                let wanted = ENTRIES_A_CPU_SECOND_BY_RIVAL_MIN;
-                writeln!(f, "wanted: {wanted} x raft-engine's entries a CPU second: {reached} ({:.2} x)", 1.0 / r.cpu)
+                let reached = met(1.0 / r.cpu >= ENTRIES_PER_CPU_SECOND_BY_RIVAL_MIN);
+                let wanted = ENTRIES_PER_CPU_SECOND_BY_RIVAL_MIN;
+                writeln!(f, "target: {wanted} x raft-engine's entries per CPU second: {reached} ({:.2} x)", 1.0 / r.cpu)
             }
         }
     }

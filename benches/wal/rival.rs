@@ -3,7 +3,7 @@
 
 use crate::case::{Case, Payloads, Writer};
 use crate::options::Options;
-use crate::sample::{Mark, Sample, latencies, note};
+use crate::sample::{Mark, Sample, latencies, record_latency};
 use hdrhistogram::Histogram;
 use raft::eraftpb::Entry;
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
@@ -34,7 +34,7 @@ impl MessageExt for Entries {
 pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Path) -> Result<Sample, Failure> {
     let engine = Engine::open(config(options, dir)?)?;
     let mut writers = (0..case.writers).map(|number| Writer::new(case, number, payloads)).collect::<Vec<_>>();
-    writers.iter_mut().try_for_each(|writer| found_groups(&engine, writer))?;
+    writers.iter_mut().try_for_each(|writer| create_groups(&engine, writer))?;
     let phase = AtomicU8::new(WARMING);
     let mut all = latencies();
     let mut marks = None;
@@ -66,11 +66,11 @@ fn config(options: &Options, dir: &Path) -> Result<Config, Failure> {
 }
 
 /// Writes a first entry for each of a writer's groups, so that the groups exist before the load starts, as in a node.
-fn found_groups(engine: &Engine, writer: &mut Writer) -> Result<(), Failure> {
+fn create_groups(engine: &Engine, writer: &mut Writer) -> Result<(), Failure> {
     let mut batch = LogBatch::with_capacity(GROUPS_PER_WRITE as usize);
-    for place in 0..writer.groups() {
+    for position in 0..writer.groups() {
         add(&mut batch, writer)?;
-        if (place as u64 + 1).is_multiple_of(GROUPS_PER_WRITE) {
+        if (position as u64 + 1).is_multiple_of(GROUPS_PER_WRITE) {
             engine.write(&mut batch, false)?;
         }
     }
@@ -88,15 +88,15 @@ fn write(engine: &Engine, case: &Case, mut load: Writer, phase: &AtomicU8) -> Re
     let mut latencies = latencies();
     let mut batch = LogBatch::with_capacity(case.entries as usize);
     loop {
-        load.begin_write();
-        let began = std::time::Instant::now();
+        load.start_write();
+        let started = std::time::Instant::now();
         for _ in 0..case.entries {
             add(&mut batch, &mut load)?;
         }
         engine.write(&mut batch, true)?;
         match phase.load(Ordering::Relaxed) {
             WARMING => {}
-            COUNTING => note(&mut latencies, began.elapsed()),
+            COUNTING => record_latency(&mut latencies, started.elapsed()),
             _ => return Ok(latencies),
         }
     }

@@ -13,7 +13,7 @@ pub(crate) const ELSEWHERE_MAX: f64 = 0.35;
 /// Before a round, while this process is idle, the host is quiet if its CPU usage is below this share.
 const ELSEWHERE_IDLE_MAX: f64 = 0.1;
 /// Duration of one sample of the host's CPU usage.
-const QUIET_LOOK: Duration = Duration::from_millis(300);
+const QUIET_SAMPLE: Duration = Duration::from_millis(300);
 
 /// An empty histogram of nanoseconds.
 pub(crate) fn latencies() -> Histogram<u64> {
@@ -21,7 +21,7 @@ pub(crate) fn latencies() -> Histogram<u64> {
 }
 
 /// Records a latency.
-pub(crate) fn note(latencies: &mut Histogram<u64>, took: Duration) {
+pub(crate) fn record_latency(latencies: &mut Histogram<u64>, took: Duration) {
     latencies.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX).max(1));
 }
 
@@ -60,20 +60,20 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    /// Summarises the operations acknowledged between two marks. `payload_bytes` is per operation. `handed` is the number of
+    /// Summarises the operations acknowledged between two marks. `payload_bytes` is per operation. `submitted_bytes` is the number of
     /// bytes that the log submitted to the device; if it is `None`, the kernel's counter is used.
     pub(crate) fn new(
         latencies: &Histogram<u64>,
         (begin, end): (Mark, Mark),
         payload_bytes: u64,
-        handed: Option<u64>,
+        submitted_bytes: Option<u64>,
     ) -> Sample {
         let ops = latencies.len().max(1) as f64;
         let per_op = |from: Duration, to: Duration| (to.saturating_sub(from)).as_secs_f64() * 1e6 / ops;
         let at = |quantile| latencies.value_at_quantile(quantile) as f64 / 1e3;
         let (busy, own) = (end.machine_busy.saturating_sub(begin.machine_busy), end.cpu.saturating_sub(begin.cpu));
         let machine = (end.at - begin.at) * cpus();
-        let written = handed.unwrap_or(end.written.saturating_sub(begin.written)) as f64;
+        let written = submitted_bytes.unwrap_or(end.written.saturating_sub(begin.written)) as f64;
         Sample {
             ops_per_s: latencies.len() as f64 / end.at.duration_since(begin.at).as_secs_f64(),
             p50_us: at(0.5),
@@ -117,10 +117,10 @@ pub(crate) fn median(numbers: impl Iterator<Item = f64>) -> f64 {
 
 /// Sleeps until the host is nearly idle, or until `patience` expires.
 pub(crate) fn wait_for_quiet(patience: Duration) {
-    let began = Instant::now();
-    while began.elapsed() < patience {
+    let started = Instant::now();
+    while started.elapsed() < patience {
         let before = Mark::now();
-        std::thread::sleep(QUIET_LOOK);
+        std::thread::sleep(QUIET_SAMPLE);
         let after = Mark::now();
         let busy = after.machine_busy.saturating_sub(before.machine_busy);
         if busy.as_secs_f64() < ELSEWHERE_IDLE_MAX * ((after.at - before.at) * cpus()).as_secs_f64() {

@@ -47,7 +47,7 @@ func main() {
 
 func start(options load.Options) (load.Cluster, error) {
 	if *useTan && options.Groups > tanGroupsMax {
-		return nil, fmt.Errorf("tan allocates 192 MiB a group: at most %d groups", tanGroupsMax)
+		return nil, fmt.Errorf("tan allocates 192 MiB per group: at most %d groups", tanGroupsMax)
 	}
 	addresses, err := load.FreeAddresses(load.Nodes)
 	if err != nil {

@@ -105,7 +105,7 @@ func parseOptions() (Options, error) {
 	var options Options
 	flag.StringVar(&options.DataDir, "data-dir", "", "an empty directory, which the caller removes")
 	flag.IntVar(&options.Groups, "groups", 1, "Raft groups")
-	concurrencies := flag.String("concurrency", "64", "operations under way; one window for each of a list such as 64,1024")
+	concurrencies := flag.String("concurrency", "64", "operations in flight; each value gets one window, for example 64,1024")
 	warmup := flag.Uint("warmup-ms", 1000, "load before each window")
 	duration := flag.Uint("duration-ms", 1000, "length of each window")
 	flag.Parse()
@@ -146,7 +146,7 @@ func measure(cluster Cluster, options Options, concurrency int) (report, error) 
 		result.Unknown += tally.unknown
 	}
 	if len(latencies) == 0 {
-		return result, fmt.Errorf("no answer within the window; last error: %v", tallies[0].lastError)
+		return result, fmt.Errorf("no response within the window; last error: %v", tallies[0].lastError)
 	}
 	slices.Sort(latencies)
 	percentile := func(percent int) float64 { return latencies[len(latencies)*percent/100].Seconds() * 1e6 }

@@ -30,11 +30,11 @@ def parse() -> argparse.Namespace:
     add("--data-dir", type=_directory, default=install.TARGET, metavar="DIR", help="on the disk to measure")
     mode = parser.add_mutually_exclusive_group().add_argument
     mode("--install-only", action="store_true", help="build and install, but measure nothing")
-    mode("--check-syncs", action="store_true", help="only check that each rival syncs before it answers")
+    mode("--check-syncs", action="store_true", help="only check that each rival syncs before it responds")
     options = parser.parse_args()
     names = [OURS, BASELINE, *options.rivals, *(extra.name for extra in options.extra)]
     if len(set(names)) < len(names):
-        parser.error("--rivals and --extra: every column needs a name of its own")
+        parser.error("--rivals and --extra: every column needs a unique name")
     return options
 
 

@@ -3,9 +3,9 @@
 
 use crate::ledger::{Entry, Ledger};
 use crate::nodes::Nodes;
-use crate::random::Random;
-use crate::value::{NUMBERS_A_RUN, value_of};
+use crate::value::{NUMBERS_PER_RUN, value_of};
 use raftyard::{GroupId, NotProposed, ProposeError, ReadMode};
+use raftyard_testkit::{Rng, poll_within};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -15,8 +15,6 @@ use std::time::{Duration, Instant};
 const WRITERS: u64 = 16;
 /// Delay before retrying a rejected proposal.
 const BACK_OFF: Duration = Duration::from_millis(2);
-/// Polling interval.
-const LOOK_AGAIN: Duration = Duration::from_millis(5);
 
 /// A load that runs until the process ends.
 pub(crate) struct Load {
@@ -26,7 +24,7 @@ pub(crate) struct Load {
     /// Number of acknowledged writes per group, starting with group 1.
     acknowledged: Vec<AtomicU64>,
     /// Number of errors, by error name.
-    refused: Mutex<BTreeMap<String, u64>>,
+    errors: Mutex<BTreeMap<String, u64>>,
     /// Set once a writer has seen that the first node's log failed.
     failed: AtomicBool,
     /// Number of writes that were proposed after `failed` was set and that the first node still acknowledged.
@@ -40,14 +38,14 @@ impl Load {
             acknowledged: nodes.groups().iter().map(|_| AtomicU64::new(0)).collect(),
             nodes,
             ledger,
-            next: AtomicU64::new(run * NUMBERS_A_RUN),
-            refused: Mutex::default(),
+            next: AtomicU64::new(run * NUMBERS_PER_RUN),
+            errors: Mutex::default(),
             failed: AtomicBool::new(false),
             acknowledged_after: AtomicU64::new(0),
         });
         for writer in 0..WRITERS {
             let load = Arc::clone(&load);
-            std::thread::spawn(move || load.write(Random::new(seed.wrapping_mul(WRITERS).wrapping_add(writer))));
+            std::thread::spawn(move || load.write(Rng::new(seed.wrapping_mul(WRITERS).wrapping_add(writer))));
         }
         load
     }
@@ -73,28 +71,22 @@ impl Load {
     }
 
     /// Counts the errors whose name contains `name`.
-    pub(crate) fn refused_as(&self, name: &str) -> u64 {
-        let refused = self.refused.lock().expect("the lock is not poisoned");
-        refused.iter().filter(|(answer, _)| answer.contains(name)).map(|(_, count)| count).sum()
+    pub(crate) fn error_count(&self, name: &str) -> u64 {
+        let errors = self.errors.lock().expect("the lock is not poisoned");
+        errors.iter().filter(|(response, _)| response.contains(name)).map(|(_, count)| count).sum()
     }
 
     /// Formats all errors with their counts.
-    pub(crate) fn refusals(&self) -> String {
-        let refused = self.refused.lock().expect("the lock is not poisoned");
-        let told = refused.iter().map(|(answer, count)| format!("{answer}={count}")).collect::<Vec<_>>();
-        if told.is_empty() { "none".to_owned() } else { told.join(" ") }
+    pub(crate) fn error_summary(&self) -> String {
+        let errors = self.errors.lock().expect("the lock is not poisoned");
+        let parts = errors.iter().map(|(response, count)| format!("{response}={count}")).collect::<Vec<_>>();
+        if parts.is_empty() { "none".to_owned() } else { parts.join(" ") }
     }
 
     /// Polls until the condition holds. Returns the elapsed time, or `None` on timeout.
     pub(crate) fn wait_for(&self, within: Duration, mut holds: impl FnMut(&Load) -> bool) -> Option<Duration> {
-        let began = Instant::now();
-        while !holds(self) {
-            if began.elapsed() > within {
-                return None;
-            }
-            std::thread::sleep(LOOK_AGAIN);
-        }
-        Some(began.elapsed())
+        let started = Instant::now();
+        poll_within(within, || holds(self).then(|| started.elapsed()))
     }
 
     /// Waits until each of the groups has acknowledged `more` additional writes.
@@ -108,62 +100,62 @@ impl Load {
     pub(crate) fn read_all(&self) -> usize {
         let read = |group: &GroupId| {
             let before = self.acknowledged_in(*group);
-            let answer = self.nodes.group(0, *group).read(ReadMode::Index, "").wait();
-            answer.is_ok_and(|answer| applied(&answer.response) >= before)
+            let response = self.nodes.group(0, *group).read(ReadMode::Index, "").wait();
+            response.is_ok_and(|response| applied(&response.response) >= before)
         };
         self.nodes.groups().iter().filter(|group| read(group)).count()
     }
 
-    fn write(&self, mut random: Random) {
+    fn write(&self, mut rng: Rng) {
         let groups = self.nodes.groups();
         loop {
-            let group = groups[random.below(groups.len() as u32) as usize];
+            let group = groups[rng.index(groups.len())];
             let number = self.next.fetch_add(1, Ordering::Relaxed);
             let hosts = self.nodes.hosts_of(group);
-            let mut place = random.below(hosts as u32) as usize;
+            let mut node_index = rng.index(hosts);
             // Allow two attempts per host, because a host may be in the middle of taking over. Then move on to another group.
             for _ in 0..2 * hosts {
-                match self.propose(place, group, number) {
+                match self.propose(node_index, group, number) {
                     Ok(()) => break,
                     // The value may still be applied, so its number must not be proposed again.
                     Err(ProposeError::Unknown(_)) => break,
                     Err(ProposeError::NotProposed(NotProposed::NotLeader { leader: Some(node) })) => {
-                        place = node.0 as usize - 1;
+                        node_index = node.0 as usize - 1;
                     }
                     Err(ProposeError::NotProposed(_)) => {
                         std::thread::sleep(BACK_OFF);
-                        place = (place + 1) % hosts;
+                        node_index = (node_index + 1) % hosts;
                     }
                 }
             }
         }
     }
 
-    fn propose(&self, place: usize, group: GroupId, number: u64) -> Result<(), ProposeError> {
-        let after_failure = place == 0 && self.log_failed();
-        match self.nodes.group(place, group).propose(value_of(group, number)).wait() {
+    fn propose(&self, node_index: usize, group: GroupId, number: u64) -> Result<(), ProposeError> {
+        let after_failure = node_index == 0 && self.log_failed();
+        match self.nodes.group(node_index, group).propose(value_of(group, number)).wait() {
             Ok(applied) => {
                 let entry = Entry { group, number, index: applied.index };
-                self.ledger.append(entry).expect("the ledger's disk is well");
+                self.ledger.append(entry).expect("the ledger's disk is healthy");
                 self.acknowledged[group.0 as usize - 1].fetch_add(1, Ordering::SeqCst);
                 self.acknowledged_after.fetch_add(u64::from(after_failure), Ordering::SeqCst);
                 Ok(())
             }
-            Err(why) => {
-                self.count(place, why);
-                Err(why)
+            Err(error) => {
+                self.count(node_index, error);
+                Err(error)
             }
         }
     }
 
-    fn count(&self, place: usize, why: ProposeError) {
-        if matches!(why, ProposeError::NotProposed(NotProposed::NotLeader { .. })) {
+    fn count(&self, node_index: usize, error: ProposeError) {
+        if matches!(error, ProposeError::NotProposed(NotProposed::NotLeader { .. })) {
             return;
         }
-        if place == 0 && format!("{why:?}").contains("WalFailed") {
+        if node_index == 0 && format!("{error:?}").contains("WalFailed") {
             self.failed.store(true, Ordering::SeqCst);
         }
-        *self.refused.lock().expect("the lock is not poisoned").entry(format!("{why:?}")).or_default() += 1;
+        *self.errors.lock().expect("the lock is not poisoned").entry(format!("{error:?}")).or_default() += 1;
     }
 }
 

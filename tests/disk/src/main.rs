@@ -4,15 +4,11 @@
 //!
 //! This program never shuts a node down cleanly. The process simply exits, as in a crash.
 
-mod error;
-mod full;
+mod disk_error;
+mod disk_full;
 mod ledger;
 mod load;
 mod nodes;
-#[path = "../../../tools/bench/src/ports.rs"]
-mod ports;
-#[path = "../../../tools/bench/src/random.rs"]
-mod random;
 mod value;
 mod verify;
 
@@ -30,57 +26,61 @@ use std::time::Duration;
 const AFTER_FAILURE: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Parser)]
-#[command(name = "raftyard-disk", version, about = "Writes to disks that are being broken, and checks what they kept")]
+#[command(
+    name = "raftyard-disk",
+    version,
+    about = "Writes to failing disks, and verifies that acknowledged writes survive"
+)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
-    place: Place,
+    setup: Setup,
 }
 
 #[derive(Debug, Args)]
-struct Place {
-    /// Data directories: one node in each, one or three.
+struct Setup {
+    /// One or three data directories, with one node in each.
     #[arg(long, value_delimiter = ',', required = true)]
     dirs: Vec<PathBuf>,
-    /// What was acknowledged: a file on a disk that stays well.
+    /// The file that records acknowledged writes. It must be on a healthy disk.
     #[arg(long)]
     ledger: PathBuf,
-    /// The number of this run; each over one ledger needs another.
+    /// The number of this run. Runs that share a ledger need different numbers.
     #[arg(long, default_value_t = 0)]
     run: u64,
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// Acknowledge what no disk holds yet.
+    /// Acknowledge writes before they are durable.
     #[arg(long)]
     durability_none: bool,
-    /// Make a batch durable by a write and a linked sync, not by one write.
+    /// Make a batch durable with a write and a linked fsync, instead of a single write.
     #[arg(long)]
     linked_sync: bool,
-    /// Batches being written at once.
+    /// Maximum number of batches in flight.
     #[arg(long, default_value_t = 1)]
     depth: usize,
-    /// Bytes of a segment: small, so that a run goes through many.
+    /// Segment size in bytes. The default is small, so that a run uses many segments.
     #[arg(long, default_value_t = 1 << 20)]
     segment_bytes: u64,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write until the log fails, or for some seconds.
+    /// Write until the log fails, or for the given number of seconds.
     Load {
         #[arg(long)]
         seconds: Option<f64>,
     },
-    /// Compare what the directories hold with the ledger.
+    /// Compare the contents of the directories with the ledger.
     Verify,
-    /// Fill the disk while writing, and make room again.
+    /// Fill the disk while writing, and then free the space.
     Full {
-        /// A file on the same disk, to fill it with.
+        /// The file that fills the disk. It must be on the same disk as the data.
         #[arg(long)]
         filler: PathBuf,
     },
-    /// Let the first node's disk fail while writing.
+    /// Make the first node's disk fail while writing.
     Error {
         /// The file whose existence makes the disk fail.
         #[arg(long)]
@@ -88,18 +88,20 @@ enum Command {
     },
 }
 
-/// Describes a violated guarantee or a failure of the test rig.
-type Broken = String;
+/// Describes a violated guarantee or a failure of the setup.
+type Failure = String;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
     let done = match &arguments.command {
-        Command::Load { seconds } => load(&arguments.place, seconds.map(Duration::from_secs_f64)),
-        Command::Verify => verify(&arguments.place),
-        Command::Full { filler } => start(&arguments.place).and_then(|load| full::run(&load, filler, &arguments.place)),
+        Command::Load { seconds } => load(&arguments.setup, seconds.map(Duration::from_secs_f64)),
+        Command::Verify => verify(&arguments.setup),
+        Command::Full { filler } => {
+            start(&arguments.setup).and_then(|load| disk_full::run(&load, filler, &arguments.setup))
+        }
         Command::Error { trigger } => {
-            start(&arguments.place).and_then(|load| error::run(&load, trigger, arguments.place.seed))
+            start(&arguments.setup).and_then(|load| disk_error::run(&load, trigger, arguments.setup.seed))
         }
     };
     // Exit without running destructors. Clean shutdown is not under test, and it could block on a dead disk.
@@ -108,31 +110,31 @@ fn main() -> ExitCode {
             println!("{summary}");
             0
         }
-        Err(broken) => {
-            println!("FAIL: {broken}");
+        Err(failure) => {
+            println!("FAIL: {failure}");
             1
         }
     };
     std::process::exit(code)
 }
 
-fn open(place: &Place) -> Result<Nodes, Broken> {
-    let durability = if place.durability_none { Durability::None } else { Durability::Sync };
-    let write_mode = if place.linked_sync { WriteMode::LinkedSync } else { WriteMode::Dsync };
-    let settings = Settings { durability, segment_bytes: place.segment_bytes, write_mode, wal_depth: place.depth };
-    Nodes::open(&place.dirs, settings).map_err(|error| format!("the node does not open: {error}"))
+fn open(setup: &Setup) -> Result<Nodes, Failure> {
+    let durability = if setup.durability_none { Durability::None } else { Durability::Sync };
+    let write_mode = if setup.linked_sync { WriteMode::LinkedSync } else { WriteMode::Dsync };
+    let settings = Settings { durability, segment_bytes: setup.segment_bytes, write_mode, wal_depth: setup.depth };
+    Nodes::open(&setup.dirs, settings).map_err(|error| format!("the node does not open: {error}"))
 }
 
-fn start(place: &Place) -> Result<Arc<Load>, Broken> {
-    let ledger = Ledger::open(&place.ledger).map_err(|error| format!("{}: {error}", place.ledger.display()))?;
-    let nodes = open(place)?;
+fn start(setup: &Setup) -> Result<Arc<Load>, Failure> {
+    let ledger = Ledger::open(&setup.ledger).map_err(|error| format!("{}: {error}", setup.ledger.display()))?;
+    let nodes = open(setup)?;
     nodes.create_groups().map_err(|error| format!("a group was not created: {error}"))?;
     println!("serving");
-    Ok(Load::start(nodes, ledger, place.run, place.seed))
+    Ok(Load::start(nodes, ledger, setup.run, setup.seed))
 }
 
-fn load(place: &Place, within: Option<Duration>) -> Result<String, Broken> {
-    let load = start(place)?;
+fn load(setup: &Setup, within: Option<Duration>) -> Result<String, Failure> {
+    let load = start(setup)?;
     let failed = load.wait_for(within.unwrap_or(Duration::MAX), Load::log_failed).is_some();
     if failed {
         std::thread::sleep(AFTER_FAILURE);
@@ -141,11 +143,11 @@ fn load(place: &Place, within: Option<Duration>) -> Result<String, Broken> {
     if after > 0 {
         return Err(format!("{after} values were acknowledged after the log had failed"));
     }
-    Ok(format!("acknowledged={acknowledged} log_failed={failed} others: {}", load.refusals()))
+    Ok(format!("acknowledged={acknowledged} log_failed={failed} others: {}", load.error_summary()))
 }
 
-fn verify(place: &Place) -> Result<String, Broken> {
-    let ledger = ledger::read(&place.ledger).map_err(|error| format!("{}: {error}", place.ledger.display()))?;
-    let verdict = verify::verify(&open(place)?, &ledger);
+fn verify(setup: &Setup) -> Result<String, Failure> {
+    let ledger = ledger::read(&setup.ledger).map_err(|error| format!("{}: {error}", setup.ledger.display()))?;
+    let verdict = verify::verify(&open(setup)?, &ledger);
     if verdict.is_good() { Ok(verdict.to_string()) } else { Err(verdict.to_string()) }
 }

@@ -1,6 +1,5 @@
 //! The nodes under test. One or three nodes run in this process, each with a separate directory.
 
-use crate::ports;
 use crate::value;
 use bytes::Bytes;
 use raftyard::{
@@ -16,7 +15,7 @@ use std::time::Duration;
 /// Number of groups with a replica on every node.
 const SHARED_GROUPS: u64 = 12;
 /// Number of groups whose only replica is on the first of several nodes. Their durability depends on that node's disk.
-const LONE_GROUPS: u64 = 4;
+const SINGLE_REPLICA_GROUPS: u64 = 4;
 
 /// How the nodes are started.
 #[derive(Clone, Copy, Debug)]
@@ -42,12 +41,12 @@ struct OpenNode {
 type Sequences = Arc<Mutex<HashMap<GroupId, Arc<Mutex<Sequence>>>>>;
 
 /// Records the commands that it applies. A read returns their count.
-struct KeepingMachine {
+struct RecordingMachine {
     group: GroupId,
     sequence: Arc<Mutex<Sequence>>,
 }
 
-impl StateMachine for KeepingMachine {
+impl StateMachine for RecordingMachine {
     fn apply(&mut self, commands: Commands<'_>, _responses: &mut Responses) {
         let mut sequence = self.sequence.lock().expect("the lock is not poisoned");
         sequence.extend(commands.map(|command| (command.index, value::number_of(self.group, command.data))));
@@ -69,7 +68,7 @@ impl Nodes {
             let node = Node::open(config(id, directory, &addresses, settings), move |group| {
                 let sequence = Arc::new(Mutex::new(Sequence::new()));
                 machines.lock().expect("the lock is not poisoned").insert(group, Arc::clone(&sequence));
-                KeepingMachine { group, sequence }
+                RecordingMachine { group, sequence }
             })?;
             Ok(OpenNode { node, sequences })
         });
@@ -84,12 +83,12 @@ impl Nodes {
             let configuration = Configuration::new(members.collect()).expect("distinct nodes");
             let preferred = group.0 % hosts;
             // The preferred leader campaigns immediately, so create its replica last, when the others can already vote.
-            for place in (1..=hosts).map(|n| (preferred + n) % hosts) {
+            for node_index in (1..=hosts).map(|n| (preferred + n) % hosts) {
                 let preferred_leader = Some(NodeId(preferred + 1));
                 let config = GroupConfig { group, configuration: configuration.clone(), preferred_leader };
-                match self.0[place as usize].node.create_group(config).wait() {
+                match self.0[node_index as usize].node.create_group(config).wait() {
                     Ok(()) | Err(CreateGroupError::Exists(_)) => {}
-                    Err(why) => return Err(why),
+                    Err(error) => return Err(error),
                 }
             }
         }
@@ -98,8 +97,8 @@ impl Nodes {
 
     /// All groups.
     pub(crate) fn groups(&self) -> Vec<GroupId> {
-        let lone = if self.0.len() == 1 { 0 } else { LONE_GROUPS };
-        (1..=SHARED_GROUPS + lone).map(GroupId).collect()
+        let single = if self.0.len() == 1 { 0 } else { SINGLE_REPLICA_GROUPS };
+        (1..=SHARED_GROUPS + single).map(GroupId).collect()
     }
 
     /// Returns the number of replicas of a group. They are on the first nodes of the list.
@@ -107,14 +106,14 @@ impl Nodes {
         if group.0 <= SHARED_GROUPS { self.0.len() } else { 1 }
     }
 
-    /// Returns a handle to a group on the node with index `place`.
-    pub(crate) fn group(&self, place: usize, group: GroupId) -> GroupHandle {
-        self.0[place].node.group(group)
+    /// Returns a handle to a group on the node with index `node_index`.
+    pub(crate) fn group(&self, node_index: usize, group: GroupId) -> GroupHandle {
+        self.0[node_index].node.group(group)
     }
 
-    /// Returns the commands of a group that the node with index `place` has applied since startup, if it has a replica.
-    pub(crate) fn sequence(&self, place: usize, group: GroupId) -> Option<Sequence> {
-        let sequences = self.0[place].sequences.lock().expect("the lock is not poisoned");
+    /// Returns the commands of a group that the node with index `node_index` has applied since startup, if it has a replica.
+    pub(crate) fn sequence(&self, node_index: usize, group: GroupId) -> Option<Sequence> {
+        let sequences = self.0[node_index].sequences.lock().expect("the lock is not poisoned");
         sequences.get(&group).map(|sequence| sequence.lock().expect("the lock is not poisoned").clone())
     }
 }
@@ -124,7 +123,7 @@ fn addresses(nodes: usize) -> BTreeMap<NodeId, SocketAddr> {
     if nodes == 1 {
         return BTreeMap::new();
     }
-    let free = ports::free_runs(nodes as u16, 1).expect("a few free ports");
+    let free = raftyard_testkit::free_addresses(nodes);
     (1..).map(NodeId).zip(free).collect()
 }
 

@@ -50,12 +50,12 @@ pub(crate) fn verify(nodes: &Nodes, ledger: &[Entry]) -> Verdict {
     for entry in ledger {
         by_group.entry(entry.group.0).or_default().push(*entry);
     }
-    let began = Instant::now();
+    let started = Instant::now();
     for group in nodes.groups() {
         let acknowledged = by_group.remove(&group.0).unwrap_or_default();
         let mut replicas = Vec::new();
-        for place in 0..nodes.hosts_of(group) {
-            replicas.extend(sequence_of(nodes, place, group, began));
+        for node_index in 0..nodes.hosts_of(group) {
+            replicas.extend(sequence_of(nodes, node_index, group, started));
         }
         if replicas.is_empty() && acknowledged.is_empty() {
             // The node failed before the group was created.
@@ -63,23 +63,23 @@ pub(crate) fn verify(nodes: &Nodes, ledger: &[Entry]) -> Verdict {
         }
         let differ = replicas.len() != nodes.hosts_of(group) || replicas.iter().any(|other| *other != replicas[0]);
         verdict.broken_groups += u64::from(differ);
-        judge(&acknowledged, &replicas, &mut verdict);
+        check_group(&acknowledged, &replicas, &mut verdict);
     }
     verdict
 }
 
 /// Returns the commands that a replica has applied, or `None` if the replica is missing or cannot serve a read.
-fn sequence_of(nodes: &Nodes, place: usize, group: GroupId, began: Instant) -> Option<Sequence> {
-    nodes.sequence(place, group)?;
+fn sequence_of(nodes: &Nodes, node_index: usize, group: GroupId, started: Instant) -> Option<Sequence> {
+    nodes.sequence(node_index, group)?;
     loop {
-        match nodes.group(place, group).read(ReadMode::Follower, "").wait() {
-            Ok(_) => return nodes.sequence(place, group),
-            Err(ReadError::Unavailable(why)) => {
-                eprintln!("group {group} on node {}: {why}", place + 1);
+        match nodes.group(node_index, group).read(ReadMode::Follower, "").wait() {
+            Ok(_) => return nodes.sequence(node_index, group),
+            Err(ReadError::Unavailable(error)) => {
+                eprintln!("group {group} on node {}: {error}", node_index + 1);
                 return None;
             }
-            Err(why) if began.elapsed() > WITHIN => {
-                eprintln!("group {group} on node {}: no read within {} s: {why}", place + 1, WITHIN.as_secs());
+            Err(error) if started.elapsed() > WITHIN => {
+                eprintln!("group {group} on node {}: no read within {} s: {error}", node_index + 1, WITHIN.as_secs());
                 return None;
             }
             Err(_) => std::thread::sleep(BACK_OFF),
@@ -88,19 +88,19 @@ fn sequence_of(nodes: &Nodes, place: usize, group: GroupId, began: Instant) -> O
 }
 
 /// Counts the violations in one group. If the group has no replica, all its acknowledged values are lost.
-fn judge(acknowledged: &[Entry], replicas: &[Sequence], verdict: &mut Verdict) {
+fn check_group(acknowledged: &[Entry], replicas: &[Sequence], verdict: &mut Verdict) {
     if replicas.is_empty() {
         verdict.lost += acknowledged.len() as u64;
     }
     for sequence in replicas {
-        let mut places = HashMap::new();
+        let mut indexes = HashMap::new();
         for &(index, number) in sequence {
             match number {
                 None => verdict.wrong += 1,
-                Some(number) => verdict.doubled += u64::from(places.insert(number, index).is_some()),
+                Some(number) => verdict.doubled += u64::from(indexes.insert(number, index).is_some()),
             }
         }
-        let kept = acknowledged.iter().filter(|entry| places.get(&entry.number) == Some(&entry.index)).count();
+        let kept = acknowledged.iter().filter(|entry| indexes.get(&entry.number) == Some(&entry.index)).count();
         verdict.lost += (acknowledged.len() - kept) as u64;
     }
 }
@@ -110,10 +110,10 @@ mod tests {
     use super::*;
     use raftyard::LogIndex;
 
-    fn judged(acknowledged: &[(u64, u64)], replicas: &[Sequence]) -> Verdict {
+    fn verdict_for(acknowledged: &[(u64, u64)], replicas: &[Sequence]) -> Verdict {
         let entry = |&(number, index): &(u64, u64)| Entry { group: GroupId(1), number, index: LogIndex(index) };
         let mut verdict = Verdict::default();
-        judge(&acknowledged.iter().map(entry).collect::<Vec<_>>(), replicas, &mut verdict);
+        check_group(&acknowledged.iter().map(entry).collect::<Vec<_>>(), replicas, &mut verdict);
         verdict
     }
 
@@ -124,20 +124,20 @@ mod tests {
     #[test]
     fn unacknowledged_values_may_be_present() {
         let replica = sequence(&[(2, Some(7)), (3, Some(8)), (4, Some(9))]);
-        assert!(judged(&[(7, 2), (8, 3)], &[replica.clone(), replica]).is_good());
+        assert!(verdict_for(&[(7, 2), (8, 3)], &[replica.clone(), replica]).is_good());
     }
 
     #[test]
     fn every_kind_of_violation_is_counted() {
-        let lost = judged(&[(7, 2), (8, 3)], &[sequence(&[(2, Some(7))])]);
+        let lost = verdict_for(&[(7, 2), (8, 3)], &[sequence(&[(2, Some(7))])]);
         assert_eq!(lost, Verdict { lost: 1, ..Verdict::default() });
-        let elsewhere = judged(&[(7, 2)], &[sequence(&[(3, Some(7))])]);
+        let elsewhere = verdict_for(&[(7, 2)], &[sequence(&[(3, Some(7))])]);
         assert_eq!(elsewhere, Verdict { lost: 1, ..Verdict::default() });
-        let everything = judged(&[(7, 2), (8, 3)], &[]);
+        let everything = verdict_for(&[(7, 2), (8, 3)], &[]);
         assert_eq!(everything, Verdict { lost: 2, ..Verdict::default() });
-        let doubled = judged(&[], &[sequence(&[(2, Some(7)), (3, Some(7))])]);
+        let doubled = verdict_for(&[], &[sequence(&[(2, Some(7)), (3, Some(7))])]);
         assert_eq!(doubled, Verdict { doubled: 1, ..Verdict::default() });
-        let wrong = judged(&[], &[sequence(&[(2, None)])]);
+        let wrong = verdict_for(&[], &[sequence(&[(2, None)])]);
         assert_eq!(wrong, Verdict { wrong: 1, ..Verdict::default() });
     }
 }

@@ -31,8 +31,8 @@ impl Workload {
             .args(arguments)
             .output()
             .expect("the program starts");
-        let told = String::from_utf8_lossy(&output.stdout).into_owned();
-        (output.status.success(), told + &String::from_utf8_lossy(&output.stderr))
+        let output_text = String::from_utf8_lossy(&output.stdout).into_owned();
+        (output.status.success(), output_text + &String::from_utf8_lossy(&output.stderr))
     }
 
     fn acknowledged(&self) -> usize {
@@ -46,11 +46,14 @@ fn acknowledged_values_survive_repeated_runs() {
         let workload = Workload::new(nodes);
         let mut before = 0;
         for run in ["0", "1"] {
-            let (good, told) = workload.run(run, &["load", "--seconds", "1"]);
-            assert!(good && told.contains("log_failed=false"), "{nodes} nodes: {told}");
-            let (good, told) = workload.run("0", &["verify"]);
+            let (succeeded, output_text) = workload.run(run, &["load", "--seconds", "1"]);
+            assert!(succeeded && output_text.contains("log_failed=false"), "{nodes} nodes: {output_text}");
+            let (succeeded, output_text) = workload.run("0", &["verify"]);
             let acknowledged = workload.acknowledged();
-            assert!(good && told.contains(&format!("acknowledged={acknowledged} lost=0 ")), "{nodes} nodes: {told}");
+            assert!(
+                succeeded && output_text.contains(&format!("acknowledged={acknowledged} lost=0 ")),
+                "{nodes} nodes: {output_text}"
+            );
             assert!(acknowledged > before, "run {run} acknowledged something");
             before = acknowledged;
         }
@@ -60,24 +63,24 @@ fn acknowledged_values_survive_repeated_runs() {
 #[test]
 fn missing_or_misplaced_values_are_detected() {
     let workload = Workload::new(1);
-    let (good, told) = workload.run("0", &["load", "--seconds", "0.5"]);
-    assert!(good, "{told}");
+    let (succeeded, output_text) = workload.run("0", &["load", "--seconds", "0.5"]);
+    assert!(succeeded, "{output_text}");
     let mut ledger = std::fs::OpenOptions::new().append(true).open(workload.ledger()).expect("a ledger");
     // Append two false entries: a value that was never proposed, and the first value at an index that does not exist.
     let text = std::fs::read_to_string(workload.ledger()).expect("a ledger");
     let first = text.lines().next().expect("something was acknowledged");
     let (value, _) = first.rsplit_once(' ').expect("three numbers");
-    writeln!(ledger, "1 {} 1000000\n{value} 1000001", u64::MAX).expect("the disk is well");
-    let (good, told) = workload.run("0", &["verify"]);
-    assert!(!good && told.contains("FAIL") && told.contains("lost=2 "), "{told}");
+    writeln!(ledger, "1 {} 1000000\n{value} 1000001", u64::MAX).expect("the ledger is writable");
+    let (succeeded, output_text) = workload.run("0", &["verify"]);
+    assert!(!succeeded && output_text.contains("FAIL") && output_text.contains("lost=2 "), "{output_text}");
 }
 
 #[test]
 fn wiped_directory_reports_all_values_as_lost() {
     let workload = Workload::new(1);
-    let (good, told) = workload.run("0", &["load", "--seconds", "0.5"]);
-    assert!(good, "{told}");
+    let (succeeded, output_text) = workload.run("0", &["load", "--seconds", "0.5"]);
+    assert!(succeeded, "{output_text}");
     std::fs::remove_dir_all(workload.directory.path().join("node-1")).expect("the directory is unused");
-    let (good, told) = workload.run("0", &["verify"]);
-    assert!(!good && told.contains(&format!("lost={} ", workload.acknowledged())), "{told}");
+    let (succeeded, output_text) = workload.run("0", &["verify"]);
+    assert!(!succeeded && output_text.contains(&format!("lost={} ", workload.acknowledged())), "{output_text}");
 }

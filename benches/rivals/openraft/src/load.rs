@@ -41,7 +41,7 @@ pub(crate) async fn measure(
         report.latencies.extend(latencies);
     }
     if report.latencies.is_empty() {
-        return Err("no answer within the window".into());
+        return Err("no response within the window".into());
     }
     report.latencies.sort_unstable();
     Ok(report)

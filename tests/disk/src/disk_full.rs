@@ -4,8 +4,8 @@
 //! automatically when space is available.
 
 use crate::load::Load;
-use crate::random::Random;
-use crate::{Broken, Place};
+use crate::{Failure, Setup};
+use raftyard_testkit::Rng;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use std::fs::File;
 use std::io;
@@ -19,59 +19,59 @@ const DISK_FULL: &str = "DiskFull";
 const BEFORE: u64 = 20;
 /// Number of writes that every group must acknowledge after space is freed.
 const AFTER: u64 = 20;
-/// Timeout for the steps of the test rig itself.
-const RIG_WITHIN: Duration = Duration::from_secs(60);
+/// Timeout for the steps of the setup.
+const SETUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum free space that the filler file leaves for the log to consume.
-const LEFT_BYTES_MAX: u32 = 4 << 20;
+const LEFT_BYTES_MAX: u64 = 4 << 20;
 /// How long the disk stays full.
 const STAYS_FULL: Duration = Duration::from_secs(2);
 /// Maximum time until the node accepts writes again.
 const RESUMES_WITHIN: Duration = Duration::from_secs(15);
 
-pub(crate) fn run(load: &Load, filler: &Path, place: &Place) -> Result<String, Broken> {
+pub(crate) fn run(load: &Load, filler: &Path, setup: &Setup) -> Result<String, Failure> {
     let groups = load.nodes.groups();
-    if load.wait_for_more(&groups, BEFORE, RIG_WITHIN).is_none() {
-        return Err(format!("the rig: nothing to fill the disk under; others: {}", load.refusals()));
+    if load.wait_for_more(&groups, BEFORE, SETUP_TIMEOUT).is_none() {
+        return Err(format!("setup failed: too few writes before filling the disk; others: {}", load.error_summary()));
     }
-    let left = Random::new(place.seed).below(LEFT_BYTES_MAX);
-    let filled = fill(filler, u64::from(left)).map_err(|error| format!("the rig: {}: {error}", filler.display()))?;
+    let left = Rng::new(setup.seed).below(LEFT_BYTES_MAX);
+    let filled = fill(filler, left).map_err(|error| format!("setup failed: {}: {error}", filler.display()))?;
     let full_after = load
-        .wait_for(RIG_WITHIN, |load| load.refused_as(DISK_FULL) > 0 || load.log_failed())
-        .ok_or_else(|| format!("the disk is full and nothing is refused; others: {}", load.refusals()))?;
-    judge_log(load)?;
+        .wait_for(SETUP_TIMEOUT, |load| load.error_count(DISK_FULL) > 0 || load.log_failed())
+        .ok_or_else(|| format!("no write was rejected although the disk is full; others: {}", load.error_summary()))?;
+    check_log(load)?;
 
     let acknowledged_before = load.acknowledged();
     std::thread::sleep(STAYS_FULL);
     let trickled = load.acknowledged() - acknowledged_before;
     let read = load.read_all();
-    judge_log(load)?;
+    check_log(load)?;
     if read < groups.len() {
-        return Err(format!("{read} of {} groups answered a read while the disk was full", groups.len()));
+        return Err(format!("{read} of {} groups served a read while the disk was full", groups.len()));
     }
-    let refused = load.refused_as(DISK_FULL);
+    let rejected = load.error_count(DISK_FULL);
 
-    std::fs::remove_file(filler).map_err(|error| format!("the rig: {}: {error}", filler.display()))?;
+    std::fs::remove_file(filler).map_err(|error| format!("setup failed: {}: {error}", filler.display()))?;
     let resumed = load.wait_for_more(&groups, AFTER, RESUMES_WITHIN);
-    judge_log(load)?;
+    check_log(load)?;
     let resumed = resumed.ok_or_else(|| {
-        format!("not every group serves {} s after there was room again; {}", RESUMES_WITHIN.as_secs(), load.refusals())
+        format!("not every group serves {} s after space was freed; {}", RESUMES_WITHIN.as_secs(), load.error_summary())
     })?;
     Ok(format!(
-        "filled={filled} full_after_ms={} refused_disk_full={refused} trickled={trickled} read={read} resumed_ms={} \
+        "filled={filled} full_after_ms={} refused_disk_full={rejected} trickled={trickled} read={read} resumed_ms={} \
          acknowledged={} others: {}",
         full_after.as_millis(),
         resumed.as_millis(),
         load.acknowledged(),
-        load.refusals()
+        load.error_summary()
     ))
 }
 
-fn judge_log(load: &Load) -> Result<(), Broken> {
+fn check_log(load: &Load) -> Result<(), Failure> {
     if !load.log_failed() {
         return Ok(());
     }
-    let full = load.refused_as(DISK_FULL);
-    Err(format!("the log failed on a full disk; refused as {DISK_FULL}: {full}; others: {}", load.refusals()))
+    let full = load.error_count(DISK_FULL);
+    Err(format!("the log failed on a full disk; rejected with {DISK_FULL}: {full}; others: {}", load.error_summary()))
 }
 
 /// Allocates all free space on the disk except `left` bytes. Returns the number of bytes allocated.

@@ -1,7 +1,7 @@
 //! The hardware baseline: writes to the same device without a log.
 
 use crate::options::Options;
-use crate::sample::{Mark, Sample, latencies, note};
+use crate::sample::{Mark, Sample, latencies, record_latency};
 use raftyard_benches::log::Failure;
 use raftyard_storage::device::{RawFile, RawWrites};
 use raftyard_storage::io::WriteMode;
@@ -19,20 +19,20 @@ pub(crate) fn run(file: &RawFile, bytes: usize, options: &Options) -> Result<Sam
     let how = RawWrites { bytes, mode: WriteMode::Dsync, depth: 1, registered: false, polled: false };
     let mut latencies = latencies();
     let (warmup, window) = (options.warmup().mul_f64(SHARE), options.window().mul_f64(SHARE));
-    let began = Instant::now();
+    let started = Instant::now();
     let mut begin = None;
     let each = |took: Duration| {
         match begin {
-            None if began.elapsed() >= warmup => begin = Some(Mark::now()),
+            None if started.elapsed() >= warmup => begin = Some(Mark::now()),
             None => {}
-            Some(_) => note(&mut latencies, took),
+            Some(_) => record_latency(&mut latencies, took),
         }
-        if began.elapsed() < warmup + window { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if started.elapsed() < warmup + window { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
     file.write(how, each)?;
     let marks = (begin.ok_or("no write was faster than the warm-up")?, Mark::now());
-    let handed = latencies.len() * bytes as u64;
-    Ok(Sample { write_bytes: bytes as f64, ..Sample::new(&latencies, marks, bytes as u64, Some(handed)) })
+    let submitted_bytes = latencies.len() * bytes as u64;
+    Ok(Sample { write_bytes: bytes as f64, ..Sample::new(&latencies, marks, bytes as u64, Some(submitted_bytes)) })
 }
 
 pub(crate) fn file(dir: &Path) -> Result<RawFile, Failure> {
