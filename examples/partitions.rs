@@ -1,14 +1,11 @@
 //! A storage engine with many partitions. Each partition is a Raft group with replicas on three nodes, and all
-//! partitions on a node share one redb database.
+//! partitions on a node share one redb database. The engine is in `partitions/engine.rs`.
 //!
 //! The first argument sets the number of partitions. The default is 2,000.
 
-#[path = "partitions/engine.rs"]
-mod engine;
-
-use engine::{Partition, open_store};
 use raftyard::errors::{CreateGroupError, NotProposed, ProposeError, ReadError};
 use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId};
+use raftyard_partitions_example::{Partition, open_store};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;

@@ -10,5 +10,5 @@ if ! [[ "$kills" =~ ^[1-9][0-9]*$ && "$seed" =~ ^[0-9]+$ ]]; then
     echo "usage: scripts/churn.sh [KILLS [SEED]]; both are numbers, not '$kills' and '$seed'" >&2
     exit 2
 fi
-RAFTYARD_CHURN_KILLS="$kills" RAFTYARD_CHURN_SEED="$seed" exec cargo test --locked -p raftyard-node --test kill -- \
-    --exact --nocapture --ignored --test-threads=1 engines_lose_no_writes_while_nodes_are_killed_and_replaced
+RAFTYARD_CHURN_KILLS="$kills" RAFTYARD_CHURN_SEED="$seed" exec cargo test --locked -p raftyard-node --test integration -- \
+    --exact --nocapture --ignored --test-threads=1 crashes::engines_lose_no_writes_while_nodes_are_killed_and_replaced

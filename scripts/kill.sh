@@ -11,5 +11,5 @@ if ! [[ "$rounds" =~ ^[1-9][0-9]*$ && "$seed" =~ ^[0-9]+$ ]]; then
     echo "usage: scripts/kill.sh [ROUNDS [SEED]]; both are numbers, not '$rounds' and '$seed'" >&2
     exit 2
 fi
-RAFTYARD_KILL_ROUNDS="$rounds" RAFTYARD_KILL_SEED="$seed" exec cargo test --locked -p raftyard-node --test kill -- \
-    --exact --nocapture --test-threads=1 nothing_acknowledged_is_lost_when_processes_are_killed
+RAFTYARD_KILL_ROUNDS="$rounds" RAFTYARD_KILL_SEED="$seed" exec cargo test --locked -p raftyard-node --test integration -- \
+    --exact --nocapture --test-threads=1 crashes::nothing_acknowledged_is_lost_when_processes_are_killed

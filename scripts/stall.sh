@@ -22,7 +22,8 @@ export RAFTYARD_STALL_GROUPS="${RAFTYARD_STALL_GROUPS:-300}" RAFTYARD_STALL_WATC
 export RAFTYARD_STALL_ROUNDS="$rounds" RAFTYARD_STALL_SEED="$seed"
 
 run() {
-    cargo test --quiet --release --locked -p raftyard-node --test kill -- --exact --nocapture --include-ignored "$1"
+    cargo test --quiet --release --locked -p raftyard-node --test integration -- \
+        --exact --nocapture --include-ignored "crashes::$1"
 }
 
 for place in "1 0" "2 0" "2 1"; do

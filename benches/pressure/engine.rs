@@ -1,15 +1,12 @@
 //! Compares the throughput of the example's storage engine in interleaved rounds: standalone with and without an fsync before
 //! each response, on one node, and replicated.
 
-#[path = "../../examples/partitions/engine.rs"]
-mod example;
-
 use crate::Failure;
 use crate::cluster::Cluster;
 use crate::load::median;
 use clap::Args;
-use example::{Partition, open_store};
 use raftyard::{ApplyThreads, Bytes, Command, GroupId, LogIndex, Node, NodeConfig, Term};
+use raftyard_partitions_example::{Partition, open_store};
 use raftyard_testkit::Rng;
 use std::collections::VecDeque;
 use std::io;

@@ -1,7 +1,8 @@
 //! One partition of a key-value store. A command has the form `KEY=VALUE`, and a query is a key.
 
-#[path = "store.rs"]
 mod store;
+#[cfg(test)]
+mod tests;
 
 use raftyard::entries::{LogIndex, LogPosition, Term};
 use raftyard::machine::{Base, Command, Engine, EngineSink, SnapshotSource};
@@ -12,7 +13,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use std::path::Path;
 use std::sync::Arc;
-pub(crate) use store::Store;
+pub use store::Store;
 use store::Synced;
 
 /// The partition's id and the key.
@@ -25,7 +26,8 @@ const PAIRS: TableDefinition<Key, Value> = TableDefinition::new("pairs");
 /// Index and term of the last command that each partition has applied.
 const APPLIED: TableDefinition<u64, (u64, u64)> = TableDefinition::new("applied");
 
-pub(crate) fn open_store(path: &Path) -> Result<Arc<Store>, redb::Error> {
+/// Opens or creates the database that all partitions on a node share.
+pub fn open_store(path: &Path) -> Result<Arc<Store>, redb::Error> {
     Store::open(path, |write| {
         write.open_table(PAIRS)?;
         write.open_table(APPLIED)?;
@@ -34,7 +36,7 @@ pub(crate) fn open_store(path: &Path) -> Result<Arc<Store>, redb::Error> {
 }
 
 /// Iterates over the pairs of a partition. The iterator holds a read transaction, so it does not see later writes.
-pub(crate) fn pairs_of(store: &Store, id: u64) -> Result<OwnedRange<Key, Value>, redb::Error> {
+pub fn pairs_of(store: &Store, id: u64) -> Result<OwnedRange<Key, Value>, redb::Error> {
     Ok(store.database.begin_read()?.open_table(PAIRS)?.range_owned(keys_of(id))?)
 }
 
@@ -42,7 +44,8 @@ fn keys_of(id: u64) -> (Bound<Key>, Bound<Key>) {
     (Included((id, &[])), id.checked_add(1).map_or(Unbounded, |next| Excluded((next, &[]))))
 }
 
-pub(crate) struct Partition {
+/// The engine of one Raft group.
+pub struct Partition {
     id: u64,
     store: Arc<Store>,
     applied: LogPosition,
@@ -50,7 +53,8 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    pub(crate) fn open(store: &Arc<Store>, id: u64) -> Result<Partition, redb::Error> {
+    /// Opens partition `id`, which is empty if it has never been written.
+    pub fn open(store: &Arc<Store>, id: u64) -> Result<Partition, redb::Error> {
         let applied = store.database.begin_read()?.open_table(APPLIED)?.get(id)?.map(|found| found.value());
         if applied.is_some() && store.was_written() {
             // The group was restarted or has installed a snapshot, so the database may hold writes that are not fsynced
@@ -62,7 +66,8 @@ impl Partition {
         Ok(Partition { id, store: Arc::clone(store), applied, synced: Synced::new(applied) })
     }
 
-    pub(crate) fn set<'a>(&mut self, commands: impl Iterator<Item = Command<'a>>) -> Result<(), redb::Error> {
+    /// Applies the commands in one transaction, without fsync.
+    pub fn set<'a>(&mut self, commands: impl Iterator<Item = Command<'a>>) -> Result<(), redb::Error> {
         let (id, store) = (self.id, Arc::clone(&self.store));
         store.write(|write| {
             let mut pairs = write.open_table(PAIRS)?;

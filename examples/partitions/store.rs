@@ -15,7 +15,8 @@ use std::time::Duration;
 /// Time between two background fsyncs.
 const SYNC_INTERVAL: Duration = Duration::from_millis(500);
 
-pub(crate) struct Store {
+/// A redb database that a background thread fsyncs.
+pub struct Store {
     pub(crate) database: Database,
     /// The directory that contains the database. Incoming snapshots are staged there.
     pub(crate) directory: PathBuf,
@@ -54,7 +55,8 @@ impl Store {
         Ok(store)
     }
 
-    pub(crate) fn sync(&self) -> Result<(), redb::Error> {
+    /// Makes all earlier writes durable.
+    pub fn sync(&self) -> Result<(), redb::Error> {
         self.syncs_started.fetch_add(1, Ordering::SeqCst);
         // In redb, a durable commit also makes all earlier commits durable.
         self.database.begin_write()?.commit()?;

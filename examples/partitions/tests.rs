@@ -1,13 +1,9 @@
-//! Checks that the engine of the `partitions` example follows the engine contract.
+//! Checks that the engine follows the engine contract.
 
-#[path = "../../../examples/partitions/engine.rs"]
-mod example;
-
-use example::{Partition, open_store};
+use super::{Partition, open_store};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Base, Bytes, Command, Configuration, Engine, GroupId, LogIndex, LogPosition, NodeId, Term,
-};
+use raftyard::{ApplyThreads, Base, Bytes, Command, Configuration, GroupId, LogIndex, LogPosition, NodeId, Term};
+use raftyard_testkit::eventually;
 use std::io;
 use std::sync::Arc;
 
@@ -23,13 +19,13 @@ fn position_reported_on_open_survives_a_crash() {
     let (path, crashed) = (dir.path().join("store"), dir.path().join("crashed"));
     let durable = |store, id| {
         let partition = Partition::open(store, id).expect("opened");
-        partition.durable().expect("it knows").expect("it has a disk").position
+        partition.durable().expect("the position can be read").expect("the engine is durable").position
     };
     let store = open_store(&path).expect("opened");
     // Write many partitions, because the store's first background fsync may cover the earliest writes.
     (1..=20).for_each(|id| set(&mut Partition::open(&store, id).expect("opened")));
     let reported = durable(&store, 20);
-    let no_sync = store.database.begin_write().expect("begun");
+    let no_sync = store.database.begin_write().expect("the transaction starts");
     std::fs::copy(&path, &crashed).expect("copied");
     drop(no_sync);
     assert_eq!(durable(&open_store(&crashed).expect("opened"), 20), reported);
@@ -41,13 +37,13 @@ fn last_commands_become_durable_without_further_writes() {
     let store = open_store(&dir.path().join("store")).expect("opened");
     let shared = Arc::clone(&store);
     let open = move |group: GroupId| Partition::open(&shared, group.0).map_err(io::Error::other);
-    let node = [cluster.open(NodeId(1), ApplyThreads::new(1, open))];
-    let group = node[0].group(GroupId(1));
-    node[0].create_group(cluster.group_of_all(group.id())).wait().expect("created");
-    crate::text::write(&node, group.id(), "a=1");
+    let node = cluster.open(NodeId(1), ApplyThreads::new(1, open));
+    let group = node.group(GroupId(1));
+    node.create_group(cluster.group_of_all(group.id())).wait().expect("created");
+    eventually("a leader", || group.propose("a=1").wait().ok());
     let last = group.propose("a=2").wait().expect("applied").index;
     store.sync().expect("synced");
-    crate::text::eventually("compaction", || group.compact(last).wait().ok());
+    eventually("compaction", || group.compact(last).wait().ok());
 }
 
 #[test]

@@ -34,7 +34,7 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// async fn write(group: &GroupHandle, command: &'static str) -> Result<Bytes, ProposeError> {
 ///     Ok(group.propose(command).await?.response)
 /// }
-/// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+/// # use raftyard_testkit::doc_examples as example;
 /// # let (_cluster, node) = example::leader();
 /// # let runtime = tokio::runtime::Builder::new_current_thread().build()?;
 /// # assert_eq!(runtime.block_on(write(&node.group(raftyard::GroupId(1)), "increment"))?, "1");
@@ -80,7 +80,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
     /// match group.propose("increment").wait() {
@@ -115,7 +115,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # use std::time::Duration;
     /// # let (cluster, node) = example::node();
     /// node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
@@ -150,7 +150,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
     /// group.propose("increment").wait()?;
@@ -187,7 +187,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
     /// let answer = group.read_stale(std::time::Duration::from_secs(5), "count").wait()?;
@@ -210,7 +210,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
     /// let applied = group.propose("increment").wait()?;
@@ -261,7 +261,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
     /// let applied = group.propose("increment").wait()?;
@@ -296,7 +296,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # use std::time::{Duration, Instant};
     /// # let cluster = testing::TestCluster::new(2);
     /// # let nodes = [1, 2].map(|id| example::open(&cluster, NodeId(id)));
@@ -334,7 +334,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::leader();
     /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
     /// let member = Member { replica: ReplicaId(2), node: NodeId(2) };
@@ -364,7 +364,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::leader();
     /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
     /// # node_2.join_group(group.id(), ReplicaId(2)).wait()?;
@@ -429,7 +429,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
     /// let applied = group.propose("increment").wait()?;
@@ -487,7 +487,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
     /// let status = group.status().wait()?;

@@ -45,7 +45,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// let health = node.health().wait()?;
     /// assert_eq!((health.groups.led, health.groups.failed), (1, 0));

@@ -43,7 +43,7 @@ const LOG_TARGET: &str = "raftyard::node";
 ///
 /// ```
 /// # use raftyard::*;
-/// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+/// # use raftyard_testkit::doc_examples as example;
 /// # let (cluster, node) = example::node();
 /// // `node` comes from `Node::builder`, or from `TestCluster::open` in a test.
 /// let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: node.id() }])?;
@@ -80,7 +80,7 @@ impl Node {
     /// # Examples
     ///
     /// ```no_run
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # use example::Counter;
     /// use raftyard::{Node, NodeId};
     ///
@@ -164,7 +164,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::node();
     /// let config = cluster.group_of_all(GroupId(1));
     /// node.create_group(config.clone()).wait()?;
@@ -184,7 +184,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::node();
     /// let configs = (1..=100).map(|id| cluster.group_of_all(GroupId(id))).collect();
     /// node.create_groups(configs).wait()?;
@@ -210,7 +210,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, _node_1) = example::leader();
     /// # let node_2 = example::open(&cluster, NodeId(2));
     /// node_2.join_group(GroupId(1), ReplicaId(2)).wait()?;
@@ -244,7 +244,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::leader();
     /// # let (group, node_2) = (node.group(GroupId(1)), example::open(&cluster, NodeId(2)));
     /// node_2.join_group(GroupId(1), ReplicaId(2)).wait()?;
@@ -291,7 +291,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_directory, config) = example::config(2);
     /// # let node = NodeBuilder::from_settings(config, Default::default()).open(|_| example::Counter::default())?;
     /// # node.create_group(testing::TestCluster::new(1).group_of_all(GroupId(1))).wait()?;
@@ -313,7 +313,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// assert_eq!(node.group(GroupId(1)).propose("increment").wait()?.response, "1");
     /// // This node has no group 2.
@@ -341,7 +341,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// let statuses = node.statuses().wait()?;
     /// assert_eq!(statuses.iter().filter(|status| status.role == RoleName::Leader).count(), 1);
@@ -437,7 +437,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (cluster, node) = example::node();
     /// let mut events = node.events();
     /// node.create_group(cluster.group_of_all(GroupId(1))).wait()?;
@@ -482,7 +482,7 @@ impl Node {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// let group = node.group(GroupId(1));
     /// node.shutdown()?;

@@ -30,7 +30,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # use std::time::Duration;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));

@@ -71,7 +71,7 @@ impl TestCluster {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # use {example::Counter, raftyard::testing::TestCluster};
     /// let cluster = TestCluster::new(1);
     /// let node = cluster.open(NodeId(1), |_| Counter::default());
@@ -103,7 +103,7 @@ impl TestCluster {
     /// # Examples
     ///
     /// ```
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # use example::Counter;
     /// use raftyard::testing::TestCluster;
     /// use raftyard::NodeId;

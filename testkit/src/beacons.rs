@@ -1,54 +1,41 @@
-//! A cluster of beacons that run in this process.
+//! A cluster of beacons that run in the test's process.
 
-use crate::ports::free_runs;
-use raftyard::beacon::{Address, Beacon, BeaconConfig, MemberId, Role};
-use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use crate::{eventually, free_addresses};
+use raftyard_beacon::{Address, Beacon, BeaconConfig, MemberId, Role};
+use std::time::Duration;
 use tempfile::TempDir;
 
-/// Deadline for any condition that must eventually hold. It is generous, because it only determines when a hung test fails.
-pub(crate) const WITHIN: Duration = Duration::from_secs(60);
-
-/// Polls until the condition holds, and panics at the deadline.
-pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let began = Instant::now();
-    while !holds() {
-        assert!(began.elapsed() < WITHIN, "waited too long: {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+/// Returns the id of the member at `index`. The ids start at 1.
+pub fn member_id(index: usize) -> MemberId {
+    (index + 1).to_string().parse().expect("an id")
 }
 
-/// Returns free ports. Each call returns different ports, because tests run concurrently.
-pub(crate) fn free_ports(count: u16) -> Vec<SocketAddr> {
-    free_runs(count, 1).expect("free ports")
+/// Beacons that list each other as members. All methods panic on failure.
+pub struct BeaconCluster {
+    /// The configuration with which each member starts.
+    pub configs: Vec<BeaconConfig>,
+    /// The members. A stopped member is `None`.
+    pub beacons: Vec<Option<Beacon>>,
+    /// Declared last, so that the members stop before their directories are removed.
+    _dir: TempDir,
 }
 
-pub(crate) fn id(place: usize) -> MemberId {
-    (place + 1).to_string().parse().expect("an id")
-}
-
-pub(crate) struct Cluster {
-    /// Removed when the cluster is dropped.
-    _home: TempDir,
-    pub(crate) configs: Vec<BeaconConfig>,
-    pub(crate) beacons: Vec<Option<Beacon>>,
-}
-
-impl Cluster {
-    pub(crate) fn start(members: u16) -> Cluster {
-        Cluster::start_with(members, |_| {})
+impl BeaconCluster {
+    /// Starts the members.
+    pub fn start(members: usize) -> BeaconCluster {
+        BeaconCluster::start_with(members, |_| {})
     }
 
     /// Starts the members after applying `change` to each configuration.
-    pub(crate) fn start_with(members: u16, change: impl Fn(&mut BeaconConfig)) -> Cluster {
-        let home = tempfile::tempdir().expect("a directory");
-        let ports = free_ports(members);
+    pub fn start_with(members: usize, change: impl Fn(&mut BeaconConfig)) -> BeaconCluster {
+        let dir = tempfile::tempdir().expect("a directory");
+        let ports = free_addresses(members);
         let addresses: Vec<Address> = ports.iter().map(|port| port.to_string().parse().expect("an address")).collect();
-        let config = |place: usize| {
-            let mut config = BeaconConfig::new(id(place), addresses[place].clone());
+        let config = |index: usize| {
+            let mut config = BeaconConfig::new(member_id(index), addresses[index].clone());
             config.members =
-                addresses.iter().cloned().enumerate().map(|(place, address)| (id(place), address)).collect();
-            config.data_dir = home.path().join(place.to_string());
+                addresses.iter().cloned().enumerate().map(|(index, address)| (member_id(index), address)).collect();
+            config.data_dir = dir.path().join(index.to_string());
             // Short timeouts keep the tests fast. No test depends on their values.
             config.heartbeat_interval = Duration::from_millis(50);
             config.election_timeout_min = Duration::from_millis(400);
@@ -57,28 +44,35 @@ impl Cluster {
             config
         };
         let configs: Vec<_> = (0..addresses.len()).map(config).collect();
-        let beacons = configs.iter().map(|config| Some(Beacon::start(config.clone()).expect("it starts"))).collect();
-        Cluster { _home: home, configs, beacons }
+        let beacons =
+            configs.iter().map(|config| Some(Beacon::start(config.clone()).expect("startup succeeds"))).collect();
+        BeaconCluster { _dir: dir, configs, beacons }
     }
 
-    pub(crate) fn beacon(&self, place: usize) -> &Beacon {
-        self.beacons[place].as_ref().expect("it runs")
+    /// Starts a stopped member again, with its entry in [`configs`](Self::configs).
+    #[track_caller]
+    pub fn restart(&mut self, index: usize) {
+        self.beacons[index] = Some(Beacon::start(self.configs[index].clone()).expect("the member starts"));
     }
 
-    pub(crate) fn address(&self, place: usize) -> String {
-        self.configs[place].address.to_string()
+    /// Returns a running member.
+    #[track_caller]
+    pub fn beacon(&self, index: usize) -> &Beacon {
+        self.beacons[index].as_ref().expect("the member is running")
     }
 
-    /// Waits until there is a leader and every running member knows its address.
-    pub(crate) fn leader(&self) -> usize {
-        let mut leader = None;
-        eventually("one leads and all know", || {
-            let running =
-                || self.beacons.iter().enumerate().filter_map(|(place, beacon)| Some((place, beacon.as_ref()?)));
-            leader = running().find(|(_, beacon)| beacon.role() == Role::Leader).map(|(place, _)| place);
-            let url = leader.map(|place| self.address(place));
-            leader.is_some() && running().all(|(_, beacon)| beacon.leader_url() == url)
-        });
-        leader.expect("waited for")
+    /// Returns the address of a member.
+    pub fn address(&self, index: usize) -> String {
+        self.configs[index].address.to_string()
+    }
+
+    /// Waits until there is a leader and every running member knows its address. Returns the leader's index.
+    pub fn leader(&self) -> usize {
+        let running = || self.beacons.iter().enumerate().filter_map(|(index, beacon)| Some((index, beacon.as_ref()?)));
+        eventually("a leader that all members know", || {
+            let (leader, _) = running().find(|(_, beacon)| beacon.role() == Role::Leader)?;
+            let url = Some(self.address(leader));
+            running().all(|(_, beacon)| beacon.leader_url() == url).then_some(leader)
+        })
     }
 }

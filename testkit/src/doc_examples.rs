@@ -1,15 +1,13 @@
-// Setup code that the examples in the API documentation include in their hidden lines.
+//! Setup code for the hidden lines of the examples in the API documentation.
 
-use raftyard::testing::TestCluster;
-use raftyard::{
-    Base, Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeConfig, NodeId, ReadMode,
-    ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
+use crate::cluster::{group_config, temp_dir};
+use crate::{eventually, free_port_ranges};
+use raftyard_node::testing::TestCluster;
+use raftyard_node::{
+    Base, Bytes, Commands, GroupHandle, GroupId, Node, NodeConfig, NodeId, ReadMode, Responses, SnapshotSink,
+    SnapshotSource, StateMachine,
 };
 use std::io;
-use std::time::{Duration, Instant};
-
-#[path = "../../../tools/bench/src/ports.rs"]
-mod ports;
 
 /// Counts its commands.
 #[derive(Default)]
@@ -60,12 +58,13 @@ impl SnapshotSink for Sink {
 
 /// Returns a temporary directory, and the settings of a node without peers that stores its data there.
 pub fn config(cores: u16) -> (tempfile::TempDir, NodeConfig) {
-    let directory = tempfile::tempdir().expect("a directory");
-    let (data_dir, listen) = (directory.path().join("data"), ports::free_runs(1, cores).expect("free ports")[0]);
+    let directory = temp_dir();
+    let (data_dir, listen) = (directory.path().join("data"), free_port_ranges(1, cores)[0]);
     let config = NodeConfig { node: NodeId(1), data_dir, listen, cores, pin: false, ..NodeConfig::default() };
     (directory, config.with_segment_bytes(1 << 20))
 }
 
+/// Opens a node with [`Counter`] state machines.
 pub fn open(cluster: &TestCluster, node: NodeId) -> Node {
     cluster.open(node, |_| Counter::default())
 }
@@ -81,17 +80,12 @@ pub fn node() -> (TestCluster, Node) {
 pub fn leader() -> (TestCluster, Node) {
     let cluster = TestCluster::new(2);
     let node = open(&cluster, NodeId(1));
-    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("one voter");
-    let config = GroupConfig { group: GroupId(1), configuration, preferred_leader: None };
-    node.create_group(config).wait().expect("the group is created");
+    node.create_group(group_config(GroupId(1), &[1], &[])).wait().expect("the group is created");
     wait_until_readable(&node.group(GroupId(1)));
     (cluster, node)
 }
 
+/// Waits until the replica is the leader and serves reads.
 pub fn wait_until_readable(group: &GroupHandle) {
-    let started = Instant::now();
-    while group.read(ReadMode::Index, "").wait().is_err() {
-        assert!(started.elapsed() < Duration::from_secs(30), "the group has no leader");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    eventually("a leader that serves reads", || group.read(ReadMode::Index, "").wait().ok());
 }

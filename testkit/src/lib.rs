@@ -7,6 +7,9 @@
 //! | Free loopback ports | [`free_address`], [`free_addresses`], [`free_port_ranges`] |
 //! | Checking a history of reads and writes | [`linearizability`] |
 //! | Counting allocations | [`allocations`] |
+//! | A cluster of real nodes in the test's process | `cluster` (feature `cluster`) |
+//! | Setup code for documentation examples | `doc_examples` (feature `cluster`) |
+//! | A cluster of beacons in the test's process | `beacons` (feature `beacons`) |
 //! | A cluster of child processes | `processes` (feature `processes`) |
 //! | Three Raft replicas without I/O | `three_replicas` (feature `raft`) |
 //! | A small write-ahead log and a model of its contents | `wal` (feature `wal`) |
@@ -19,6 +22,12 @@
 
 mod addresses;
 pub mod allocations;
+#[cfg(feature = "beacons")]
+pub mod beacons;
+#[cfg(feature = "cluster")]
+pub mod cluster;
+#[cfg(feature = "cluster")]
+pub mod doc_examples;
 pub mod linearizability;
 // The published benchmark needs the same allocator and cannot depend on this crate, so it owns the source file.
 #[path = "../../tools/bench/src/ports.rs"]

@@ -1,5 +1,5 @@
-//! The messages, generated from the .proto files in this directory. `beacon/tests/beacon_generated.rs` explains how to
-//! regenerate them.
+//! The messages, generated from the .proto files in this directory. `beacon/tests/integration/generated_code.rs` explains
+//! how to regenerate them.
 
 #![allow(missing_docs, unreachable_pub, dead_code, clippy::all, clippy::unwrap_used)]
 

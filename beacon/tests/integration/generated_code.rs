@@ -1,6 +1,6 @@
 //! The generated code for the beacon's messages is committed, so that a build needs no protobuf compiler. This test regenerates
 //! the code and compares it. After changing a .proto file, run
-//! `RAFTYARD_GENERATE=1 cargo test -p raftyard-beacon --test beacon_generated`.
+//! `RAFTYARD_GENERATE=1 cargo test -p raftyard-beacon --test integration generated_code`.
 
 use std::path::Path;
 

@@ -1,13 +1,13 @@
-//! Integration tests of the beacon: embedded in one process, over TLS, and with raw gRPC calls. Behaviour that depends on timing
-//! or rare schedules is simulated in `beacon/src/simulation`. The tests that need the `raftyard` binary are in
-//! `tests/integration/beacon`.
+//! Integration tests of the beacon, with one module per subject. Behaviour that depends on timing or rare schedules is
+//! simulated in `beacon/src/simulation`. The tests that need the `raftyard` binary are in the root package.
 
-mod cluster;
-mod library;
-mod members;
+mod client;
+mod directory;
+mod embedding;
+mod generated_code;
+mod member_failures;
+mod membership;
 mod messages;
-mod raw;
+mod publishing;
+mod raw_grpc;
 mod tls;
-
-#[path = "../../../tools/bench/src/ports.rs"]
-mod ports;

@@ -49,10 +49,10 @@ pub(crate) fn call(address: &str, path: &'static str, message: impl Into<Bytes>)
     let message = message.into();
     runtime.block_on(async {
         let channel = Endpoint::from_shared(format!("http://{address}")).expect("an address").connect().await;
-        let mut client = tonic::client::Grpc::new(channel.expect("it listens"));
-        client.ready().await.expect("it serves");
-        let answer = client.unary(tonic::Request::new(message), PathAndQuery::from_static(path), Raw).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| status.code())
+        let mut client = tonic::client::Grpc::new(channel.expect("the server is listening"));
+        client.ready().await.expect("the server is running");
+        let result = client.unary(tonic::Request::new(message), PathAndQuery::from_static(path), Raw).await;
+        result.map(tonic::Response::into_inner).map_err(|status| status.code())
     })
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn text(field: u8, value: &[u8]) -> Vec<u8> {
 }
 
 /// Decodes the term and the boolean, which are the first two fields of a response.
-pub(crate) fn term_and_flag(answer: &[u8]) -> (u8, bool) {
-    let (term, rest) = if answer.first() == Some(&0x08) { (answer[1], &answer[2..]) } else { (0, answer) };
+pub(crate) fn term_and_flag(result: &[u8]) -> (u8, bool) {
+    let (term, rest) = if result.first() == Some(&0x08) { (result[1], &result[2..]) } else { (0, result) };
     (term, rest.starts_with(&[0x10, 1]))
 }

@@ -1,12 +1,13 @@
 //! Mutual TLS: members with valid certificates can communicate, and all other callers are rejected.
 
-use crate::cluster::{Cluster, eventually, free_ports};
 use raftyard::beacon::{Beacon, BeaconConfig, Client, TlsFiles};
+use raftyard_testkit::beacons::BeaconCluster;
+use raftyard_testkit::{free_address, wait_until};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use std::path::{Path, PathBuf};
 
 /// Generates a certificate authority and a certificate for 127.0.0.1 that it signed.
-fn certificates(home: &Path, name: &str) -> TlsFiles {
+fn certificates(dir: &Path, name: &str) -> TlsFiles {
     let mut authority = CertificateParams::new(Vec::new()).expect("no names");
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().expect("a key")).expect("signed");
@@ -14,7 +15,7 @@ fn certificates(home: &Path, name: &str) -> TlsFiles {
     let member = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("a name");
     let member = member.signed_by(&key, &authority).expect("signed");
     let write = |what: &str, pem: String| -> PathBuf {
-        let path = home.join(format!("{name}-{what}.pem"));
+        let path = dir.join(format!("{name}-{what}.pem"));
         std::fs::write(&path, pem).expect("written");
         path
     };
@@ -27,48 +28,49 @@ fn certificates(home: &Path, name: &str) -> TlsFiles {
 
 #[test]
 fn only_callers_with_a_trusted_certificate_are_accepted() {
-    let home = tempfile::tempdir().expect("a directory");
-    let files = certificates(home.path(), "ours");
-    let cluster = Cluster::start_with(3, |config| config.tls = Some(files.clone()));
+    let dir = tempfile::tempdir().expect("a directory");
+    let files = certificates(dir.path(), "ours");
+    let cluster = BeaconCluster::start_with(3, |config| config.tls = Some(files.clone()));
     let leader = cluster.leader();
     cluster.beacon(leader).publish("secret: 1\n").wait().expect("published");
     let status =
-        |files: Option<&TlsFiles>| Client::new(&cluster.address(leader), files).expect("it can be asked").status();
+        |files: Option<&TlsFiles>| Client::new(&cluster.address(leader), files).expect("the client is valid").status();
     assert_eq!(status(Some(&files)).expect("a response").role, "leader");
     // On an overloaded host, a call can time out before the member rejects it.
-    eventually("the error mentions TLS", || {
+    wait_until("the error mentions TLS", || {
         status(None).expect_err("plain text is not understood").to_string().contains("if the member uses TLS")
     });
-    status(Some(&certificates(home.path(), "theirs"))).expect_err("another CA is not trusted");
-    let stolen = TlsFiles { authority: files.authority.clone(), ..certificates(home.path(), "forged") };
+    status(Some(&certificates(dir.path(), "theirs"))).expect_err("another CA is not trusted");
+    let stolen = TlsFiles { authority: files.authority.clone(), ..certificates(dir.path(), "forged") };
     status(Some(&stolen)).expect_err("a certificate from another CA is not trusted");
 }
 
 #[test]
 fn mismatched_key_is_rejected_inside_an_async_runtime() {
-    let home = tempfile::tempdir().expect("a directory");
-    let files = certificates(home.path(), "ours");
-    let mixed = TlsFiles { key: certificates(home.path(), "theirs").key, ..files.clone() };
-    let mut config = BeaconConfig::new("1".parse().expect("an id"), free_ports(1)[0].to_string().parse().expect("one"));
-    config.data_dir = home.path().join("state");
+    let dir = tempfile::tempdir().expect("a directory");
+    let files = certificates(dir.path(), "ours");
+    let mixed = TlsFiles { key: certificates(dir.path(), "theirs").key, ..files.clone() };
+    let mut config =
+        BeaconConfig::new("1".parse().expect("an id"), free_address().to_string().parse().expect("an address"));
+    config.data_dir = dir.path().join("state");
     config.tls = Some(mixed);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
-        let refused = Beacon::start(config.clone()).expect_err("another key").to_string();
-        assert!(refused.starts_with("TLS: "), "{refused}");
+        let rejected = Beacon::start(config.clone()).expect_err("another key").to_string();
+        assert!(rejected.starts_with("TLS: "), "{rejected}");
         config.tls = Some(files);
-        let beacon = Beacon::start(config).expect("it starts");
-        let first = beacon.subscribe().next().await.expect("it leads itself");
+        let beacon = Beacon::start(config).expect("startup succeeds");
+        let first = beacon.subscribe().next().await.expect("the single member becomes the leader");
         let second = beacon.publish("x: 1\n").await.expect("published");
         assert!(first.stamp < second);
-        beacon.shutdown().expect("a clean end");
+        beacon.shutdown().expect("the shutdown is clean");
     });
 }
 
 #[test]
 fn error_names_an_invalid_key_file() {
-    let home = tempfile::tempdir().expect("a directory");
-    let files = certificates(home.path(), "ours");
+    let dir = tempfile::tempdir().expect("a directory");
+    let files = certificates(dir.path(), "ours");
     std::fs::write(&files.key, "no key").expect("written");
     let error = Client::new("127.0.0.1:1", Some(&files)).expect_err("no key").to_string();
     assert!(error.contains("ours-key.pem") && error.contains("private key"), "{error}");

@@ -90,7 +90,7 @@ impl GroupHandle {
     ///
     /// ```
     /// # use raftyard::*;
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # let (_cluster, node) = example::leader();
     /// # let group = node.group(GroupId(1));
     /// # let directory = tempfile::tempdir()?;

@@ -29,7 +29,7 @@ type AdjustOptions = Arc<dyn Fn(GroupId, &mut GroupOptions) + Send + Sync>;
 /// # Examples
 ///
 /// ```no_run
-/// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+/// # use raftyard_testkit::doc_examples as example;
 /// # use example::Counter;
 /// use raftyard::{Node, NodeId};
 ///
@@ -75,7 +75,7 @@ impl NodeBuilder {
     /// # Examples
     ///
     /// ```
-    /// # mod example { include!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/doctests/fixture.rs")); }
+    /// # use raftyard_testkit::doc_examples as example;
     /// # use example::Counter;
     /// use raftyard::{Node, NodeId};
     ///

@@ -1,7 +1,9 @@
 //! Nodes on a real disk under pipelined load, with and without busy-polling.
 
-use crate::counter::{Counter, count_on};
-use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, NodeOptions, ReplicaId};
+use crate::support::counter::{Counter, count_on};
+use raftyard::{GroupId, Node};
+use raftyard_testkit::TIMEOUT;
+use raftyard_testkit::cluster::{Cluster, group_config};
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -10,21 +12,14 @@ const IN_FLIGHT: usize = 64;
 
 /// Proposes to a single node, and shuts the node down. `prepare` runs before the first proposal.
 fn serve(busy_poll: Duration, prepare: fn(&Node)) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let (data_dir, listen) = (dir.path().join("node"), crate::ports::free_runs(1, 1).expect("free ports")[0]);
-    let proposal_timeout = Duration::from_secs(60);
-    let config =
-        NodeConfig { node: NodeId(1), data_dir, listen, pin: false, proposal_timeout, ..NodeConfig::default() };
-    let mut options = NodeOptions::default();
-    options.busy_poll = busy_poll;
-    let node = Node::open_with_options(config.with_segment_bytes(1 << 20), options, |_| Counter::default());
-    let node = node.expect("it starts");
-    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("valid");
-    node.create_group(GroupConfig { group: GroupId(1), configuration, preferred_leader: None })
-        .wait()
-        .expect("created");
+    let cluster = Cluster::new(1, |_| |_| Counter::default())
+        .with_default_timeouts()
+        .with_config(|config| config.proposal_timeout = TIMEOUT)
+        .with_options(|options| options.busy_poll = busy_poll);
+    let node = cluster.open(1).expect("the node starts");
+    node.create_group(group_config(GroupId(1), &[1], &[])).wait().expect("created");
     let group = node.group(GroupId(1));
-    group.wait_for_leader(Duration::from_secs(60)).expect("it elects itself");
+    group.wait_for_leader(Duration::from_secs(60)).expect("the group exists");
     prepare(&node);
 
     let mut in_flight = VecDeque::new();
@@ -36,7 +31,7 @@ fn serve(busy_poll: Duration, prepare: fn(&Node)) {
     }
     in_flight.into_iter().for_each(|proposal| drop(proposal.wait().expect("applied")));
     assert_eq!(count_on(&node), PROPOSALS);
-    node.shutdown().expect("it stops");
+    node.shutdown().expect("the shutdown is clean");
 }
 
 /// The second period outlasts the test, so no wake-up can compensate for an input that the polling misses.

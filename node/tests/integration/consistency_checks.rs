@@ -1,9 +1,12 @@
 //! The consistency check compares all replicas at one index, and names those that differ.
 
-use crate::counter::{eventually, members};
+use crate::support::counter::members;
 use raftyard::testing::TestCluster;
-use raftyard::{ApplyThreads, Checksum, ChecksumOutcome, Commands, ConsistencyReport, Engine, GroupId, GroupOptions};
-use raftyard::{Node, NodeId, Responses, StateMachine, StateMachineFactory, VerifyError};
+use raftyard::{
+    ApplyThreads, Checksum, ChecksumOutcome, Commands, ConsistencyReport, Engine, GroupId, GroupOptions, Node, NodeId,
+    Responses, StateMachine, StateMachineFactory, VerifyError,
+};
+use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -51,8 +54,10 @@ fn start(cluster: &TestCluster, engines: bool, steps: [u64; 3], witness: Option<
             false => cluster.open(NodeId(node), machine.with_options(move |_| options)),
         }
     });
-    nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("it is new"));
-    eventually(|| nodes.iter().find_map(|node| node.group(GROUP).propose("x").wait().ok()));
+    nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("the group is new"));
+    eventually("a leader that applies the command", || {
+        nodes.iter().find_map(|node| node.group(GROUP).propose("x").wait().ok())
+    });
     nodes
 }
 
@@ -63,7 +68,7 @@ fn verify(nodes: &[Node], unavailable: usize) -> ConsistencyReport {
         report.replicas.iter().filter(|replica| missing(replica.outcome)).count() == unavailable
     };
     let verify = |node: &Node| node.group(GROUP).verify(Duration::from_secs(3)).wait().ok().filter(is_final);
-    eventually(|| nodes.iter().find_map(verify))
+    eventually("a consistency report", || nodes.iter().find_map(verify))
 }
 
 fn outcome_on(report: &ConsistencyReport, node: u64) -> ChecksumOutcome {
@@ -119,5 +124,5 @@ fn an_unreachable_replica_is_not_verified_and_cannot_lead_a_check() {
     let report = verify(&nodes[..2], 1);
     assert!(report.unverified().map(|replica| replica.node).eq([NodeId(3)]), "{report:?}");
     let verified = || nodes[2].group(GROUP).verify(Duration::from_millis(10)).wait();
-    eventually(|| matches!(verified(), Err(VerifyError::NotLeader { .. })).then_some(()));
+    wait_until("the loss of leadership", || matches!(verified(), Err(VerifyError::NotLeader { .. })));
 }

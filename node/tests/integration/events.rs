@@ -1,7 +1,8 @@
 //! The events that a subscriber to a node receives.
 
-use crate::cluster::{Cluster, GROUP, eventually};
+use crate::support::single_group::{GROUP, counters, create_group};
 use raftyard::{Event, Events, MemberChange, NodeId, ReplicaId};
+use raftyard_testkit::eventually;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -12,44 +13,50 @@ fn watch(mut events: Events) -> Receiver<Event> {
     receiver
 }
 
-fn expect(events: &Receiver<Event>, what: &str, is: impl Fn(&Event) -> bool) {
+fn expect_event(events: &Receiver<Event>, description: &str, is_expected: impl Fn(&Event) -> bool) {
     let mut seen = Vec::new();
     loop {
         match events.recv_timeout(Duration::from_secs(30)) {
-            Ok(event) if is(&event) => return,
+            Ok(event) if is_expected(&event) => return,
             Ok(event) => seen.push(event),
-            Err(error) => panic!("{what}: {error}, after {seen:?}"),
+            Err(error) => panic!("{description}: {error}, after {seen:?}"),
         }
     }
 }
 
 #[test]
 fn subscriber_receives_leader_membership_and_peer_events_until_shutdown() {
-    let mut cluster = Cluster::new(3, false);
+    let mut cluster = counters(3).started();
     // Each of the two subscribers receives every event.
-    let [first, second] = [(); 2].map(|()| watch(cluster.nodes[&NodeId(1)].events()));
-    cluster.create(3);
-    let leader = cluster.leader();
+    let [first, second] = [(); 2].map(|()| watch(cluster.node(1).events()));
+    create_group(&cluster, 3);
+    let leader = cluster.leader(GROUP);
     let leads = |node: u64| move |event: &Event| matches!(event, Event::LeaderChanged { group: GROUP, leader, .. } if *leader == Some(NodeId(node)));
-    expect(&first, "the first leader", leads(leader));
-    expect(&second, "the first leader", leads(leader));
-    let change =
-        || cluster.group(cluster.leader()).change_membership(vec![MemberChange::Demote(ReplicaId(3))], "").wait();
+    expect_event(&first, "the first leader", leads(leader));
+    expect_event(&second, "the first leader", leads(leader));
+    let change = || {
+        cluster
+            .group(cluster.leader(GROUP), GROUP)
+            .change_membership(vec![MemberChange::Demote(ReplicaId(3))], "")
+            .wait()
+    };
     let changed = eventually("a change of members", || change().ok());
-    expect(&first, "the new members", |event| {
+    expect_event(&first, "the new members", |event| {
         matches!(event, Event::MembersChanged { group: GROUP, configuration, index, .. }
             if *index == changed.index && configuration.is_learner(ReplicaId(3)))
     });
-    let leader = cluster.leader();
+    let leader = cluster.leader(GROUP);
     let to = 3 - leader;
-    cluster.group(leader).transfer_leadership(NodeId(to)).wait().expect("the other voter takes over");
-    expect(&first, "the next leader", leads(to));
+    cluster.group(leader, GROUP).transfer_leadership(NodeId(to)).wait().expect("the other voter takes over");
+    expect_event(&first, "the next leader", leads(to));
 
-    cluster.nodes.remove(&NodeId(3)).expect("it runs").shutdown().expect("no core was lost");
-    expect(&first, "a peer that ends", |event| matches!(event, Event::PeerUnreachable { node: NodeId(3), .. }));
-    cluster.open(NodeId(3));
-    expect(&first, "a peer that is back", |event| matches!(event, Event::PeerConnected { node: NodeId(3), .. }));
-    cluster.nodes.remove(&NodeId(1)).expect("it runs").shutdown().expect("no core was lost");
+    cluster.stop(3);
+    expect_event(&first, "a peer that stops", |event| matches!(event, Event::PeerUnreachable { node: NodeId(3), .. }));
+    cluster.start(3);
+    expect_event(&first, "a peer that reconnects", |event| {
+        matches!(event, Event::PeerConnected { node: NodeId(3), .. })
+    });
+    cluster.stop(1);
     let end = std::iter::repeat_with(|| first.recv_timeout(Duration::from_secs(30))).find_map(Result::err);
-    assert_eq!(end, Some(RecvTimeoutError::Disconnected), "no more events come");
+    assert_eq!(end, Some(RecvTimeoutError::Disconnected), "the subscription is closed");
 }

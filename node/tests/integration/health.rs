@@ -1,33 +1,35 @@
 //! How a node reports unhealthy members.
 
-use crate::cluster::{Cluster, GROUP, eventually};
+use crate::support::single_group::{GROUP, counters, create_group};
 use raftyard::NodeId;
+use raftyard_testkit::cluster::Cluster;
+use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
 
 #[test]
 fn leader_reports_which_member_is_down_and_for_how_long() {
-    let mut cluster = Cluster::new(3, false);
-    cluster.create(3);
-    let leader = cluster.leader();
-    let unhealthy = |cluster: &Cluster| cluster.nodes[&NodeId(leader)].unhealthy_groups().wait().expect("it runs");
-    eventually("node without complaints", || unhealthy(&cluster).is_empty().then_some(()));
-    let away = leader % 3 + 1;
-    cluster.nodes.remove(&NodeId(away)).expect("it runs").shutdown().expect("no core was lost");
+    let mut cluster = counters(3).started();
+    create_group(&cluster, 3);
+    let leader = cluster.leader(GROUP);
+    let unhealthy = |cluster: &Cluster| cluster.node(leader).unhealthy_groups().wait().expect("the node is running");
+    wait_until("all groups to be healthy", || unhealthy(&cluster).is_empty());
+    let stopped = leader % 3 + 1;
+    cluster.stop(stopped);
 
-    let told = eventually("complaint", || {
+    let report = eventually("a report of the stopped member", || {
         unhealthy(&cluster).into_iter().find(|status| status.down_replicas().next().is_some())
     });
-    assert_eq!(told.group, GROUP);
-    let down: Vec<_> = told.down_replicas().map(|peer| peer.node).collect();
-    let unreachable: Vec<_> = told.unreachable().map(|peer| peer.node).collect();
-    assert_eq!((down, unreachable), (vec![NodeId(away)], vec![NodeId(away)]));
-    let for_long = |cluster: &Cluster| cluster.group(leader).status().wait().expect("here").peers;
-    let before = told.down_replicas().next().and_then(|peer| peer.down_for).expect("down");
-    assert!(before >= Duration::from_millis(800), "an election time-out at least: {before:?}");
-    eventually("longer time", || for_long(&cluster).iter().any(|peer| peer.down_for > Some(before)).then_some(()));
+    assert_eq!(report.group, GROUP);
+    let down: Vec<_> = report.down_replicas().map(|peer| peer.node).collect();
+    let unreachable: Vec<_> = report.unreachable().map(|peer| peer.node).collect();
+    assert_eq!((down, unreachable), (vec![NodeId(stopped)], vec![NodeId(stopped)]));
+    let peers = |cluster: &Cluster| cluster.group(leader, GROUP).status().wait().expect("the group exists").peers;
+    let before = report.down_replicas().next().and_then(|peer| peer.down_for).expect("down");
+    assert!(before >= Duration::from_millis(800), "expected at least one election timeout: {before:?}");
+    wait_until("a longer downtime", || peers(&cluster).iter().any(|peer| peer.down_for > Some(before)));
 
-    cluster.open(NodeId(away));
-    eventually("node without complaints", || unhealthy(&cluster).is_empty().then_some(()));
-    let statuses = cluster.nodes[&NodeId(away)].statuses().wait().expect("it runs");
+    cluster.start(stopped);
+    wait_until("all groups to be healthy", || unhealthy(&cluster).is_empty());
+    let statuses = cluster.node(stopped).statuses().wait().expect("the node is running");
     assert_eq!(statuses.iter().map(|status| (status.group, status.peers.len())).collect::<Vec<_>>(), [(GROUP, 0)]);
 }

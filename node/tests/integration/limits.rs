@@ -1,17 +1,19 @@
-//! Limits that apply to all cores of a node together.
+//! Limits on queues, batches and concurrent snapshot transfers.
 
-use crate::{config, temp_dir, two_free_ports};
+use crate::support::echo::{applied_index, group_on, propose};
 use raftyard::{
-    ApplyThreads, Base, Bytes, Commands, Configuration, Engine, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId,
-    NodeOptions, ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
+    ApplyThreads, Base, Bytes, Commands, Engine, GroupId, Limit, NotProposed, ProposeError, Responses, SnapshotSink,
+    SnapshotSource, StateMachine,
 };
-use std::collections::BTreeMap;
+use raftyard_testkit::cluster::{Cluster, group_config};
+use raftyard_testkit::{TIMEOUT, wait_until};
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::time::{Duration, Instant};
-
-const PATIENCE: Duration = Duration::from_secs(60);
+use std::pin::Pin;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Barrier};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 /// The current and the peak number of snapshots that a node receives concurrently.
 #[derive(Clone, Default)]
@@ -21,7 +23,7 @@ impl StateMachine for Gauge {
     fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(Pieces(30)))
+        Some(Box::new(Chunks(30)))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
@@ -30,9 +32,9 @@ impl StateMachine for Gauge {
     }
 }
 
-struct Pieces(usize);
+struct Chunks(usize);
 
-impl SnapshotSource for Pieces {
+impl SnapshotSource for Chunks {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         self.0 -= 1;
         Ok((self.0 > 0).then(|| vec![0; bytes_max].into()))
@@ -60,30 +62,26 @@ impl Drop for Receiving {
 #[test]
 fn snapshot_transfer_limit_spans_all_cores_of_the_sender_or_receiver() {
     for limited in [1, 2] {
-        let (dir, gauge) = (temp_dir(), Gauge::default());
-        let addresses = BTreeMap::from([1, 2].map(|id| (NodeId(id), two_free_ports())));
-        let [sender, receiver] = [1, 2].map(|id| {
-            let (mut options, gauge) = (NodeOptions::default(), gauge.clone());
-            options.snapshot_transfers_max = if id == limited { 1 } else { 100 };
-            let config = NodeConfig { cores: 2, ..config(NodeId(id), &addresses, &dir) };
-            Node::open_with_options(config, options, move |_| gauge.clone()).expect("it starts")
-        });
-        let [voters, learners] = [1, 2].map(|id| vec![Member { replica: ReplicaId(id), node: NodeId(id) }]);
-        let configuration = Configuration::with_learners(voters, learners).expect("valid members");
-        let group =
-            |id| GroupConfig { group: GroupId(id), configuration: configuration.clone(), preferred_leader: None };
+        let gauge = Gauge::default();
+        let shared = gauge.clone();
+        let machines = move |_| shared.clone();
+        let mut cluster = Cluster::new(2, move |_| machines.clone()).with_config(|config| config.cores = 2);
+        for id in [1, 2] {
+            cluster.options_mut(id).snapshot_transfers_max = if id == limited { 1 } else { 100 };
+        }
+        cluster.start_all();
+        let (sender, receiver) = (cluster.node(1), cluster.node(2));
+        let group = |id| group_config(GroupId(id), &[1], &[2]);
         sender.create_groups((1..=4).map(group).collect()).wait().expect("created");
         for group in (1..=4).map(|id| sender.group(GroupId(id))) {
-            group.wait_for_leader(PATIENCE).expect("it runs");
+            group.wait_for_leader(TIMEOUT).expect("the node is running");
             group.compact(group.propose("x").wait().expect("applied").index).wait().expect("compacted");
         }
         sender.limit_snapshots(20 << 20);
         receiver.create_groups((1..=4).map(group).collect()).wait().expect("created");
-        let began = Instant::now();
-        while receiver.statuses().wait().expect("it runs").iter().any(|status| status.applied_index.0 < 2) {
-            assert!(began.elapsed() < PATIENCE, "some never get their turn");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        wait_until("all groups to receive their snapshots", || {
+            receiver.statuses().wait().expect("the node is running").iter().all(|status| status.applied_index.0 >= 2)
+        });
         assert_eq!(gauge.0.1.load(SeqCst), 1, "with the limit on node {limited}");
     }
 }
@@ -100,21 +98,56 @@ impl Engine for OneByOne {
 
 #[test]
 fn minimal_limits_apply_commands_singly_even_during_replay() {
-    let (dir, addresses, mut options) = (temp_dir(), crate::free_addresses(3), NodeOptions::default());
-    (options.append_bytes_max, options.apply_bytes_max) = (1, 1);
-    (options.inflight_appends_max, options.inflight_bytes_max) = (1, 1);
-    let open = |id| {
-        let engines = ApplyThreads::new(1, |_| Ok(OneByOne));
-        let node = Node::open_with_options(config(NodeId(id), &addresses, &dir), options.clone(), engines);
-        // Ignore the error, because the group already exists after a restart.
-        node.inspect(|node| _ = node.create_group(crate::group_config(1, 3)).wait()).expect("it starts")
-    };
-    let nodes = [1, 2].map(open);
-    (0..20).for_each(|_| drop(crate::propose(&nodes, 1, b"more than a byte")));
-    drop(nodes);
-    let (nodes, began) = ([1, 2, 3].map(open), Instant::now());
-    while nodes.iter().any(|node| crate::applied(&node.group(GroupId(1))) <= 20) {
-        assert!(began.elapsed() < PATIENCE, "some never get them");
-        std::thread::sleep(Duration::from_millis(5));
+    let mut cluster = Cluster::new(3, |_| ApplyThreads::new(1, |_| Ok(OneByOne))).with_options(|options| {
+        (options.append_bytes_max, options.apply_bytes_max) = (1, 1);
+        (options.inflight_appends_max, options.inflight_bytes_max) = (1, 1);
+    });
+    cluster.start(1);
+    cluster.start(2);
+    cluster.create_group(&group_on(1, 3));
+    (0..20).for_each(|_| drop(propose(&cluster, 1, b"more than a byte")));
+    cluster.stop_all();
+    cluster.start_all();
+    cluster.node(3).create_group(group_on(1, 3)).wait().expect("created");
+    wait_until("all nodes to apply all commands", || {
+        cluster.nodes().all(|node| applied_index(&node.group(GroupId(1))) > 20)
+    });
+}
+
+/// The core is blocked in a state machine, so it does not drain its mailbox.
+#[test]
+fn full_mailbox_rejects_immediately_and_resolves_all_accepted_requests() {
+    struct Gate(Arc<Barrier>);
+    impl StateMachine for Gate {
+        fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
+            for _ in commands.filter(|command| &command.data[..] == b"block") {
+                self.0.wait();
+                self.0.wait();
+            }
+        }
     }
+    let gate = Arc::new(Barrier::new(2));
+    let machines = {
+        let gate = Arc::clone(&gate);
+        move |_: GroupId| Gate(Arc::clone(&gate))
+    };
+    let cluster = Cluster::new(1, move |_| machines.clone()).with_config(|config| config.mailbox_max = 8).started();
+    let node = cluster.node(1);
+    node.create_group(group_on(1, 1)).wait().expect("created");
+    let group = node.group(GroupId(1));
+    group.wait_for_leader(Duration::from_secs(60)).expect("the group exists").expect("a single voter leads");
+    let mut waiting = vec![group.propose("block")];
+    gate.wait();
+    let mut context = Context::from_waker(Waker::noop());
+    let rejected = loop {
+        let mut result = group.propose("x");
+        match Pin::new(&mut result).poll(&mut context) {
+            Poll::Ready(result) => break result.expect_err("the mailbox is full"),
+            Poll::Pending => waiting.push(result),
+        }
+    };
+    gate.wait();
+    let ProposeError::NotProposed(NotProposed::Overloaded(overload)) = rejected else { panic!("{rejected}") };
+    assert_eq!((overload.limit, waiting.len()), (Limit::Mailbox, 9));
+    waiting.into_iter().for_each(|result| drop(result.wait()));
 }

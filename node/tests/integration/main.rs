@@ -1,26 +1,42 @@
-//! Tests of the group API on in-memory nodes.
+//! Integration tests of the library API, with one module per subject.
+//!
+//! Use the simplest cluster that can show the behaviour:
+//!
+//! | Cluster | Use it for |
+//! |---|---|
+//! | `raftyard::testing::TestCluster` | Most tests. It runs in memory, and can simulate partitions and power failures. |
+//! | `raftyard_testkit::cluster::Cluster` | Real sockets and files, several cores, and custom node settings. |
+//! | The node processes in [`crashes`] | SIGKILL, blocked links and stalled disks. |
+//!
+//! All tests share one process. A test that changes or measures process-wide state must use [`support::process`].
 
-mod backup;
+mod backups;
 mod busy_polling;
-mod consistency;
-mod counter;
-mod engines_edges;
-mod failing;
-mod histories;
-mod histories_edges;
+mod consistency_checks;
+mod crashes;
+mod engines;
+mod events;
+mod group_failures;
+mod group_identity;
+mod groups;
+mod health;
+mod leadership;
+mod limits;
+mod log_reads;
+mod membership;
+mod moves;
 mod options;
-mod partitions;
-#[path = "../../../tools/bench/src/ports.rs"]
-mod ports;
-mod removal;
-mod restarts;
+mod reads;
+mod recovery;
+mod replication;
 mod sessions;
-mod snapshot_limits;
-mod snapshots_edges;
-mod stale_export;
-mod stalled_engines;
-mod text;
-mod transfers;
-mod waiting;
+mod shutdown;
+mod snapshots;
+mod startup_errors;
+mod support;
+#[cfg(feature = "executor")]
+mod tasks;
+mod test_cluster;
+mod transport;
 mod wal_dirs;
 mod witnesses;

@@ -1,11 +1,12 @@
 //! Per-group options, timeouts and status reporting.
 
-use crate::text::{eventually, write};
+use crate::support::text::write;
 use raftyard::testing::TestCluster;
 use raftyard::{
     Bytes, Commands, EntriesError, GroupHandle, GroupId, GroupOptions, LogIndex, Node, NodeId, ProposeError, Responses,
     SnapshotSource, StateMachine, StateMachineFactory, Unknown,
 };
+use raftyard_testkit::{eventually, holds_within};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -28,23 +29,23 @@ impl SnapshotSource for Nothing {
 }
 
 const SHORT: GroupId = GroupId(1);
-const BY_HAND: GroupId = GroupId(2);
-const AS_THE_NODE: GroupId = GroupId(3);
+const MANUAL: GroupId = GroupId(2);
+const NODE_DEFAULTS: GroupId = GroupId(3);
 
 fn options(group: GroupId) -> GroupOptions {
     let mut options = GroupOptions::default();
-    if group != AS_THE_NODE {
+    if group != NODE_DEFAULTS {
         options.retain_entries = Some(5);
     }
-    options.compact_by_hand = group == BY_HAND;
+    options.compact_by_hand = group == MANUAL;
     options
 }
 
 fn node(cluster: &TestCluster) -> Node {
     let node = cluster.open(NodeId(1), (|_: GroupId| Nothing).with_options(options));
-    for group in [SHORT, BY_HAND, AS_THE_NODE] {
+    for group in [SHORT, MANUAL, NODE_DEFAULTS] {
         node.create_group(cluster.group_of_all(group)).wait().expect("created");
-        node.group(group).wait_for_leader(Duration::from_secs(10)).expect("it runs");
+        node.group(group).wait_for_leader(Duration::from_secs(10)).expect("the node is running");
     }
     node
 }
@@ -53,7 +54,7 @@ fn node(cluster: &TestCluster) -> Node {
 fn first(group: &GroupHandle) -> LogIndex {
     match group.entries(LogIndex(1).., 1).wait() {
         Err(EntriesError::Compacted { first }) => first,
-        entries => entries.expect("it can be read").first().expect("there are some").index,
+        entries => entries.expect("it can be read").first().expect("the log is not empty").index,
     }
 }
 
@@ -62,19 +63,17 @@ fn log_retention_follows_the_group_options() {
     let cluster = TestCluster::new(1);
     let node = node(&cluster);
     for number in 0..100 {
-        for group in [SHORT, BY_HAND, AS_THE_NODE] {
+        for group in [SHORT, MANUAL, NODE_DEFAULTS] {
             node.group(group).propose(number.to_string()).wait().expect("applied");
         }
     }
-    let (short, by_hand) = (node.group(SHORT), node.group(BY_HAND));
-    let began = Instant::now();
-    while first(&short) < LogIndex(80) {
-        assert!(began.elapsed() < Duration::from_secs(10), "its log begins with {}", first(&short));
-    }
-    assert_eq!([first(&by_hand), first(&node.group(AS_THE_NODE))], [LogIndex(1); 2]);
-    by_hand.compact(LogIndex(50)).wait().expect("it is applied");
-    assert!(first(&by_hand) > LogIndex(50));
-    assert_eq!(by_hand.first_index().wait(), Ok(first(&by_hand)));
+    let (short, manual) = (node.group(SHORT), node.group(MANUAL));
+    let compacted = holds_within(Duration::from_secs(10), || first(&short) >= LogIndex(80));
+    assert!(compacted, "the log starts at {}", first(&short));
+    assert_eq!([first(&manual), first(&node.group(NODE_DEFAULTS))], [LogIndex(1); 2]);
+    manual.compact(LogIndex(50)).wait().expect("the index is applied");
+    assert!(first(&manual) > LogIndex(50));
+    assert_eq!(manual.first_index().wait(), Ok(first(&manual)));
 }
 
 #[test]
@@ -84,22 +83,23 @@ fn wait_timeout_leaves_the_request_pending() {
     node.create_group(cluster.group_of_all(SHORT)).wait().expect("created");
     let other = cluster.open(NodeId(2), |_| Nothing);
     other.create_group(cluster.group_of_all(SHORT)).wait().expect("created");
-    let leader = node.group(SHORT).wait_for_leader(Duration::from_secs(10)).expect("it runs").expect("elected");
-    let (leads, follows) = if leader == NodeId(1) { (node, other) } else { (other, node) };
-    cluster.cut_off(follows.id(), true);
-    let began = Instant::now();
-    let answer = leads.group(SHORT).propose("x").wait_timeout(Duration::from_millis(50));
-    let answer = answer.expect_err("no majority has it");
-    assert!(began.elapsed() >= Duration::from_millis(50));
-    cluster.cut_off(follows.id(), false);
-    answer.wait_timeout(Duration::MAX).expect("there is an end").expect("applied");
+    let leader =
+        node.group(SHORT).wait_for_leader(Duration::from_secs(10)).expect("the node is running").expect("elected");
+    let (leader_node, follower_node) = if leader == NodeId(1) { (node, other) } else { (other, node) };
+    cluster.cut_off(follower_node.id(), true);
+    let started = Instant::now();
+    let result = leader_node.group(SHORT).propose("x").wait_timeout(Duration::from_millis(50));
+    let result = result.expect_err("no majority has it");
+    assert!(started.elapsed() >= Duration::from_millis(50));
+    cluster.cut_off(follower_node.id(), false);
+    result.wait_timeout(Duration::MAX).expect("the wait has no timeout").expect("applied");
 }
 
 #[test]
 fn a_status_can_be_written_as_json() {
     let cluster = TestCluster::new(1);
     let node = node(&cluster);
-    let status = node.group(SHORT).status().wait().expect("there");
+    let status = node.group(SHORT).status().wait().expect("the group exists");
     let json = serde_json::to_value(&status).expect("it can be written");
     let members = serde_json::json!({
         "voters": [{ "replica": 1, "node": 1 }],
@@ -109,7 +109,7 @@ fn a_status_can_be_written_as_json() {
         "preferred_leader": null,
     });
     assert_eq!((&json["group"], &json["role"], &json["configuration"]), (&1.into(), &"leader".into(), &members));
-    let load = node.load().wait().expect("it runs");
+    let load = node.load().wait().expect("the node is running");
     assert_eq!(serde_json::to_value(&load).expect("it can be written")[0]["groups"], 3);
 }
 
@@ -129,7 +129,7 @@ fn running_member_with_the_highest_priority_leads() {
     }
     groups().for_each(|group| write(&nodes, group, "x"));
     eventually("node 2 as the preferred leader of all groups", || {
-        let core = nodes[1].load().wait().expect("it runs").remove(0);
+        let core = nodes[1].load().wait().expect("the node is running").remove(0);
         (core.leads == 20 && core.leads_for_others == 0).then_some(())
     });
 }
@@ -153,8 +153,8 @@ fn proposal_deadline_expires_while_the_core_is_stalled() {
     let (group, timeout) = (node[0].group(SHORT), Duration::from_millis(20));
     let executor = tokio::runtime::Builder::new_current_thread().build().expect("an executor without timers");
     executor.block_on(group.propose_within(Duration::MAX, "x")).expect("applied");
-    let (_closed, began) = (gate.lock(), Instant::now());
-    let answers = [executor.block_on(group.propose_within(timeout, "x")), group.propose_within(timeout, "x").wait()];
-    assert!(answers.iter().all(|answer| *answer == Err(ProposeError::Unknown(Unknown::TimedOut))), "{answers:?}");
-    assert!(began.elapsed() >= timeout * 2);
+    let (_closed, started) = (gate.lock(), Instant::now());
+    let results = [executor.block_on(group.propose_within(timeout, "x")), group.propose_within(timeout, "x").wait()];
+    assert!(results.iter().all(|result| *result == Err(ProposeError::Unknown(Unknown::TimedOut))), "{results:?}");
+    assert!(started.elapsed() >= timeout * 2);
 }

@@ -1,12 +1,12 @@
 //! Client sessions: commands that are retried after an unknown outcome are applied once.
 
-use crate::text::Text;
-use crate::waiting::eventually;
+use crate::support::text::Text;
 use raftyard::testing::TestCluster;
 use raftyard::{
     Base, Bytes, Command, Commands, GroupId, LogIndex, Node, NodeId, NotProposed, ReadMode, Responses, Session,
     SessionClient, SessionProposeError, Sessions, SnapshotSink, StateMachine, Term, export_state,
 };
+use raftyard_testkit::eventually;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -89,7 +89,7 @@ impl Fixture {
     /// Returns the leader's position and a client that knows only the leader, after one command.
     fn client_of_leader(&self) -> (usize, SessionClient) {
         let session = Session::open();
-        let leader = eventually("leader", || {
+        let leader = eventually("a leader", || {
             self.nodes.iter().position(|node| node.group(GROUP).propose(session.clone()).wait().is_ok())
         });
         let mut client = SessionClient::new([self.nodes[leader].group(GROUP)]);

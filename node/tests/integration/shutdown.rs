@@ -1,20 +1,24 @@
 //! Dropping and shutting down nodes.
 
-use crate::{config, echo, free_addresses, group_config, temp_dir};
-use raftyard::{ApplyThreads, Commands, Engine, GroupId, Node, NodeId, Responses, StateMachine};
+use crate::support::echo::{Echo, echo_cluster, group_on};
+use raftyard::{ApplyThreads, Commands, Engine, GroupId, Node, Responses, StateMachine};
+use raftyard_testkit::cluster::{Cluster, guard_spawn};
+use raftyard_testkit::eventually;
+use std::pin::Pin;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Barrier, Mutex};
+use std::task::Poll;
 use std::time::Duration;
 
-/// Delays the drop of a state machine until the test signals `go` or `patience` expires. `closed` reports which happened.
+/// Delays the drop of a state machine until the test signals `release` or `timeout` expires. `closed` reports which happened.
 #[derive(Clone)]
-struct Closing {
-    go: Arc<Mutex<Receiver<()>>>,
-    patience: Duration,
+struct DropGate {
+    release: Arc<Mutex<Receiver<()>>>,
+    timeout: Duration,
     closed: Sender<bool>,
 }
 
-struct Machine(Closing);
+struct Machine(DropGate);
 
 impl StateMachine for Machine {
     fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
@@ -22,29 +26,32 @@ impl StateMachine for Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        let told = self.0.go.lock().expect("no panic while it is held").recv_timeout(self.0.patience).is_ok();
+        let released = self.0.release.lock().expect("the lock is not poisoned").recv_timeout(self.0.timeout).is_ok();
         std::thread::sleep(Duration::from_millis(100));
-        self.0.closed.send(told).expect("the test listens");
+        self.0.closed.send(released).expect("the test holds the receiver");
     }
 }
 
 #[test]
 fn dropping_a_node_blocks_a_plain_thread_but_not_an_executor() {
     for on_executor in [true, false] {
-        let (dir, (go, wait), (closed, has_closed)) = (temp_dir(), channel(), channel());
-        let config = config(NodeId(1), &free_addresses(1), &dir);
-        let patience = Duration::from_secs(if on_executor { 20 } else { 0 });
-        let closing = Closing { go: Arc::new(Mutex::new(wait)), patience, closed };
-        let node = Node::open(config.clone(), move |_| Machine(closing.clone())).expect("it starts");
-        let created = node.create_group(group_config(1, 1));
+        let ((release, wait), (closed, has_closed)) = (channel(), channel());
+        let timeout = Duration::from_secs(if on_executor { 20 } else { 0 });
+        let gate = DropGate { release: Arc::new(Mutex::new(wait)), timeout, closed };
+        let machines = move |_| Machine(gate.clone());
+        let cluster = Cluster::new(1, move |_| machines.clone());
+        let node = cluster.open(1).expect("the node starts");
+        let created = node.create_group(group_on(1, 1));
         if on_executor {
             tokio::runtime::Builder::new_current_thread().build().expect("an executor").block_on(async {
                 created.await.expect("created");
                 drop(node);
             });
-            go.send(()).expect("the machine is still closing");
-            let next = Node::open(config, echo).expect("it waits for the directory and the port");
-            next.group(GroupId(1)).status().wait().expect("it is there");
+            release.send(()).expect("the machine is still closing");
+            guard_spawn(|| ());
+            let next = Node::open(cluster.config(1).clone(), |_| Echo::default());
+            let next = next.expect("the node waits for the directory and the port");
+            next.group(GroupId(1)).status().wait().expect("the group exists");
         } else {
             created.wait().expect("created");
             drop(node);
@@ -68,16 +75,36 @@ impl Engine for Stalled {
 /// while the old instances are still writing.
 #[test]
 fn shutdown_does_not_complete_while_an_engine_is_busy() {
-    let (dir, gate) = (temp_dir(), Arc::new(Barrier::new(2)));
-    let shared = Arc::clone(&gate);
-    let engines = ApplyThreads::new(1, move |_| Ok(Stalled(Arc::clone(&shared))));
-    let node = Node::open(config(NodeId(1), &free_addresses(1), &dir), engines).expect("it starts");
-    node.create_group(group_config(1, 1)).wait().expect("created");
-    node.group(GroupId(1)).wait_for_leader(Duration::from_secs(60)).expect("it is here");
+    let gate = Arc::new(Barrier::new(2));
+    // Only the factory and its engines hold strong references, so the count shows whether an engine is still open.
+    let weak = Arc::downgrade(&gate);
+    let cluster = Cluster::new(1, move |_| {
+        let shared = weak.upgrade().expect("the test holds the gate");
+        ApplyThreads::new(1, move |_| Ok(Stalled(Arc::clone(&shared))))
+    });
+    let node = cluster.open(1).expect("the node starts");
+    node.create_group(group_on(1, 1)).wait().expect("created");
+    node.group(GroupId(1)).wait_for_leader(Duration::from_secs(60)).expect("the group exists");
     drop(node.group(GroupId(1)).propose("x"));
     gate.wait();
-    let ended = node.begin_shutdown().wait_timeout(Duration::from_secs(11));
+    let shutdown = node.begin_shutdown().wait_timeout(Duration::from_secs(11));
     gate.wait();
-    ended.expect_err("its engine was at work").wait().expect("no core was lost");
+    shutdown.expect_err("the engine was still busy").wait().expect("the shutdown is clean");
     assert_eq!(Arc::strong_count(&gate), 1, "the engine is still open");
+}
+
+#[test]
+fn node_can_be_reopened_after_an_awaited_shutdown() {
+    let mut cluster = echo_cluster(1).started();
+    for _ in 0..3 {
+        let node = cluster.take(1);
+        let mut shutdown = node.begin_shutdown();
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let shutdown = eventually("the end of the shutdown", || match Pin::new(&mut shutdown).poll(&mut context) {
+            Poll::Ready(shutdown) => Some(shutdown),
+            Poll::Pending => None,
+        });
+        shutdown.expect("the shutdown is clean");
+        cluster.start(1);
+    }
 }

@@ -2,13 +2,14 @@
 
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, Bytes, Command, Commands, Engine, GroupId, Node, NodeId, ProposeError, ReadMode, Responses, Session,
-    Sessions, StateMachine,
+    ApplyThreads, Bytes, Command, Commands, Engine, GroupId, Node, NodeId, ReadMode, Responses, Session, Sessions,
+    StateMachine,
 };
+use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
 
@@ -52,26 +53,17 @@ impl Engine for Counter {
 
 /// Proposes the command until it is applied. It also retries after an unknown outcome.
 fn write(nodes: &[Option<Node>], command: &Bytes) -> Bytes {
-    let began = Instant::now();
-    loop {
-        for node in nodes.iter().flatten() {
-            match node.group(GROUP).propose(command.clone()).wait() {
-                Ok(applied) => return applied.response,
-                Err(ProposeError::NotProposed(_) | ProposeError::Unknown(_)) => {}
-            }
-        }
-        assert!(began.elapsed() < Duration::from_secs(30), "no node applied the command");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    let attempt = |node: &Node| node.group(GROUP).propose(command.clone()).wait().ok();
+    eventually("a node that applies the command", || nodes.iter().flatten().find_map(attempt)).response
 }
 
 fn read(node: &Node) -> Option<String> {
-    let answer = node.group(GROUP).read(ReadMode::Follower, "").wait().ok()?;
-    Some(String::from_utf8_lossy(&answer.response).into_owned())
+    let result = node.group(GROUP).read(ReadMode::Follower, "").wait().ok()?;
+    Some(String::from_utf8_lossy(&result.response).into_owned())
 }
 
 /// Checks that each command is applied once while nodes repeatedly lose power or are partitioned.
-fn survive(open: impl Fn(&TestCluster, NodeId) -> Node) {
+fn check_exactly_once(open: fn(&TestCluster, NodeId) -> Node) {
     let cluster = TestCluster::new(3);
     let ids = [1, 2, 3].map(NodeId);
     let mut nodes = ids.map(|id| Some(open(&cluster, id)));
@@ -80,28 +72,25 @@ fn survive(open: impl Fn(&TestCluster, NodeId) -> Node) {
     }
     let mut session = Session::opened(&write(&nodes, &Session::open())).expect("opened");
     for round in 1..=60usize {
-        let (dies, deaf) = (round % 3, (round + 1) % 3);
+        let (crashed, isolated) = (round % 3, (round + 1) % 3);
         if round % 5 == 0 {
-            cluster.lose_power(nodes[dies].take().expect("it runs"));
-            nodes[dies] = Some(open(&cluster, ids[dies]));
+            cluster.lose_power(nodes[crashed].take().expect("the node is running"));
+            nodes[crashed] = Some(open(&cluster, ids[crashed]));
         }
-        cluster.cut_off(ids[deaf], round % 7 == 0);
-        let answer = Session::response(&write(&nodes, &session.command("one more")));
-        assert_eq!(answer.expect("it is remembered"), round.to_string());
-        cluster.cut_off(ids[deaf], false);
+        cluster.cut_off(ids[isolated], round % 7 == 0);
+        let result = Session::response(&write(&nodes, &session.command("one more")));
+        assert_eq!(result.expect("the session has the response"), round.to_string());
+        cluster.cut_off(ids[isolated], false);
     }
     for node in nodes.iter().flatten() {
-        let began = Instant::now();
-        while read(node).as_deref() != Some("60") {
-            assert!(began.elapsed() < Duration::from_secs(30), "{:?} on node {}", read(node), node.id());
-        }
+        wait_until("the node to apply all commands", || read(node).as_deref() == Some("60"));
     }
-    nodes.into_iter().flatten().for_each(|node| node.shutdown().expect("it ends"));
+    nodes.into_iter().flatten().for_each(|node| node.shutdown().expect("the shutdown is clean"));
 }
 
 #[test]
 fn state_machine_survives_simulated_power_failures() {
-    survive(|cluster, node| cluster.open(node, |_| Counter::new()));
+    check_exactly_once(|cluster, node| cluster.open(node, |_| Counter::new()));
 }
 
 /// Models a database whose files only one instance can open at a time.
@@ -139,16 +128,16 @@ fn lose_power_closes_the_engines_before_it_returns() {
     };
     let node = open();
     node.create_group(cluster.group_of_all(GROUP)).wait().expect("created");
-    node.group(GROUP).wait_for_leader(Duration::from_secs(10)).expect("it is alone");
+    node.group(GROUP).wait_for_leader(Duration::from_secs(10)).expect("the group exists");
     for _ in 0..3 {
         drop(node.group(GROUP).propose("x"));
         // The engine starts applying the first command, and the later commands queue behind it.
         std::thread::sleep(Duration::from_millis(20));
     }
     cluster.lose_power(node);
-    assert!(!lock.load(Ordering::Relaxed), "the next one could not open the files");
+    assert!(!lock.load(Ordering::Relaxed), "the next engine could not open the files");
     let node = open();
-    assert_eq!(node.group(GROUP).status().wait().expect("there").failure, None);
+    assert_eq!(node.group(GROUP).status().wait().expect("the group exists").failure, None);
 }
 
 /// A follower serves one stale read while it has a leader, and then loses contact with all other members.
@@ -161,22 +150,16 @@ fn isolated_engine_serves_stale_reads() {
         node.create_group(cluster.group_of_all(GROUP)).wait().expect("created");
     }
     let leader = nodes[0].group(GROUP).wait_for_leader(Duration::from_secs(10)).expect("elected");
-    let alone = nodes.remove(usize::from(leader == Some(NodeId(1))));
-    let group = alone.group(GROUP);
+    let isolated = nodes.remove(usize::from(leader == Some(NodeId(1))));
+    let group = isolated.group(GROUP);
     let hour = Duration::from_secs(3600);
-    let began = Instant::now();
-    while group.read_stale(hour, "").wait().is_err() {
-        assert!(began.elapsed() < Duration::from_secs(30), "no stale read succeeded");
-    }
+    eventually("a stale read", || group.read_stale(hour, "").wait().ok());
     nodes.into_iter().for_each(|node| cluster.lose_power(node));
-    while group.status().wait().expect("there").leader.is_some() {
-        assert!(began.elapsed() < Duration::from_secs(60), "it still has a leader");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait_until("the loss of the leader", || group.status().wait().expect("the group exists").leader.is_none());
     group.read_stale(hour, "").wait().expect("an hour has not passed");
 }
 
 #[test]
 fn engine_survives_simulated_power_failures() {
-    survive(|cluster, node| cluster.open(node, ApplyThreads::new(2, |_| Ok(Counter::new()))));
+    check_exactly_once(|cluster, node| cluster.open(node, ApplyThreads::new(2, |_| Ok(Counter::new()))));
 }

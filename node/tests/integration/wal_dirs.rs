@@ -1,20 +1,24 @@
 //! Logs in directories outside the data directory. Renaming a directory stands for unmounting or swapping a drive.
 
-use crate::counter::{Counter, eventually};
-use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, NodeOptions, OpenError};
-use raftyard::{ReadMode, ReplicaId};
+use crate::support::counter::Counter;
+use crate::support::process::output_of;
+use raftyard::{GroupId, Node, NodeConfig, OpenError, ReadMode};
+use raftyard_testkit::cluster::{Cluster, group_config, temp_dir};
+use raftyard_testkit::{TIMEOUT, eventually};
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
+use tempfile::TempDir;
 
 const GROUPS: std::ops::RangeInclusive<u64> = 1..=8;
 
 /// A host with the drives `a` and `b`.
-struct Host(tempfile::TempDir);
+struct Host(TempDir);
 
 impl Host {
     fn new() -> Host {
-        let host = Host(tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
+        let host = Host(temp_dir());
         ["a", "b"].into_iter().for_each(|drive| fs::create_dir(host.path(drive)).expect("created"));
         host
     }
@@ -28,45 +32,49 @@ impl Host {
     }
 
     fn copy(&self, flags: &str, from: &str, to: &str) {
-        let copied = std::process::Command::new("cp").arg(flags).args([self.path(from), self.path(to)]).status();
-        assert!(copied.expect("cp runs").success());
+        let copied = output_of(Command::new("cp").arg(flags).args([self.path(from), self.path(to)])).expect("cp runs");
+        assert!(copied.status.success(), "{copied:?}");
     }
 
     fn open(&self, data_dir: &str, cores: u16, drives: &[&str]) -> Result<Node, OpenError> {
-        let (data_dir, listen) = (self.path(data_dir), crate::ports::free_runs(1, cores).expect("free ports")[0]);
-        let proposal_timeout = Duration::from_secs(60);
-        let config = NodeConfig { node: NodeId(1), data_dir, listen, cores, pin: false, ..NodeConfig::default() };
-        let mut options = NodeOptions::default();
-        options.wal_dirs = drives.iter().map(|drive| self.path(drive)).collect();
-        let config = NodeConfig { proposal_timeout, ..config.with_segment_bytes(256 << 10) };
-        Node::open_with_options(config, options, |_| Counter::default())
+        let settings = |config: &mut NodeConfig| {
+            (config.data_dir, config.cores, config.proposal_timeout) = (self.path(data_dir), cores, TIMEOUT);
+            *config = config.clone().with_segment_bytes(256 << 10);
+        };
+        // All files are on the host, so the node may outlive this cluster.
+        Cluster::new(1, |_| |_| Counter::default())
+            .with_default_timeouts()
+            .with_config(settings)
+            .with_options(|options| options.wal_dirs = drives.iter().map(|drive| self.path(drive)).collect())
+            .open(1)
     }
 
     /// Creates the node in `data`, with one command in each group.
     fn fill(&self, cores: u16, drives: &[&str]) {
-        let node = self.open("data", cores, drives).expect("it starts");
-        let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("valid");
+        let node = self.open("data", cores, drives).expect("startup succeeds");
         for group in GROUPS.map(GroupId) {
-            let config = GroupConfig { group, configuration: configuration.clone(), preferred_leader: None };
-            node.create_group(config).wait().expect("created");
-            node.group(group).wait_for_leader(Duration::from_secs(60)).expect("it elects itself");
+            node.create_group(group_config(group, &[1], &[])).wait().expect("created");
+            node.group(group).wait_for_leader(Duration::from_secs(60)).expect("the group exists");
             node.group(group).propose("add").wait().expect("applied");
         }
-        node.shutdown().expect("it stops");
+        node.shutdown().expect("the shutdown is clean");
     }
 
     #[track_caller]
     fn assert_intact(&self, cores: u16, drives: &[&str]) {
-        let node = self.open("data", cores, drives).expect("it starts");
+        let node = self.open("data", cores, drives).expect("startup succeeds");
         for group in GROUPS.map(GroupId) {
-            assert_eq!(eventually(|| node.group(group).read(ReadMode::Index, "").wait().ok()).response, "1");
+            assert_eq!(
+                eventually("a successful read", || node.group(group).read(ReadMode::Index, "").wait().ok()).response,
+                "1"
+            );
         }
-        node.shutdown().expect("it stops");
+        node.shutdown().expect("the shutdown is clean");
     }
 
     #[track_caller]
     fn assert_rejected(&self, data_dir: &str, drives: &[&str], words: &[&str]) {
-        let error = self.open(data_dir, 2, drives).expect_err("it must not start").to_string();
+        let error = self.open(data_dir, 2, drives).expect_err("startup must fail").to_string();
         assert!(words.iter().all(|words| error.contains(words)) && !error.contains('\n'), "{error}");
     }
 
@@ -136,10 +144,10 @@ fn a_missing_swapped_or_foreign_drive_is_rejected() {
 #[test]
 fn a_copy_of_the_data_directory_cannot_open_logs_that_are_in_use() {
     let host = Host::new();
-    let node = host.open("data", 2, &["a", "b"]).expect("it starts");
+    let node = host.open("data", 2, &["a", "b"]).expect("startup succeeds");
     host.copy("-a", "data", "copy");
     host.assert_rejected("copy", &[], &["/a/log-0-", "in use"]);
-    node.shutdown().expect("it stops");
+    node.shutdown().expect("the shutdown is clean");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Tests of the command-line tools under configuration changes, broken connections and competing clients.
 
-use super::embedded::EmbeddedBeacons;
 use crate::program::PROGRAM;
 use raftyard::beacon::{Beacon, Client, ClientError, ReplaceError, Stamp};
+use raftyard_testkit::beacons::BeaconCluster;
 use raftyard_testkit::processes::ProcessCluster;
 use raftyard_testkit::{free_address, wait_until};
 use std::io::{self, BufRead, BufReader, Write};
@@ -26,7 +26,7 @@ fn publish(beacon: &Beacon, text: &str) -> Stamp {
 
 #[test]
 fn replace_fails_if_the_expected_stamp_is_outdated() {
-    let cluster = EmbeddedBeacons::start(3);
+    let cluster = BeaconCluster::start(3);
     let leader = cluster.leader();
     let read = publish(cluster.beacon(leader), "color: red\n");
     let current = cluster.beacon(leader).replace(read, "color: blue\n").wait().expect("the stamp is current");
@@ -67,7 +67,7 @@ fn replace_fails_if_the_expected_stamp_is_outdated() {
 
 #[test]
 fn publish_outcome_is_unknown_if_the_connection_breaks_before_the_response() {
-    let cluster = EmbeddedBeacons::start(1);
+    let cluster = BeaconCluster::start(1);
     cluster.leader();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -92,7 +92,7 @@ fn publish_outcome_is_unknown_if_the_connection_breaks_before_the_response() {
 
 #[test]
 fn watch_reports_every_update_or_the_number_missed_and_exits_when_its_reader_closes() {
-    let cluster = EmbeddedBeacons::start(1);
+    let cluster = BeaconCluster::start(1);
     cluster.leader();
     publish(cluster.beacon(0), "number: 0\n");
     let url = cluster.address(0);
@@ -125,7 +125,7 @@ fn watch_reports_every_update_or_the_number_missed_and_exits_when_its_reader_clo
 
 #[test]
 fn watch_updates_a_file_and_runs_a_command_across_member_restarts() {
-    let mut cluster = EmbeddedBeacons::start(3);
+    let mut cluster = BeaconCluster::start(3);
     let leader = cluster.leader();
     publish(cluster.beacon(leader), "number: 0\n");
     let mut watch = ProcessCluster::new();

@@ -2,5 +2,4 @@
 //! need no binary are in `beacon/tests`.
 
 mod commands;
-mod embedded;
 mod kills;

@@ -31,7 +31,7 @@ mod stages;
 mod sweep;
 mod target;
 mod usage;
-mod verify;
+pub mod verify;
 
 use bounded::Findings;
 use cluster::ClusterError;

@@ -9,20 +9,20 @@ use std::fmt;
 
 /// Identifies an operation by its position among all operations of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct OperationId(pub(crate) u64);
+pub struct OperationId(pub u64);
 
 /// One operation, and the outcome that its client received.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Operation {
+pub struct Operation {
     /// The group to which the operation was proposed.
-    pub(crate) group: GroupId,
+    pub group: GroupId,
     /// The outcome that the client received.
-    pub(crate) outcome: Outcome,
+    pub outcome: Outcome,
 }
 
 /// The final outcome that a client received for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// No reply was received. At the end of a run, this means that a future never resolved.
     Unanswered,
     /// It was applied, at this index of its group.
@@ -35,25 +35,25 @@ pub(crate) enum Outcome {
 
 /// One operation as a replica applied it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AppliedOperation {
+pub struct AppliedOperation {
     /// Its index in the group's log.
-    pub(crate) index: LogIndex,
+    pub index: LogIndex,
     /// The id that the command contains. It has not been validated.
-    pub(crate) id: OperationId,
+    pub id: OperationId,
 }
 
 /// The operations that one replica applied, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct AppliedSequence {
+pub struct AppliedSequence {
     /// The operations.
-    pub(crate) operations: Vec<AppliedOperation>,
+    pub operations: Vec<AppliedOperation>,
     /// A hash of every applied byte, so that commands with equal ids but different data do not compare as equal.
-    pub(crate) digest: u64,
+    pub digest: u64,
 }
 
 impl AppliedSequence {
     /// Adds one command. The first 8 bytes are its operation id. A shorter command gets an id that was never issued.
-    pub(crate) fn push(&mut self, index: LogIndex, command: &[u8]) {
+    pub fn push(&mut self, index: LogIndex, command: &[u8]) {
         let id = command.first_chunk::<8>().map_or(u64::MAX, |id| u64::from_le_bytes(*id));
         self.operations.push(AppliedOperation { index, id: OperationId(id) });
         self.digest = fold(self.digest, &index.0.to_le_bytes());
@@ -61,13 +61,13 @@ impl AppliedSequence {
     }
 
     /// Encodes the sequence as a state machine snapshot.
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let pairs = self.operations.iter().flat_map(|operation| [operation.index.0, operation.id.0]);
         [self.digest].into_iter().chain(pairs).flat_map(u64::to_le_bytes).collect()
     }
 
     /// Decodes the complete output of [`encode`](Self::encode).
-    pub(crate) fn decode(bytes: &[u8]) -> Option<AppliedSequence> {
+    pub fn decode(bytes: &[u8]) -> Option<AppliedSequence> {
         let (digest, pairs) = bytes.split_first_chunk::<8>()?;
         let (pairs, rest) = pairs.as_chunks::<16>();
         let number = |bytes: &[u8]| bytes.first_chunk::<8>().map_or(0, |bytes| u64::from_le_bytes(*bytes));
@@ -81,11 +81,11 @@ impl AppliedSequence {
 }
 
 /// The replicas of one group, each with its node.
-pub(crate) struct GroupReplicas<'a> {
+pub struct GroupReplicas<'a> {
     /// The group.
-    pub(crate) group: GroupId,
+    pub group: GroupId,
     /// At most 32 replicas, which is the maximum number of voters in a group.
-    pub(crate) replicas: Vec<(NodeId, &'a AppliedSequence)>,
+    pub replicas: Vec<(NodeId, &'a AppliedSequence)>,
 }
 
 /// Maximum number of faults that are reported individually.
@@ -93,13 +93,13 @@ const FAULTS_LISTED_MAX: usize = 20;
 
 /// The result of the verification.
 #[derive(Debug)]
-pub(crate) struct Verdict<F = Fault> {
+pub struct Verdict<F = Fault> {
     /// The first faults, to be printed.
-    pub(crate) told: Vec<F>,
+    pub told: Vec<F>,
     /// The number of faults in which replicas differ or applied entries out of order.
-    pub(crate) unequal: u64,
+    pub unequal: u64,
     /// The number of faults in which an operation was lost, was duplicated, or did not match its reply.
-    pub(crate) broken: u64,
+    pub broken: u64,
 }
 
 impl<F> Default for Verdict<F> {
@@ -110,18 +110,18 @@ impl<F> Default for Verdict<F> {
 
 impl<F> Verdict<F> {
     /// Whether all replicas of each group applied the same sequence.
-    pub(crate) fn replicas_equal(&self) -> bool {
+    pub fn replicas_equal(&self) -> bool {
         self.unequal == 0
     }
 
     /// Whether every acknowledged operation was applied exactly once on every replica, and every other applied
     /// operation had an `Unknown` outcome.
-    pub(crate) fn acknowledged_applied_once(&self) -> bool {
+    pub fn acknowledged_applied_once(&self) -> bool {
         self.broken == 0
     }
 
     /// Keeps a fault for printing, unless enough faults have been kept.
-    pub(crate) fn list(&mut self, fault: F) {
+    pub fn list(&mut self, fault: F) {
         if self.told.len() < FAULTS_LISTED_MAX {
             self.told.push(fault);
         }
@@ -140,16 +140,17 @@ impl Verdict {
 
 /// One violation of a guarantee.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub struct Fault {
     /// The affected group.
-    pub(crate) group: GroupId,
+    pub group: GroupId,
     /// The kind of violation.
-    pub(crate) kind: FaultKind,
+    pub kind: FaultKind,
 }
 
 /// The violations that the verification can detect.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum FaultKind {
+#[allow(missing_docs, reason = "the comment of each variant explains its fields")]
+pub enum FaultKind {
     /// Two replicas applied different sequences. `position` is the number of operations before they diverge.
     Differ { one: NodeId, other: NodeId, position: usize },
     /// A replica applied an index that is not greater than the previous index.
@@ -204,7 +205,7 @@ impl fmt::Display for Fault {
 }
 
 /// Checks a whole run: `operations` by id, and every replica of every group.
-pub(crate) fn verify(operations: &[Operation], groups: &[GroupReplicas<'_>]) -> Verdict {
+pub fn verify(operations: &[Operation], groups: &[GroupReplicas<'_>]) -> Verdict {
     let mut verdict = Verdict::default();
     // For each operation, a bitmask of the replicas that applied it.
     let mut applied_on = vec![0_u32; operations.len()];

@@ -1,11 +1,10 @@
 //! An export must not reuse an older snapshot that the engine took for a peer.
 
-use crate::text::{Text, write};
+use crate::support::text::{Text, write};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    ApplyThreads, Commands, Configuration, Engine, GroupConfig, GroupId, Member, NodeId, ReplicaId, Responses,
-    SnapshotSource,
-};
+use raftyard::{ApplyThreads, Commands, Engine, GroupId, NodeId, Responses, SnapshotSource};
+use raftyard_testkit::cluster::group_config;
+use raftyard_testkit::eventually;
 use std::io;
 use std::sync::{Arc, Barrier};
 
@@ -33,9 +32,7 @@ fn export_includes_all_acknowledged_writes_despite_an_abandoned_snapshot() {
     let shared = Arc::clone(&gate);
     let node = [cluster.open(NodeId(1), ApplyThreads::new(1, move |_| Ok(Slow(0, Arc::clone(&shared)))))];
     let group = node[0].group(GroupId(1));
-    let [voters, learners] = [1, 2].map(|id| vec![Member { replica: ReplicaId(id), node: NodeId(id) }]);
-    let configuration = Configuration::with_learners(voters, learners).expect("valid members");
-    let config = GroupConfig { group: group.id(), configuration, preferred_leader: None };
+    let config = group_config(group.id(), &[1], &[2]);
     node[0].create_group(config.clone()).wait().expect("created");
     write(&node, group.id(), "a");
     group.compact(group.propose("b").wait().expect("applied").index).wait().expect("compacted");
@@ -43,7 +40,7 @@ fn export_includes_all_acknowledged_writes_despite_an_abandoned_snapshot() {
     peer.create_group(config).wait().expect("created");
     gate.wait();
     cluster.lose_power(peer);
-    crate::text::eventually("loss of the peer", || group.status().wait().ok()?.unreachable().next().map(drop));
+    eventually("loss of the peer", || group.status().wait().ok()?.unreachable().next().map(drop));
     gate.wait();
     let acknowledged = group.propose("c").wait().expect("applied").index;
     let dir = tempfile::tempdir().expect("a directory");

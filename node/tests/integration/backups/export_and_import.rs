@@ -1,12 +1,14 @@
 //! Exporting groups to files, and creating new groups from those files.
 
-use crate::text::{Text, eventually, read, write};
+use crate::support::text::{Text, read, write};
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, BackupError, BackupGroupsError, Bytes, Commands, Configuration, CreateGroupError, GroupId, LogIndex,
-    Member, MemberChange, Node, NodeId, ReplicaId, Responses, RestoreError, SnapshotError, SnapshotSink,
-    SnapshotSource, StateMachine,
+    ApplyThreads, BackupError, BackupGroupsError, Bytes, Commands, Configuration, CreateGroupError, GroupConfig,
+    GroupId, LogIndex, Member, MemberChange, Node, NodeId, ReplicaId, Responses, RestoreError, SnapshotError,
+    SnapshotSink, SnapshotSource, StateMachine,
 };
+use raftyard_testkit::cluster::{group_config, member};
+use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -18,11 +20,12 @@ const OLD: GroupId = GroupId(1);
 const NEW: GroupId = GroupId(2);
 
 /// Creates a single-node group with 500,000 bytes of state, exports it to `path`, and returns the state.
-fn export(cluster: &TestCluster, path: &Path, open: &impl Fn(&TestCluster, u64) -> Node) -> Bytes {
+fn export(cluster: &TestCluster, path: &Path, open: fn(&TestCluster, u64) -> Node) -> Bytes {
     let node = [open(cluster, 4)];
-    let members = vec![Member { replica: ReplicaId(1), node: NodeId(4) }];
-    let configuration = Configuration::new(members).expect("one member");
-    let config = raftyard::GroupConfig { group: OLD, configuration, preferred_leader: None };
+    let config = GroupConfig {
+        configuration: Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(4) }]).expect("one member"),
+        ..group_config(OLD, &[4], &[])
+    };
     node[0].create_group(config).wait().expect("created");
     (0..10).for_each(|round| write(&node, OLD, &round.to_string().repeat(50_000)));
     let position = node[0].group(OLD).export(path).wait().expect("written");
@@ -31,24 +34,22 @@ fn export(cluster: &TestCluster, path: &Path, open: &impl Fn(&TestCluster, u64) 
     let text = read(&node[0], OLD);
     assert_eq!(text.len(), 500_000);
     let [node] = node;
-    node.shutdown().expect("it ends");
+    node.shutdown().expect("the shutdown is clean");
     text
 }
 
 /// Checks that an imported state survives a power failure of each node, and reaches a member that joins later.
-fn copy(open: impl Fn(&TestCluster, u64) -> Node) {
+fn check_import(open: fn(&TestCluster, u64) -> Node) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("group");
     let cluster = TestCluster::new(4);
-    let text = export(&cluster, &path, &open);
-    let members = (1..=3).map(|id| Member { replica: ReplicaId(id), node: NodeId(id) }).collect();
-    let configuration = Configuration::new(members).expect("valid members");
-    let config = raftyard::GroupConfig { group: NEW, configuration, preferred_leader: None };
+    let text = export(&cluster, &path, open);
+    let config = group_config(NEW, &[1, 2, 3], &[]);
     let mut nodes: Vec<Node> = (1..=3).map(|id| open(&cluster, id)).collect();
     // Only two nodes import. The third receives the state from them.
     for node in &nodes[..2] {
         node.import_group(config.clone(), &path).wait().expect("created");
-        node.import_group(config.clone(), &path).wait().expect("that was so before");
+        node.import_group(config.clone(), &path).wait().expect("the same import may be repeated");
     }
     nodes[2].join_group(NEW, ReplicaId(3)).wait().expect("created");
     for node in &nodes {
@@ -61,25 +62,25 @@ fn copy(open: impl Fn(&TestCluster, u64) -> Node) {
     write(&nodes, NEW, "!");
     nodes.push(open(&cluster, 4));
     nodes[3].join_group(NEW, ReplicaId(4)).wait().expect("created");
-    let newcomer = MemberChange::AddVoter(Member { replica: ReplicaId(4), node: NodeId(4) });
+    let newcomer = MemberChange::AddVoter(member(4));
     eventually("a new member", || {
         nodes.iter().find(|node| node.group(NEW).change_membership(vec![newcomer], "").wait().is_ok())
     });
     assert_eq!(read(&nodes[3], NEW), [&text[..], b"!"].concat());
     let later = dir.path().join("later");
     nodes[0].group(NEW).export(&later).wait().expect("written");
-    let refused = nodes[0].import_group(config, &later).wait().expect_err("the group has moved past the first import");
-    assert!(matches!(refused, BackupError::Snapshot(SnapshotError::HasState)), "{refused}");
+    let rejected = nodes[0].import_group(config, &later).wait().expect_err("the group has moved past the first import");
+    assert!(matches!(rejected, BackupError::Snapshot(SnapshotError::HasState)), "{rejected}");
 }
 
 #[test]
 fn imported_group_starts_with_the_exported_state() {
-    copy(|cluster, id| cluster.open(NodeId(id), |_| Text::default()));
+    check_import(|cluster, id| cluster.open(NodeId(id), |_| Text::default()));
 }
 
 #[test]
 fn imported_group_with_engines_starts_with_the_exported_state() {
-    copy(|cluster, id| cluster.open(NodeId(id), ApplyThreads::new(2, |_| Ok(Text::default()))));
+    check_import(|cluster, id| cluster.open(NodeId(id), ApplyThreads::new(2, |_| Ok(Text::default()))));
 }
 
 /// A state machine whose first snapshot does not finish until the flag is cleared.
@@ -101,9 +102,9 @@ impl StateMachine for Slow {
 
 impl SnapshotSource for Slow {
     fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
-        let Slow(Text(left), waits) = self;
-        let waits = left.len() == 1 && waits.as_ref().is_some_and(|waits| waits.load(Ordering::Relaxed));
-        if waits { Ok(Some(Bytes::new())) } else { self.0.next(1) }
+        let Slow(Text(left), blocked) = self;
+        let blocked = left.len() == 1 && blocked.as_ref().is_some_and(|blocked| blocked.load(Ordering::Relaxed));
+        if blocked { Ok(Some(Bytes::new())) } else { self.0.next(1) }
     }
 }
 
@@ -112,20 +113,20 @@ impl SnapshotSource for Slow {
 fn concurrent_exports_to_one_file_leave_it_intact() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("group");
-    let (cluster, waits) = (TestCluster::new(1), Arc::new(AtomicBool::new(true)));
-    let held = Arc::clone(&waits);
-    let node = [cluster.open(NodeId(1), move |_| Slow(Text::default(), Some(Arc::clone(&held))))];
+    let (cluster, blocked) = (TestCluster::new(1), Arc::new(AtomicBool::new(true)));
+    let shared = Arc::clone(&blocked);
+    let node = [cluster.open(NodeId(1), move |_| Slow(Text::default(), Some(Arc::clone(&shared))))];
     node[0].create_group(cluster.group_of_all(OLD)).wait().expect("created");
     write(&node, OLD, "ab");
     let first = node[0].group(OLD).export(&path);
-    eventually("begun file", || (dir.path().read_dir().expect("it is there").count() == 1).then_some(()));
+    wait_until("a partly written file", || dir.path().read_dir().expect("it exists").count() == 1);
     write(&node, OLD, "c");
     node[0].group(OLD).export(&path).wait().expect("written");
-    waits.store(false, Ordering::Relaxed);
+    blocked.store(false, Ordering::Relaxed);
     first.wait().expect("written");
-    let names = dir.path().read_dir().expect("it is there").map(|entry| entry.expect("it can be read").file_name());
+    let names = dir.path().read_dir().expect("it exists").map(|entry| entry.expect("it can be read").file_name());
     assert_eq!(names.collect::<Vec<_>>(), ["group"], "nothing else is left");
-    node[0].import_group(cluster.group_of_all(NEW), &path).wait().expect("the file is whole");
+    node[0].import_group(cluster.group_of_all(NEW), &path).wait().expect("the file is intact");
 }
 
 #[test]
@@ -134,23 +135,25 @@ fn corrupt_file_is_rejected_and_creates_no_group() {
     let path = dir.path().join("group");
     let open = |cluster: &TestCluster, id| cluster.open(NodeId(id), |_| Text::default());
     let cluster = TestCluster::new(4);
-    export(&cluster, &path, &open);
-    let whole = std::fs::read(&path).expect("it is there");
+    export(&cluster, &path, open);
+    let intact = std::fs::read(&path).expect("it exists");
     let node = open(&cluster, 1);
-    let configuration =
-        Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("one member");
-    let config = raftyard::GroupConfig { group: NEW, configuration, preferred_leader: None };
-    let mut flipped = whole.clone();
+    let config = group_config(NEW, &[1], &[]);
+    let mut flipped = intact.clone();
     flipped[300_000] ^= 1;
-    for damaged in
-        [&flipped[..], &whole[..whole.len() - 1], &whole[..20], b"", b"something that is no exported group, and longer"]
-    {
-        std::fs::write(&path, damaged).expect("written");
-        let refused = node.import_group(config.clone(), &path).wait().expect_err("it is damaged");
-        assert!(matches!(refused, BackupError::Damaged { .. }), "{refused}");
+    for corrupt in [
+        &flipped[..],
+        &intact[..intact.len() - 1],
+        &intact[..20],
+        b"",
+        b"something that is no exported group, and longer",
+    ] {
+        std::fs::write(&path, corrupt).expect("written");
+        let rejected = node.import_group(config.clone(), &path).wait().expect_err("the file is corrupt");
+        assert!(matches!(rejected, BackupError::Damaged { .. }), "{rejected}");
     }
     assert!(node.group(NEW).status().wait().is_err(), "no group was created");
-    let missing = node.import_group(config, dir.path().join("nowhere")).wait().expect_err("there is none");
+    let missing = node.import_group(config, dir.path().join("nowhere")).wait().expect_err("the file does not exist");
     assert!(matches!(missing, BackupError::File { .. }), "{missing}");
 }
 
@@ -159,16 +162,16 @@ fn preexisting_data_is_rejected_unless_it_is_imported() {
     let (cluster, old) = (TestCluster::new(3), || Text(b"old".to_vec()));
     let engines = ApplyThreads::new(1, move |_| Ok(old()));
     for node in [cluster.open(NodeId(1), move |_| old()), cluster.open(NodeId(2), engines)] {
-        let refused = Err(CreateGroupError::Machine { group: NEW, error: RestoreError::NotEmpty });
-        assert_eq!(node.create_group(cluster.group_of_all(NEW)).wait(), refused);
-        assert_eq!(node.join_group(NEW, ReplicaId(4)).wait(), refused);
+        let rejected = Err(CreateGroupError::Machine { group: NEW, error: RestoreError::NotEmpty });
+        assert_eq!(node.create_group(cluster.group_of_all(NEW)).wait(), rejected);
+        assert_eq!(node.join_group(NEW, ReplicaId(4)).wait(), rejected);
     }
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("old");
     raftyard::export_state(&mut old(), &path).expect("written");
     let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Text::default()));
-    let refused = nodes[0].import_group(TestCluster::new(4).group_of_all(NEW), &path).wait();
-    assert!(matches!(refused, Err(BackupError::Create(CreateGroupError::UnknownNode { .. }))), "{refused:?}");
+    let rejected = nodes[0].import_group(TestCluster::new(4).group_of_all(NEW), &path).wait();
+    assert!(matches!(rejected, Err(BackupError::Create(CreateGroupError::UnknownNode { .. }))), "{rejected:?}");
     for node in &nodes[..2] {
         node.import_group(cluster.group_of_all(NEW), &path).wait().expect("created");
     }
@@ -185,11 +188,11 @@ fn checked_import_rejects_the_wrong_file_and_then_accepts_the_right_one() {
         raftyard::export_state(&mut Text(text.into()), &path).expect("written");
         path
     });
-    let checksum = raftyard::export_checksum(&right).expect("it is whole");
+    let checksum = raftyard::export_checksum(&right).expect("the file is intact");
     let nodes = [1, 2].map(|id| cluster.open(NodeId(id), |_| Text::default()));
     let import = |node: &Node, path| node.import_group_checked(cluster.group_of_all(NEW), path, checksum).wait();
-    let refused = import(&nodes[1], &wrong).expect_err("the members would differ");
-    assert!(refused.to_string().contains("the same file"), "{refused}");
+    let rejected = import(&nodes[1], &wrong).expect_err("the members would differ");
+    assert!(rejected.to_string().contains("the same file"), "{rejected}");
     assert!(nodes[1].group(NEW).status().wait().is_err(), "no group was created");
     nodes.iter().for_each(|node| import(node, &right).expect("created"));
     assert!(nodes.iter().all(|node| read(node, NEW) == "right"));
@@ -231,7 +234,7 @@ fn bulk_export_and_import_work_when_one_node_imports_late() {
     for other in ["group-31.state.1.part", "group-032.state", "group-33.txt"] {
         std::fs::write(directory.join(other), "").expect("written");
     }
-    assert_eq!(raftyard::exported_groups(&directory).expect("it is there"), groups);
+    assert_eq!(raftyard::exported_groups(&directory).expect("it exists"), groups);
 
     let cluster = TestCluster::new(3);
     let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), ApplyThreads::new(1, |_| Ok(Text::default()))));
@@ -255,8 +258,8 @@ fn export_to_a_path_without_a_file_name_is_rejected() {
     let node = [cluster.open(NodeId(1), |_| Text::default())];
     node[0].create_group(cluster.group_of_all(OLD)).wait().expect("created");
     write(&node, OLD, "x");
-    let answer = node[0].group(OLD).export(dir.path().join("below/..")).wait_timeout(Duration::from_secs(10));
-    assert!(matches!(answer, Ok(Err(BackupError::File { .. }))), "{answer:?}");
+    let result = node[0].group(OLD).export(dir.path().join("below/..")).wait_timeout(Duration::from_secs(10));
+    assert!(matches!(result, Ok(Err(BackupError::File { .. }))), "{result:?}");
 }
 
 #[test]
@@ -267,8 +270,8 @@ fn failed_exports_release_their_slots() {
     node[0].create_group(cluster.group_of_all(OLD)).wait().expect("created");
     write(&node, OLD, "x");
     for _ in 0..5 {
-        let refused = node[0].group(OLD).export(dir.path().join("nowhere/group")).wait();
-        assert!(matches!(refused, Err(BackupError::File { .. })), "{refused:?}");
+        let rejected = node[0].group(OLD).export(dir.path().join("nowhere/group")).wait();
+        assert!(matches!(rejected, Err(BackupError::File { .. })), "{rejected:?}");
     }
     node[0].group(OLD).export(dir.path().join("group")).wait().expect("written");
 }
@@ -279,26 +282,26 @@ fn export_and_import_wait_while_the_mailbox_is_full() {
     let dir = tempfile::tempdir().expect("a directory");
     let old = dir.path().join("old");
     raftyard::export_state(&mut Text(b"old".to_vec()), &old).expect("written");
-    let (cluster, gate, stands) = (TestCluster::new(1), Arc::new(Barrier::new(2)), GroupId(3));
-    let held = Arc::clone(&gate);
+    let (cluster, gate, blocking) = (TestCluster::new(1), Arc::new(Barrier::new(2)), GroupId(3));
+    let shared = Arc::clone(&gate);
     let node = [cluster.open(NodeId(1), move |group| {
-        if group == stands {
-            held.wait();
-            held.wait();
+        if group == blocking {
+            shared.wait();
+            shared.wait();
         }
         Text::default()
     })];
     node[0].create_group(cluster.group_of_all(OLD)).wait().expect("created");
     write(&node, OLD, "x");
-    drop(node[0].create_group(cluster.group_of_all(stands)));
+    drop(node[0].create_group(cluster.group_of_all(blocking)));
     gate.wait();
     while node[0].group(OLD).first_index().wait_timeout(Duration::ZERO).is_err() {}
     let moment = Duration::from_millis(200);
     let exported = node[0].group(OLD).export(dir.path().join("group")).wait_timeout(moment);
     let imported = node[0].import_group(cluster.group_of_all(NEW), old).wait_timeout(moment);
     gate.wait();
-    exported.expect_err("it waits").wait().expect("written");
-    imported.expect_err("it waits").wait().expect("created");
+    exported.expect_err("the request waits for the mailbox").wait().expect("written");
+    imported.expect_err("the request waits for the mailbox").wait().expect("created");
 }
 
 #[test]
@@ -309,6 +312,12 @@ fn group_fails_if_its_state_machine_has_foreign_data_after_a_restart() {
     write(&node, NEW, "new");
     drop(node);
     let node = cluster.open(NodeId(1), |_| Text(b"old".to_vec()));
-    let failure = node.group(NEW).status().wait().expect("it is here").failure.expect("it would differ from others");
+    let failure = node
+        .group(NEW)
+        .status()
+        .wait()
+        .expect("the group exists")
+        .failure
+        .expect("the replica would differ from the others");
     assert!(failure.reason.contains("delete that data"), "{}", failure.reason);
 }

@@ -1,21 +1,17 @@
 //! Starts and kills the node processes, and queries their state.
 
-use crate::connection::Connection;
-use crate::node::{self, Place, Settings};
-use crate::ports;
-use crate::processes::Processes;
-use crate::relay::Relays;
-use crate::verify::AppliedSequence;
+use super::connection::Connection;
+use super::node::{self, GroupView, Settings};
+use super::relay::Relays;
+use super::{new_processes, spawn_node_process};
 use raftyard::{GroupId, NodeId};
+use raftyard_bench::verify::AppliedSequence;
+use raftyard_testkit::processes::ProcessCluster;
+use raftyard_testkit::{free_port_ranges, wait_until};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-
-/// Deadline for any condition that must eventually hold. It is generous, because it only determines when a hung test fails.
-pub(crate) const WITHIN: Duration = Duration::from_secs(60);
-/// Polling interval.
-pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(2);
+use std::time::Duration;
 
 /// Number of nodes in a cluster.
 const NODES: usize = 3;
@@ -26,7 +22,7 @@ pub(crate) const CORES_MAX: u16 = 4;
 
 /// How the nodes are set up.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct Layout {
     pub(crate) cores: u16,
     /// The minimum election timeout. The maximum is twice as long.
     pub(crate) election_timeout: Duration,
@@ -34,72 +30,73 @@ pub(crate) struct Plan {
     pub(crate) relayed: bool,
 }
 
-impl Default for Plan {
-    fn default() -> Plan {
+impl Default for Layout {
+    fn default() -> Layout {
         // A short timeout keeps the rounds fast. Correctness does not depend on it.
-        Plan { cores: 1, election_timeout: Duration::from_millis(200), relayed: false }
+        Layout { cores: 1, election_timeout: Duration::from_millis(200), relayed: false }
     }
 }
 
 /// Three node processes in one directory.
-pub(crate) struct Cluster {
+pub(crate) struct NodeProcesses {
     settings: Vec<Settings>,
     relays: Arc<Relays>,
-    processes: Processes,
+    processes: ProcessCluster,
     /// The node indexes of each group's members, starting with group 1.
     members: Vec<Vec<usize>>,
 }
 
-impl Cluster {
+impl NodeProcesses {
     /// Starts three nodes in a new directory.
-    pub(crate) fn start(name: &str) -> Cluster {
-        Cluster::start_as(name, Plan::default(), |_| {})
+    pub(crate) fn start() -> NodeProcesses {
+        NodeProcesses::start_with(Layout::default(), |_| {})
     }
 
-    /// Starts three nodes according to `plan`. `prepare` is called with the new directory before any node starts.
-    pub(crate) fn start_as(name: &str, plan: Plan, prepare: impl Fn(&Path)) -> Cluster {
-        let processes = Processes::new(name, NODES);
-        prepare(processes.root());
-        let runs = if plan.relayed { 2 * NODES + NODES * NODES } else { 2 * NODES };
-        let addresses = ports::free_runs(runs as u16, plan.cores.max(CORES_MAX)).expect("some free ports");
-        let (listen, control, ways) = (&addresses[..NODES], &addresses[NODES..2 * NODES], &addresses[2 * NODES..]);
-        let mut settings = node::settings_of_all(processes.root(), listen, control, plan);
+    /// Starts three nodes according to `layout`. `prepare` is called with the new directory before any node starts.
+    pub(crate) fn start_with(layout: Layout, prepare: impl Fn(&Path)) -> NodeProcesses {
+        let processes = new_processes();
+        prepare(processes.dir());
+        let ranges = if layout.relayed { 2 * NODES + NODES * NODES } else { 2 * NODES };
+        let addresses = free_port_ranges(ranges, layout.cores.max(CORES_MAX));
+        let (listen, control, relay_addresses) =
+            (&addresses[..NODES], &addresses[NODES..2 * NODES], &addresses[2 * NODES..]);
+        let mut settings = node::settings_of_all(processes.dir(), listen, control, layout);
         let mut relays = Relays::default();
-        for (place, way) in ways.iter().enumerate() {
-            let (from, to) = (place / NODES, place % NODES);
+        for (index, relay) in relay_addresses.iter().enumerate() {
+            let (from, to) = (index / NODES, index % NODES);
             if from != to {
-                relays.add((from, to), plan.cores, *way, listen[to]);
-                settings[from].listen[to] = *way;
+                relays.add((from, to), layout.cores, *relay, listen[to]);
+                settings[from].listen[to] = *relay;
             }
         }
-        let mut cluster = Cluster { settings, relays: Arc::new(relays), processes, members: Vec::new() };
+        let mut cluster = NodeProcesses { settings, relays: Arc::new(relays), processes, members: Vec::new() };
         cluster.start_nodes(&ALL);
         cluster
     }
 
     /// Starts stopped nodes, and waits until they serve.
-    pub(crate) fn start_nodes(&mut self, places: &[usize]) {
-        places.iter().for_each(|place| self.spawn_node(*place));
-        places.iter().for_each(|place| self.wait_to_serve(*place));
+    pub(crate) fn start_nodes(&mut self, indexes: &[usize]) {
+        indexes.iter().for_each(|index| self.spawn_node(*index));
+        indexes.iter().for_each(|index| self.wait_until_serving(*index));
     }
 
     /// Waits until a node that was just spawned serves.
-    pub(crate) fn wait_to_serve(&mut self, place: usize) {
-        self.wait_for(&format!("node {} to serve", place + 1), |cluster| {
-            cluster.processes.check(place);
-            Connection::open(cluster.settings[place].control).is_ok()
+    pub(crate) fn wait_until_serving(&mut self, index: usize) {
+        self.wait_for(&format!("node {} to serve", index + 1), |cluster| {
+            cluster.processes.assert_running(index);
+            Connection::open(cluster.settings[index].control).is_ok()
         });
     }
 
     /// Starts a stopped node. It may still be recovering when this returns.
-    pub(crate) fn spawn_node(&mut self, place: usize) {
-        self.processes.spawn(place, node::ENVIRONMENT, &self.settings[place].to_environment());
+    pub(crate) fn spawn_node(&mut self, index: usize) {
+        spawn_node_process(&mut self.processes, index, node::ENVIRONMENT, &self.settings[index].to_environment());
     }
 
     /// Removes the directories of all nodes. The nodes must be stopped.
     pub(crate) fn remove_directories(&mut self) {
-        for place in ALL {
-            let directory = self.directory(place);
+        for index in ALL {
+            let directory = self.directory(index);
             // The node may have been killed before it created the directory.
             if directory.exists() {
                 std::fs::remove_dir_all(directory).expect("the directory is unused");
@@ -108,13 +105,13 @@ impl Cluster {
     }
 
     /// Sends SIGKILL to all the given nodes before waiting for any of them.
-    pub(crate) fn kill(&mut self, places: &[usize]) {
-        self.processes.kill(places);
+    pub(crate) fn kill(&mut self, indexes: &[usize]) {
+        self.processes.kill_together(indexes);
     }
 
     /// The core count with which a node runs or will next be started.
-    pub(crate) fn cores(&mut self, place: usize) -> &mut u16 {
-        &mut self.settings[place].cores
+    pub(crate) fn cores(&mut self, index: usize) -> &mut u16 {
+        &mut self.settings[index].cores
     }
 
     /// Returns the addresses at which clients reach the nodes.
@@ -123,25 +120,25 @@ impl Cluster {
     }
 
     /// The data directory of a node.
-    pub(crate) fn directory(&self, place: usize) -> &Path {
-        &self.settings[place].directory
+    pub(crate) fn directory(&self, index: usize) -> &Path {
+        &self.settings[index].directory
     }
 
     /// Connects to a running node.
-    pub(crate) fn connect(&self, place: usize) -> Connection {
-        let connection = Connection::open(self.settings[place].control);
-        connection.unwrap_or_else(|e| panic!("node {}: {e}\n{}", place + 1, self.log_of(place)))
+    pub(crate) fn connect(&self, index: usize) -> Connection {
+        let connection = Connection::open(self.settings[index].control);
+        connection.unwrap_or_else(|e| panic!("node {}: {e}\n{}", index + 1, self.log_tail(index)))
     }
 
     /// Sends a request to a running node and returns the response.
-    pub(crate) fn ask(&self, place: usize, request: &str) -> String {
-        let answer = self.connect(place).ask(request);
-        answer.unwrap_or_else(|e| panic!("node {} to {request}: {e}\n{}", place + 1, self.log_of(place)))
+    pub(crate) fn call(&self, index: usize, request: &str) -> String {
+        let response = self.connect(index).call(request);
+        response.unwrap_or_else(|e| panic!("node {} to {request}: {e}\n{}", index + 1, self.log_tail(index)))
     }
 
     /// Returns a node's view of groups 1 to `groups`.
-    pub(crate) fn places(&self, place: usize, groups: u64) -> Vec<Place> {
-        node::parse_places(&self.ask(place, &format!("places {groups}")))
+    pub(crate) fn views(&self, index: usize, groups: u64) -> Vec<GroupView> {
+        node::parse_views(&self.call(index, &format!("views {groups}")))
     }
 
     /// Returns the relays between the nodes.
@@ -155,40 +152,35 @@ impl Cluster {
     }
 
     /// Creates the next group, on these nodes.
-    pub(crate) fn create_group(&mut self, places: &[usize]) {
-        self.members.push(places.to_vec());
-        let nodes = places.iter().map(|place| (place + 1).to_string()).collect::<Vec<_>>().join(",");
-        for place in places {
-            assert_eq!(self.ask(*place, &format!("create {} {nodes}", self.members.len())), "created");
+    pub(crate) fn create_group(&mut self, indexes: &[usize]) {
+        self.members.push(indexes.to_vec());
+        let nodes = indexes.iter().map(|index| (index + 1).to_string()).collect::<Vec<_>>().join(",");
+        for index in indexes {
+            assert_eq!(self.call(*index, &format!("create {} {nodes}", self.members.len())), "created");
         }
     }
 
     /// The groups that a node is a member of.
-    pub(crate) fn groups_of(&self, place: usize) -> Vec<GroupId> {
+    pub(crate) fn groups_of(&self, index: usize) -> Vec<GroupId> {
         let groups = (1..).map(GroupId).zip(&self.members);
-        groups.filter(|(_, members)| members.contains(&place)).map(|(group, _)| group).collect()
+        groups.filter(|(_, members)| members.contains(&index)).map(|(group, _)| group).collect()
     }
 
     /// Returns the operations that each member of a group has applied.
     pub(crate) fn replicas(&self, group: GroupId) -> Vec<(NodeId, AppliedSequence)> {
-        let dump = |place: usize| node::parse_dump(&self.ask(place, &format!("dump {group}")));
+        let dump = |index: usize| node::parse_dump(&self.call(index, &format!("dump {group}")));
         let members = &self.members[group.0 as usize - 1];
-        members.iter().map(|&place| (self.settings[place].node, dump(place))).collect()
+        members.iter().map(|&index| (self.settings[index].node, dump(index))).collect()
     }
 
     /// Polls until the condition holds, and panics with the nodes' logs at the deadline.
-    pub(crate) fn wait_for(&mut self, what: &str, mut holds: impl FnMut(&mut Cluster) -> bool) {
-        let began = Instant::now();
-        while !holds(self) {
-            if began.elapsed() > WITHIN {
-                panic!("waited {} s for {what}\n{}", WITHIN.as_secs(), self.processes.logs());
-            }
-            std::thread::sleep(LOOK_AGAIN);
-        }
+    pub(crate) fn wait_for(&mut self, description: &str, mut holds: impl FnMut(&mut NodeProcesses) -> bool) {
+        // If this fails, dropping the processes prints their logs.
+        wait_until(description, || holds(self));
     }
 
     /// Returns the tail of a node's log output.
-    pub(crate) fn log_of(&self, place: usize) -> String {
-        self.processes.log_of(place)
+    pub(crate) fn log_tail(&self, index: usize) -> String {
+        self.processes.log_tail(index)
     }
 }

@@ -14,7 +14,7 @@ impl Connection {
     }
 
     /// Sends a request and waits for the response. After an error, the node may or may not have received the request.
-    pub(crate) fn ask(&mut self, request: &str) -> io::Result<String> {
+    pub(crate) fn call(&mut self, request: &str) -> io::Result<String> {
         self.send(request)?;
         self.receive()
     }
@@ -25,10 +25,10 @@ impl Connection {
     }
 
     pub(crate) fn receive(&mut self) -> io::Result<String> {
-        let mut answer = String::new();
-        self.0.read_line(&mut answer)?;
-        match answer.pop() {
-            Some('\n') => Ok(answer),
+        let mut response = String::new();
+        self.0.read_line(&mut response)?;
+        match response.pop() {
+            Some('\n') => Ok(response),
             // Treat a truncated response as no response.
             _ => Err(io::ErrorKind::UnexpectedEof.into()),
         }
@@ -36,21 +36,21 @@ impl Connection {
 }
 
 /// The server side: replies to each line with one line, using a thread per connection.
-pub(crate) fn serve(control: SocketAddr, answer: impl Fn(&str) -> String + Send + Sync + 'static) -> ! {
+pub(crate) fn serve(control: SocketAddr, respond: impl Fn(&str) -> String + Send + Sync + 'static) -> ! {
     let listener = TcpListener::bind(control).expect("the control port is free");
-    let answer = Arc::new(answer);
+    let respond = Arc::new(respond);
     for connection in listener.incoming() {
-        let (connection, answer) = (connection.expect("loopback accepts"), Arc::clone(&answer));
+        let (connection, respond) = (connection.expect("loopback accepts"), Arc::clone(&respond));
         std::thread::spawn(move || {
             let _ = connection.set_nodelay(true);
             let mut writer = &connection;
             for line in BufReader::new(&connection).lines() {
                 let Ok(line) = line else { return };
-                if writer.write_all((answer(&line) + "\n").as_bytes()).is_err() {
+                if writer.write_all((respond(&line) + "\n").as_bytes()).is_err() {
                     return;
                 }
             }
         });
     }
-    unreachable!("a listener accepts for ever");
+    unreachable!("the iterator over connections is infinite");
 }

@@ -1,10 +1,10 @@
 //! The campaign's client threads. They propose continuously, follow the leaders and record each outcome. They keep running
 //! while nodes are killed and restarted.
 
-use crate::connection::Connection;
-use crate::random::Random;
-use crate::verify::{Operation, OperationId, Outcome};
+use super::connection::Connection;
 use raftyard::{GroupId, LogIndex};
+use raftyard_bench::verify::{Operation, OperationId, Outcome};
+use raftyard_testkit::Rng;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -17,10 +17,10 @@ const WORKERS: u64 = 16;
 const BACK_OFF: Duration = Duration::from_millis(5);
 /// A client abandons an operation that no node accepts within this time. Otherwise all clients would end up waiting for the
 /// same unavailable groups.
-const PATIENCE: Duration = Duration::from_millis(30);
+const RETRY_TIMEOUT: Duration = Duration::from_millis(30);
 
 /// State shared by all clients of a cluster: the outcomes of their operations and the presumed leaders.
-pub(crate) struct Record {
+pub(crate) struct History {
     pub(crate) groups: u64,
     control: Vec<SocketAddr>,
     operations: Mutex<Vec<Operation>>,
@@ -29,10 +29,10 @@ pub(crate) struct Record {
     leaders: Vec<AtomicUsize>,
 }
 
-impl Record {
-    pub(crate) fn new(groups: u64, control: Vec<SocketAddr>) -> Arc<Record> {
+impl History {
+    pub(crate) fn new(groups: u64, control: Vec<SocketAddr>) -> Arc<History> {
         let leaders = (0..groups).map(|_| AtomicUsize::new(0)).collect();
-        Arc::new(Record { groups, control, operations: Mutex::default(), acknowledged: AtomicU64::new(0), leaders })
+        Arc::new(History { groups, control, operations: Mutex::default(), acknowledged: AtomicU64::new(0), leaders })
     }
 
     /// How many operations were acknowledged so far.
@@ -47,8 +47,11 @@ impl Record {
 
     /// Whether a group acknowledges an operation.
     pub(crate) fn serves(&self, group: GroupId) -> bool {
-        let began = Instant::now();
-        matches!(Client::new(self).operate(group, &|| began.elapsed() > PATIENCE), Outcome::Acknowledged(_))
+        let started = Instant::now();
+        matches!(
+            Client::new(self).run_operation(group, &|| started.elapsed() > RETRY_TIMEOUT),
+            Outcome::Acknowledged(_)
+        )
     }
 
     fn issue(&self, group: GroupId) -> OperationId {
@@ -57,7 +60,7 @@ impl Record {
         OperationId(operations.len() as u64 - 1)
     }
 
-    fn settle(&self, id: OperationId, outcome: Outcome) {
+    fn complete(&self, id: OperationId, outcome: Outcome) {
         self.operations.lock().expect("the lock is not poisoned")[id.0 as usize].outcome = outcome;
         if matches!(outcome, Outcome::Acknowledged(_)) {
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -72,17 +75,17 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    pub(crate) fn start(record: &Arc<Record>, seed: u64) -> Load {
+    pub(crate) fn start(history: &Arc<History>, seed: u64) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let worker = |number| {
-            let (record, stop) = (Arc::clone(record), Arc::clone(&stop));
+            let (history, stop) = (Arc::clone(history), Arc::clone(&stop));
             std::thread::spawn(move || {
-                let mut random = Random::new(seed.wrapping_mul(WORKERS).wrapping_add(number));
-                let mut client = Client::new(&record);
+                let mut rng = Rng::new(seed.wrapping_mul(WORKERS).wrapping_add(number));
+                let mut client = Client::new(&history);
                 while !stop.load(Ordering::Relaxed) {
-                    let group = GroupId(u64::from(random.below(record.groups as u32)) + 1);
-                    let began = Instant::now();
-                    client.operate(group, &|| stop.load(Ordering::Relaxed) || began.elapsed() > PATIENCE);
+                    let group = GroupId(rng.below(history.groups) + 1);
+                    let started = Instant::now();
+                    client.run_operation(group, &|| stop.load(Ordering::Relaxed) || started.elapsed() > RETRY_TIMEOUT);
                 }
             })
         };
@@ -100,69 +103,69 @@ impl Load {
 
 /// A client with at most one connection to each node.
 pub(crate) struct Client<'a> {
-    record: &'a Record,
+    history: &'a History,
     connections: Vec<Option<Connection>>,
 }
 
 impl<'a> Client<'a> {
-    pub(crate) fn new(record: &'a Record) -> Client<'a> {
-        Client { record, connections: record.control.iter().map(|_| None).collect() }
+    pub(crate) fn new(history: &'a History) -> Client<'a> {
+        Client { history, connections: history.control.iter().map(|_| None).collect() }
     }
 
-    /// Retries one operation until it is acknowledged or its outcome is unknown. `give_up` ends the retries only while the
+    /// Retries one operation until it is acknowledged or its outcome is unknown. `should_give_up` ends the retries only while the
     /// operation has definitely not been proposed.
-    pub(crate) fn operate(&mut self, group: GroupId, give_up: &dyn Fn() -> bool) -> Outcome {
-        let id = self.record.issue(group);
+    pub(crate) fn run_operation(&mut self, group: GroupId, should_give_up: &dyn Fn() -> bool) -> Outcome {
+        let id = self.history.issue(group);
         let outcome = loop {
             match self.attempt(group, id) {
                 Some(outcome) => break outcome,
-                None if give_up() => break Outcome::NotProposed,
+                None if should_give_up() => break Outcome::NotProposed,
                 None => {}
             }
         };
-        self.record.settle(id, outcome);
+        self.history.complete(id, outcome);
         outcome
     }
 
     /// Returns `None` if the operation was definitely not proposed. In that case it updates the presumed leader for the next
     /// attempt.
     fn attempt(&mut self, group: GroupId, id: OperationId) -> Option<Outcome> {
-        let leader = &self.record.leaders[group.0 as usize - 1];
-        let asked = leader.load(Ordering::Relaxed);
-        let another = (asked + 1) % self.connections.len();
-        if self.connections[asked].is_none() {
-            self.connections[asked] = Connection::open(self.record.control[asked]).ok();
+        let leader = &self.history.leaders[group.0 as usize - 1];
+        let target = leader.load(Ordering::Relaxed);
+        let next_node = (target + 1) % self.connections.len();
+        if self.connections[target].is_none() {
+            self.connections[target] = Connection::open(self.history.control[target]).ok();
         }
-        let Some(connection) = self.connections[asked].as_mut() else {
-            leader.store(another, Ordering::Relaxed);
+        let Some(connection) = self.connections[target].as_mut() else {
+            leader.store(next_node, Ordering::Relaxed);
             std::thread::sleep(BACK_OFF);
             return None;
         };
-        let Ok(answer) = connection.ask(&format!("propose {group} {}", id.0)) else {
+        let Ok(response) = connection.call(&format!("propose {group} {}", id.0)) else {
             // The node was killed with the request in flight, so it may have proposed the operation.
-            self.connections[asked] = None;
+            self.connections[target] = None;
             return Some(Outcome::Unknown);
         };
-        let (kind, rest) = answer.split_once(' ').unwrap_or((&answer, ""));
+        let (kind, rest) = response.split_once(' ').unwrap_or((&response, ""));
         match kind {
             "applied" => Some(Outcome::Acknowledged(LogIndex(rest.parse().expect("an index")))),
             "unknown" => Some(Outcome::Unknown),
-            "elsewhere" => {
+            "redirect" => {
                 let node = rest.parse::<usize>().expect("a node");
-                if node == 0 || node == asked + 1 {
-                    leader.store(another, Ordering::Relaxed);
+                if node == 0 || node == target + 1 {
+                    leader.store(next_node, Ordering::Relaxed);
                     std::thread::sleep(BACK_OFF);
                 } else {
                     leader.store(node - 1, Ordering::Relaxed);
                 }
                 None
             }
-            "refused" => {
-                leader.store(another, Ordering::Relaxed);
+            "rejected" => {
+                leader.store(next_node, Ordering::Relaxed);
                 std::thread::sleep(BACK_OFF);
                 None
             }
-            _ => panic!("node {} answered {answer}", asked + 1),
+            _ => panic!("node {} returned {response}", target + 1),
         }
     }
 }

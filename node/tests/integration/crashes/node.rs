@@ -4,22 +4,22 @@
 //!
 //! | request | response |
 //! |---|---|
-//! | `create GROUP NODE,NODE,..` | `created`, or `failed WHY` |
-//! | `propose GROUP ID` | `applied INDEX`, `elsewhere NODE` (0: no known leader), `refused WHY`, `unknown WHY` |
-//! | `places GROUPS` | `places PLACE PLACE ..` of groups 1 to GROUPS: `LEADER:TERM:CORE` (LEADER 0: no known leader), or `none` |
-//! | `give GROUP NODE` | `given`, or `failed WHY`: the leader transfers leadership to NODE |
-//! | `move GROUP STEP` | `moved`, or `failed WHY`: this node's replica moves STEP cores forward |
+//! | `create GROUP NODE,NODE,..` | `created`, or `failed REASON` |
+//! | `propose GROUP ID` | `applied INDEX`, `redirect NODE` (0: no known leader), `rejected REASON`, `unknown REASON` |
+//! | `views GROUPS` | `views VIEW VIEW ..` of groups 1 to GROUPS: `LEADER:TERM:CORE` (LEADER 0: no known leader), or `none` |
+//! | `transfer GROUP NODE` | `transferred`, or `failed REASON`: the leader transfers leadership to NODE |
+//! | `move GROUP STEP` | `moved`, or `failed REASON`: this node's replica moves STEP cores forward |
 //! | `dump GROUP` | `dump DIGEST INDEX:ID INDEX:ID ..` |
 
-use crate::cluster::Plan;
-use crate::connection;
-use crate::random::Random;
-use crate::verify::{AppliedSequence, OperationId};
+use super::cluster::Layout;
+use super::connection;
 use raftyard::{
     Base, Bytes, Commands, Configuration, CoreId, CreateGroupError, GroupConfig, GroupId, LogIndex, Member, Node,
     NodeConfig, NodeId, NotProposed, ProposeError, ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine,
     Unavailable,
 };
+use raftyard_bench::verify::{AppliedOperation, AppliedSequence, OperationId};
+use raftyard_testkit::Rng;
 use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::io::{self, Read};
@@ -47,7 +47,7 @@ pub(crate) struct Settings {
 
 /// One node's view of a group's leader, term and core.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct GroupView {
     /// Zero if no leader is known.
     pub(crate) leader: NodeId,
     pub(crate) term: u64,
@@ -103,23 +103,23 @@ impl Settings {
 /// Builds the command of an operation: its id, followed by bytes derived from the id, so that a reader can verify them. Sizes
 /// range from 8 bytes to more than a block.
 pub(crate) fn command_of(id: OperationId) -> Vec<u8> {
-    let mut random = Random::new(id.0);
-    let bytes = match random.below(20) {
-        0 => 4096 + random.below(4096),
-        1..=4 => random.below(1500),
-        _ => random.below(150),
+    let mut rng = Rng::new(id.0);
+    let bytes = match rng.below(20) {
+        0 => 4096 + rng.below(4096),
+        1..=4 => rng.below(1500),
+        _ => rng.below(150),
     };
     let mut command = vec![0; 8 + bytes as usize];
-    random.fill(&mut command);
+    rng.fill(&mut command);
     command[..8].copy_from_slice(&id.0.to_le_bytes());
     command
 }
 
 type Sequences = Arc<Mutex<HashMap<GroupId, Arc<Mutex<AppliedSequence>>>>>;
 
-struct KeepingMachine(Arc<Mutex<AppliedSequence>>);
+struct RecordingMachine(Arc<Mutex<AppliedSequence>>);
 
-impl StateMachine for KeepingMachine {
+impl StateMachine for RecordingMachine {
     fn apply(&mut self, commands: Commands<'_>, _responses: &mut Responses) {
         let mut sequence = self.0.lock().expect("the lock is not poisoned");
         for command in commands {
@@ -128,86 +128,86 @@ impl StateMachine for KeepingMachine {
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(Picture(self.0.lock().expect("the lock is not poisoned").encode().into())))
+        Some(Box::new(Source(self.0.lock().expect("the lock is not poisoned").encode().into())))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
-        Some(Box::new(Staging(Arc::clone(&self.0), Vec::new())))
+        Some(Box::new(Sink(Arc::clone(&self.0), Vec::new())))
     }
 }
 
-struct Picture(Bytes);
+struct Source(Bytes);
 
-impl SnapshotSource for Picture {
+impl SnapshotSource for Source {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         let len = self.0.len().min(bytes_max);
         Ok((len > 0).then(|| self.0.split_to(len)))
     }
 }
 
-struct Staging(Arc<Mutex<AppliedSequence>>, Vec<u8>);
+struct Sink(Arc<Mutex<AppliedSequence>>, Vec<u8>);
 
-impl SnapshotSink for Staging {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.1.extend_from_slice(piece);
+impl SnapshotSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.1.extend_from_slice(chunk);
         Ok(())
     }
 
     fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn StateMachine>> {
         let sequence = AppliedSequence::decode(&self.1).ok_or(io::ErrorKind::InvalidData)?;
         *self.0.lock().expect("the lock is not poisoned") = sequence;
-        Ok(Box::new(KeepingMachine(self.0)))
+        Ok(Box::new(RecordingMachine(self.0)))
     }
 }
 
-struct Served {
+struct Server {
     node: Node,
     sequences: Sequences,
 }
 
 /// Serves until the process is killed or its parent exits.
 pub(crate) fn run(settings: Settings) -> ! {
-    std::thread::spawn(end_with_parent);
+    std::thread::spawn(exit_with_parent);
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     let sequences = Sequences::default();
     let machines = Arc::clone(&sequences);
     let opened = Node::open(settings.config(), move |group| {
         let sequence = Arc::new(Mutex::new(AppliedSequence::default()));
         machines.lock().expect("the lock is not poisoned").insert(group, Arc::clone(&sequence));
-        KeepingMachine(sequence)
+        RecordingMachine(sequence)
     });
     let node = opened.unwrap_or_else(|error| {
         eprintln!("node {} does not start: {error}", settings.node);
         std::process::exit(1)
     });
-    let served = Served { node, sequences };
-    connection::serve(settings.control, move |request| served.answer(request))
+    let server = Server { node, sequences };
+    connection::serve(settings.control, move |request| server.respond(request))
 }
 
 /// Exits when the parent process does. The parent holds the other end of stdin.
-pub(crate) fn end_with_parent() {
+pub(crate) fn exit_with_parent() {
     let _ = std::io::stdin().read(&mut [0]);
     std::process::exit(2);
 }
 
-impl Served {
-    fn answer(&self, request: &str) -> String {
+impl Server {
+    fn respond(&self, request: &str) -> String {
         let words = request.split(' ').collect::<Vec<_>>();
-        let number = |place: usize| words[place].parse::<u64>().expect("a number");
+        let number = |index: usize| words[index].parse::<u64>().expect("a number");
         let group = GroupId(number(1));
         match words[0] {
             "create" => self.create(group, words[2]),
             "propose" => self.propose(group, OperationId(number(2))),
-            "places" => self.places(number(1)),
-            "give" => match self.node.group(group).transfer_leadership(NodeId(number(2))).wait() {
-                Ok(()) => "given".to_owned(),
-                Err(why) => format!("failed {why}"),
+            "views" => self.views(number(1)),
+            "transfer" => match self.node.group(group).transfer_leadership(NodeId(number(2))).wait() {
+                Ok(()) => "transferred".to_owned(),
+                Err(error) => format!("failed {error}"),
             },
             "move" => {
                 let core = (u64::from(self.node.core_of(group).0) + number(2)) % u64::from(self.node.cores());
                 match self.node.move_group(group, CoreId(core as u16)).wait() {
                     Ok(()) => "moved".to_owned(),
-                    Err(why) => format!("failed {why}"),
+                    Err(error) => format!("failed {error}"),
                 }
             }
             "dump" => self.dump(group),
@@ -225,7 +225,7 @@ impl Served {
         };
         match self.node.create_group(config).wait() {
             Ok(()) | Err(CreateGroupError::Exists(_)) => "created".to_owned(),
-            Err(why) => format!("failed {why}"),
+            Err(error) => format!("failed {error}"),
         }
     }
 
@@ -233,24 +233,24 @@ impl Served {
         match self.node.group(group).propose(command_of(id)).wait() {
             Ok(applied) => format!("applied {}", applied.index),
             Err(ProposeError::NotProposed(NotProposed::NotLeader { leader })) => {
-                format!("elsewhere {}", leader.unwrap_or_default())
+                format!("redirect {}", leader.unwrap_or_default())
             }
-            Err(ProposeError::NotProposed(why)) => format!("refused {why}"),
-            Err(ProposeError::Unknown(why)) => format!("unknown {why}"),
+            Err(ProposeError::NotProposed(error)) => format!("rejected {error}"),
+            Err(ProposeError::Unknown(error)) => format!("unknown {error}"),
         }
     }
 
-    fn places(&self, groups: u64) -> String {
+    fn views(&self, groups: u64) -> String {
         // Send all requests before waiting, so that the core handles them in one turn.
-        let asked = (1..=groups).map(GroupId).map(|group| (group, self.node.group(group).status()));
-        let mut text = "places".to_owned();
-        for (group, status) in asked.collect::<Vec<_>>() {
+        let requests = (1..=groups).map(GroupId).map(|group| (group, self.node.group(group).status()));
+        let mut text = "views".to_owned();
+        for (group, status) in requests.collect::<Vec<_>>() {
             match status.wait() {
                 Err(Unavailable::NoSuchGroup) => text.push_str(" none"),
-                Err(why) => panic!("group {group} has no status: {why}"),
+                Err(error) => panic!("group {group} has no status: {error}"),
                 Ok(status) => {
                     let (leader, core) = (status.leader.unwrap_or_default(), self.node.core_of(group).0);
-                    write!(text, " {leader}:{}:{core}", status.term).expect("a string takes all");
+                    write!(text, " {leader}:{}:{core}", status.term).expect("writing to a string cannot fail");
                 }
             }
         }
@@ -270,21 +270,21 @@ pub(crate) fn preferred_leader(group: GroupId, nodes: usize) -> NodeId {
     NodeId(group.0 % nodes as u64 + 1)
 }
 
-/// Parses the output of [`Served::places`]. All groups must exist.
-pub(crate) fn parse_places(text: &str) -> Vec<Place> {
-    let place = |word: &str| {
+/// Parses the output of [`Server::views`]. All groups must exist.
+pub(crate) fn parse_views(text: &str) -> Vec<GroupView> {
+    let view = |word: &str| {
         let mut numbers = word.split(':').map(|number| number.parse::<u64>().expect("a number"));
         let mut next = || numbers.next().expect("a leader, a term and a core");
-        Place { leader: NodeId(next()), term: next(), core: next() as u16 }
+        GroupView { leader: NodeId(next()), term: next(), core: next() as u16 }
     };
-    text.split(' ').skip(1).map(place).collect()
+    text.split(' ').skip(1).map(view).collect()
 }
 
 /// Formats a replica's applied operations as one line.
 pub(crate) fn dump_of(sequence: &AppliedSequence) -> String {
     let mut text = format!("dump {}", sequence.digest);
     for operation in &sequence.operations {
-        write!(text, " {}:{}", operation.index, operation.id.0).expect("a string takes all");
+        write!(text, " {}:{}", operation.index, operation.id.0).expect("writing to a string cannot fail");
     }
     text
 }
@@ -296,7 +296,7 @@ pub(crate) fn parse_dump(text: &str) -> AppliedSequence {
     let digest = number(words.next().expect("a digest"));
     let operations = words.map(|word| {
         let (index, id) = word.split_once(':').expect("an index and an id");
-        crate::verify::AppliedOperation { index: LogIndex(number(index)), id: OperationId(number(id)) }
+        AppliedOperation { index: LogIndex(number(index)), id: OperationId(number(id)) }
     });
     AppliedSequence { operations: operations.collect(), digest }
 }
@@ -315,7 +315,7 @@ pub(crate) fn settings_of_all(
     root: &std::path::Path,
     listen: &[SocketAddr],
     control: &[SocketAddr],
-    plan: Plan,
+    layout: Layout,
 ) -> Vec<Settings> {
     let nodes = (1..).map(NodeId).zip(control);
     let settings = |(node, control): (NodeId, &SocketAddr)| Settings {
@@ -323,8 +323,8 @@ pub(crate) fn settings_of_all(
         directory: root.join(format!("node-{node}")),
         control: *control,
         listen: listen.to_vec(),
-        cores: plan.cores,
-        election_timeout: plan.election_timeout,
+        cores: layout.cores,
+        election_timeout: layout.election_timeout,
     };
     nodes.map(settings).collect::<Vec<_>>()
 }

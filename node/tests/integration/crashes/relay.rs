@@ -7,10 +7,10 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex};
 
 /// Size of the forwarding buffer.
-const PIECE_BYTES: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// The relay from all cores of one node to one core of another node.
-struct Way {
+struct Relay {
     from: usize,
     to: usize,
     core: u16,
@@ -25,7 +25,7 @@ struct Gate {
 
 /// All relays between the nodes of a cluster.
 #[derive(Default)]
-pub(crate) struct Relays(Vec<Way>);
+pub(crate) struct Relays(Vec<Relay>);
 
 impl Relays {
     /// Adds relays from one node to each core of another node. The cores use consecutive ports starting at `target`, and the
@@ -44,15 +44,15 @@ impl Relays {
                     }
                 }
             });
-            self.0.push(Way { from, to, core, gate });
+            self.0.push(Relay { from, to, core, gate });
         }
     }
 
     /// Blocks the relays for which `which(from, to, core)` is true, and unblocks all others.
     pub(crate) fn block(&self, which: impl Fn(usize, usize, u16) -> bool) {
-        for way in &self.0 {
-            *way.gate.blocked.lock().expect("the lock is not poisoned") = which(way.from, way.to, way.core);
-            way.gate.changed.notify_all();
+        for relay in &self.0 {
+            *relay.gate.blocked.lock().expect("the lock is not poisoned") = which(relay.from, relay.to, relay.core);
+            relay.gate.changed.notify_all();
         }
     }
 }
@@ -67,21 +67,21 @@ impl Gate {
 /// Forwards bytes in both directions until either side closes.
 fn connect(dialler: &TcpStream, listener: &TcpStream, gate: &Arc<Gate>) {
     let copies = || Some((dialler.try_clone().ok()?, listener.try_clone().ok()?));
-    for there in [true, false] {
+    for outbound in [true, false] {
         let (Some((dialler, listener)), gate) = (copies(), Arc::clone(gate)) else { return };
-        std::thread::spawn(move || match there {
-            true => hand_on(dialler, listener, || gate.wait()),
-            false => hand_on(listener, dialler, || {}),
+        std::thread::spawn(move || match outbound {
+            true => forward(dialler, listener, || gate.wait()),
+            false => forward(listener, dialler, || {}),
         });
     }
 }
 
-fn hand_on(mut from: TcpStream, mut to: TcpStream, wait: impl Fn()) {
+fn forward(mut from: TcpStream, mut to: TcpStream, wait: impl Fn()) {
     let _ = to.set_nodelay(true);
-    let mut piece = vec![0; PIECE_BYTES];
-    while let Ok(len @ 1..) = from.read(&mut piece) {
+    let mut buffer = vec![0; BUFFER_BYTES];
+    while let Ok(len @ 1..) = from.read(&mut buffer) {
         wait();
-        if to.write_all(&piece[..len]).is_err() {
+        if to.write_all(&buffer[..len]).is_err() {
             break;
         }
     }

@@ -1,35 +1,35 @@
 //! The injected faults: links that are blocked in one direction, and a disk that does not complete its requests.
 
-use crate::cluster::{Cluster, Plan};
-use crate::trouble::{Course, Trouble};
+use super::cluster::{Layout, NodeProcesses};
+use super::fault_injection::{Fault, FaultInjector};
 use raftyard::NodeId;
+use rustix::process::{Pid, Signal, kill_process};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 /// The index of the faulty node.
-const TROUBLED: usize = 0;
+const FAULTY_NODE: usize = 0;
 /// The index of an unaffected node.
-const WITNESS: usize = 2;
+const OBSERVER: usize = 2;
 
 /// Blocks links to or from the first of three nodes, in one direction at a time.
-pub(crate) fn block_ways(groups: u64, watched: Duration) {
-    let plan = Plan { cores: 2, election_timeout: Duration::from_millis(500), relayed: true };
-    let cluster = Cluster::start_as("ways", plan, |_| {});
-    let ways = cluster.relays();
-    let mut course = Course::start(cluster, plan, groups, watched);
+pub(crate) fn block_links(groups: u64, observation: Duration) {
+    let layout = Layout { cores: 2, election_timeout: Duration::from_millis(500), relayed: true };
+    let cluster = NodeProcesses::start_with(layout, |_| {});
+    let relays = cluster.relays();
+    let mut injector = FaultInjector::start(cluster, layout, groups, observation);
     let mut block = |name: &str, blocked: &dyn Fn(usize, usize, u16) -> bool, cores: &[u16]| {
-        course.run(&Trouble {
+        injector.run(&Fault {
             name,
-            begin: &|| ways.block(blocked),
-            end: &|| ways.block(|_, _, _| false),
-            concerns: &|place| place.leader == NodeId(TROUBLED as u64 + 1) && cores.contains(&place.core),
-            witness: WITNESS,
+            inject: &|| relays.block(blocked),
+            end: &|| relays.block(|_, _, _| false),
+            affects: &|view| view.leader == NodeId(FAULTY_NODE as u64 + 1) && cores.contains(&view.core),
+            observer: OBSERVER,
         });
     };
-    block("node 1 doesn't reach node 2", &|from, to, _| (from, to) == (TROUBLED, 1), &[]);
-    block("node 1 hears nobody", &|_, to, _| to == TROUBLED, &[0, 1]);
-    block("core 1 of node 1 hears nobody", &|_, to, core| (to, core) == (TROUBLED, 1), &[1]);
+    block("node 1 cannot send to node 2", &|from, to, _| (from, to) == (FAULTY_NODE, 1), &[]);
+    block("node 1 receives nothing", &|_, to, _| to == FAULTY_NODE, &[0, 1]);
+    block("core 1 of node 1 receives nothing", &|_, to, core| (to, core) == (FAULTY_NODE, 1), &[1]);
 }
 
 /// A disk that is served by a process of `scripts/stall.sh`. Stopping that process stalls the disk.
@@ -39,29 +39,29 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    fn signal(&self, name: &str) {
-        let status = Command::new("kill").args([name, &self.process]).status().expect("there is a kill");
-        assert!(status.success(), "kill {name} {}: {status}", self.process);
+    fn signal(&self, signal: Signal) {
+        let pid = self.process.parse().ok().and_then(Pid::from_raw).expect("a process id");
+        kill_process(pid, signal).expect("the process exists");
     }
 }
 
 /// Stalls the disk of one core of the first of three nodes.
-pub(crate) fn stall_disk(disk: &Disk, cores: u16, core: u16, rounds: u32, groups: u64, watched: Duration) {
-    let plan = Plan { cores, election_timeout: Duration::from_millis(500), relayed: false };
+pub(crate) fn stall_disk(disk: &Disk, cores: u16, core: u16, rounds: u32, groups: u64, observation: Duration) {
+    let layout = Layout { cores, election_timeout: Duration::from_millis(500), relayed: false };
     let log = format!("node-1/wal-{core}");
     let link = |root: &Path| {
         let link = root.join(&log);
         std::fs::create_dir_all(link.parent().expect("below the root")).expect("a directory");
         std::os::unix::fs::symlink(&disk.directory, link).expect("a link");
     };
-    let mut course = Course::start(Cluster::start_as("disk", plan, link), plan, groups, watched);
+    let mut injector = FaultInjector::start(NodeProcesses::start_with(layout, link), layout, groups, observation);
     for round in 1..=rounds {
-        course.run(&Trouble {
+        injector.run(&Fault {
             name: &format!("{round}: the disk of core {core} of {cores} of node 1 stalls"),
-            begin: &|| disk.signal("-STOP"),
-            end: &|| disk.signal("-CONT"),
-            concerns: &|place| place.leader == NodeId(TROUBLED as u64 + 1) && place.core == core,
-            witness: WITNESS,
+            inject: &|| disk.signal(Signal::STOP),
+            end: &|| disk.signal(Signal::CONT),
+            affects: &|view| view.leader == NodeId(FAULTY_NODE as u64 + 1) && view.core == core,
+            observer: OBSERVER,
         });
     }
 }

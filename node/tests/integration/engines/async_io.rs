@@ -3,18 +3,18 @@
 use raftyard::glommio::io::{BufferedFile, OpenOptions};
 use raftyard::glommio::timer::sleep;
 use raftyard::{
-    ApplyThreads, Base, Bytes, Commands, Configuration, CoreId, Engine, GroupConfig, GroupHandle, GroupId, LogIndex,
-    LogPosition, Member, Node, NodeConfig, NodeId, ReadMode, ReplicaId, Responses, RoleName, Term, block_on,
+    ApplyThreads, Base, Bytes, Commands, Configuration, CoreId, Engine, GroupHandle, GroupId, LogIndex, LogPosition,
+    Node, ReadMode, Responses, RoleName, Term, block_on,
 };
+use raftyard_testkit::cluster::{Cluster, group_config, temp_dir};
 use send_wrapper::SendWrapper;
 use std::io;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(20);
 /// Size of the file in bytes.
 const PAGE: usize = 24;
 
@@ -63,7 +63,7 @@ impl Engine for Counter {
                         sleep(Duration::from_millis(1)).await;
                     }
                 }),
-                b"wrong" => block_on(async { panic!("a mistake") }),
+                b"panic" => block_on(async { panic!("a mistake") }),
                 _ => {}
             }
             self.state = [self.state[0] + 1, command.index.0, command.term.0];
@@ -82,30 +82,24 @@ impl Engine for Counter {
     }
 }
 
-fn open(directory: &Path, listen: SocketAddr, gate: &Gate) -> Node {
-    let config = NodeConfig {
-        node: NodeId(1),
-        data_dir: directory.join("log"),
-        listen,
-        cores: 2,
-        pin: false,
-        ..NodeConfig::default()
+/// Returns a stopped node with two cores, whose engines store their files in `files`.
+fn single_node(files: &Path, gate: &Gate) -> Cluster {
+    // Only the factory and its engines hold strong references, so the count shows whether an engine is still open.
+    let (files, gate) = (files.to_owned(), Arc::downgrade(gate));
+    let engines = move |_| {
+        let (files, gate) = (files.clone(), gate.upgrade().expect("the test holds the gate"));
+        ApplyThreads::on_cores(move |group: GroupId| Counter::open(files.join(group.to_string()), Arc::clone(&gate)))
     };
-    let (files, gate) = (directory.to_owned(), Arc::clone(gate));
-    let open = move |group: GroupId| Counter::open(files.join(group.to_string()), Arc::clone(&gate));
-    let engines = ApplyThreads::on_cores(open);
-    Node::open(config, engines).expect("the node starts")
+    Cluster::new(1, engines).with_default_timeouts().with_config(|config| config.cores = 2)
 }
 
 fn create(node: &Node, group: GroupId) {
-    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]);
-    let configuration = configuration.expect("one member");
-    node.create_group(GroupConfig { group, configuration, preferred_leader: None }).wait().expect("a new group");
-    lead(node, group);
+    node.create_group(group_config(group, &[1], &[])).wait().expect("created");
+    wait_for_leader(node, group);
 }
 
-fn lead(node: &Node, group: GroupId) {
-    assert!(node.group(group).wait_for_leader(PATIENCE).expect("it is here").is_some());
+fn wait_for_leader(node: &Node, group: GroupId) {
+    assert!(node.group(group).wait_for_leader(DEADLINE).expect("the group exists").is_some());
 }
 
 fn write(node: &Node, group: GroupId, command: &'static str) -> Bytes {
@@ -113,14 +107,15 @@ fn write(node: &Node, group: GroupId, command: &'static str) -> Bytes {
 }
 
 fn read(node: &Node, group: GroupId) -> Bytes {
-    let answer = node.group(group).read(ReadMode::Index, "").wait();
-    answer.unwrap_or_else(|error| panic!("{error}: {:?}", node.group(group).status().wait())).response
+    let result = node.group(group).read(ReadMode::Index, "").wait();
+    result.unwrap_or_else(|error| panic!("{error}: {:?}", node.group(group).status().wait())).response
 }
 
 #[test]
 fn awaiting_engine_does_not_block_other_groups_and_stays_on_its_thread() {
-    let (directory, listen, gate) = (crate::temp_dir(), crate::two_free_ports(), Gate::default());
-    let node = open(directory.path(), listen, &gate);
+    let (directory, gate) = (temp_dir(), Gate::default());
+    let cluster = single_node(directory.path(), &gate);
+    let node = cluster.open(1).expect("the node starts");
     let mut on_first = (1..).map(GroupId).filter(|group| node.core_of(*group) == CoreId(0));
     let (slow, quick) = (on_first.next().expect("many"), on_first.next().expect("many"));
     create(&node, slow);
@@ -137,30 +132,34 @@ fn awaiting_engine_does_not_block_other_groups_and_stays_on_its_thread() {
     node.move_group(slow, CoreId(1)).wait().expect("moved");
     assert_eq!(write(&node, slow, "x"), "2");
     assert_eq!([read(&node, slow), read(&node, quick)], ["2", "20"]);
-    node.shutdown().expect("no core was lost");
+    node.shutdown().expect("the shutdown is clean");
 
-    let node = open(directory.path(), listen, &gate);
-    lead(&node, slow);
-    lead(&node, quick);
+    let node = cluster.open(1).expect("the node starts");
+    wait_for_leader(&node, slow);
+    wait_for_leader(&node, quick);
     assert_eq!(node.core_of(slow), CoreId(1));
     assert_eq!([write(&node, slow, "x"), read(&node, quick)], ["3", "20"]);
     node.remove_group_anyway(slow).wait().expect("removed");
     assert!(!directory.path().join(slow.to_string()).exists());
-    node.shutdown().expect("no core was lost");
+    node.shutdown().expect("the shutdown is clean");
 }
 
 #[test]
 fn panic_in_an_awaiting_engine_stops_only_its_group() {
-    let directory = crate::temp_dir();
-    let node = open(directory.path(), crate::two_free_ports(), &Gate::default());
-    let [wrong, right] = [1, 2].map(GroupId);
-    create(&node, wrong);
-    create(&node, right);
-    node.group(wrong).propose("wrong").wait().expect_err("its engine is gone");
-    let status = node.group(wrong).status().wait().expect("there");
-    assert_eq!((status.role, status.failure.expect("it failed").reason), (RoleName::Failed, "a mistake".to_owned()));
-    assert_eq!(write(&node, right, "x"), "1");
-    node.shutdown().expect("no core was lost");
+    let (directory, gate) = (temp_dir(), Gate::default());
+    let cluster = single_node(directory.path(), &gate);
+    let node = cluster.open(1).expect("the node starts");
+    let [failing, healthy] = [1, 2].map(GroupId);
+    create(&node, failing);
+    create(&node, healthy);
+    node.group(failing).propose("panic").wait().expect_err("its engine is gone");
+    let status = node.group(failing).status().wait().expect("the group exists");
+    assert_eq!(
+        (status.role, status.failure.expect("the group has failed").reason),
+        (RoleName::Failed, "a mistake".to_owned())
+    );
+    assert_eq!(write(&node, healthy, "x"), "1");
+    node.shutdown().expect("the shutdown is clean");
 }
 
 /// An engine that never awaits and always has work. While the handle is set, each read submits another read.
@@ -172,33 +171,35 @@ impl Engine for Busy {
     }
 
     fn read(&mut self, _: &Bytes) -> io::Result<Bytes> {
-        drop(self.0.lock().expect("no panic").as_ref().map(|group| group.read(ReadMode::Index, "")));
+        drop(self.0.lock().expect("the lock is not poisoned").as_ref().map(|group| group.read(ReadMode::Index, "")));
         Ok(Bytes::new())
     }
 }
 
 #[test]
 fn busy_engine_does_not_starve_awaiting_tasks() {
-    let (directory, handle) = (crate::temp_dir(), Arc::new(Mutex::new(None)));
+    let handle = Arc::new(Mutex::new(None));
     let shared = Arc::clone(&handle);
-    let engines = ApplyThreads::on_cores(move |_| Ok(Busy(Arc::clone(&shared))));
-    let node = Node::open(crate::config(NodeId(1), &crate::free_addresses(1), &directory), engines).expect("it starts");
+    let open = move |_| Ok(Busy(Arc::clone(&shared)));
+    let cluster = Cluster::new(1, move |_| ApplyThreads::on_cores(open.clone()));
+    let node = cluster.open(1).expect("the node starts");
     create(&node, GroupId(1));
     write(&node, GroupId(1), "x");
-    *handle.lock().expect("no panic") = Some(node.group(GroupId(1)));
+    *handle.lock().expect("the lock is not poisoned") = Some(node.group(GroupId(1)));
     read(&node, GroupId(1));
-    let slept = node.spawn_on(CoreId(0), || sleep(Duration::from_millis(10))).wait_timeout(PATIENCE / 2);
-    *handle.lock().expect("no panic") = None;
+    let slept = node.spawn_on(CoreId(0), || sleep(Duration::from_millis(10))).wait_timeout(DEADLINE / 2);
+    *handle.lock().expect("the lock is not poisoned") = None;
     assert_eq!(slept.ok(), Some(Ok(())));
 }
 
 #[test]
 fn engine_that_awaits_forever_is_closed_on_shutdown() {
-    let (directory, gate) = (crate::temp_dir(), Gate::default());
-    let node = open(directory.path(), crate::two_free_ports(), &gate);
+    let (directory, gate) = (temp_dir(), Gate::default());
+    let cluster = single_node(directory.path(), &gate);
+    let node = cluster.open(1).expect("the node starts");
     create(&node, GroupId(1));
     let _slow = node.group(GroupId(1)).propose("slow");
-    node.group(GroupId(1)).status().wait().expect("the command was taken before");
-    node.shutdown().expect("no core was lost");
+    node.group(GroupId(1)).status().wait().expect("the core has received the earlier command");
+    node.shutdown().expect("the shutdown is clean");
     assert_eq!(Arc::strong_count(&gate), 1, "the engine is still open");
 }

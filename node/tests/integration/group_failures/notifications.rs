@@ -1,15 +1,15 @@
 //! How a state machine is notified that its group has failed.
 
-use crate::text::write;
+use crate::support::text::write;
 use raftyard::testing::TestCluster;
 use raftyard::{ApplyThreads, Bytes, Commands, Engine, GroupId, NodeId, Responses, SnapshotSource, StateMachine};
 use std::io;
 use std::sync::mpsc::{Sender, channel};
 
 /// Panics on the command "fail", and returns snapshots that cannot be read.
-struct Frail(Sender<String>);
+struct Failing(Sender<String>);
 
-impl StateMachine for Frail {
+impl StateMachine for Failing {
     fn apply(&mut self, mut commands: Commands<'_>, _: &mut Responses) {
         assert!(commands.all(|command| command.data != "fail"), "a bad command");
     }
@@ -19,12 +19,12 @@ impl StateMachine for Frail {
     }
 
     fn on_fatal(&mut self, reason: &str) {
-        self.0.send(reason.to_owned()).expect("the test listens");
-        panic!("this takes nobody along either");
+        self.0.send(reason.to_owned()).expect("the test holds the receiver");
+        panic!("a second panic must not affect other groups");
     }
 }
 
-impl Engine for Frail {
+impl Engine for Failing {
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {
         StateMachine::apply(self, commands, responses);
         Ok(())
@@ -50,28 +50,31 @@ impl SnapshotSource for Unreadable {
 #[test]
 fn on_fatal_is_called_once_with_the_reason() {
     for engines in [false, true] {
-        let (cluster, (tell, told)) = (TestCluster::new(1), channel());
+        let (cluster, (sender, reasons)) = (TestCluster::new(1), channel());
         let node = match engines {
-            true => cluster.open(NodeId(1), ApplyThreads::new(1, move |_| Ok(Frail(tell.clone())))),
-            false => cluster.open(NodeId(1), move |_| Frail(tell.clone())),
+            true => cluster.open(NodeId(1), ApplyThreads::new(1, move |_| Ok(Failing(sender.clone())))),
+            false => cluster.open(NodeId(1), move |_| Failing(sender.clone())),
         };
         for group in [1, 2].map(GroupId) {
             node.create_group(cluster.group_of_all(group)).wait().expect("created");
             write(std::slice::from_ref(&node), group, "x");
         }
-        node.group(GroupId(1)).propose("fail").wait().expect_err("it panics");
+        node.group(GroupId(1)).propose("fail").wait().expect_err("the state machine panics");
         let dir = tempfile::tempdir().expect("a directory");
-        node.group(GroupId(2)).export(dir.path().join("group")).wait().expect_err("it can't be read");
-        node.shutdown().expect("no core was lost");
-        let told: Vec<String> = told.try_iter().collect();
-        assert!(told.len() == 2 && told[0].contains("a bad command") && told[1].contains("a bad sector"), "{told:?}");
+        node.group(GroupId(2)).export(dir.path().join("group")).wait().expect_err("the snapshot is unreadable");
+        node.shutdown().expect("the shutdown is clean");
+        let reasons: Vec<String> = reasons.try_iter().collect();
+        assert!(
+            reasons.len() == 2 && reasons[0].contains("a bad command") && reasons[1].contains("a bad sector"),
+            "{reasons:?}"
+        );
     }
 }
 
 #[test]
 fn engine_factory_error_is_not_reported_as_a_panic() {
     let cluster = TestCluster::new(1);
-    let node = cluster.open(NodeId(1), ApplyThreads::new(1, |_| Err::<Frail, _>(io::Error::other("no room"))));
-    let refused = node.create_group(cluster.group_of_all(GroupId(1))).wait().expect_err("it has no engine");
-    assert!(refused.to_string().contains("returned an error"), "{refused}");
+    let node = cluster.open(NodeId(1), ApplyThreads::new(1, |_| Err::<Failing, _>(io::Error::other("no space left"))));
+    let rejected = node.create_group(cluster.group_of_all(GroupId(1))).wait().expect_err("the factory fails");
+    assert!(rejected.to_string().contains("returned an error"), "{rejected}");
 }

@@ -1,15 +1,11 @@
 //! Runs a thousand groups under load on three nodes, while one group after another panics and is restarted. No acknowledged
 //! write may be lost, and the other groups must keep serving. The printed latencies are informational and are not asserted.
 
-#[path = "../../tools/bench/src/ports.rs"]
-mod ports;
-
-use raftyard::{
-    Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeConfig, NodeId, ReadMode,
-    ReplicaId, Responses, RoleName, StateMachine,
-};
+use crate::support::process::{heavy_load_lock, run_in_own_process};
+use raftyard::{Bytes, Commands, GroupHandle, GroupId, Node, NodeId, ReadMode, Responses, RoleName, StateMachine};
+use raftyard_testkit::cluster::{Cluster, group_config};
+use raftyard_testkit::eventually;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -20,52 +16,42 @@ const WRITERS: u64 = 16;
 /// Number of group failures. Periods with and without a failure alternate, because the cluster slows down as it accumulates
 /// writes, which would otherwise bias the comparison.
 const FAILURES: u64 = 4;
-const PART: Duration = Duration::from_secs(1);
+const PERIOD: Duration = Duration::from_secs(1);
 
 /// The replicas whose state machine panics on its next command.
 type Armed = Arc<Mutex<BTreeSet<(NodeId, GroupId)>>>;
 
 /// Stores the commands in order. A read returns all of them.
-struct Keep {
-    place: (NodeId, GroupId),
+struct CommandList {
+    replica: (NodeId, GroupId),
     armed: Armed,
-    kept: Vec<u8>,
+    commands: Vec<u8>,
 }
 
-impl StateMachine for Keep {
+impl StateMachine for CommandList {
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
         for command in commands {
-            let armed = self.armed.lock().expect("no panic while it is held").remove(&self.place);
-            assert!(!armed, "the machine was told to panic");
-            self.kept.extend_from_slice(command.data);
+            let armed = self.armed.lock().expect("the lock is not poisoned").remove(&self.replica);
+            assert!(!armed, "the test requested this panic");
+            self.commands.extend_from_slice(command.data);
         }
     }
 
     fn read(&mut self, _: &Bytes) -> Bytes {
-        Bytes::copy_from_slice(&self.kept)
+        Bytes::copy_from_slice(&self.commands)
     }
 }
 
-fn open(dir: &std::path::Path, ports: Vec<SocketAddr>, armed: &Armed) -> Vec<Node> {
-    let addresses: BTreeMap<NodeId, SocketAddr> = (1..).map(NodeId).zip(ports).collect();
-    let open = |(&node, &listen): (&NodeId, &SocketAddr)| {
-        let data_dir = dir.join(format!("node-{node}"));
-        let config =
-            NodeConfig { node, data_dir, listen, peers: addresses.clone(), pin: false, ..NodeConfig::default() };
-        let armed = Arc::clone(armed);
-        let machine = move |group| Keep { place: (node, group), armed: Arc::clone(&armed), kept: Vec::new() };
-        Node::open(config.with_segment_bytes(16 << 20), machine).expect("the node starts")
+/// Returns three stopped nodes.
+fn three_nodes(armed: &Armed) -> Cluster {
+    let armed = Arc::clone(armed);
+    let machines = move |node| {
+        let armed = Arc::clone(&armed);
+        move |group| CommandList { replica: (NodeId(node), group), armed: Arc::clone(&armed), commands: Vec::new() }
     };
-    addresses.iter().map(open).collect()
-}
-
-fn found(nodes: &[Node]) {
-    let voters = (1..=3).map(|n| Member { replica: ReplicaId(n), node: NodeId(n) }).collect();
-    let configuration = Configuration::new(voters).expect("three nodes");
-    let config = |group| GroupConfig { group, configuration: configuration.clone(), preferred_leader: None };
-    let created: Vec<_> =
-        nodes.iter().map(|node| node.create_groups((1..=GROUPS).map(GroupId).map(config).collect())).collect();
-    created.into_iter().for_each(|created| created.wait().expect("created"));
+    Cluster::new(3, machines)
+        .with_default_timeouts()
+        .with_config(|config| *config = config.clone().with_segment_bytes(16 << 20))
 }
 
 /// One writer's results: each acknowledged command with its group, and the start time and latency of each write.
@@ -74,41 +60,40 @@ type Written = (Vec<(GroupId, [u8; 8])>, Vec<(Instant, Duration)>);
 /// Writes commands sequentially to this writer's share of the groups, following their leaders.
 fn write(handles: &[Vec<GroupHandle>], writer: u64, stop: &AtomicBool) -> Written {
     let (mut acknowledged, mut times) = (Vec::new(), Vec::new());
-    let mut believed = BTreeMap::new();
+    let mut presumed_leader = BTreeMap::new();
     for number in (writer..).step_by(WRITERS as usize) {
         let group = number * 7 % GROUPS;
-        let (command, began) = (number.to_le_bytes(), Instant::now());
-        let believed = believed.entry(group).or_insert(0);
+        let (command, started) = (number.to_le_bytes(), Instant::now());
+        let presumed_leader = presumed_leader.entry(group).or_insert(0);
         loop {
             if stop.load(Ordering::Relaxed) {
                 return (acknowledged, times);
             }
-            match handles[*believed][group as usize].propose(command.to_vec()).wait() {
+            match handles[*presumed_leader][group as usize].propose(command.to_vec()).wait() {
                 Ok(_) => break,
                 // Try the next node. A command with an unknown outcome may be applied twice, which this test tolerates.
-                Err(_) => *believed = (*believed + 1) % handles.len(),
+                Err(_) => *presumed_leader = (*presumed_leader + 1) % handles.len(),
             }
         }
         acknowledged.push((GroupId(group + 1), command));
-        times.push((began, began.elapsed()));
+        times.push((started, started.elapsed()));
     }
-    unreachable!("numbers don't end")
+    unreachable!("the range is unbounded")
 }
 
 /// Makes the state machine of a group's leader panic, and then restarts the replica.
-fn sabotage(nodes: &[Node], armed: &Armed, group: GroupId) {
+fn panic_and_restart(nodes: &[&Node], armed: &Armed, group: GroupId) {
     let leads = |node: &&Node| node.group(group).status().wait().is_ok_and(|s| s.role == RoleName::Leader);
-    let leader = std::iter::repeat_with(|| nodes.iter().find(leads)).flatten().next();
-    let node = leader.expect("it retries until there is a leader");
-    armed.lock().expect("no panic while it is held").insert((node.id(), group));
+    let node = eventually("a leader", || nodes.iter().copied().find(leads));
+    armed.lock().expect("the lock is not poisoned").insert((node.id(), group));
     let failed = || {
         // The state machine panics only when it applies a command.
         for node in nodes {
             let _ = node.group(group).propose(u64::MAX.to_le_bytes().to_vec()).wait();
         }
-        node.group(group).status().wait().expect("the group is here").failure
+        node.group(group).status().wait().expect("the group exists").failure
     };
-    let failure = std::iter::repeat_with(failed).flatten().next().expect("it retries until the group fails");
+    let failure = eventually("the failure of the group", failed);
     assert_eq!(failure.times, 1);
     node.group(group).restart().wait().expect("restarted");
 }
@@ -121,46 +106,53 @@ fn p99(times: impl Iterator<Item = Duration>) -> Duration {
 
 #[test]
 fn panicking_groups_do_not_affect_other_groups() {
-    // The port allocator keeps a socket open, so it runs first. No other test runs in this process.
-    let ports = ports::free_runs(3, 1).expect("free ports");
-    let descriptors = || std::fs::read_dir("/proc/self/fd").expect("this is Linux").count();
-    let before = descriptors();
-    fail_groups_under_load(ports);
-    assert_eq!(descriptors(), before, "nodes that ended leave nothing open");
+    let _lock = heavy_load_lock();
+    // Other tests would change the number of open descriptors.
+    run_in_own_process("group_failures::panics_under_load::panicking_groups_do_not_affect_other_groups", || {
+        let armed = Armed::default();
+        // The port allocator keeps a socket open, so it runs first.
+        let mut cluster = three_nodes(&armed);
+        let descriptors = || std::fs::read_dir("/proc/self/fd").expect("this is Linux").count();
+        let before = descriptors();
+        cluster.start_all();
+        fail_groups_under_load(&cluster, &armed);
+        cluster.stop_all();
+        assert_eq!(descriptors(), before, "stopped nodes must close all their descriptors");
+    });
 }
 
-fn fail_groups_under_load(ports: Vec<SocketAddr>) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
-    let armed = Armed::default();
-    let nodes = open(dir.path(), ports, &armed);
-    found(&nodes);
+fn fail_groups_under_load(cluster: &Cluster, armed: &Armed) {
+    cluster.create_groups(&Vec::from_iter((1..=GROUPS).map(|group| group_config(GroupId(group), &[1, 2, 3], &[]))));
+    let nodes: Vec<&Node> = cluster.nodes().collect();
     let handles: Vec<Vec<GroupHandle>> =
         nodes.iter().map(|node| (1..=GROUPS).map(|group| node.group(GroupId(group))).collect()).collect();
     let (handles, stop) = (&handles, &AtomicBool::new(false));
-    let (calm, troubled, written) = std::thread::scope(|scope| {
+    let (normal, failing, written) = std::thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS).map(|writer| scope.spawn(move || write(handles, writer, stop))).collect();
         // Allow time for the elections.
-        std::thread::sleep(PART * 2);
-        let (mut calm, mut troubled) = (Vec::new(), Vec::new());
+        std::thread::sleep(PERIOD * 2);
+        let (mut normal, mut failing) = (Vec::new(), Vec::new());
         for number in 0..FAILURES {
-            let begun = Instant::now();
-            std::thread::sleep(PART);
+            let started = Instant::now();
+            std::thread::sleep(PERIOD);
             let fails = Instant::now();
-            sabotage(&nodes, &armed, GroupId(1 + number * 37 % GROUPS));
-            std::thread::sleep(PART.saturating_sub(fails.elapsed()));
-            calm.push(begun..fails);
-            troubled.push(fails..Instant::now());
+            panic_and_restart(&nodes, armed, GroupId(1 + number * 37 % GROUPS));
+            std::thread::sleep(PERIOD.saturating_sub(fails.elapsed()));
+            normal.push(started..fails);
+            failing.push(fails..Instant::now());
         }
         stop.store(true, Ordering::Relaxed);
-        let written: Vec<Written> = writers.into_iter().map(|w| w.join().expect("a writer ends")).collect();
-        (calm, troubled, written)
+        let written: Vec<Written> = writers.into_iter().map(|w| w.join().expect("the writer does not panic")).collect();
+        (normal, failing, written)
     });
     let times = || written.iter().flat_map(|(_, times)| times);
-    let during = |parts: &[Range<Instant>]| {
-        p99(times().filter(|(began, _)| parts.iter().any(|part| part.contains(began))).map(|(_, took)| *took))
+    let during = |periods: &[Range<Instant>]| {
+        p99(times()
+            .filter(|(started, _)| periods.iter().any(|period| period.contains(started)))
+            .map(|(_, latency)| *latency))
     };
-    let (calm, troubled) = (during(&calm), during(&troubled));
-    println!("{} writes, {FAILURES} failures; p99 without {calm:.2?}, with {troubled:.2?}", times().count());
+    let (normal, failing) = (during(&normal), during(&failing));
+    println!("{} writes, {FAILURES} failures; p99 without {normal:.2?}, with {failing:.2?}", times().count());
 
     let mut by_group: BTreeMap<GroupId, Vec<[u8; 8]>> = BTreeMap::new();
     for (group, command) in written.into_iter().flat_map(|(acknowledged, _)| acknowledged) {
@@ -168,10 +160,10 @@ fn fail_groups_under_load(ports: Vec<SocketAddr>) {
     }
     for (group, acknowledged) in by_group {
         for node in &nodes {
-            let kept = std::iter::repeat_with(|| node.group(group).read(ReadMode::Follower, "").wait().ok());
-            let kept = kept.flatten().next().expect("it retries until the read succeeds").response;
-            let kept: BTreeSet<&[u8]> = kept.chunks(8).collect();
-            let lost = acknowledged.iter().find(|command| !kept.contains(&command[..]));
+            let commands =
+                eventually("a successful read", || node.group(group).read(ReadMode::Follower, "").wait().ok()).response;
+            let commands: BTreeSet<&[u8]> = commands.chunks(8).collect();
+            let lost = acknowledged.iter().find(|command| !commands.contains(&command[..]));
             assert_eq!(lost, None, "group {group} on node {}", node.id());
         }
     }

@@ -1,23 +1,25 @@
 //! Membership changes that are conditional on the current configuration.
 
-use crate::cluster::{Cluster, eventually, member};
+use crate::support::single_group::{GROUP, counters, create_group};
 use raftyard::{ChangeError, ChangeIfError, LogIndex, MemberChange, NotChanged, NotProposed, ReplicaId};
+use raftyard_testkit::cluster::member;
+use raftyard_testkit::eventually;
 
 /// Two operators see the same three members, and each removes a different one. Without the condition, only one member would
 /// remain.
 #[test]
 fn only_one_of_two_changes_based_on_the_same_configuration_succeeds() {
-    let cluster = Cluster::new(3, false);
-    cluster.create(3);
-    let leader = cluster.leader();
-    let group = cluster.group(leader);
-    let seen = group.status().wait().expect("it is here").configuration_index;
+    let cluster = counters(3).started();
+    create_group(&cluster, 3);
+    let leader = cluster.leader(GROUP);
+    let group = cluster.group(leader, GROUP);
+    let seen = group.status().wait().expect("the group exists").configuration_index;
     let others: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     let remove = |node: u64| group.change_membership_if(seen, vec![MemberChange::Remove(ReplicaId(node))], "").wait();
 
     // Only the leader can evaluate the condition.
-    let elsewhere = cluster.group(others[0]).change_membership_if(LogIndex(9), Vec::new(), "").wait();
-    let elsewhere = elsewhere.expect_err("it doesn't lead");
+    let elsewhere = cluster.group(others[0], GROUP).change_membership_if(LogIndex(9), Vec::new(), "").wait();
+    let elsewhere = elsewhere.expect_err("the node is not the leader");
     let not_leader = |error| matches!(error, NotChanged::NotProposed(NotProposed::NotLeader { .. }));
     assert!(matches!(elsewhere, ChangeIfError::Change(ChangeError::NotChanged(error)) if not_leader(error)));
 

@@ -1,9 +1,13 @@
 //! A restart discards the log of a replica only if the group can re-replicate it.
 
-use crate::counter::{eventually, members};
+use crate::support::counter::{count_on, members};
+use crate::support::durable_sum::{DurableSum, create_on, group_with, open_nodes, write_and_compact, write_command};
 use raftyard::testing::TestCluster;
-use raftyard::{ApplyThreads, Base, Bytes, Command, Commands, Configuration, Engine, EngineSink, GroupId, LogPosition};
-use raftyard::{Node, NodeId, Responses, RestartError, SnapshotSource};
+use raftyard::{
+    ApplyThreads, Base, Bytes, Command, Commands, Configuration, Engine, EngineSink, GroupId, LogPosition, Node,
+    NodeId, Responses, RestartError, SnapshotSource,
+};
+use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::{Arc, Mutex};
 
@@ -15,11 +19,11 @@ struct Disk(Arc<Mutex<LogPosition>>);
 
 impl Disk {
     fn set(&self, position: LogPosition) {
-        *self.0.lock().expect("no panic") = position;
+        *self.0.lock().expect("the lock is not poisoned") = position;
     }
 
     fn position(&self) -> LogPosition {
-        *self.0.lock().expect("no panic")
+        *self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -67,16 +71,18 @@ fn open(cluster: &TestCluster, disks: &[Disk; 3]) -> [Node; 3] {
 }
 
 fn write(nodes: &[Node]) -> LogPosition {
-    let applied = eventually(|| nodes.iter().find_map(|node| node.group(GROUP).propose("x").wait().ok()));
+    let applied = eventually("a leader that applies the command", || {
+        nodes.iter().find_map(|node| node.group(GROUP).propose("x").wait().ok())
+    });
     LogPosition { index: applied.index, term: applied.term }
 }
 
 /// Runs a group, compacts its logs and stops its nodes. Returns a position before the start of the logs.
 fn compacted(cluster: &TestCluster, disks: &[Disk; 3]) -> LogPosition {
     let nodes = open(cluster, disks);
-    nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("it is new"));
+    nodes.iter().for_each(|node| node.create_group(members([1, 2, 3])).wait().expect("the group is new"));
     let [first, _, last] = [(); 3].map(|()| write(&nodes));
-    nodes.iter().for_each(|node| eventually(|| node.group(GROUP).compact(last.index).wait().ok()));
+    nodes.iter().for_each(|node| eventually("compaction", || node.group(GROUP).compact(last.index).wait().ok()));
     first
 }
 
@@ -89,16 +95,17 @@ fn restart_keeps_the_log_if_discarding_it_would_lose_the_majority() {
     let nodes = open(&cluster, &disks);
     let restarts = [1, 2].map(|index| nodes[index].group(GROUP).restart());
     assert_eq!(restarts.map(|restart| restart.wait()), [Err(RestartError::NotOpened); 2]);
-    let failure = nodes[1].group(GROUP).status().wait().expect("it has the group").failure.expect("it is stopped");
+    let failure =
+        nodes[1].group(GROUP).status().wait().expect("the group exists").failure.expect("the replica has stopped");
     assert!(failure.reason.contains("kept the log"), "{failure:?}");
 
     // Restoring one engine's newer files gives the group a leader again, which re-replicates the other engine.
     disks[1].set(newest);
     nodes[1].group(GROUP).restart().wait().expect("its log is intact");
     write(&nodes);
-    eventually(|| nodes[2].group(GROUP).restart().wait().ok());
+    eventually("a successful restart of the group", || nodes[2].group(GROUP).restart().wait().ok());
     let written = write(&nodes);
-    eventually(|| (disks[2].position().index >= written.index).then_some(()));
+    wait_until("the engines to catch up", || disks[2].position().index >= written.index);
 }
 
 #[test]
@@ -107,7 +114,25 @@ fn two_empty_engines_are_repaired_from_the_third_member() {
     compacted(&cluster, &disks);
     disks[1..].iter().for_each(|disk| disk.set(LogPosition::default()));
     let nodes = open(&cluster, &disks);
-    nodes[1..].iter().for_each(|node| eventually(|| node.group(GROUP).restart().wait().ok()));
+    nodes[1..]
+        .iter()
+        .for_each(|node| eventually("a successful restart of the group", || node.group(GROUP).restart().wait().ok()));
     let written = write(&nodes);
-    eventually(|| disks.iter().all(|disk| disk.position().index >= written.index).then_some(()));
+    wait_until("the engines to catch up", || disks.iter().all(|disk| disk.position().index >= written.index));
+}
+
+#[test]
+fn member_of_a_two_node_group_is_repaired_after_its_files_are_deleted() {
+    let (cluster, disks) = (TestCluster::new(2), <[DurableSum; 2]>::default());
+    let nodes = open_nodes(&cluster, &disks, 0);
+    create_on(&nodes, &group_with(&[1, 2], &[]));
+    let old = write_and_compact(&nodes);
+    drop(nodes);
+    disks[1].set(old);
+    let nodes = open_nodes(&cluster, &disks, 0);
+    assert!(nodes[1].group(GROUP).restart().wait().is_err());
+    disks[1].set(Default::default());
+    eventually("a successful restart of the group", || nodes[1].group(GROUP).restart().wait().ok());
+    write_command(&nodes, "x");
+    assert_eq!(count_on(&nodes[1]), count_on(&nodes[0]));
 }

@@ -1,27 +1,27 @@
 //! State machines with their own storage, which is lost, rolled back or corrupted while the node is down. Only the affected
 //! group fails, and restarting the group re-replicates it from the other members.
 
-use crate::cluster::{addresses, eventually, member};
 use raftyard::{
-    Base, Bytes, Commands, Configuration, GroupConfig, GroupId, LogIndex, LogPosition, Node, NodeConfig, NodeId,
-    ReadMode, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine, Term,
+    Base, Bytes, Commands, Configuration, GroupConfig, GroupId, LogIndex, LogPosition, Node, NodeId, ReadMode,
+    Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine, Term,
 };
+use raftyard_testkit::cluster::{Cluster, group_config};
+use raftyard_testkit::eventually;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
-use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The group whose storage is corrupted. It shares its node with a healthy group.
-const DAMAGED: GroupId = GroupId(1);
-const WHOLE: GroupId = GroupId(2);
+const CORRUPTED: GroupId = GroupId(1);
+const HEALTHY: GroupId = GroupId(2);
 
 /// The stored state of a node's state machines: for each group, the position of the last command and the command count.
 #[derive(Clone, Default)]
 struct Store(Arc<Mutex<BTreeMap<GroupId, (LogPosition, u64)>>>);
 
 impl Store {
-    fn look(&self) -> MutexGuard<'_, BTreeMap<GroupId, (LogPosition, u64)>> {
+    fn lock_state(&self) -> MutexGuard<'_, BTreeMap<GroupId, (LogPosition, u64)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -30,187 +30,169 @@ struct Counter(GroupId, Store);
 
 impl StateMachine for Counter {
     fn durable(&self) -> Option<Base> {
-        let position = self.1.look().get(&self.0).map(|(position, _)| *position).unwrap_or_default();
+        let position = self.1.lock_state().get(&self.0).map(|(position, _)| *position).unwrap_or_default();
         Some(Base { position, ..Base::initial(Arc::new(Configuration::joining())) })
     }
 
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {
         for command in commands {
-            let mut store = self.1.look();
+            let mut store = self.1.lock_state();
             let (position, count) = store.entry(self.0).or_default();
             (*position, *count) = (LogPosition { index: command.index, term: command.term }, *count + 1);
         }
     }
 
     fn destroy(self: Box<Self>) -> io::Result<()> {
-        self.1.look().remove(&self.0);
+        self.1.lock_state().remove(&self.0);
         Ok(())
     }
 
     fn read(&mut self, _: &Bytes) -> Bytes {
-        self.1.look()[&self.0].1.to_le_bytes().to_vec().into()
+        self.1.lock_state()[&self.0].1.to_le_bytes().to_vec().into()
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(Count(Some(self.read(&Bytes::new())))))
+        Some(Box::new(Source(Some(self.read(&Bytes::new())))))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
-        Some(Box::new(Staging(self.0, self.1.clone(), Vec::new())))
+        Some(Box::new(Sink(self.0, self.1.clone(), Vec::new())))
     }
 }
 
-struct Count(Option<Bytes>);
+struct Source(Option<Bytes>);
 
-impl SnapshotSource for Count {
+impl SnapshotSource for Source {
     fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
         Ok(self.0.take())
     }
 }
 
-struct Staging(GroupId, Store, Vec<u8>);
+struct Sink(GroupId, Store, Vec<u8>);
 
-impl SnapshotSink for Staging {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.2.extend_from_slice(piece);
+impl SnapshotSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.2.extend_from_slice(chunk);
         Ok(())
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn StateMachine>> {
         let count = u64::from_le_bytes(self.2[..].try_into().map_err(io::Error::other)?);
-        self.1.look().insert(self.0, (base.position, count));
+        self.1.lock_state().insert(self.0, (base.position, count));
         Ok(Box::new(Counter(self.0, self.1)))
     }
 }
 
 /// Three nodes, and the storage of each.
-struct Nodes {
-    dir: tempfile::TempDir,
-    addresses: BTreeMap<NodeId, SocketAddr>,
-    stores: BTreeMap<NodeId, Store>,
-    running: BTreeMap<NodeId, Node>,
+struct Fixture {
+    cluster: Cluster,
+    stores: [Store; 3],
+    /// While set, opening a state machine of [`CORRUPTED`] panics.
+    open_panics: Arc<AtomicBool>,
 }
 
-impl Nodes {
-    /// Starts two groups with fifty commands each, and compacts the log of `DAMAGED` on node 3.
-    fn new() -> Nodes {
-        let ids = [1, 2, 3].map(NodeId);
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
-        let stores = ids.into_iter().map(|id| (id, Store::default())).collect();
-        let mut nodes = Nodes { dir, addresses: addresses(3), stores, running: BTreeMap::new() };
-        ids.into_iter().for_each(|id| nodes.open(id, false));
-        for node in nodes.running.values() {
-            let configuration = Configuration::new([1, 2, 3].map(member).to_vec()).expect("valid members");
-            let config = |group| GroupConfig { group, configuration: configuration.clone(), preferred_leader: None };
-            node.create_groups([DAMAGED, WHOLE].map(config).to_vec()).wait().expect("created");
-        }
-        for group in [DAMAGED, WHOLE] {
-            (0..50).for_each(|_| nodes.write(group));
-        }
-        let last = nodes.running[&NodeId(3)].group(DAMAGED);
-        eventually("a compacted log", || last.compact(LogIndex(40)).wait().ok());
-        nodes
-    }
-
-    fn open(&mut self, id: NodeId, panics: bool) {
-        let config = NodeConfig {
-            node: id,
-            data_dir: self.data_dir(id),
-            listen: self.addresses[&id],
-            peers: self.addresses.clone(),
-            pin: false,
-            cores: 1,
-            ..NodeConfig::default()
+impl Fixture {
+    /// Starts two groups with fifty commands each, and compacts the log of [`CORRUPTED`] on node 3.
+    fn new() -> Fixture {
+        let (stores, open_panics) = (<[Store; 3]>::default(), Arc::<AtomicBool>::default());
+        let (shared_stores, shared_panics) = (stores.clone(), Arc::clone(&open_panics));
+        let machines = move |node| {
+            let (store, panics) = (shared_stores[node as usize - 1].clone(), shared_panics.load(Ordering::Relaxed));
+            move |group| {
+                assert!(!panics || group != CORRUPTED, "the file is corrupt");
+                Counter(group, store.clone())
+            }
         };
-        let store = self.stores[&id].clone();
-        let machines = move |group| {
-            assert!(!panics || group != DAMAGED, "its file is damaged");
-            Counter(group, store.clone())
-        };
-        let node = Node::open(config.with_segment_bytes(1 << 20), machines).expect("the node starts");
-        self.running.insert(id, node);
-    }
-
-    fn data_dir(&self, id: NodeId) -> std::path::PathBuf {
-        Path::new(self.dir.path()).join(format!("node-{id}"))
+        // The tests count commands exactly, so a spurious election must not cause a retry.
+        let cluster = Cluster::new(3, machines).with_default_timeouts().started();
+        let config = |group| GroupConfig { preferred_leader: Some(NodeId(1)), ..group_config(group, &[1, 2, 3], &[]) };
+        cluster.create_groups(&[CORRUPTED, HEALTHY].map(config));
+        let fixture = Fixture { cluster, stores, open_panics };
+        for group in [CORRUPTED, HEALTHY] {
+            (0..50).for_each(|_| fixture.write(group));
+        }
+        eventually("a compacted log", || fixture.cluster.group(3, CORRUPTED).compact(LogIndex(40)).wait().ok());
+        fixture
     }
 
     /// Applies one command through the leader.
     fn write(&self, group: GroupId) {
-        eventually("a leader", || self.running.values().find(|node| node.group(group).propose("x").wait().is_ok()));
+        self.cluster.leader(group);
     }
 
-    /// Stops node 3, applies `damage` to its storage, and restarts it.
-    fn restart_third(&mut self, panics: bool, damage: impl FnOnce(&Store)) -> Node {
-        let id = NodeId(3);
-        self.running.remove(&id).expect("it runs").shutdown().expect("no core was lost");
-        damage(&self.stores[&id]);
-        self.open(id, panics);
-        self.running.remove(&id).expect("just opened")
+    /// Stops node 3, applies `corrupt` to its storage, and restarts it.
+    fn restart_third(&mut self, open_panics: bool, corrupt: impl FnOnce(&Store)) -> Node {
+        self.cluster.stop(3);
+        corrupt(&self.stores[2]);
+        self.open_panics.store(open_panics, Ordering::Relaxed);
+        self.cluster.open(3).expect("the node starts")
     }
 }
 
 fn failure(node: &Node) -> String {
-    let status = node.group(DAMAGED).status().wait().expect("the group is here");
+    let status = node.group(CORRUPTED).status().wait().expect("the group exists");
     assert_eq!(status.role, RoleName::Failed);
-    status.failure.expect("it reports the reason").reason
+    status.failure.expect("the status has the failure").reason
 }
 
 fn count(node: &Node, group: GroupId) -> Option<u64> {
-    let answer = node.group(group).read(ReadMode::Follower, "").wait().ok()?;
-    Some(u64::from_le_bytes(answer.response[..].try_into().expect("8 bytes")))
+    let result = node.group(group).read(ReadMode::Follower, "").wait().ok()?;
+    Some(u64::from_le_bytes(result.response[..].try_into().expect("8 bytes")))
 }
 
 #[test]
 fn lost_or_rolled_back_storage_fails_only_its_group_and_is_repaired() {
     let older = (LogPosition { index: LogIndex(20), term: Term(1) }, 19);
-    for left in [None, Some(older)] {
-        let mut nodes = Nodes::new();
-        let third = nodes.restart_third(false, |store| {
-            store.look().remove(&DAMAGED);
-            store.look().extend(left.map(|left| (DAMAGED, left)));
+    for remaining in [None, Some(older)] {
+        let mut fixture = Fixture::new();
+        let third = fixture.restart_third(false, |store| {
+            store.lock_state().remove(&CORRUPTED);
+            store.lock_state().extend(remaining.map(|remaining| (CORRUPTED, remaining)));
         });
         let reason = failure(&third);
         assert!(reason.contains("Restore a copy of the state machine's files that includes all entries"), "{reason}");
-        eventually("a read of the other group", || count(&third, WHOLE).filter(|count| *count == 50));
-        third.group(DAMAGED).restart().wait().expect("it is opened again");
-        nodes.write(DAMAGED);
-        eventually("a read of the repaired group", || count(&third, DAMAGED).filter(|count| *count == 51));
+        eventually("a read of the other group", || count(&third, HEALTHY).filter(|count| *count == 50));
+        third.group(CORRUPTED).restart().wait().expect("the group restarts");
+        fixture.write(CORRUPTED);
+        eventually("a read of the repaired group", || count(&third, CORRUPTED).filter(|count| *count == 51));
     }
 }
 
 #[test]
 fn state_machine_that_cannot_be_opened_fails_only_its_group() {
-    let mut nodes = Nodes::new();
-    let third = nodes.restart_third(true, |_| ());
-    assert_eq!(failure(&third), "its file is damaged");
-    eventually("a read of the other group", || count(&third, WHOLE).filter(|count| *count == 50));
-    assert!(third.group(DAMAGED).restart().wait().is_err(), "it is still damaged");
-    nodes.write(DAMAGED);
+    let mut fixture = Fixture::new();
+    let third = fixture.restart_third(true, |_| ());
+    assert_eq!(failure(&third), "the file is corrupt");
+    eventually("a read of the other group", || count(&third, HEALTHY).filter(|count| *count == 50));
+    assert!(third.group(CORRUPTED).restart().wait().is_err(), "the file is still corrupt");
+    fixture.write(CORRUPTED);
 }
 
 /// One of the removed groups has failed, so it has no running state machine that could delete the data.
 #[test]
 fn removing_a_group_deletes_its_storage_but_shutdown_does_not() {
-    let mut nodes = Nodes::new();
+    let mut fixture = Fixture::new();
     let older = (LogPosition { index: LogIndex(20), term: Term(1) }, 19);
-    let third = nodes.restart_third(false, |store| store.look().extend([(DAMAGED, older)]));
-    assert_eq!(nodes.stores[&NodeId(3)].look().len(), 2);
-    for (group, left) in [(DAMAGED, 1), (WHOLE, 0)] {
+    let third = fixture.restart_third(false, |store| store.lock_state().extend([(CORRUPTED, older)]));
+    assert_eq!(fixture.stores[2].lock_state().len(), 2);
+    for (group, remaining) in [(CORRUPTED, 1), (HEALTHY, 0)] {
         third.remove_group_anyway(group).wait().expect("removed");
-        assert_eq!(nodes.stores[&NodeId(3)].look().len(), left);
+        assert_eq!(fixture.stores[2].lock_state().len(), remaining);
     }
-    nodes.running.clear();
-    assert!([1, 2].iter().all(|node| nodes.stores[&NodeId(*node)].look().len() == 2), "they only stop");
+    fixture.cluster.stop_all();
+    assert!(
+        [1, 2].iter().all(|node| fixture.stores[node - 1].lock_state().len() == 2),
+        "a shutdown must not delete data"
+    );
 }
 
 #[test]
 fn impossible_durable_position_does_not_discard_the_log() {
-    let mut nodes = Nodes::new();
+    let mut fixture = Fixture::new();
     let impossible = (LogPosition { index: LogIndex(45), term: Term(0) }, 44);
-    let third = nodes.restart_third(false, |store| store.look().extend([(DAMAGED, impossible)]));
+    let third = fixture.restart_third(false, |store| store.lock_state().extend([(CORRUPTED, impossible)]));
     assert!(failure(&third).contains("index 45, term 0"));
-    assert!(third.group(DAMAGED).restart().wait().is_err());
-    let last = third.group(DAMAGED).status().wait().expect("the group is here").last_index;
+    assert!(third.group(CORRUPTED).restart().wait().is_err());
+    let last = third.group(CORRUPTED).status().wait().expect("the group exists").last_index;
     assert!(last >= LogIndex(50), "{last}");
 }

@@ -1,11 +1,13 @@
 //! The limits on snapshots and the guarantees of exports, through the public API.
 
-use crate::text::{Text, eventually, read, write};
+use crate::support::text::{Text, read, write};
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, Bytes, Commands, Configuration, CoreId, Engine, GroupConfig, GroupId, Member, Node, NodeConfig,
-    NodeId, ReplicaId, Responses, SnapshotSource, StateMachine, StateMachineFactory,
+    ApplyThreads, Bytes, Commands, CoreId, Engine, GroupConfig, GroupId, NodeId, Responses, SnapshotSource,
+    StateMachine,
 };
+use raftyard_testkit::cluster::{Cluster, group_config};
+use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,9 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 const CHUNKS: usize = 8;
 
 fn config(group: u64, voter: u64, learners: &[u64]) -> GroupConfig {
-    let member = |&id: &u64| Member { replica: ReplicaId(id), node: NodeId(id) };
-    let configuration = Configuration::with_learners(vec![member(&voter)], learners.iter().map(member).collect());
-    GroupConfig { group: GroupId(group), configuration: configuration.expect("valid members"), preferred_leader: None }
+    group_config(GroupId(group), &[voter], learners)
 }
 
 /// A state machine that counts its snapshots. Each snapshot pauses after its first chunk until the gate opens.
@@ -76,7 +76,7 @@ fn the_sender_takes_one_snapshot_per_group_for_a_busy_receiver() {
     for (config, node) in configs.iter().zip(senders.iter().cycle()) {
         node.create_group(config.clone()).wait().expect("created");
         let group = node.group(config.group);
-        let applied = eventually("leader", || group.propose("x").wait().ok());
+        let applied = eventually("a leader", || group.propose("x").wait().ok());
         group.compact(applied.index).wait().expect("compacted");
     }
     machine.snapshots.store(0, Ordering::SeqCst);
@@ -87,17 +87,14 @@ fn the_sender_takes_one_snapshot_per_group_for_a_busy_receiver() {
     assert_eq!(machine.snapshots.load(Ordering::SeqCst), configs.len());
 }
 
-fn export_during_moves(machine: &Gated, factory: impl StateMachineFactory + 'static) {
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
-    let (data_dir, listen) = (dir.path().join("node"), crate::ports::free_runs(1, 2).expect("free ports")[0]);
-    let settings = NodeConfig { node: NodeId(1), data_dir, listen, cores: 2, pin: false, ..NodeConfig::default() };
-    let node = [Node::open(settings.with_segment_bytes(1 << 20), factory).expect("the node starts")];
-    let (id, path) = (GroupId(1), dir.path().join("group.state"));
+fn export_during_moves(machine: &Gated, cluster: Cluster) {
+    let cluster = cluster.with_default_timeouts().with_config(|config| config.cores = 2);
+    let node = [cluster.open(1).expect("the node starts")];
+    let (id, path) = (GroupId(1), cluster.dir().join("group.state"));
     node[0].create_group(config(1, 1, &[])).wait().expect("created");
     write(&node, id, "x");
     let start_move = || node[0].move_group(id, CoreId(1 - node[0].core_of(id).0));
-    let wait_for_chunks =
-        |count| eventually("chunk", || (machine.chunks_read.load(Ordering::SeqCst) == count).then_some(()));
+    let wait_for_chunks = |count| wait_until("chunk", || machine.chunks_read.load(Ordering::SeqCst) == count);
 
     let export = node[0].group(id).export(&path);
     wait_for_chunks(1);
@@ -119,12 +116,14 @@ fn export_during_moves(machine: &Gated, factory: impl StateMachineFactory + 'sta
 fn an_export_survives_moves_between_cores() {
     let machine = Gated::default();
     let shared = machine.clone();
-    export_during_moves(&machine, move |_| shared.clone());
+    let open = move |_| shared.clone();
+    export_during_moves(&machine, Cluster::new(1, move |_| open.clone()));
 }
 
 #[test]
 fn an_export_from_an_engine_survives_moves_between_cores() {
     let machine = Gated::default();
     let shared = machine.clone();
-    export_during_moves(&machine, ApplyThreads::new(1, move |_| Ok(shared.clone())));
+    let open = move |_| Ok(shared.clone());
+    export_during_moves(&machine, Cluster::new(1, move |_| ApplyThreads::new(1, open.clone())));
 }

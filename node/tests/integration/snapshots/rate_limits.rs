@@ -1,21 +1,14 @@
 //! Snapshot transfers to a member that starts late.
 
-use crate::text::{Text, eventually, read, write};
+use crate::support::text::{Text, read, write};
 use raftyard::testing::TestCluster;
-use raftyard::{
-    Configuration, Event, GroupConfig, GroupId, GroupOptions, LogIndex, Member, NodeId, ReplicaId, StateMachineFactory,
-};
+use raftyard::{Event, GroupId, GroupOptions, LogIndex, NodeId, StateMachineFactory};
+use raftyard_testkit::cluster::group_config;
+use raftyard_testkit::eventually;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
-
-/// Node 1 is a voter, and node 2 is a learner.
-fn config() -> GroupConfig {
-    let [voters, learners] = [1, 2].map(|id| vec![Member { replica: ReplicaId(id), node: NodeId(id) }]);
-    let configuration = Configuration::with_learners(voters, learners).expect("valid members");
-    GroupConfig { group: GROUP, configuration, preferred_leader: None }
-}
 
 #[test]
 fn snapshot_after_size_based_compaction_is_rate_limited_by_either_side() {
@@ -25,13 +18,13 @@ fn snapshot_after_size_based_compaction_is_rate_limited_by_either_side() {
         let machines = || (|_: GroupId| Text::default()).with_options(move |_| options);
         let nodes = [1, 2].map(|id| cluster.open(NodeId(id), machines()));
         nodes[limited].limit_snapshots(1);
-        nodes[0].create_group(config()).wait().expect("created");
+        nodes[0].create_group(group_config(GROUP, &[1], &[2])).wait().expect("created");
         (0..30).for_each(|_| write(&nodes, GROUP, &"x".repeat(50_000)));
         eventually("compaction", || nodes[0].group(GROUP).first_index().wait().ok().filter(|first| first.0 > 1));
         let mut events = nodes[0].events();
-        nodes[1].create_group(config()).wait().expect("created");
+        nodes[1].create_group(group_config(GROUP, &[1], &[2])).wait().expect("created");
         std::thread::sleep(Duration::from_secs(1));
-        assert_eq!(nodes[1].group(GROUP).status().wait().expect("there").applied_index, LogIndex(0));
+        assert_eq!(nodes[1].group(GROUP).status().wait().expect("the group exists").applied_index, LogIndex(0));
         nodes[limited].limit_snapshots(u64::MAX);
         assert_eq!(read(&nodes[1], GROUP).len(), 1_500_000);
         eventually("event", || {

@@ -1,12 +1,12 @@
-//! Snapshots and exports of engines that are slow but healthy, and the retention of witnesses.
+//! Snapshots and exports of engines that are slow but healthy.
 
-use crate::text::{Text, eventually, read, write};
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, Base, Bytes, Command, Commands, Configuration, Engine, EngineSink, GroupConfig, GroupId,
-    GroupOptions, LogPosition, Member, MemberChange, Node, NodeId, ReplicaId, Responses, SnapshotSource,
-    StateMachineFactory,
+    ApplyThreads, Base, Bytes, Command, Commands, Configuration, Engine, EngineSink, GroupId, GroupOptions,
+    LogPosition, MemberChange, Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
 };
+use raftyard_testkit::cluster::{Cluster, group_config, member, temp_dir};
+use raftyard_testkit::eventually;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,6 +14,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const GROUP: GroupId = GroupId(1);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A durable engine that stores only its position, and whose calls take a given time.
 #[derive(Clone, Default)]
@@ -65,13 +66,19 @@ impl EngineSink for Disk {
     }
 }
 
-fn member(id: u64) -> Member {
-    Member { replica: ReplicaId(id), node: NodeId(id) }
-}
-
 fn open(cluster: &TestCluster, id: u64, disk: &Disk, options: GroupOptions) -> Node {
     let disk = disk.clone();
     cluster.open(NodeId(id), ApplyThreads::new(1, move |_| Ok(disk.clone())).with_options(move |_| options))
+}
+
+/// Returns stopped real nodes, because the timeouts of in-memory nodes are fixed. The nodes use a fifth of the default
+/// snapshot and stall timeouts, so that an engine can outlast them sooner.
+fn with_short_timeouts(size: u64, disk: &Disk, options: GroupOptions) -> Cluster {
+    let disk = disk.clone();
+    let open = move |_| Ok(disk.clone());
+    Cluster::new(size, move |_| ApplyThreads::new(1, open.clone()).with_options(move |_| options))
+        .with_config(|config| config.snapshot_timeout = SNAPSHOT_TIMEOUT)
+        .with_options(|options| options.engine_stall_timeout = Some(Duration::from_millis(600)))
 }
 
 fn retaining(entries: u64) -> GroupOptions {
@@ -82,11 +89,9 @@ fn retaining(entries: u64) -> GroupOptions {
 
 /// Creates a group whose voters are `nodes`, and compacts its logs.
 fn create(nodes: &[Node]) {
-    let voters = nodes.iter().map(|node| member(node.id().0)).collect();
-    let configuration = Configuration::new(voters).expect("valid members");
-    let config = GroupConfig { group: GROUP, configuration, preferred_leader: None };
+    let config = group_config(GROUP, &Vec::from_iter(nodes.iter().map(|node| node.id().0)), &[]);
     nodes.iter().for_each(|node| node.create_group(config.clone()).wait().expect("created"));
-    let applied = eventually("leader", || nodes.iter().find_map(|node| node.group(GROUP).propose("x").wait().ok()));
+    let applied = eventually("a leader", || nodes.iter().find_map(|node| node.group(GROUP).propose("x").wait().ok()));
     for node in nodes {
         eventually("compaction", || node.group(GROUP).compact(applied.index).wait().ok());
     }
@@ -99,14 +104,17 @@ fn catch_up_under_writes(voters: &[Node], learner: &Node, disk: &Disk, bytes: us
     let add = |node: &Node| node.group(GROUP).change_membership(vec![MemberChange::AddLearner(member)], "").wait();
     eventually("new learner", || voters.iter().find_map(|node| add(node).ok()));
     let status = |node: &Node| node.group(GROUP).status().wait().expect("the replica runs");
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
         let (applied, commit) = (status(learner).applied_index.0, status(&voters[0]).commit_index.0);
         if applied > 0 && applied + 10 >= commit {
             return;
         }
         let snapshots = disk.snapshots.load(Ordering::SeqCst);
-        assert!(began.elapsed() < Duration::from_secs(50), "applied {applied} of {commit} after {snapshots} snapshots");
+        assert!(
+            started.elapsed() < Duration::from_secs(50),
+            "applied {applied} of {commit} after {snapshots} snapshots"
+        );
         voters.iter().for_each(|node| drop(node.group(GROUP).propose(vec![0; bytes])));
         sleep(Duration::from_millis(20));
     }
@@ -114,8 +122,9 @@ fn catch_up_under_writes(voters: &[Node], learner: &Node, disk: &Disk, bytes: us
 
 #[test]
 fn a_learner_catches_up_from_an_engine_whose_snapshot_outlasts_the_timeout() {
-    let (cluster, disk) = (TestCluster::new(2), Disk { snapshot_takes: Duration::from_secs(11), ..Disk::default() });
-    let [leader, learner] = [1, 2].map(|id| open(&cluster, id, &disk, retaining(10)));
+    let disk = Disk { snapshot_takes: SNAPSHOT_TIMEOUT * 5 / 4, ..Disk::default() };
+    let cluster = with_short_timeouts(2, &disk, retaining(10));
+    let [leader, learner] = [1, 2].map(|id| cluster.open(id).expect("the node starts"));
     let voters = [leader];
     create(&voters);
     catch_up_under_writes(&voters, &learner, &disk, 10);
@@ -142,9 +151,8 @@ fn a_learner_that_installs_slowly_catches_up_under_writes() {
     catch_up_under_writes(&voters, &learner, &disk, 16_000);
 }
 
-fn export(disk: &Disk, limit: Option<u64>) {
-    let (cluster, dir) = (TestCluster::new(1), tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
-    let node = [open(&cluster, 1, disk, GroupOptions::default())];
+fn export(node: Node, limit: Option<u64>) {
+    let (node, dir) = ([node], temp_dir());
     create(&node);
     limit.into_iter().for_each(|limit| node[0].limit_snapshots(limit));
     let export = node[0].group(GROUP).export(dir.path().join("group.state"));
@@ -153,37 +161,14 @@ fn export(disk: &Disk, limit: Option<u64>) {
 
 #[test]
 fn an_engine_whose_snapshot_outlasts_the_timeout_can_be_exported() {
-    let disk = Disk { bytes: 1000, snapshot_takes: Duration::from_secs(12), ..Disk::default() };
-    export(&disk, None);
+    let disk = Disk { bytes: 1000, snapshot_takes: SNAPSHOT_TIMEOUT * 5 / 4, ..Disk::default() };
+    let cluster = with_short_timeouts(1, &disk, GroupOptions::default());
+    export(cluster.open(1).expect("the node starts"), None);
     assert_eq!(disk.snapshots.load(Ordering::SeqCst), 1);
 }
 
 #[test]
 fn the_limit_for_transfers_does_not_slow_an_export() {
-    export(&Disk { bytes: 2_000_000, ..Disk::default() }, Some(1));
-}
-
-#[test]
-fn a_restarted_witness_still_keeps_the_entries_of_a_lagging_voter() {
-    let cluster = TestCluster::new(3);
-    let open = |id| {
-        let mut options = retaining(5);
-        options.witness = id == 3;
-        cluster.open(NodeId(id), (|_| Text::default()).with_options(move |_| options))
-    };
-    let mut nodes = vec![open(1), open(3), open(2)];
-    nodes.iter().for_each(|node| node.create_group(cluster.group_of_all(GROUP)).wait().expect("created"));
-    write(&nodes, GROUP, "a");
-    read(&nodes[2], GROUP);
-    for _ in 0..2 {
-        cluster.lose_power(nodes.pop().expect("a node"));
-        if nodes.len() == 1 {
-            nodes.push(open(3));
-        }
-        (0..50).for_each(|_| write(&nodes, GROUP, "b"));
-    }
-    cluster.lose_power(nodes.remove(0));
-    let second = [open(2)];
-    write(&second, GROUP, "c");
-    assert!(read(&second[0], GROUP).len() >= 102);
+    let (cluster, disk) = (TestCluster::new(1), Disk { bytes: 2_000_000, ..Disk::default() });
+    export(open(&cluster, 1, &disk, GroupOptions::default()), Some(1));
 }

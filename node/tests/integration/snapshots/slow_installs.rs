@@ -1,10 +1,10 @@
 //! Snapshots that a replica takes long to install.
 
-use crate::cluster::{addresses, eventually, member};
 use raftyard::{
-    Base, Bytes, Commands, Configuration, GroupConfig, GroupId, LogIndex, Node, NodeConfig, NodeId, Responses,
-    SnapshotSink, SnapshotSource, StateMachine,
+    Base, Bytes, Commands, GroupId, LogIndex, NodeConfig, Responses, SnapshotSink, SnapshotSource, StateMachine,
 };
+use raftyard_testkit::cluster::{Cluster, group_config};
+use raftyard_testkit::eventually;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,8 +42,8 @@ impl SnapshotSource for Zeroes {
 }
 
 impl SnapshotSink for Slow {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.0.fetch_add(piece.len() as u64, Ordering::Relaxed);
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.0.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 
@@ -55,44 +55,32 @@ impl SnapshotSink for Slow {
 
 #[test]
 fn a_snapshot_that_takes_long_to_install_is_not_sent_twice() {
-    let addresses = addresses(2);
-    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem");
-    let taken = Arc::new(AtomicU64::new(0));
-    let open = |node: NodeId| {
-        let config = NodeConfig {
-            node,
-            data_dir: dir.path().join(format!("node-{node}")),
-            listen: addresses[&node],
-            peers: addresses.clone(),
-            pin: false,
-            cores: 1,
-            snapshot_timeout: SNAPSHOT_TIMEOUT,
-            // Retain little, so that entries written during the transfer would normally be compacted.
-            retain_entries: 10,
-            retain_bytes: 1_000,
-            ..NodeConfig::default()
-        };
-        let taken = Arc::clone(&taken);
-        Node::open(config.with_segment_bytes(1 << 20), move |_| Slow(Arc::clone(&taken))).expect("the node starts")
+    let received = Arc::new(AtomicU64::new(0));
+    let shared = Arc::clone(&received);
+    let machines = move |_| Slow(Arc::clone(&shared));
+    let settings = |config: &mut NodeConfig| {
+        config.snapshot_timeout = SNAPSHOT_TIMEOUT;
+        // Retain little, so that entries written during the transfer would normally be compacted.
+        (config.retain_entries, config.retain_bytes) = (10, 1_000);
     };
-    let (leader, other) = (open(NodeId(1)), open(NodeId(2)));
-    let configuration = Configuration::with_learners(vec![member(1)], vec![member(2)]).expect("valid members");
-    let config = GroupConfig { group: GROUP, configuration, preferred_leader: None };
+    let cluster = Cluster::new(2, move |_| machines.clone()).with_default_timeouts().with_config(settings).started();
+    let (leader, other) = (cluster.node(1), cluster.node(2));
+    let config = group_config(GROUP, &[1], &[2]);
     leader.create_group(config.clone()).wait().expect("created");
     let group = leader.group(GROUP);
     eventually("a leader", || group.propose("x").wait().ok());
     (0..100).for_each(|_| drop(group.propose("x").wait().expect("applied")));
     group.compact(LogIndex(100)).wait().expect("compacted");
-    taken.store(0, Ordering::Relaxed);
+    received.store(0, Ordering::Relaxed);
 
     other.create_group(config).wait().expect("created");
     let replica = other.group(GROUP);
-    eventually("the whole log", || {
+    eventually("the replica to catch up", || {
         let last = group.propose("x").wait().expect("applied").index;
         (replica.status().wait().ok()?.applied_index.0 + 5 > last.0).then_some(())
     });
     // If a second transfer had started, its data would arrive during this wait.
     std::thread::sleep(SNAPSHOT_TIMEOUT * 2);
-    let taken = taken.load(Ordering::Relaxed);
-    assert!((SNAPSHOT_BYTES..SNAPSHOT_BYTES * 3 / 2).contains(&taken), "{taken} bytes came");
+    let received = received.load(Ordering::Relaxed);
+    assert!((SNAPSHOT_BYTES..SNAPSHOT_BYTES * 3 / 2).contains(&received), "{received} bytes were received");
 }

@@ -1,33 +1,31 @@
 //! A node must reject filesystems on which its log would lose acknowledged writes or cannot be written. Each test mounts such a
-//! filesystem in private namespaces for one node process. If the system does not allow that, the test prints a message and is
-//! skipped.
+//! filesystem in private namespaces for one node process. If the system does not allow that, the test is skipped.
 
-use crate::process::{assert_names, node_of, outcome};
-use crate::{config, open, temp_dir};
+use super::process_output::{assert_mentions, node_command, outcome};
+use super::{config, open};
+use crate::support::process::output_of;
+use raftyard_testkit::cluster::temp_dir;
+use raftyard_testkit::skip;
 use std::path::Path;
 use std::process::Command;
 
-/// Runs the shell script `mounts` in `dir`, starts a node in `dir/place`, and returns its one-line error. Returns `None` if the
+/// Runs the shell script `mounts` in `dir`, starts a node in `dir/data_dir`, and returns its one-line error. Returns `None` if the
 /// system does not allow these mounts.
-fn complaint(namespaces: &str, dir: &Path, mounts: &str, place: &str) -> Option<String> {
-    let (arguments, (name, value)) = node_of(&config(&dir.join(place)));
+fn startup_error(namespaces: &str, dir: &Path, mounts: &str, data_dir: &str) -> Option<String> {
+    let node = node_command(&config(&dir.join(data_dir)));
     let script = format!("cd \"$0\"\n{mounts}\ncd /\necho mounted\nexec \"$@\"");
-    let output = Command::new("unshare")
-        .args([namespaces, "sh", "-ec", &script])
-        .arg(dir)
-        .arg(std::env::current_exe().expect("this program"))
-        .args(arguments)
-        .env(name, value)
-        .output();
-    let Ok(output) = output else {
-        eprintln!("skipped: there is no unshare(1) here");
+    let mut unshare = Command::new("unshare");
+    unshare.args([namespaces, "sh", "-ec", &script]).arg(dir).arg(node.get_program()).args(node.get_args());
+    unshare.envs(node.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let Ok(output) = output_of(&mut unshare) else {
+        skip("unshare(1) is not installed");
         return None;
     };
     if !String::from_utf8_lossy(&output.stdout).contains("mounted") {
-        eprintln!("skipped: {}", String::from_utf8_lossy(&output.stderr));
+        skip(format!("the mounts failed: {}", String::from_utf8_lossy(&output.stderr).trim()));
         return None;
     }
-    Some(outcome(&output).expect_err("it must refuse"))
+    Some(outcome(&output).expect_err("startup must fail"))
 }
 
 const IN_USER_NAMESPACE: &str = "-rm";
@@ -37,8 +35,8 @@ fn overlay_on_tmpfs_is_rejected() {
     let dir = temp_dir();
     let mounts = "mkdir memory node; mount -t tmpfs tmpfs memory; cd memory; mkdir lower upper work
         mount -t overlay overlay -o userxattr,lowerdir=lower,upperdir=upper,workdir=work ../node";
-    let Some(line) = complaint(IN_USER_NAMESPACE, dir.path(), mounts, "node/data") else { return };
-    assert_names(&line, &["node/data", "in memory (an overlay on tmpfs)"]);
+    let Some(line) = startup_error(IN_USER_NAMESPACE, dir.path(), mounts, "node/data") else { return };
+    assert_mentions(&line, &["node/data", "in memory (an overlay on tmpfs)"]);
 }
 
 #[test]
@@ -46,18 +44,18 @@ fn volatile_overlay_is_rejected() {
     let dir = temp_dir();
     let mounts = "mkdir lower upper work node
         mount -t overlay overlay -o volatile,userxattr,lowerdir=lower,upperdir=upper,workdir=work node";
-    let Some(line) = complaint(IN_USER_NAMESPACE, dir.path(), mounts, "node/data") else { return };
-    assert_names(&line, &["node/data", "mounted volatile"]);
+    let Some(line) = startup_error(IN_USER_NAMESPACE, dir.path(), mounts, "node/data") else { return };
+    assert_mentions(&line, &["node/data", "mounted volatile"]);
 }
 
 /// A log can be on a separate filesystem. The failed startup must not modify the rest of the data directory.
 #[test]
 fn log_on_tmpfs_is_rejected() {
     let dir = temp_dir();
-    drop(open(config(&dir.path().join("data"))).expect("starts"));
+    drop(open(config(&dir.path().join("data"))).expect("startup succeeds"));
     let mounts = "mount -t tmpfs tmpfs data/wal-0";
-    let Some(line) = complaint(IN_USER_NAMESPACE, dir.path(), mounts, "data") else { return };
-    assert_names(&line, &["data/wal-0", "in memory (tmpfs)"]);
+    let Some(line) = startup_error(IN_USER_NAMESPACE, dir.path(), mounts, "data") else { return };
+    assert_mentions(&line, &["data/wal-0", "in memory (tmpfs)"]);
     drop(open(config(&dir.path().join("data"))).expect("starts without that mount"));
 }
 
@@ -71,6 +69,6 @@ fn device_with_large_blocks_is_rejected() {
         mkfs.xfs -q -s size=16384 -b size=16384 $device
         mount $device node
         losetup -d $device; trap - EXIT";
-    let Some(line) = complaint("-m", dir.path(), mounts, "node/data") else { return };
-    assert_names(&line, &["node/data", "blocks of 16384 bytes"]);
+    let Some(line) = startup_error("-m", dir.path(), mounts, "node/data") else { return };
+    assert_mentions(&line, &["node/data", "blocks of 16384 bytes"]);
 }

@@ -1,12 +1,12 @@
 //! Startup errors of a node, both as library errors and as the output of a node process.
 
 mod filesystems;
-mod library;
-mod process;
+mod open_errors;
+mod process_output;
 
 use raftyard::{Commands, GroupId, Node, NodeConfig, NodeId, OpenError, Responses, StateMachine};
+use raftyard_testkit::cluster::guard_spawn;
 use std::path::Path;
-use tempfile::TempDir;
 
 struct Nothing;
 
@@ -16,14 +16,15 @@ impl StateMachine for Nothing {
     }
 }
 
-pub(crate) fn open(config: NodeConfig) -> Result<Node, OpenError> {
+fn open(config: NodeConfig) -> Result<Node, OpenError> {
+    guard_spawn(|| ());
     Node::open(config.with_segment_bytes(256 << 10), |_: GroupId| Nothing)
 }
 
-pub(crate) fn config(dir: &Path) -> NodeConfig {
+fn config(dir: &Path) -> NodeConfig {
     NodeConfig { node: NodeId(1), data_dir: dir.to_owned(), pin: false, ..NodeConfig::default() }
 }
 
-pub(crate) fn temp_dir() -> TempDir {
-    tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem")
+fn dev_shm_is_tmpfs() -> bool {
+    std::fs::read_to_string("/proc/mounts").is_ok_and(|mounts| mounts.contains(" /dev/shm tmpfs "))
 }

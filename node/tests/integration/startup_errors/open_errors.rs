@@ -1,7 +1,9 @@
 //! The errors that `Node::open` returns when a node cannot start.
 
-use crate::{config, open, temp_dir};
+use super::{config, dev_shm_is_tmpfs, open};
 use raftyard::{ConfigError, NodeConfig, NodeId, OpenError, PreflightError, StartError};
+use raftyard_testkit::cluster::temp_dir;
+use raftyard_testkit::{free_address, skip};
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
@@ -9,7 +11,7 @@ use std::path::Path;
 fn directory_in_use_is_rejected() {
     let dir = temp_dir();
     let _first = open(config(dir.path())).expect("the first starts");
-    let error = open(config(dir.path())).expect_err("the second is refused");
+    let error = open(config(dir.path())).expect_err("the second node is rejected");
     assert!(matches!(error, OpenError::Preflight(PreflightError::InUse { .. })), "{error}");
     assert!(error.to_string().contains("in use"), "{error}");
 }
@@ -18,14 +20,14 @@ fn directory_in_use_is_rejected() {
 fn a_directory_is_free_again_after_a_shutdown() {
     let dir = temp_dir();
     for _ in 0..3 {
-        open(config(dir.path())).expect("starts").shutdown().expect("no core was lost");
+        open(config(dir.path())).expect("startup succeeds").shutdown().expect("the shutdown is clean");
     }
 }
 
 #[test]
 fn directory_of_another_node_or_cluster_is_rejected() {
     let dir = temp_dir();
-    drop(open(config(dir.path())).expect("starts"));
+    drop(open(config(dir.path())).expect("startup succeeds"));
     let other = NodeConfig { node: NodeId(2), ..config(dir.path()) };
     let error = open(other).expect_err("another node");
     assert!(matches!(error, OpenError::OtherNode { found: NodeId(1), expected: NodeId(2), .. }), "{error}");
@@ -38,10 +40,8 @@ fn directory_of_another_node_or_cluster_is_rejected() {
 fn directory_on_tmpfs_is_rejected() {
     // This test never writes to the directory, because the node rejects it before creating the lock file.
     let shm = Path::new("/dev/shm");
-    let is_tmpfs = std::fs::read_to_string("/proc/mounts").is_ok_and(|mounts| mounts.contains(" /dev/shm tmpfs "));
-    if !is_tmpfs {
-        eprintln!("skipped: /dev/shm is no tmpfs here");
-        return;
+    if !dev_shm_is_tmpfs() {
+        return skip("/dev/shm is not a tmpfs");
     }
     let error = open(config(shm)).expect_err("nothing is durable there");
     assert!(matches!(error, OpenError::Preflight(PreflightError::InMemory { filesystem: "tmpfs", .. })), "{error}");
@@ -50,12 +50,12 @@ fn directory_on_tmpfs_is_rejected() {
 #[test]
 fn port_in_use_is_reported() {
     let dir = temp_dir();
-    let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let address = taken.local_addr().expect("bound");
+    let address = free_address();
+    let listener = TcpListener::bind(address).expect("the port is free");
     let error = open(NodeConfig { listen: address, ..config(dir.path()) }).expect_err("the port is taken");
     assert!(matches!(error, OpenError::Core(StartError::PortInUse { address: named }) if named == address), "{error}");
     assert!(error.to_string().contains(&address.to_string()), "{error}");
-    drop(taken);
+    drop(listener);
     // The failed startup must leave nothing behind that blocks the next startup.
     open(NodeConfig { listen: address, ..config(dir.path()) }).expect("starts when the port is free");
 }
@@ -69,8 +69,8 @@ fn more_pinned_cores_than_cpus_are_rejected() {
     // Try one core too many, and a count that also exceeds the locked-memory limit. Both errors must name the CPU count.
     for cores in [cores, NodeConfig::CORES_MAX] {
         let error = open(NodeConfig { cores, pin: true, listen, ..config(dir.path()) }).expect_err("too many");
-        let refused = PreflightError::Cores { cores, cpus: cpus as usize };
-        assert_eq!(error.to_string(), refused.to_string());
+        let rejected = PreflightError::Cores { cores, cpus: cpus as usize };
+        assert_eq!(error.to_string(), rejected.to_string());
         assert!(matches!(error, OpenError::Preflight(PreflightError::Cores { .. })), "{error}");
     }
 }

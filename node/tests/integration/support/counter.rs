@@ -1,10 +1,12 @@
 //! A state machine that counts its commands, and helpers for tests of group 1 on nodes 1 to 3.
 
-use raftyard::{Base, Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode};
-use raftyard::{ReplicaId, Responses, SnapshotSink, SnapshotSource, StateMachine, export_state};
+use raftyard::{
+    Base, Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId, Responses,
+    SnapshotSink, SnapshotSource, StateMachine, export_state,
+};
+use raftyard_testkit::eventually;
 use std::io;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 #[derive(Default)]
 pub(crate) struct Counter(pub(crate) u64);
@@ -70,23 +72,10 @@ pub(crate) fn members(replicas: [u64; 3]) -> GroupConfig {
     GroupConfig { group: GroupId(1), configuration, preferred_leader: None }
 }
 
-/// Polls until there is a result.
-#[track_caller]
-pub(crate) fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(result) = poll() {
-            return result;
-        }
-        assert!(began.elapsed() < Duration::from_secs(60), "the condition was never met");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
 /// The result of a linearizable read on a node.
 #[track_caller]
 pub(crate) fn count_on(node: &Node) -> u64 {
-    let read = eventually(|| node.group(GroupId(1)).read(ReadMode::Follower, "").wait().ok());
+    let read = eventually("a successful read", || node.group(GroupId(1)).read(ReadMode::Follower, "").wait().ok());
     String::from_utf8_lossy(&read.response).parse().expect("a number")
 }
 
@@ -97,7 +86,8 @@ pub(crate) fn add(nodes: &[Node], count: u64) {
     let mut target = None;
     loop {
         // The read also reveals whether a proposal with an unknown outcome was applied.
-        let (leader, value) = eventually(|| nodes.iter().find_map(|node| Some((node, read(node)?))));
+        let (leader, value) =
+            eventually("a successful read", || nodes.iter().find_map(|node| Some((node, read(node)?))));
         let value: u64 = String::from_utf8_lossy(&value).parse().expect("a number");
         if value >= *target.get_or_insert(value + count) {
             return;

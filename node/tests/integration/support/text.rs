@@ -1,10 +1,10 @@
 //! A state machine that is also an engine, with helpers to write and read it.
 
-pub(crate) use crate::waiting::eventually;
 use raftyard::{
     Base, Bytes, Commands, Engine, EngineSink, GroupId, Node, ReadMode, Responses, SnapshotSink, SnapshotSource,
     StateMachine,
 };
+use raftyard_testkit::eventually;
 use std::io;
 
 /// The concatenation of all applied commands.
@@ -58,14 +58,14 @@ impl Engine for Text {
 
 impl SnapshotSource for Text {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
-        let piece: Bytes = self.0.drain(..self.0.len().min(bytes_max)).collect();
-        Ok((!piece.is_empty()).then_some(piece))
+        let chunk: Bytes = self.0.drain(..self.0.len().min(bytes_max)).collect();
+        Ok((!chunk.is_empty()).then_some(chunk))
     }
 }
 
 impl SnapshotSink for Text {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        self.0.extend_from_slice(piece);
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.0.extend_from_slice(chunk);
         Ok(())
     }
 
@@ -75,8 +75,8 @@ impl SnapshotSink for Text {
 }
 
 impl EngineSink for Text {
-    fn write(&mut self, piece: &[u8]) -> io::Result<()> {
-        SnapshotSink::write(self, piece)
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        SnapshotSink::write(self, chunk)
     }
 
     fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn Engine>> {
@@ -85,9 +85,9 @@ impl EngineSink for Text {
 }
 
 pub(crate) fn write(nodes: &[Node], group: GroupId, text: &str) {
-    eventually("leader", || nodes.iter().find(|node| node.group(group).propose(text.to_owned()).wait().is_ok()));
+    eventually("a leader", || nodes.iter().find(|node| node.group(group).propose(text.to_owned()).wait().is_ok()));
 }
 
 pub(crate) fn read(node: &Node, group: GroupId) -> Bytes {
-    eventually("answer", || node.group(group).read(ReadMode::Follower, "").wait().ok()).response
+    eventually("a successful read", || node.group(group).read(ReadMode::Follower, "").wait().ok()).response
 }

@@ -1,16 +1,17 @@
 //! Peers that have several addresses or different limits.
 
-use crate::{config, echo, free_addresses, group_config, propose, temp_dir};
-use raftyard::{CoreId, GroupId, Node, NodeConfig, NodeId, Resolver};
+use crate::support::echo::{echo_cluster, group_on, propose};
+use raftyard::{CoreId, GroupId, NodeConfig, NodeId, Resolver};
+use raftyard_testkit::eventually;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Returns all addresses for every node. The first address has no listener, and another belongs to the wrong node.
-struct Everywhere(BTreeMap<NodeId, SocketAddr>);
+struct AllAddresses(BTreeMap<NodeId, SocketAddr>);
 
-impl Resolver for Everywhere {
+impl Resolver for AllAddresses {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
         self.addresses(node, core).first().copied()
     }
@@ -22,41 +23,39 @@ impl Resolver for Everywhere {
 
 #[test]
 fn all_addresses_of_a_peer_are_tried() {
-    let (addresses, dir) = (free_addresses(3), temp_dir());
-    let nodes = [1, 2].map(|node| {
-        let config = NodeConfig { peers: BTreeMap::new(), ..config(NodeId(node), &addresses, &dir) };
-        let node = Node::open_with(config, Arc::new(Everywhere(addresses.clone())), echo).expect("it starts");
-        node.create_group(group_config(1, 2)).wait().expect("a new group");
-        node
-    });
-    assert!(nodes[0].group(GroupId(1)).wait_for_leader(Duration::from_secs(60)).expect("it runs").is_some());
+    let mut cluster = echo_cluster(3).with_config(|config| config.peers.clear());
+    for node in [1, 2] {
+        cluster.options_mut(node).resolver = Some(Arc::new(AllAddresses(cluster.addresses())));
+        cluster.start(node);
+    }
+    cluster.create_group(&group_on(1, 2));
+    assert!(
+        cluster
+            .node(1)
+            .group(GroupId(1))
+            .wait_for_leader(Duration::from_secs(60))
+            .expect("the node is running")
+            .is_some()
+    );
 }
 
 #[test]
 fn node_with_low_limits_stores_and_replicates_a_command_larger_than_its_segments() {
-    let (addresses, dir, group) = (free_addresses(3), temp_dir(), GroupId(3));
-    let open = |node| {
-        let config = config(NodeId(node), &addresses, &dir);
-        let config = match node {
-            1 => NodeConfig { segment_bytes: 4 << 20, entry_bytes_max: 1 << 20, ..config },
-            _ => NodeConfig { send_buffer_bytes_max: 128 << 10, ..config.with_segment_bytes(256 << 10) },
-        };
-        let node = Node::open(config, echo).expect("it starts");
-        // Ignore the error, because the group already exists after a restart.
-        let _ = node.create_group(group_config(group.0, 3)).wait();
-        node
-    };
-    let (nodes, began) = ([1, 2].map(open), Instant::now());
-    nodes[1].set_draining(true);
-    let large = loop {
-        assert!(began.elapsed() < Duration::from_secs(60));
-        match nodes[0].group(group).propose(vec![7; 1 << 20]).wait() {
-            Ok(applied) => break applied.index,
-            Err(_) => std::thread::sleep(Duration::from_millis(10)),
-        }
-    };
-    drop(nodes);
-    let nodes = [2, 3].map(open);
-    propose(&nodes, group.0, b"small");
-    assert!(nodes[1].group(group).last_position().wait().expect("it runs").index > large);
+    let group = GroupId(3);
+    let mut cluster = echo_cluster(3).with_config(|config| match config.node.0 {
+        1 => (config.segment_bytes, config.entry_bytes_max) = (4 << 20, 1 << 20),
+        _ => *config = NodeConfig { send_buffer_bytes_max: 128 << 10, ..config.clone().with_segment_bytes(256 << 10) },
+    });
+    cluster.start(1);
+    cluster.start(2);
+    cluster.create_group(&group_on(group.0, 3));
+    cluster.node(2).set_draining(true);
+    let propose_large = || cluster.group(1, group).propose(vec![7; 1 << 20]).wait().ok();
+    let large = eventually("node 1 to apply the large command", propose_large).index;
+    cluster.stop_all();
+    cluster.start(2);
+    cluster.start(3);
+    cluster.node(3).create_group(group_on(group.0, 3)).wait().expect("created");
+    propose(&cluster, group.0, b"small");
+    assert!(cluster.node(3).group(group).last_position().wait().expect("the node is running").index > large);
 }

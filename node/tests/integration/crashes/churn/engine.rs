@@ -1,20 +1,17 @@
 //! Runs the campaign's operations on the storage engine of the partitions example. Each operation writes a distinct key, so
 //! lost and duplicated operations can be detected.
 
-#[path = "../../../../examples/partitions/engine.rs"]
-mod example;
-
-use crate::verify::{AppliedSequence, OperationId};
-pub(super) use example::{Partition, Store, open_store};
 use raftyard::LogIndex;
+use raftyard_bench::verify::{AppliedSequence, OperationId};
+use raftyard_partitions_example::{Store, pairs_of};
 
 pub(super) fn command_of(id: OperationId) -> Vec<u8> {
-    [format!("{}=", id.0).into_bytes(), crate::node::command_of(id)].concat()
+    [format!("{}=", id.0).into_bytes(), crate::crashes::node::command_of(id)].concat()
 }
 
 /// Returns all operations in a group's replica, in the order in which they were applied.
 pub(super) fn sequence(store: &Store, group: u64) -> Result<AppliedSequence, redb::Error> {
-    let mut pairs = example::pairs_of(store, group)?.collect::<Result<Vec<_>, _>>()?;
+    let mut pairs = pairs_of(store, group)?.collect::<Result<Vec<_>, _>>()?;
     pairs.sort_by_key(|(_, value)| value.value().0);
     let mut sequence = AppliedSequence::default();
     for (_, value) in pairs {

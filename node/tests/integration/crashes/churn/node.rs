@@ -1,28 +1,29 @@
 //! A node process whose groups use storage engines. It is controlled through a line protocol on a loopback port.
 //!
-//! A node occupies a slot (`PLACE` below), which has one port for peers and one for the campaign. After a disk loss, the
+//! A node occupies a slot, which has one port for peers and one for the campaign. After a disk loss, the
 //! replacement node in that slot has the old id plus the number of slots.
 //!
 //! | request | response |
 //! |---|---|
-//! | `create GROUP NODE,NODE,..` | `done`, or `failed WHY` |
-//! | `propose GROUP ID` | `applied INDEX`, `elsewhere PLACE` (0: no known leader), `refused WHY`, `unknown WHY` |
-//! | `members GROUP` | on the leader: `members INDEX HIGHEST REPLICA:NODE ..`, else `elsewhere PLACE` |
+//! | `create GROUP NODE,NODE,..` | `done`, or `failed REASON` |
+//! | `propose GROUP ID` | `applied INDEX`, `redirect SLOT` (0: no known leader), `rejected REASON`, `unknown REASON` |
+//! | `members GROUP` | on the leader: `members INDEX HIGHEST REPLICA:NODE ..`, else `redirect SLOT` |
 //! | `has GROUP` | `has REPLICA`, or `none` |
-//! | `join GROUP REPLICA`, `leave GROUP` | `done`, or `failed WHY` |
-//! | `change GROUP INDEX ADDED:NODE REMOVED` | `done`, or `failed WHY`; 0 for no replica |
+//! | `join GROUP REPLICA`, `leave GROUP` | `done`, or `failed REASON` |
+//! | `change GROUP INDEX ADDED:NODE REMOVED` | `done`, or `failed REASON`; 0 for no replica |
 //! | `snapshots 0` | the number of snapshots installed since the previous request |
 //! | `dump GROUP` | `dump DIGEST INDEX:ID INDEX:ID ..` |
 
-use super::PLACES;
-use super::engine::{Partition, Store, command_of, open_store, sequence};
-use crate::connection;
-use crate::node::{dump_of, end_with_parent};
-use crate::verify::OperationId;
+use super::SLOTS;
+use super::engine::{command_of, sequence};
+use crate::crashes::connection;
+use crate::crashes::node::{dump_of, exit_with_parent};
 use raftyard::{
     ApplyThreads, Configuration, CoreId, Event, GroupConfig, GroupId, LogIndex, Member, MemberChange, Node, NodeConfig,
     NodeId, NotProposed, ProposeError, ReplicaId, Resolver, RoleName,
 };
+use raftyard_bench::verify::OperationId;
+use raftyard_partitions_example::{Partition, Store, open_store};
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::io;
@@ -32,62 +33,62 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// The variable that configures a node process: `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF PLACE 1,ADDRESS OF PLACE 2,..`.
+/// The variable that configures a node process: `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF SLOT 1,ADDRESS OF SLOT 2,..`.
 pub(crate) const ENVIRONMENT: &str = "RAFTYARD_CHURN_NODE";
 
 /// The minimum election timeout.
-const ELECTION: Duration = Duration::from_millis(200);
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Number of snapshots installed since the campaign last asked.
 static INSTALLED: AtomicU32 = AtomicU32::new(0);
 
-struct Places(Vec<SocketAddr>);
+struct SlotResolver(Vec<SocketAddr>);
 
-impl Resolver for Places {
+impl Resolver for SlotResolver {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
-        let mut address = self.0[place_of(node)];
+        let mut address = self.0[slot_of(node)];
         address.set_port(address.port() + core.0);
         Some(address)
     }
 }
 
-pub(super) fn place_of(node: NodeId) -> usize {
-    (node.0 as usize - 1) % PLACES
+pub(super) fn slot_of(node: NodeId) -> usize {
+    (node.0 as usize - 1) % SLOTS
 }
 
-struct Served {
+struct Server {
     node: Node,
     store: Arc<Store>,
 }
 
 /// Serves until the process is killed or its parent exits.
 pub(crate) fn run(settings: &str) -> ! {
-    std::thread::spawn(end_with_parent);
+    std::thread::spawn(exit_with_parent);
     tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let [id, directory, control, places] = settings.split(';').collect::<Vec<_>>()[..] else { panic!("{settings}?") };
+    let [id, directory, control, slots] = settings.split(';').collect::<Vec<_>>()[..] else { panic!("{settings}?") };
     let id = NodeId(id.parse().expect("a node id"));
-    let places = Places(places.split(',').map(|place| place.parse().expect("an address")).collect());
+    let slots = SlotResolver(slots.split(',').map(|slot| slot.parse().expect("an address")).collect());
     let config = NodeConfig {
         node: id,
         data_dir: Path::new(directory).join("log"),
-        listen: places.0[place_of(id)],
+        listen: slots.0[slot_of(id)],
         peers: BTreeMap::new(),
         pin: false,
         cores: 2,
-        heartbeat_interval: ELECTION / 7,
-        election_timeout_min: ELECTION,
-        election_timeout_max: ELECTION * 2,
+        heartbeat_interval: ELECTION_TIMEOUT / 7,
+        election_timeout_min: ELECTION_TIMEOUT,
+        election_timeout_max: ELECTION_TIMEOUT * 2,
         proposal_timeout: Duration::from_secs(2),
         // Small, so that logs are compacted and new members need snapshots.
         retain_bytes: 64 << 10,
         retain_entries: 100,
         ..NodeConfig::default()
     };
-    std::fs::create_dir_all(directory).expect("the target directory takes a directory");
+    std::fs::create_dir_all(directory).expect("the directory can be created");
     let store = open_store(&Path::new(directory).join("engine.redb")).expect("the database opens");
     let opened = Arc::clone(&store);
     let open = move |group: GroupId| Partition::open(&opened, group.0).map_err(io::Error::other);
-    let node = Node::open_with(config.with_segment_bytes(1 << 20), Arc::new(places), ApplyThreads::new(2, open));
+    let node = Node::open_with(config.with_segment_bytes(1 << 20), Arc::new(slots), ApplyThreads::new(2, open));
     let node = node.unwrap_or_else(|error| {
         eprintln!("node {id} does not start: {error}");
         std::process::exit(1)
@@ -100,20 +101,20 @@ pub(crate) fn run(settings: &str) -> ! {
             }
         }
     });
-    let served = Served { node, store };
-    connection::serve(control.parse().expect("an address"), move |request| served.answer(request))
+    let server = Server { node, store };
+    connection::serve(control.parse().expect("an address"), move |request| server.respond(request))
 }
 
 fn done<T>(result: Result<T, impl Display>) -> String {
-    result.map_or_else(|why| format!("failed {why}"), |_| "done".to_owned())
+    result.map_or_else(|error| format!("failed {error}"), |_| "done".to_owned())
 }
 
-fn elsewhere(leader: Option<NodeId>) -> String {
-    format!("elsewhere {}", leader.map_or(0, |leader| place_of(leader) + 1))
+fn redirect(leader: Option<NodeId>) -> String {
+    format!("redirect {}", leader.map_or(0, |leader| slot_of(leader) + 1))
 }
 
-impl Served {
-    fn answer(&self, request: &str) -> String {
+impl Server {
+    fn respond(&self, request: &str) -> String {
         let words = request.split(' ').collect::<Vec<_>>();
         let number = |text: &str| text.parse::<u64>().expect("a number");
         let id = GroupId(number(words[1]));
@@ -127,9 +128,9 @@ impl Served {
             }
             "propose" => match group.propose(command_of(OperationId(number(words[2])))).wait() {
                 Ok(applied) => format!("applied {}", applied.index),
-                Err(ProposeError::NotProposed(NotProposed::NotLeader { leader })) => elsewhere(leader),
-                Err(ProposeError::NotProposed(why)) => format!("refused {why}"),
-                Err(ProposeError::Unknown(why)) => format!("unknown {why}"),
+                Err(ProposeError::NotProposed(NotProposed::NotLeader { leader })) => redirect(leader),
+                Err(ProposeError::NotProposed(error)) => format!("rejected {error}"),
+                Err(ProposeError::Unknown(error)) => format!("unknown {error}"),
             },
             "members" => match group.status().wait() {
                 Ok(status) if status.role == RoleName::Leader => {
@@ -137,11 +138,11 @@ impl Served {
                     let mut text =
                         format!("members {} {}", status.configuration_index, configuration.highest_replica());
                     for member in configuration.members() {
-                        write!(text, " {}:{}", member.replica, member.node).expect("a string takes all");
+                        write!(text, " {}:{}", member.replica, member.node).expect("writing to a string cannot fail");
                     }
                     text
                 }
-                status => elsewhere(status.ok().and_then(|status| status.leader)),
+                status => redirect(status.ok().and_then(|status| status.leader)),
             },
             "has" => group.status().wait().map_or("none".to_owned(), |status| format!("has {}", status.replica)),
             "join" => done(self.node.join_group(id, ReplicaId(number(words[2]))).wait()),

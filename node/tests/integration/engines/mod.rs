@@ -1,0 +1,7 @@
+//! Engines that await I/O, block, stall or hang.
+
+#[cfg(feature = "executor")]
+mod async_io;
+mod blocking;
+mod hangs;
+mod stalls;

@@ -1,0 +1,6 @@
+//! Snapshot transfers between replicas.
+
+mod limits;
+mod rate_limits;
+mod slow_engines;
+mod slow_installs;

@@ -1,0 +1,5 @@
+//! Connections between nodes.
+
+mod peers;
+#[cfg(feature = "tls")]
+mod tls;

@@ -1,1 +1,0 @@
-//! Edge cases of engines.
