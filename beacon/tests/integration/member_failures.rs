@@ -1,6 +1,6 @@
 //! Members that stop, hang, lose their data or cannot write it.
 
-use raftyard::beacon::{Client, PublishError, Role, Trouble};
+use raftyard::beacon::{Client, MemberProblem, PublishError, Role};
 use raftyard_testkit::beacons::BeaconCluster;
 use raftyard_testkit::wait_until;
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn member_with_a_wiped_directory_is_notified_and_excluded_from_the_quorum() {
     drop(cluster.beacons[wiped].take());
     std::fs::remove_dir_all(&cluster.configs[wiped].data_dir).expect("the directory is unused");
     cluster.restart(wiped);
-    wait_until("a warning", || matches!(cluster.beacon(wiped).status().trouble, Some(Trouble::Forgetful { .. })));
+    wait_until("a warning", || matches!(cluster.beacon(wiped).status().trouble, Some(MemberProblem::Forgetful { .. })));
     cluster.leader();
     drop(cluster.beacons[(leader + 2) % 3].take());
     wait_until("the leader has no majority", || cluster.beacon(leader).role() != Role::Leader);

@@ -1,7 +1,7 @@
 //! Messages that no member would send. Each must receive the documented response and leave the state unchanged.
 
 use crate::raw_grpc::{call, number, term_and_flag, text};
-use raftyard::beacon::{Beacon, BeaconConfig, BeaconStatus, Trouble};
+use raftyard::beacon::{Beacon, BeaconConfig, BeaconStatus, MemberProblem};
 use raftyard_testkit::beacons::BeaconCluster;
 use raftyard_testkit::{Rng, free_addresses, wait_until};
 use tonic::Code;
@@ -97,7 +97,7 @@ fn member_interoperates_with_a_foreign_implementation_under_both_service_names()
     let vote = |term| [number(1, term), text(2, b"2"), number(7, 1)].concat();
     let result = call(&own_address, VOTE, vote(3)).expect("a response");
     assert_eq!(term_and_flag(&result), (3, false), "a member that was never admitted cannot vote");
-    assert!(matches!(beacon.status().trouble, Some(Trouble::Waiting(_))));
+    assert!(matches!(beacon.status().trouble, Some(MemberProblem::Waiting(_))));
     let heartbeat =
         |term, version, config: &[u8]| [number(1, term), text(2, b"2"), number(4, version), text(5, config)].concat();
     for (path, term, version) in [(HEARTBEAT, 4, 0), ("/rafts.Raft/heartbeat", 4, 1), (HEARTBEAT, 7, 0)] {
