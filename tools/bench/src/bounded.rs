@@ -187,8 +187,8 @@ impl Folded {
 pub(super) type Findings = Verdict<String>;
 
 impl From<Verdict> for Findings {
-    fn from(Verdict { told, unequal, broken }: Verdict) -> Findings {
-        Findings { told: told.iter().map(ToString::to_string).collect(), unequal, broken }
+    fn from(Verdict { listed, unequal, broken }: Verdict) -> Findings {
+        Findings { listed: listed.iter().map(ToString::to_string).collect(), unequal, broken }
     }
 }
 
@@ -214,7 +214,7 @@ mod tests {
             (Folded::default(), sequence)
         });
         let findings = Expected::new(1, Arc::default()).verify(&writes, replicas.into());
-        assert_eq!(findings.told.is_empty(), findings.unequal + findings.broken == 0);
+        assert_eq!(findings.listed.is_empty(), findings.unequal + findings.broken == 0);
         (findings.unequal, findings.broken)
     }
 
@@ -257,6 +257,6 @@ mod tests {
         let snapshot = folded.encode();
         assert_eq!(Folded::decode(&snapshot), Some((folded.clone(), &[][..])));
         let findings = history.expected.expect("bounded").verify(&history.writes, vec![(folded, sequence)]);
-        assert_eq!(findings.told, Vec::<String>::new());
+        assert_eq!(findings.listed, Vec::<String>::new());
     }
 }

@@ -204,7 +204,7 @@ fn measure(mut args: BenchArgs) -> Result<(), BenchError> {
 }
 
 fn check_results(report: &Report, findings: &Findings) -> Result<(), BenchError> {
-    for fault in &findings.told {
+    for fault in &findings.listed {
         // Ignore write errors, because the exit code also reports the failure.
         let _ = writeln!(std::io::stderr(), "{fault}");
     }

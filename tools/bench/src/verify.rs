@@ -95,7 +95,7 @@ const FAULTS_LISTED_MAX: usize = 20;
 #[derive(Debug)]
 pub struct Verdict<F = Fault> {
     /// The first faults, to be printed.
-    pub told: Vec<F>,
+    pub listed: Vec<F>,
     /// The number of faults in which replicas differ or applied entries out of order.
     pub unequal: u64,
     /// The number of faults in which an operation was lost, was duplicated, or did not match its reply.
@@ -104,7 +104,7 @@ pub struct Verdict<F = Fault> {
 
 impl<F> Default for Verdict<F> {
     fn default() -> Verdict<F> {
-        Verdict { told: Vec::new(), unequal: 0, broken: 0 }
+        Verdict { listed: Vec::new(), unequal: 0, broken: 0 }
     }
 }
 
@@ -122,8 +122,8 @@ impl<F> Verdict<F> {
 
     /// Keeps a fault for printing, unless enough faults have been kept.
     pub fn list(&mut self, fault: F) {
-        if self.told.len() < FAULTS_LISTED_MAX {
-            self.told.push(fault);
+        if self.listed.len() < FAULTS_LISTED_MAX {
+            self.listed.push(fault);
         }
     }
 }
@@ -335,7 +335,7 @@ mod tests {
     }
 
     fn kinds(verdict: &Verdict) -> Vec<&FaultKind> {
-        verdict.told.iter().map(|fault| &fault.kind).collect()
+        verdict.listed.iter().map(|fault| &fault.kind).collect()
     }
 
     #[test]
@@ -423,6 +423,6 @@ mod tests {
     fn all_faults_are_counted_but_only_the_first_are_listed() {
         let many = vec![Operation { group: GROUP, outcome: Outcome::Acknowledged(LogIndex(1)) }; 100];
         let verdict = check(&many, &[const { &[] }; 3].map(|s| sequence(s)));
-        assert_eq!((verdict.broken, verdict.told.len()), (300, FAULTS_LISTED_MAX));
+        assert_eq!((verdict.broken, verdict.listed.len()), (300, FAULTS_LISTED_MAX));
     }
 }

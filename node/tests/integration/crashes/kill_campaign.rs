@@ -262,7 +262,7 @@ pub(crate) fn assert_consistent(groups: &[(GroupId, Vec<(NodeId, AppliedSequence
         replicas: replicas.iter().map(|(node, sequence)| (*node, sequence)).collect(),
     });
     let verdict = verify::verify(&history.operations(), &borrowed.collect::<Vec<_>>());
-    let faults = verdict.told.iter().map(|fault| format!("{fault}\n")).collect::<String>();
+    let faults = verdict.listed.iter().map(|fault| format!("{fault}\n")).collect::<String>();
     let consistent = verdict.replicas_equal() && verdict.acknowledged_applied_once();
     assert!(consistent, "{when}: {} and {} faults\n{faults}", verdict.unequal, verdict.broken);
 }
