@@ -1,6 +1,7 @@
 //! Checks that the engine follows the engine contract.
 
 use super::{Partition, open_store};
+use raftyard::machine::Engine;
 use raftyard::testing::TestCluster;
 use raftyard::{ApplyThreads, Base, Bytes, Command, Configuration, GroupId, LogIndex, LogPosition, NodeId, Term};
 use raftyard_testkit::eventually;
