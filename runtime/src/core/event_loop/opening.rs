@@ -260,6 +260,7 @@ impl Core {
     pub(super) fn exchange(&mut self, slot: Slot, replica: Replica) -> Replica {
         let mut before = self.host.replicas.exchange(slot, replica);
         self.host.watch.forget(slot);
+        self.snapshots.forget_expiry(slot);
         self.leadership.exchange(&mut before.leading, &mut self.host.replicas[slot].leading);
         before
     }

@@ -145,7 +145,7 @@ impl Expiry {
         wal.index_bytes() > self.lower_limit()
     }
 
-    /// Forgets a group that leaves this core.
+    /// Forgets a replica that leaves its slot.
     pub(super) fn forget(&mut self, slot: Slot) {
         if let Some(mark) = self.marks.get_mut(slot as usize) {
             *mark = Mark::default();

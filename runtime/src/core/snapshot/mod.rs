@@ -123,7 +123,11 @@ impl Snapshots {
     pub(super) fn forget(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
         self.end_exports(view.cx, SnapshotError::Interrupted, |of| of == slot);
         self.drop_snapshots(view, slot);
-        self.expiry.forget(slot);
         self.compactions.retain(|queued| *queued != slot);
+    }
+
+    /// Forgets which entries of a slot's previous replica had expired.
+    pub(super) fn forget_expiry(&mut self, slot: Slot) {
+        self.expiry.forget(slot);
     }
 }
