@@ -161,7 +161,9 @@ impl Snapshots {
     ) -> Option<BatchSeq> {
         let full = view.wal.is_full();
         let keeps = !full && self.keeps_log(view.cx, view.replicas, slot);
-        let retained = if keeps { u64::MAX } else { view.replicas[slot].retained(&view.cx.config, full) };
+        let replica = &view.replicas[slot];
+        let retains_all = keeps || (!full && replica.is_compacted_manually());
+        let retained = if retains_all { u64::MAX } else { replica.retained(&view.cx.config, full) };
         let floor = self.witness_floor(view.cx, view.replicas, view.wal, view.links, slot).unwrap_or(held);
         let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(view, slot) };
         let Replica { raft, stored, .. } = &mut view.replicas[slot];
@@ -293,6 +295,7 @@ impl Snapshots {
 mod tests {
     use super::*;
     use crate::core::testing::TestHost;
+    use crate::group::GroupOptions;
     use bytes::Bytes;
     use raftyard_raft::Instant;
 
@@ -330,6 +333,14 @@ mod tests {
             let (mut snapshots, mut host) = leader(entries);
             assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(base), "{entries} entries");
         }
+    }
+
+    #[test]
+    fn manual_compaction_discards_only_the_requested_entries() {
+        let (mut snapshots, mut host) = leader(100);
+        host.replicas[0].options = Some(Box::new(GroupOptions { compact_by_hand: true, ..GroupOptions::default() }));
+        snapshots.handle_compact(&mut host.snapshot_view(), GroupId(1), LogIndex(10), oneshot::channel().0);
+        assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(10));
     }
 
     #[test]

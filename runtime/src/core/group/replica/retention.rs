@@ -88,10 +88,15 @@ impl Replica {
         if full {
             return stored.entry_bytes > snapshot_bytes;
         }
-        if self.options.as_ref().is_some_and(|options| options.compact_by_hand) {
+        if self.is_compacted_manually() {
             return false;
         }
         stored.has_expired || self.exceeds_retention(config)
+    }
+
+    /// Whether only the application decides how far the log is compacted, unless the disk is full.
+    pub(in crate::core) fn is_compacted_manually(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.compact_by_hand)
     }
 
     /// Whether the log holds more than twice the amount retained for lagging peers, and the gain of a compaction exceeds the
