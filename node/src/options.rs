@@ -62,8 +62,8 @@ pub struct NodeOptions {
     /// example because a state machine returns no snapshot.
     ///
     /// `None` means 512 MiB. However, if you raise [`NodeConfig::retain_bytes`] or [`NodeConfig::retain_entries`] above
-    /// its default, `None` means no limit, so that the node retains the entries that you asked for. `Some(u64::MAX)`
-    /// disables the limit. Default: None.
+    /// its default, `None` means no limit, so that the node retains the entries that you asked for. If you set
+    /// `retain_bytes_per_core`, that budget limits the index instead. `Some(u64::MAX)` disables the limit. Default: None.
     pub wal_index_bytes_max: Option<u64>,
     /// How long pending work, such as a committed command, may wait for a group's state machine before the replica
     /// counts as [stalled](crate::ApplyState::Stalled). A stalled leader transfers its leadership to a replica whose
@@ -208,12 +208,13 @@ impl NodeOptions {
     /// Returns the effective limit for the index of each core's log, or `None` if there is no limit.
     fn wal_index_limit(&self, config: &NodeConfig) -> Option<u64> {
         let defaults = NodeConfig::default();
-        let is_retention_raised =
-            config.retain_bytes > defaults.retain_bytes || config.retain_entries > defaults.retain_entries;
+        let has_explicit_retention = config.retain_bytes > defaults.retain_bytes
+            || config.retain_entries > defaults.retain_entries
+            || self.retain_bytes_per_core.is_some();
         match self.wal_index_bytes_max {
             Some(u64::MAX) => None,
             Some(bytes) => Some(bytes),
-            None if is_retention_raised => None,
+            None if has_explicit_retention => None,
             None => Some(WAL_INDEX_BYTES_DEFAULT),
         }
     }
@@ -292,6 +293,12 @@ mod tests {
             let config = NodeConfig { retain_bytes, retain_entries, ..NodeConfig::default() };
             assert_eq!(index_limit(None, &config), expected, "{retain_bytes} bytes, {retain_entries} entries");
         }
+    }
+
+    #[test]
+    fn default_index_limit_does_not_override_a_budget() {
+        let options = NodeOptions { retain_bytes_per_core: Some(16 << 30), ..NodeOptions::default() };
+        assert_eq!(options.driver(&NodeConfig::default()).wal_index_bytes_max, None);
     }
 
     #[test]

@@ -273,7 +273,8 @@ impl NodeBuilder {
         retain_bytes_per_core: impl Into<Option<u64>>,
 
         /// Sets the maximum size of each core's in-memory log index. `None` means 512 MiB, or no limit if you have
-        /// raised `retain_bytes` or `retain_entries`. `u64::MAX` disables the limit. Default: None.
+        /// raised `retain_bytes` or `retain_entries`, or set `retain_bytes_per_core`. `u64::MAX` disables the limit.
+        /// Default: None.
         wal_index_bytes_max: impl Into<Option<u64>>,
     }
 }
