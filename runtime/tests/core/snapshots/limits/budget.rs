@@ -106,6 +106,24 @@ fn a_lagging_member_does_not_make_the_index_outgrow_the_budget() {
 }
 
 #[test]
+fn the_index_limit_applies_without_a_budget() {
+    // The index of 128 records reaches the limit.
+    let mut cluster = three_voters(SnapshotCluster::new(3, move |_, setup| setup.index_limit = Some(BUDGET / 4)));
+    let longest = |cluster: &mut SnapshotCluster| {
+        let lengths = (0..200).map(|_| {
+            write(cluster, 1, 1);
+            log_length(cluster, 1)
+        });
+        lengths.max().expect("there were writes")
+    };
+    let healthy = longest(&mut cluster);
+    assert!((50..=76).contains(&healthy), "{healthy} entries, but compaction starts at half of the limit");
+    cluster.isolate(2);
+    let lagging = longest(&mut cluster);
+    assert!((110..=140).contains(&lagging), "{lagging} entries, but a lagging member may use the whole limit");
+}
+
+#[test]
 fn a_witness_ignores_the_budget_under_a_leader_of_an_earlier_release() {
     let mut cluster = three_voters(SnapshotCluster::new(3, move |node, setup| {
         (setup.retention_budget, setup.witness) = (Some(BUDGET), node == 3);

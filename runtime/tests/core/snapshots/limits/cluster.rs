@@ -124,6 +124,7 @@ pub(super) struct Setup {
     pub(super) wire_version: u8,
     pub(super) witness: bool,
     pub(super) retention_budget: Option<u64>,
+    pub(super) index_limit: Option<u64>,
     /// The `retain_entries` option of all groups.
     pub(super) group_retention: Option<u64>,
 }
@@ -133,8 +134,14 @@ impl SnapshotCluster {
         let setup_of = Rc::new(move |mut config: CoreConfig| {
             (config.snapshot_timeout, config.entry_bytes_max) = (TIMEOUT, 64 << 10);
             config.raft.uncommitted_bytes_max = 1 << 20;
-            let mut setup =
-                Setup { config, wire_version: u8::MAX, witness: false, retention_budget: None, group_retention: None };
+            let mut setup = Setup {
+                config,
+                wire_version: u8::MAX,
+                witness: false,
+                retention_budget: None,
+                index_limit: None,
+                group_retention: None,
+            };
             adjust(setup.config.node.0, &mut setup);
             setup
         });
@@ -161,6 +168,9 @@ impl SnapshotCluster {
             core.limit_wire_version(setup.wire_version);
             if let Some(bytes) = setup.retention_budget {
                 core.set_retention_budget(bytes);
+            }
+            if let Some(bytes) = setup.index_limit {
+                core.set_index_limit(bytes);
             }
         }
     }
