@@ -55,9 +55,9 @@
 //! | Task | Modules |
 //! |---|---|
 //! | Configure a node | [`settings`], [`cores`] |
-//! | Write an engine, or support snapshots | [`machine`], [`entries`], [`fs`] |
+//! | Write an engine, or support snapshots | [`machine`], [`entries`], [`files`] |
 //! | Send requests and handle their results | [`requests`], [`errors`], [`sessions`] |
-//! | Monitor a node | [`health`], [`status`], [`floor`] |
+//! | Monitor a node | [`health`], [`status`], [`baseline`] |
 //! | Back up and recover data | [`backup`], [`offline`] |
 //! | Test a program | [`testing`] |
 //!
@@ -91,7 +91,8 @@ pub use raftyard_node::{
 };
 #[doc(inline)]
 pub use raftyard_node::{
-    backup, cores, entries, errors, floor, fs, health, machine, offline, requests, sessions, settings, status, testing,
+    backup, baseline, cores, entries, errors, files, health, machine, offline, requests, sessions, settings, status,
+    testing,
 };
 
 // Earlier releases exported every name from the root. Those paths keep working, but are not documented here.

@@ -9,7 +9,7 @@ use raftyard_benches::count::Count;
 use raftyard_raft::{Configuration, GroupId, Instant, LogIndex, Member, NodeId, ReplicaId, Role};
 use raftyard_runtime::core::port::{Input, LinkId, Output};
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::{Applied, Mail, ProposeError};
+use raftyard_runtime::request::{Applied, ProposeError, Request};
 use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::io::{IoId, IoOp, IoOutput, IoResult, WalId};
 use raftyard_storage::sim::SimDisk;
@@ -165,8 +165,9 @@ impl Cluster {
             preferred_leader: Some(leader_of(group)),
         };
         for node in &mut self.nodes {
-            let mail = Mail::CreateGroups { configs: (1..=groups).map(config).collect(), reply: oneshot::channel().0 };
-            node.core.handle(self.now, Input::Mail(mail));
+            let request =
+                Request::CreateGroups { configs: (1..=groups).map(config).collect(), reply: oneshot::channel().0 };
+            node.core.handle(self.now, Input::Mail(request));
         }
         while !(1..=groups).all(|group| self.is_led(group)) {
             self.turn();
@@ -210,9 +211,9 @@ fn load(
         while begun < writes && begun - ended < concurrency {
             let group = random.below(groups) + 1;
             let (reply, answer) = oneshot::channel();
-            let mail = Mail::Propose { group: GroupId(group), data: Bytes::copy_from_slice(value), reply };
+            let request = Request::Propose { group: GroupId(group), data: Bytes::copy_from_slice(value), reply };
             let node = &mut cluster.nodes[leader_of(group).0 as usize - 1];
-            node.core.handle(cluster.now, Input::Mail(mail));
+            node.core.handle(cluster.now, Input::Mail(request));
             under_way.push(answer);
             begun += 1;
         }

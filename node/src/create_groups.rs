@@ -4,8 +4,8 @@ use crate::delivery::send_request;
 use crate::pending::Pending;
 use raftyard_raft::GroupId;
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::{CreateGroupError, Mail, NotCreated};
 use raftyard_runtime::mailbox::Mailbox;
+use raftyard_runtime::request::{CreateGroupError, NotCreated, Request};
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -44,7 +44,7 @@ impl CreateGroups {
     pub(crate) fn send<'a>(parts: impl Iterator<Item = (&'a Mailbox, Vec<GroupConfig>)>) -> CreateGroups {
         let parts = parts.filter(|(_, configs)| !configs.is_empty()).map(|(mailbox, configs)| CoreRequest {
             groups: configs.iter().map(|config| config.group).collect(),
-            reply: send_request(mailbox, |reply| Mail::CreateGroups { configs, reply }),
+            reply: send_request(mailbox, |reply| Request::CreateGroups { configs, reply }),
         });
         CreateGroups { parts: parts.collect(), refused: Vec::new() }
     }

@@ -2,17 +2,17 @@
 
 use crate::pending::Pending;
 use raftyard_runtime::consistency::VerifyError;
-use raftyard_runtime::mail::{
-    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, Mail,
-    MoveError, NotChanged, NotProposed, Overload, ProposeError, ReadError, RemoveError, Reply, RestartError,
+use raftyard_runtime::mailbox::{Mailbox, SendError};
+use raftyard_runtime::request::{
+    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, MoveError,
+    NotChanged, NotProposed, Overload, ProposeError, ReadError, RemoveError, Reply, Request, RestartError,
     SnapshotError, TransferError, Unavailable, Unknown,
 };
-use raftyard_runtime::mailbox::{Mailbox, SendError};
 
 /// Sends a request, and returns its pending result.
 pub(crate) fn send_request<T, E: DeliveryError>(
     mailbox: &Mailbox,
-    request: impl FnOnce(Reply<Result<T, E>>) -> Mail,
+    request: impl FnOnce(Reply<Result<T, E>>) -> Request,
 ) -> Pending<Result<T, E>> {
     if let Some(overload) = mailbox.refuses() {
         // Checking first makes rejections cheap for the senders during a flood, and free for the core.

@@ -16,7 +16,7 @@ pub use raftyard_runtime::consistency::VerifyError;
 #[cfg(feature = "tls")]
 pub use raftyard_runtime::driver::tls::CertificateError;
 pub use raftyard_runtime::driver::{CoreLost, StartError};
-pub use raftyard_runtime::mail::{
+pub use raftyard_runtime::request::{
     CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, Limit,
     MoveError, NotChanged, NotCreated, NotProposed, Overload, ProposeError, ReadError, RemoveError, RestartError,
     SnapshotError, TransferError, Unavailable, Unknown,

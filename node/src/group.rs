@@ -12,7 +12,7 @@ use raftyard_raft::{GroupId, LogIndex, Member, MemberChange, NodeId};
 use raftyard_runtime::apply::ApplyStatus;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::identity::HistoryPin;
-use raftyard_runtime::mail::{Mail, ReadMode, Unavailable};
+use raftyard_runtime::request::{ReadMode, Request, Unavailable};
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -91,7 +91,7 @@ impl GroupHandle {
     /// }
     /// ```
     pub fn propose(&self, command: impl Into<Bytes>) -> Propose {
-        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Propose {
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::Propose {
             group: self.group,
             data: command.into(),
             reply,
@@ -158,7 +158,7 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn read(&self, mode: ReadMode, query: impl Into<Bytes>) -> Read {
-        let request = |reply| Mail::Read { group: self.group, mode, query: query.into(), reply };
+        let request = |reply| Request::Read { group: self.group, mode, query: query.into(), reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
@@ -195,7 +195,7 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn read_stale(&self, staleness_max: Duration, query: impl Into<Bytes>) -> Read {
-        let request = |reply| Mail::ReadStale { group: self.group, staleness_max, query: query.into(), reply };
+        let request = |reply| Request::ReadStale { group: self.group, staleness_max, query: query.into(), reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
@@ -229,20 +229,20 @@ impl GroupHandle {
             Bound::Excluded(after) => after.previous(),
             Bound::Unbounded => LogIndex(u64::MAX),
         };
-        let request = |reply| Mail::Entries { group: self.group, first, last, bytes_max, wait: false, reply };
+        let request = |reply| Request::Entries { group: self.group, first, last, bytes_max, wait: false, reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
     /// Returns the index at which this node's log starts. All earlier entries have been compacted. If the log is empty,
     /// this is the index of its next entry. The call does not read from disk.
     pub fn first_index(&self) -> FirstIndex {
-        send_request(self.cores.mailbox_of(self.group), |reply| Mail::FirstIndex { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::FirstIndex { group: self.group, reply })
     }
 
     /// Returns the term and index of the last entry in this node's log, which may be uncommitted. The call does not
     /// read from disk.
     pub fn last_position(&self) -> LastPosition {
-        send_request(self.cores.mailbox_of(self.group), |reply| Mail::LastPosition { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::LastPosition { group: self.group, reply })
     }
 
     /// Streams every committed entry from index `first`, as this node applies it. Use this for change data capture.
@@ -276,7 +276,7 @@ impl GroupHandle {
 
     /// Requests the entries starting at `first`. The result resolves as soon as at least one entry is available.
     pub(crate) fn next_entries(&self, first: LogIndex, bytes_max: usize, pin: HistoryPin) -> Entries {
-        let request = |reply| Mail::Follow { group: self.group, first, bytes_max, pin, reply };
+        let request = |reply| Request::Follow { group: self.group, first, bytes_max, pin, reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
@@ -315,7 +315,7 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn transfer_leadership(&self, to: NodeId) -> Transfer {
-        let request = |reply| Mail::TransferLeadership { group: self.group, to, reply };
+        let request = |reply| Request::TransferLeadership { group: self.group, to, reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
@@ -344,7 +344,7 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn change_membership(&self, changes: Vec<MemberChange>, context: impl Into<Bytes>) -> ChangeMembership {
-        let request = |reply| Mail::ChangeMembership { group: self.group, changes, context: context.into(), reply };
+        let request = |reply| Request::ChangeMembership { group: self.group, changes, context: context.into(), reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
@@ -384,7 +384,7 @@ impl GroupHandle {
         context: impl Into<Bytes>,
     ) -> ChangeMembershipIf {
         let (group, context) = (self.group, context.into());
-        let request = |reply| Mail::ChangeMembershipIf { group, expected, changes, context, reply };
+        let request = |reply| Request::ChangeMembershipIf { group, expected, changes, context, reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
@@ -392,7 +392,7 @@ impl GroupHandle {
     ///
     /// This does not depose a leader that is in contact with a majority.
     pub fn campaign(&self) -> Campaign {
-        let request = |reply| Mail::Campaign { group: self.group, reply };
+        let request = |reply| Request::Campaign { group: self.group, reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
@@ -412,7 +412,7 @@ impl GroupHandle {
     ///    with a state machine. Promote that member afterwards.
     /// 4. Add new members.
     pub fn force_membership(&self, learners: Vec<Member>) -> ForceMembership {
-        let request = |reply| Mail::ForceMembership { group: self.group, learners, reply };
+        let request = |reply| Request::ForceMembership { group: self.group, learners, reply };
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
@@ -438,7 +438,7 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn compact(&self, index: LogIndex) -> Compact {
-        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Compact { group: self.group, index, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::Compact { group: self.group, index, reply })
     }
 
     /// Restarts this node's replica after its state machine has panicked or returned an error
@@ -458,7 +458,7 @@ impl GroupHandle {
     /// evidence, the voter keeps its log and the call fails with [`RestartError::NotOpened`](crate::RestartError::NotOpened). `GroupStatus::failure`
     /// then explains how to recover.
     pub fn restart(&self) -> Restart {
-        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Restart { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::Restart { group: self.group, reply })
     }
 
     /// Reports which core hosts the group on this node. If this node's replica was removed, the result lists
@@ -466,7 +466,7 @@ impl GroupHandle {
     ///
     /// If a request fails with [`Unavailable::NoSuchGroup`], use this method to find the next node to try.
     pub fn locate(&self) -> Locate {
-        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Locate { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::Locate { group: self.group, reply })
     }
 
     /// Reports how far the group's replicas have applied its log, and whether their state machines keep up.
@@ -478,7 +478,7 @@ impl GroupHandle {
     /// Returns an error if the group does not run on this node, or if too many calls to this method are in progress on
     /// the group's core.
     pub fn apply_status(&self) -> Pending<Result<ApplyStatus, Unavailable>> {
-        send_request(self.cores.mailbox_of(self.group), |reply| Mail::ApplyStatus { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::ApplyStatus { group: self.group, reply })
     }
 
     /// Returns the status of this node's replica.
@@ -495,6 +495,6 @@ impl GroupHandle {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn status(&self) -> Status {
-        send_request(self.cores.mailbox_of(self.group), |reply| Mail::Status { group: self.group, reply })
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::Status { group: self.group, reply })
     }
 }

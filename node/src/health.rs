@@ -7,7 +7,7 @@ pub use raftyard_runtime::health::{
 };
 
 use crate::{Node, Statuses, Unavailable};
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -52,7 +52,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn health(&self) -> HealthQuery {
-        HealthQuery(Statuses::query(self.mailboxes(), |reply| Mail::Health { reply }))
+        HealthQuery(Statuses::query(self.mailboxes(), |reply| Request::Health { reply }))
     }
 }
 

@@ -8,7 +8,7 @@ pub mod backup;
 pub mod cores;
 pub mod entries;
 pub mod errors;
-pub mod fs;
+pub mod files;
 pub mod health;
 pub mod machine;
 pub mod offline;
@@ -51,9 +51,11 @@ pub use group::GroupHandle;
 pub use node::Node;
 pub use pending::Pending;
 pub use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
-pub use raftyard_runtime::driver::floor;
+pub use raftyard_runtime::driver::baseline;
+#[doc(hidden)]
+pub use raftyard_runtime::driver::baseline as floor;
 pub use raftyard_runtime::group::{Commands, GroupConfig, Responses, StateMachine};
-pub use raftyard_runtime::mail::ReadMode;
+pub use raftyard_runtime::request::ReadMode;
 
 // Earlier releases exported these names from the root. They keep working, but are documented only in their modules.
 #[doc(hidden)]

@@ -5,7 +5,7 @@ use crate::requests::Entries;
 use raftyard_raft::LogIndex;
 use raftyard_runtime::group::LogEntry;
 use raftyard_runtime::identity::HistoryPin;
-use raftyard_runtime::mail::EntriesError;
+use raftyard_runtime::request::EntriesError;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
 use std::pin::Pin;

@@ -17,8 +17,8 @@ use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, Resolver};
 use raftyard_runtime::group::{CoreStatus, GroupConfig, Joining, StateMachineFactory};
-use raftyard_runtime::mail::{Mail, Only};
 use raftyard_runtime::mailbox::Mailbox;
+use raftyard_runtime::request::{Request, StatusFilter};
 use raftyard_runtime::subscription::Events;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -172,7 +172,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn create_group(&self, config: GroupConfig) -> CreateGroup {
-        send_request(self.router.mailbox_of(config.group), |reply| Mail::CreateGroup { config, reply })
+        send_request(self.router.mailbox_of(config.group), |reply| Request::CreateGroup { config, reply })
     }
 
     /// Creates this node's replicas of many groups. The result resolves when every group has been created or rejected.
@@ -219,7 +219,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn join_group(&self, group: GroupId, replica: ReplicaId) -> CreateGroup {
-        send_request(self.router.mailbox_of(group), |reply| Mail::JoinGroup {
+        send_request(self.router.mailbox_of(group), |reply| Request::JoinGroup {
             joining: Joining { group, replica },
             reply,
         })
@@ -257,7 +257,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn remove_group(&self, group: GroupId) -> RemoveGroup {
-        send_request(self.router.mailbox_of(group), |reply| Mail::RemoveGroup { group, anyway: false, reply })
+        send_request(self.router.mailbox_of(group), |reply| Request::RemoveGroup { group, anyway: false, reply })
     }
 
     /// Removes this node's replica like [`remove_group`](Node::remove_group), even if it is still a member.
@@ -266,7 +266,7 @@ impl Node {
     /// all its nodes. Also use it after you have called [`force_membership`](GroupHandle::force_membership) on another
     /// node.
     pub fn remove_group_anyway(&self, group: GroupId) -> RemoveGroup {
-        send_request(self.router.mailbox_of(group), |reply| Mail::RemoveGroup { group, anyway: true, reply })
+        send_request(self.router.mailbox_of(group), |reply| Request::RemoveGroup { group, anyway: true, reply })
     }
 
     /// Returns the core that hosts a group on this node. If this node has no replica of the group, returns the core
@@ -303,7 +303,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn move_group(&self, group: GroupId, core: CoreId) -> MoveGroup {
-        send_request(self.router.mailbox_of(group), |reply| Mail::MoveGroup { group, to: core, reply })
+        send_request(self.router.mailbox_of(group), |reply| Request::MoveGroup { group, to: core, reply })
     }
 
     /// Returns a handle to a group. This does not check that the group exists on this node. If the group does not exist
@@ -348,7 +348,7 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn statuses(&self) -> Statuses {
-        self.query_statuses(Only::Everybody)
+        self.query_statuses(StatusFilter::Everybody)
     }
 
     /// Returns the status of the groups on this node that need attention. The list is empty on a healthy node.
@@ -362,7 +362,7 @@ impl Node {
     /// - Its state machine is [stalled](crate::ApplyState::Stalled) on this node. If this node is the leader, a stalled
     ///   state machine on another member also counts. See [`GroupHandle::apply_status`].
     pub fn unhealthy_groups(&self) -> Statuses {
-        self.query_statuses(Only::Unhealthy)
+        self.query_statuses(StatusFilter::Unhealthy)
     }
 
     /// The former name of [`unhealthy_groups`](Node::unhealthy_groups).
@@ -374,7 +374,7 @@ impl Node {
 
     /// Returns each core's pending work and its busiest groups.
     pub fn load(&self) -> Statuses<CoreStatus> {
-        Statuses::query(self.mailboxes(), |reply| Mail::Load { reply })
+        Statuses::query(self.mailboxes(), |reply| Request::Load { reply })
     }
 
     /// Limits the snapshot bandwidth of this node, to leave network and disk capacity for reads and writes.
@@ -387,7 +387,7 @@ impl Node {
     /// default is 100 MiB per second per core.
     pub fn limit_snapshots(&self, bytes_per_second: u64) {
         let bytes_per_second = bytes_per_second.div_ceil(self.cores.len() as u64).max(1);
-        self.notify_cores(|| Mail::LimitSnapshots { bytes_per_second });
+        self.notify_cores(|| Request::LimitSnapshots { bytes_per_second });
     }
 
     /// Starts or stops draining. A draining node transfers all its leaderships to other voters. Drain a node before you
@@ -403,7 +403,7 @@ impl Node {
     ///
     /// Even without this call, a core transfers its leaderships when its disk is full.
     pub fn set_draining(&self, draining: bool) {
-        self.notify_cores(|| Mail::Drain { draining });
+        self.notify_cores(|| Request::Drain { draining });
     }
 
     /// Permanently bans a node that was removed from the cluster. **This cannot be undone.**
@@ -416,10 +416,10 @@ impl Node {
     /// write loses the ban, so repeat the call after every startup. Repeating the call is harmless. Passing this node's
     /// own id has no effect.
     pub fn retire_node(&self, node: NodeId) {
-        self.notify_cores(|| Mail::Retire { node });
+        self.notify_cores(|| Request::Retire { node });
     }
 
-    fn notify_cores(&self, build_request: impl Fn() -> Mail) {
+    fn notify_cores(&self, build_request: impl Fn() -> Request) {
         for mailbox in self.mailboxes() {
             // A core that has stopped does not need the notification.
             drop(mailbox.post(build_request()));
@@ -454,7 +454,7 @@ impl Node {
         self.router.events().subscribe()
     }
 
-    fn query_statuses(&self, only: Only) -> Statuses {
+    fn query_statuses(&self, only: StatusFilter) -> Statuses {
         Statuses::of_groups(self.router(), only)
     }
 

@@ -1,7 +1,7 @@
 //! Checks the requirements of a node before it starts. An unmet requirement is then reported in a single line, instead
 //! of as a panic in the executor or an obscure error from the log.
 
-use crate::fs::create_dir_durably;
+use crate::files::create_dir_durably;
 use crate::wal_dirs;
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
 use rustix::fs::{FlockOperation, Mode, OFlags};

@@ -17,7 +17,7 @@ pub use crate::propose_within::ProposeWithin;
 pub use crate::statuses::Statuses;
 pub use crate::verify::Verify;
 pub use raftyard_raft::MemberChange;
-pub use raftyard_runtime::mail::{Applied, Changed, GroupLocation, ReadAnswer};
+pub use raftyard_runtime::request::{Applied, Changed, GroupLocation, ReadAnswer};
 
 /// The result of [`GroupHandle::propose`](crate::GroupHandle::propose).
 pub type Propose = Pending<Result<Applied, ProposeError>>;

@@ -5,8 +5,8 @@ use crate::pending::Pending;
 use crate::{CoreId, GroupId};
 use raftyard_runtime::cores::{Cores, MovedGroups};
 use raftyard_runtime::group::GroupStatus;
-use raftyard_runtime::mail::{Mail, Only, Reply, Unavailable};
 use raftyard_runtime::mailbox::Mailbox;
+use raftyard_runtime::request::{Reply, Request, StatusFilter, Unavailable};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -32,9 +32,9 @@ type CoreReply<T> = Reply<Result<Vec<T>, Unavailable>>;
 struct Recheck<T> {
     cores: Weak<Cores>,
     moved: Arc<MovedGroups>,
-    only: Only,
+    only: StatusFilter,
     group_of: fn(&T) -> GroupId,
-    build_request: fn(GroupId, Only, CoreReply<T>) -> Mail,
+    build_request: fn(GroupId, StatusFilter, CoreReply<T>) -> Request,
 }
 
 impl<T> Recheck<T> {
@@ -52,23 +52,23 @@ impl<T> Recheck<T> {
 
 impl Statuses {
     /// Asks all cores for the statuses of their groups.
-    pub(crate) fn of_groups(cores: &Arc<Cores>, only: Only) -> Statuses {
+    pub(crate) fn of_groups(cores: &Arc<Cores>, only: StatusFilter) -> Statuses {
         let recheck = Recheck {
             cores: Arc::downgrade(cores),
             moved: cores.watch_moves(),
             only,
             group_of: |status: &GroupStatus| status.group,
-            build_request: |group, only, reply| Mail::StatusQueryOf { group, only, reply },
+            build_request: |group, only, reply| Request::StatusQueryOf { group, only, reply },
         };
         let mailboxes = (0..cores.count()).map(|core| cores.mailbox(CoreId(core)));
-        Statuses { recheck: Some(recheck), ..Statuses::query(mailboxes, |reply| Mail::StatusQuery { only, reply }) }
+        Statuses { recheck: Some(recheck), ..Statuses::query(mailboxes, |reply| Request::StatusQuery { only, reply }) }
     }
 }
 
 impl<T> Statuses<T> {
     pub(crate) fn query<'a>(
         cores: impl Iterator<Item = &'a Mailbox>,
-        build_request: impl Fn(Reply<Result<Vec<T>, Unavailable>>) -> Mail,
+        build_request: impl Fn(Reply<Result<Vec<T>, Unavailable>>) -> Request,
     ) -> Statuses<T> {
         let parts = cores.map(|mailbox| send_request(mailbox, &build_request));
         Statuses { parts: parts.collect(), results: Vec::new(), recheck: None }

@@ -2,7 +2,7 @@
 
 use crate::{Node, Pending};
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::mail::{Mail, Task};
+use raftyard_runtime::request::{Request, Task};
 use std::future::Future;
 
 /// A task did not complete, because it panicked or its core stopped first.
@@ -51,7 +51,7 @@ impl Node {
             Box::pin(async move { drop(reply.send(Ok(task.await))) }) as std::pin::Pin<Box<dyn Future<Output = ()>>>
         };
         // If the core has stopped, this drops the reply.
-        drop(self.router().mailbox(core).post(Mail::Spawn(Task(Box::new(begin)))));
+        drop(self.router().mailbox(core).post(Request::Spawn(Task(Box::new(begin)))));
         Pending::sent(receiver, || Err(TaskLost))
     }
 }

@@ -3,7 +3,7 @@
 use crate::delivery::send_request;
 use crate::pending::Pending;
 use crate::{ConsistencyReport, GroupHandle, VerifyError};
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use std::time::Duration;
 
 /// The result of [`GroupHandle::verify`].
@@ -58,6 +58,6 @@ impl GroupHandle {
     /// Returns an error if this node does not lead the group, or if the group cannot process requests.
     pub fn verify(&self, timeout: Duration) -> Verify {
         let group = self.id();
-        send_request(self.cores().mailbox_of(group), |reply| Mail::Verify { group, timeout, reply })
+        send_request(self.cores().mailbox_of(group), |reply| Request::Verify { group, timeout, reply })
     }
 }

@@ -8,7 +8,7 @@
 //! leave an empty directory without a link, which is ignored, but never a dangling link. This module never moves or
 //! deletes the files of a log.
 
-use crate::fs::{create_dir_durably, sync_parent};
+use crate::files::{create_dir_durably, sync_parent};
 use crate::preflight::{DataDirLock, PreflightError};
 use crate::wal_stamps;
 use raftyard_storage::device;

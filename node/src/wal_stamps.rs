@@ -7,7 +7,7 @@
 //! A stamp is overwritten in place, so that a node can start on a full disk. It is smaller than a sector, so a crash
 //! leaves either the old or the new number.
 
-use crate::fs::{private_file, sync_parent};
+use crate::files::{private_file, sync_parent};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;

@@ -1,6 +1,6 @@
 //! The consistency check, which compares the state machines of a group's replicas at one log index.
 
-use crate::mail::Unavailable;
+use crate::request::Unavailable;
 use raftyard_raft::{LogIndex, NodeId, ReplicaId};
 use std::{fmt, io};
 

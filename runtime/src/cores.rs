@@ -6,8 +6,8 @@
 
 use crate::core::core_of;
 use crate::core::port::CoreId;
-use crate::mail::{Mail, Unavailable};
 use crate::mailbox::{Mailbox, SendError};
+use crate::request::{Request, Unavailable};
 use crate::subscription::Publisher;
 use raftyard_raft::GroupId;
 use rustc_hash::FxHashMap;
@@ -99,26 +99,26 @@ impl Cores {
         &self.mailboxes[usize::from(core.0)]
     }
 
-    /// Delivers a request from one core to another. A [`Mail::Core`] is accepted even if the mailbox is full.
+    /// Delivers a request from one core to another. A [`Request::Core`] is accepted even if the mailbox is full.
     ///
     /// # Errors
     /// Fails if the other core has stopped or its mailbox is full. The error contains the request and the reason.
-    pub fn deliver(&self, to: CoreId, mail: Mail) -> Result<(), (Mail, Unavailable)> {
+    pub fn deliver(&self, to: CoreId, request: Request) -> Result<(), (Request, Unavailable)> {
         let mailbox = self.mailbox(to);
-        if let Mail::Core(message) = &mail {
+        if let Request::Core(message) = &request {
             let moved = message.moved_group();
             let note = |group| self.watches().iter().filter_map(Weak::upgrade).for_each(|watch| watch.note(group));
             // Note the move before the post, because the destination may report the replica before this thread resumes.
             moved.into_iter().for_each(note);
-            let posted = mailbox.post(mail).map_err(|mail| (mail, Unavailable::Stopped));
+            let posted = mailbox.post(request).map_err(|request| (request, Unavailable::Stopped));
             // Note it again for queries that started in the meantime. A later query reaches the destination after the
             // replica.
             moved.into_iter().for_each(note);
             return posted;
         }
-        mailbox.send(mail).map_err(|error| match error {
-            SendError::Full(mail, overload) => (mail, Unavailable::Overloaded(overload)),
-            SendError::Closed(mail) => (mail, Unavailable::Stopped),
+        mailbox.send(request).map_err(|error| match error {
+            SendError::Full(request, overload) => (request, Unavailable::Overloaded(overload)),
+            SendError::Closed(request) => (request, Unavailable::Stopped),
         })
     }
 

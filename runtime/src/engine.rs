@@ -4,8 +4,8 @@
 use crate::consistency::Checksum;
 use crate::core::jobs::Job;
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
-use crate::mail::Mail;
 use crate::mailbox::Mailbox;
+use crate::request::Request;
 use crate::threads::Threads;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, NodeId, Term};
@@ -424,7 +424,7 @@ impl ApplyThreads {
     pub(crate) fn run(&self, job: Job, mailbox: &Arc<Mailbox>) {
         let (lane, mailbox) = (job.lane(), Arc::clone(mailbox));
         // If the core has stopped, the result is no longer needed.
-        self.threads.run(lane, Box::new(move || drop(mailbox.post(Mail::Done(job.run())))));
+        self.threads.run(lane, Box::new(move || drop(mailbox.post(Request::Done(job.run())))));
     }
 
     /// Drops the queued jobs of engines whose core has already stopped, and waits for the jobs that are running.

@@ -81,7 +81,7 @@ impl fmt::Display for GroupIdentity {
 }
 
 /// Remembers the history in which a caller follows a group's log. Pass clones of one pin with all of the caller's
-/// [`Mail::Follow`](crate::mail::Mail::Follow) requests.
+/// [`Request::Follow`](crate::request::Request::Follow) requests.
 #[derive(Clone, Debug, Default)]
 pub struct HistoryPin(Arc<AtomicU64>);
 

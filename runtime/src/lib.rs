@@ -12,11 +12,11 @@ pub mod event;
 pub mod group;
 pub mod health;
 pub mod identity;
-pub mod mail;
+mod log_throttle;
 pub mod mailbox;
 mod outcome;
 mod pace;
-mod repeats;
+pub mod request;
 pub mod session;
 pub mod subscription;
 mod threads;
@@ -27,3 +27,6 @@ pub mod wire;
 pub use crate::core::{Core, CoreConfig};
 #[cfg(feature = "executor")]
 pub use crate::driver::fibers::block_on;
+/// The former name of [`request`].
+#[doc(hidden)]
+pub use crate::request as mail;

@@ -24,7 +24,7 @@
 use crate::core::port::Aggregate;
 #[cfg(feature = "executor")]
 use crate::driver::local;
-use crate::mail::{Limit, Mail, Overload};
+use crate::request::{Limit, Overload, Request};
 use crossbeam_queue::ArrayQueue;
 use std::collections::VecDeque;
 use std::fmt;
@@ -52,7 +52,7 @@ const HOLDING: u8 = 2;
 
 /// The bounded queue of requests to one core.
 pub struct Mailbox {
-    queue: ArrayQueue<Mail>,
+    queue: ArrayQueue<Request>,
     /// The total size of the queued requests, in bytes.
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -67,7 +67,7 @@ pub struct Mailbox {
     closed: AtomicBool,
     /// Shutdown requests and messages from other cores. Their senders limit how many they send. They bypass the main
     /// queue, so that a full mailbox cannot prevent a shutdown or block a group that is moving.
-    urgent: Mutex<VecDeque<Mail>>,
+    urgent: Mutex<VecDeque<Request>>,
     /// Whether `urgent` holds anything. Saves the core from taking the lock in every turn.
     is_urgent: AtomicBool,
     /// Wakes the core's thread.
@@ -82,20 +82,20 @@ const RETRY_AFTER_AT_FIRST: Duration = Duration::from_millis(10);
 pub enum SendError {
     /// The mailbox has reached its limit of requests or of bytes.
     #[error("{1}")]
-    Full(Mail, Overload),
+    Full(Request, Overload),
     /// The core has stopped.
     #[error("the core has stopped")]
-    Closed(Mail),
+    Closed(Request),
 }
 
 impl Mailbox {
-    /// Creates an empty mailbox for `mails_max` requests (at least one) of `bytes_max` bytes in total. A single request
+    /// Creates an empty mailbox for `requests_max` requests (at least one) of `bytes_max` bytes in total. A single request
     /// may be larger than that. `wake` wakes the core. It must be callable from any thread, must not block, and may be
     /// called when the core is awake. The core counts as asleep until it receives for the first time.
     #[must_use]
-    pub fn new(mails_max: usize, bytes_max: usize, wake: impl Fn() + Send + Sync + 'static) -> Mailbox {
+    pub fn new(requests_max: usize, bytes_max: usize, wake: impl Fn() + Send + Sync + 'static) -> Mailbox {
         Mailbox {
-            queue: ArrayQueue::new(mails_max.max(1)),
+            queue: ArrayQueue::new(requests_max.max(1)),
             bytes: AtomicUsize::new(0),
             bytes_max,
             others: AtomicUsize::new(0),
@@ -113,15 +113,15 @@ impl Mailbox {
     ///
     /// # Errors
     /// Fails if the mailbox is full or the core has stopped. The error contains the request.
-    pub fn send(&self, mail: Mail) -> Result<(), SendError> {
+    pub fn send(&self, request: Request) -> Result<(), SendError> {
         if self.closed.load(Ordering::Acquire) {
-            return Err(SendError::Closed(mail));
+            return Err(SendError::Closed(request));
         }
         #[cfg(feature = "executor")]
         if local::is_own(self) {
-            return local::send(self, mail);
+            return local::send(self, request);
         }
-        self.push(mail)?;
+        self.push(request)?;
         // Pairs with the fences in `may_sleep` and `close`.
         fence(Ordering::SeqCst);
         if self.closed.load(Ordering::Relaxed) {
@@ -155,34 +155,34 @@ impl Mailbox {
         Overload { limit, retry_after: Duration::from_nanos(self.retry_after.load(Ordering::Relaxed)) }
     }
 
-    fn push(&self, mail: Mail) -> Result<(), SendError> {
-        let refused = |limit, mail| Err(SendError::Full(mail, self.overload(limit)));
-        let bytes = mail.bytes();
+    fn push(&self, request: Request) -> Result<(), SendError> {
+        let refused = |limit, request| Err(SendError::Full(request, self.overload(limit)));
+        let bytes = request.bytes();
         let before = if bytes == 0 { 0 } else { self.bytes.fetch_add(bytes, Ordering::Relaxed) };
         if !self.has_room(before, bytes) {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return refused(Limit::MailboxBytes, mail);
+            return refused(Limit::MailboxBytes, request);
         }
-        if !may_be_held(&mail) {
+        if !may_be_held(&request) {
             self.others.fetch_add(1, Ordering::Relaxed);
         }
-        self.queue.push(mail).or_else(|mail| {
-            self.subtract(&mail);
-            refused(Limit::Mailbox, mail)
+        self.queue.push(request).or_else(|request| {
+            self.subtract(&request);
+            refused(Limit::Mailbox, request)
         })
     }
 
-    fn pop(&self) -> Option<Mail> {
-        self.queue.pop().inspect(|mail| self.subtract(mail))
+    fn pop(&self) -> Option<Request> {
+        self.queue.pop().inspect(|request| self.subtract(request))
     }
 
     /// Removes a request from the counters.
-    fn subtract(&self, mail: &Mail) {
-        let bytes = mail.bytes();
+    fn subtract(&self, request: &Request) {
+        let bytes = request.bytes();
         if bytes > 0 {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
-        if !may_be_held(mail) {
+        if !may_be_held(request) {
             self.others.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -237,7 +237,7 @@ impl Mailbox {
     pub fn shut_down(&self) -> oneshot::Receiver<()> {
         let (reply, answer) = oneshot::channel();
         // If the core has stopped, this drops the reply, and the receiver gets an error.
-        drop(self.post(Mail::Shutdown { reply }));
+        drop(self.post(Request::Shutdown { reply }));
         answer
     }
 
@@ -246,11 +246,11 @@ impl Mailbox {
     ///
     /// # Errors
     /// Returns the request if the core has stopped.
-    pub fn post(&self, mail: Mail) -> Result<(), Mail> {
+    pub fn post(&self, request: Request) -> Result<(), Request> {
         if self.closed.load(Ordering::Acquire) {
-            return Err(mail);
+            return Err(request);
         }
-        self.urgent.lock().unwrap_or_else(PoisonError::into_inner).push_back(mail);
+        self.urgent.lock().unwrap_or_else(PoisonError::into_inner).push_back(request);
         self.is_urgent.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.closed.load(Ordering::Relaxed) {
@@ -270,20 +270,20 @@ impl Mailbox {
 
     /// For the core: returns the next request.
     #[must_use]
-    pub fn receive(&self) -> Option<Mail> {
+    pub fn receive(&self) -> Option<Request> {
         // Check the posted requests first, so that senders that keep the main queue full cannot prevent a shutdown.
         self.receive_posted().or_else(|| self.pop())
     }
 
     /// For the core: returns the next request that was [posted](Mailbox::post).
-    fn receive_posted(&self) -> Option<Mail> {
+    fn receive_posted(&self) -> Option<Request> {
         if !self.is_urgent.load(Ordering::Relaxed) {
             return None;
         }
         let mut waiting = self.urgent.lock().unwrap_or_else(PoisonError::into_inner);
-        let mail = waiting.pop_front();
+        let request = waiting.pop_front();
         self.is_urgent.store(!waiting.is_empty(), Ordering::Relaxed);
-        mail
+        request
     }
 
     /// For the core: announces that it is about to sleep. Returns false if input is already waiting, in which case the
@@ -335,8 +335,8 @@ impl Mailbox {
     }
 
     fn discard(&self) {
-        while let Some(mail) = self.pop() {
-            drop(mail);
+        while let Some(request) = self.pop() {
+            drop(request);
         }
         let urgent = std::mem::take(&mut *self.urgent.lock().unwrap_or_else(PoisonError::into_inner));
         drop(urgent);
@@ -344,8 +344,8 @@ impl Mailbox {
 }
 
 /// Whether a request can wait for the log's write in flight. A proposal cannot commit before that write completes.
-pub(crate) const fn may_be_held(mail: &Mail) -> bool {
-    matches!(mail, Mail::Propose { .. })
+pub(crate) const fn may_be_held(request: &Request) -> bool {
+    matches!(request, Request::Propose { .. })
 }
 
 impl fmt::Debug for Mailbox {
@@ -363,23 +363,23 @@ impl fmt::Debug for Mailbox {
 mod tests {
     use super::*;
     use crate::group::GroupStatus;
-    use crate::mail::Unavailable;
+    use crate::request::Unavailable;
     use raftyard_raft::GroupId;
     use std::sync::Arc;
     use std::sync::atomic::AtomicU64;
     use std::thread;
 
-    fn question(group: u64) -> (Mail, oneshot::Receiver<Result<GroupStatus, Unavailable>>) {
+    fn question(group: u64) -> (Request, oneshot::Receiver<Result<GroupStatus, Unavailable>>) {
         let (reply, answer) = oneshot::channel();
-        (Mail::Status { group: GroupId(group), reply }, answer)
+        (Request::Status { group: GroupId(group), reply }, answer)
     }
 
     #[test]
     fn a_full_mailbox_returns_the_request() {
         let mailbox = Mailbox::new(1, usize::MAX, || {});
         mailbox.send(question(1).0).expect("the mailbox has space for one request");
-        let Err(SendError::Full(Mail::Status { group, .. }, overload)) = mailbox.send(question(2).0) else {
-            panic!("the second mail must come back");
+        let Err(SendError::Full(Request::Status { group, .. }, overload)) = mailbox.send(question(2).0) else {
+            panic!("the second request must be returned");
         };
         assert_eq!((group, overload.limit), (GroupId(2), Limit::Mailbox));
     }
@@ -390,7 +390,7 @@ mod tests {
         let proposal = |bytes| {
             let (reply, answer) = oneshot::channel();
             drop(answer);
-            Mail::Propose { group: GroupId(1), data: vec![0; bytes].into(), reply }
+            Request::Propose { group: GroupId(1), data: vec![0; bytes].into(), reply }
         };
         mailbox.send(proposal(500)).expect("an empty mailbox accepts any size");
         mailbox.set_retry_after(Duration::from_millis(7));
@@ -415,7 +415,7 @@ mod tests {
             mailbox.send(question(group).0).expect("there is free space");
         }
         assert_eq!(wakes.load(Ordering::Relaxed), 1);
-        assert!(!mailbox.may_sleep(), "mail waits");
+        assert!(!mailbox.may_sleep(), "a request is waiting");
         while mailbox.receive().is_some() {}
         assert!(mailbox.may_sleep());
         mailbox.send(question(4).0).expect("there is free space");
@@ -423,10 +423,10 @@ mod tests {
     }
 
     /// Returns a mailbox whose core sleeps and holds proposals, and the number of times that the core was woken.
-    fn holding(mails_max: usize, bytes_max: usize) -> (Mailbox, impl Fn() -> u64) {
+    fn holding(requests_max: usize, bytes_max: usize) -> (Mailbox, impl Fn() -> u64) {
         let wakes = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&wakes);
-        let mailbox = Mailbox::new(mails_max, bytes_max, move || {
+        let mailbox = Mailbox::new(requests_max, bytes_max, move || {
             counter.fetch_add(1, Ordering::Relaxed);
         });
         assert!(mailbox.may_sleep_holding());
@@ -434,8 +434,8 @@ mod tests {
     }
 
     fn propose(mailbox: &Mailbox, bytes: usize) {
-        let mail = Mail::Propose { group: GroupId(1), data: vec![0; bytes].into(), reply: oneshot::channel().0 };
-        mailbox.send(mail).expect("there is free space");
+        let request = Request::Propose { group: GroupId(1), data: vec![0; bytes].into(), reply: oneshot::channel().0 };
+        mailbox.send(request).expect("there is free space");
     }
 
     #[test]
@@ -445,22 +445,23 @@ mod tests {
         assert!(wakes() == 0 && mailbox.may_sleep_holding());
         mailbox.send(question(1).0).expect("there is free space");
         assert!(wakes() == 1 && !mailbox.may_sleep_holding());
-        assert!(matches!(mailbox.receive(), Some(Mail::Propose { .. })), "the order is kept");
-        assert!(matches!(mailbox.receive(), Some(Mail::Status { .. })));
+        assert!(matches!(mailbox.receive(), Some(Request::Propose { .. })), "the order is kept");
+        assert!(matches!(mailbox.receive(), Some(Request::Status { .. })));
 
         assert!(mailbox.may_sleep_holding());
         propose(&mailbox, 1);
         drop(mailbox.shut_down());
         assert!(wakes() == 2 && !mailbox.may_sleep_holding());
-        assert!(matches!(mailbox.receive_posted(), Some(Mail::Shutdown { .. })));
+        assert!(matches!(mailbox.receive_posted(), Some(Request::Shutdown { .. })));
         assert!(mailbox.receive_posted().is_none() && !mailbox.may_sleep(), "the proposal is still queued");
     }
 
     #[test]
     fn a_backlog_ends_a_hold_long_before_the_mailbox_is_full() {
-        for (mails_max, bytes_max, bytes) in [(8, usize::MAX, 0), (64, 800, 100), (64, usize::MAX, HELD_BYTES_MAX / 2)]
+        for (requests_max, bytes_max, bytes) in
+            [(8, usize::MAX, 0), (64, 800, 100), (64, usize::MAX, HELD_BYTES_MAX / 2)]
         {
-            let (mailbox, wakes) = holding(mails_max, bytes_max);
+            let (mailbox, wakes) = holding(requests_max, bytes_max);
             propose(&mailbox, bytes);
             propose(&mailbox, bytes);
             assert_eq!(wakes(), 0);
@@ -483,8 +484,8 @@ mod tests {
         let mailbox = Mailbox::new(1, usize::MAX, || {});
         mailbox.send(question(1).0).expect("there is free space");
         let asked = mailbox.shut_down();
-        let Some(Mail::Shutdown { reply }) = mailbox.receive() else { panic!("the request comes first") };
-        assert!(matches!(mailbox.receive(), Some(Mail::Status { .. })));
+        let Some(Request::Shutdown { reply }) = mailbox.receive() else { panic!("the request comes first") };
+        assert!(matches!(mailbox.receive(), Some(Request::Status { .. })));
         assert!(mailbox.receive().is_none());
         reply.send(()).expect("the asker waits");
         asked.recv().expect("answered");
@@ -493,8 +494,8 @@ mod tests {
     #[test]
     fn closing_notifies_all_waiting_callers() {
         let mailbox = Mailbox::new(4, usize::MAX, || {});
-        let (mail, answer) = question(1);
-        mailbox.send(mail).expect("there is free space");
+        let (request, answer) = question(1);
+        mailbox.send(request).expect("there is free space");
         let asked = mailbox.shut_down();
         mailbox.close();
         assert!(answer.recv().is_err());
@@ -511,16 +512,16 @@ mod tests {
         }
     }
 
-    fn exchange(senders: u64, mails: u64) {
+    fn exchange(senders: u64, requests: u64) {
         let core = thread::current();
         let mailbox = Arc::new(Mailbox::new(16, usize::MAX, move || core.unpark()));
         let threads: Vec<_> = (0..senders)
             .map(|_| {
                 let mailbox = Arc::clone(&mailbox);
                 thread::spawn(move || {
-                    for group in 0..mails {
-                        let (mail, answer) = question(group);
-                        mailbox.send(mail).expect("the mailbox has space for all senders");
+                    for group in 0..requests {
+                        let (request, answer) = question(group);
+                        mailbox.send(request).expect("the mailbox has space for all senders");
                         // Spin, so that the next request arrives while the core is about to sleep.
                         while matches!(answer.try_recv(), Err(oneshot::TryRecvError::Empty)) {
                             std::hint::spin_loop();
@@ -530,13 +531,13 @@ mod tests {
             })
             .collect();
         let mut received = 0;
-        while received < senders * mails {
+        while received < senders * requests {
             mailbox.stay_awake();
             // Dropping a request unblocks its sender.
             while mailbox.receive().is_some() {
                 received += 1;
             }
-            if received < senders * mails && mailbox.may_sleep() {
+            if received < senders * requests && mailbox.may_sleep() {
                 thread::park();
             }
         }
@@ -557,8 +558,8 @@ mod tests {
                     thread::spawn(move || {
                         let mut answers = Vec::new();
                         loop {
-                            let (mail, answer) = question(1);
-                            match mailbox.send(mail) {
+                            let (request, answer) = question(1);
+                            match mailbox.send(request) {
                                 Ok(()) => answers.push(answer),
                                 Err(SendError::Full(..)) => {}
                                 Err(SendError::Closed(_)) => return answers,

@@ -26,8 +26,8 @@ const EXPIRED: u8 = 1;
 ///
 /// This type only encodes commands and decodes responses. Most programs should use `SessionClient` in the `raftyard` crate,
 /// which also opens the session, proposes and retries. If you write the retry loop yourself, remember that
-/// [`NotProposed`](crate::mail::ProposeError::NotProposed) means only that the latest attempt was not proposed. If an
-/// earlier attempt returned [`Unknown`](crate::mail::ProposeError::Unknown), the command may have been applied.
+/// [`NotProposed`](crate::request::ProposeError::NotProposed) means only that the latest attempt was not proposed. If an
+/// earlier attempt returned [`Unknown`](crate::request::ProposeError::Unknown), the command may have been applied.
 ///
 /// Open a new session after the group is recreated from a file (`Node::import_group`) or its membership is forced
 /// (`GroupHandle::force_membership`). Do not keep using the old session. The group may have lost the log entry that
@@ -146,7 +146,7 @@ fn head(id: u64, number: u64) -> Vec<u8> {
 #[derive(Clone, Debug)]
 pub struct Sessions {
     max: usize,
-    all: BTreeMap<u64, Last>,
+    all: BTreeMap<u64, LastCommand>,
     /// Session ids by the index of their last command, so that every replica evicts the least recently used session first.
     by_use: BTreeMap<u64, u64>,
     /// Sessions that changed since `take_changes`, and whether each existed at that time. A session that is opened and evicted
@@ -156,7 +156,7 @@ pub struct Sessions {
 
 /// The last command of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Last {
+struct LastCommand {
     index: u64,
     number: u64,
     response: Bytes,
@@ -229,7 +229,7 @@ impl Sessions {
                 Some(last) if last.number < number => {}
                 Some(last) if last.number == number => {
                     let response = last.response.clone();
-                    self.keep(id, Last { index, number, response: response.clone() });
+                    self.keep(id, LastCommand { index, number, response: response.clone() });
                     return response;
                 }
                 // The session was evicted, or its client has already sent a later command.
@@ -238,13 +238,13 @@ impl Sessions {
         }
         let data = command.data.slice(HEAD_BYTES..);
         let response = done(&apply(Command { data: &data, ..command }));
-        self.keep(id, Last { index, number, response: response.clone() });
+        self.keep(id, LastCommand { index, number, response: response.clone() });
         response
     }
 
     fn open(&mut self, index: u64) -> Bytes {
         if !self.has_passed(index) {
-            self.keep(index, Last { index, number: 0, response: Bytes::new() });
+            self.keep(index, LastCommand { index, number: 0, response: Bytes::new() });
             return done(&index.to_le_bytes());
         }
         match (self.fingerprint(), u32::try_from(index)) {
@@ -275,7 +275,7 @@ impl Sessions {
         evicted || in_use.next().is_some_and(|other| other.fingerprint != session.fingerprint)
     }
 
-    fn keep(&mut self, id: u64, last: Last) {
+    fn keep(&mut self, id: u64, last: LastCommand) {
         self.by_use.insert(last.index, id);
         let before = self.all.insert(id, last);
         self.changed.entry(id).or_insert(before.is_some());
@@ -329,7 +329,7 @@ impl Sessions {
     /// these changes in the same transaction as the effects of the commands. An in-memory state machine need not call this.
     pub fn take_changes(&mut self) -> Vec<(u64, Option<Vec<u8>>)> {
         let changed = std::mem::take(&mut self.changed);
-        changed.into_keys().map(|id| (id, self.all.get(&id).map(Last::encode))).collect()
+        changed.into_keys().map(|id| (id, self.all.get(&id).map(LastCommand::encode))).collect()
     }
 
     /// Restores a table from the rows that [`take_changes`](Sessions::take_changes) produced. Returns `None` if a row is
@@ -338,7 +338,7 @@ impl Sessions {
     pub fn from_rows<R: AsRef<[u8]>>(max: usize, rows: impl IntoIterator<Item = (u64, R)>) -> Option<Sessions> {
         let mut sessions = Sessions::new(max);
         for (id, row) in rows {
-            let last = Last::decode(row.as_ref())?;
+            let last = LastCommand::decode(row.as_ref())?;
             sessions.by_use.insert(last.index, id);
             sessions.all.insert(id, last);
         }
@@ -346,16 +346,16 @@ impl Sessions {
     }
 }
 
-impl Last {
+impl LastCommand {
     fn encode(&self) -> Vec<u8> {
         [&self.index.to_le_bytes()[..], &self.number.to_le_bytes(), &self.response].concat()
     }
 
-    fn decode(row: &[u8]) -> Option<Last> {
+    fn decode(row: &[u8]) -> Option<LastCommand> {
         let (index, rest) = row.split_first_chunk()?;
         let (number, response) = rest.split_first_chunk()?;
         let (index, number) = (u64::from_le_bytes(*index), u64::from_le_bytes(*number));
-        Some(Last { index, number, response: Bytes::copy_from_slice(response) })
+        Some(LastCommand { index, number, response: Bytes::copy_from_slice(response) })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Durable changes to files and directories.
 
-use raftyard_node::fs::{private_file, sync_parent};
+use raftyard_node::files::{private_file, sync_parent};
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;

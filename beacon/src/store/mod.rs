@@ -16,7 +16,7 @@ use super::configuration::Configuration;
 use super::member::MemberId;
 use super::protocol::{Durable, Store, StoreId};
 use raftyard_node::errors::PreflightError;
-use raftyard_node::fs::{DataDirLock, lock_data_dir, private_file};
+use raftyard_node::files::{DataDirLock, lock_data_dir, private_file};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};

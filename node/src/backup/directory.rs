@@ -2,7 +2,7 @@
 
 use super::file::file_error;
 use super::{BackupError, export, import, retry_while_busy, run_on_thread};
-use crate::fs::create_dir_durably;
+use crate::files::create_dir_durably;
 use crate::{GroupConfig, GroupId, Node, Pending};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

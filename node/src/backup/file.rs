@@ -2,7 +2,7 @@
 //! the CRC32C of all preceding bytes. Integers are little-endian.
 
 use super::BackupError;
-use crate::fs::{private_file, sync_parent};
+use crate::files::{private_file, sync_parent};
 use crate::{Bytes, LogIndex, LogPosition, Term};
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Write};

@@ -18,7 +18,7 @@ use file::ChunkReader;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::identity::GroupIdentity;
-use raftyard_runtime::mail::{Exported, ImportStep, Mail, Reply, SnapshotError, Unavailable};
+use raftyard_runtime::request::{Exported, ImportStep, Reply, Request, SnapshotError, Unavailable};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -200,7 +200,7 @@ fn export(group: GroupId, cores: &Cores, path: &Path) -> Result<LogPosition, Bac
 }
 
 fn export_once(group: GroupId, cores: &Cores, path: &Path, start: u64) -> Result<LogPosition, BackupError> {
-    let next = |number| request(cores, group, |reply| Mail::Export { group, number, reply });
+    let next = |number| request(cores, group, |reply| Request::Export { group, number, reply });
     let Exported { number, position, piece } = next(start)?;
     let mut first = Some(piece);
     let written = file::write(path, position, || match first.take() {
@@ -234,9 +234,10 @@ fn import(
     check_checksum(path, checksum, expected.unwrap_or(checksum))?;
     tracing::info!(target: LOG_TARGET, %node, %group, ?path, checksum, "importing a group");
     let join = || {
-        send_request(cores.mailbox_of(group), |reply| Mail::CheckMembers { config: config.clone(), reply }).wait()?;
+        send_request(cores.mailbox_of(group), |reply| Request::CheckMembers { config: config.clone(), reply })
+            .wait()?;
         let joining = Joining { group, replica };
-        send_request(cores.mailbox_of(group), |reply| Mail::JoinToImport { joining, identity, reply }).wait()
+        send_request(cores.mailbox_of(group), |reply| Request::JoinToImport { joining, identity, reply }).wait()
     };
     let is_new = match retry(join, |error| *error == CreateGroupError::Overloaded) {
         Ok(()) => true,
@@ -271,7 +272,7 @@ fn retry_while_busy<T>(attempt: impl FnMut() -> Result<T, BackupError>) -> Resul
 fn request<T>(
     cores: &Cores,
     group: GroupId,
-    build_request: impl Fn(Reply<Result<T, SnapshotError>>) -> Mail,
+    build_request: impl Fn(Reply<Result<T, SnapshotError>>) -> Request,
 ) -> Result<T, SnapshotError> {
     let attempt = || send_request(cores.mailbox_of(group), &build_request).wait();
     retry(attempt, |error| matches!(error, SnapshotError::Unavailable(Unavailable::Overloaded(_))))
@@ -298,7 +299,7 @@ fn send_state(
     let mut reader = ChunkReader::open(path)?;
     let number = ATTEMPTS.fetch_add(1, Ordering::Relaxed);
     let step =
-        |step: ImportStep| request(cores, group, |reply| Mail::Import { group, number, step: step.clone(), reply });
+        |step: ImportStep| request(cores, group, |reply| Request::Import { group, number, step: step.clone(), reply });
     let configuration_index = reader.position.index;
     let base = Base { position: reader.position, configuration: Arc::new(configuration), configuration_index };
     if step(ImportStep::Begin(base))? {

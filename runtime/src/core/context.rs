@@ -8,9 +8,9 @@ use super::port::Output;
 use super::tracer::Tracer;
 use crate::event::Event;
 use crate::group::StateMachineFactory;
-use crate::mail::{Answer, Limit, Overload, Unavailable};
+use crate::log_throttle::LogThrottle;
 use crate::pace::{Smoothed, retry_after};
-use crate::repeats::Repeats;
+use crate::request::{Answer, Limit, Overload, Unavailable};
 use raftyard_raft::{Instant, Settings};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -51,9 +51,9 @@ pub(super) struct Context {
     pub(super) response_time: Smoothed,
     pub(super) counters: Counters,
     /// Recent reasons for closing connections, used to suppress repeated log messages.
-    pub(super) close_reasons: Repeats,
+    pub(super) close_reasons: LogThrottle,
     /// Recent handshake refusals. Separate from `close_reasons`, so that garbage from unknown hosts cannot crowd them out.
-    pub(super) refusals: Repeats,
+    pub(super) refusals: LogThrottle,
     pub(super) outputs: VecDeque<Output>,
     pub(super) jobs: Jobs,
     /// `None` selects the default.
@@ -75,8 +75,8 @@ impl Context {
             behind: false,
             response_time: Smoothed::default(),
             counters: Counters::default(),
-            close_reasons: Repeats::default(),
-            refusals: Repeats::default(),
+            close_reasons: LogThrottle::default(),
+            refusals: LogThrottle::default(),
             outputs: VecDeque::new(),
             stall_timeout: None,
             tracer: None,

@@ -1,5 +1,5 @@
 //! One core of a node, with its groups, log, connections and deadlines. A core is synchronous and pure: it has no clock, performs
-//! no I/O and starts no threads. A driver feeds it inputs and executes its outputs, so the same code runs under glommio and in
+//! no I/O and starts no threads. A driver feeds it inputs and executes its outputs, so the same code runs on real hosts and in
 //! the simulator.
 //!
 //! To run a turn, call [`handle`](Core::handle) for each available input, call [`end_turn`](Core::end_turn) once, and then

@@ -1,10 +1,10 @@
-//! The inputs and outputs of a core. A driver (glommio's, or the simulator) carries these values and decides nothing.
+//! The inputs and outputs of a core. A driver (the real one, or the simulator) carries these values and decides nothing.
 
 pub use super::ids::{CoreId, LinkId};
 
 use super::jobs::Job;
 use crate::event::Event;
-use crate::mail::{Answer, Mail, Unavailable};
+use crate::request::{Answer, Request, Unavailable};
 use crate::wire::HeartbeatPart;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 #[derive(Debug)]
 pub enum Aggregate {
     /// The heartbeats that a core has for cores of other nodes. The node's first core sends them.
-    Said(Vec<HeartbeatPart>),
+    TransferState(Vec<HeartbeatPart>),
     /// Heartbeats from cores of another node for this core.
     Heard {
         /// The connection over which they came. Later connections have higher ids.
@@ -39,8 +39,8 @@ pub enum Aggregate {
 /// An event that the driver reports to the core.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// A request from another thread, or mail from another core of this node.
-    Mail(Mail),
+    /// A request from another thread, or from another core of this node.
+    Mail(Request),
     /// Heartbeat data from another core of this node.
     Aggregate(Aggregate),
     /// A dialled connection is established, or a connection was accepted.
@@ -72,12 +72,12 @@ pub enum Input<'a> {
         /// Its result.
         result: IoResult,
     },
-    /// Mail for another core could not be delivered: that core has stopped, or its mailbox is full.
+    /// Request for another core could not be delivered: that core has stopped, or its mailbox is full.
     Undelivered {
         /// The destination core.
         core: CoreId,
-        /// The mail.
-        mail: Mail,
+        /// The request.
+        mail: Request,
         /// Why it could not be delivered.
         why: Unavailable,
     },
@@ -88,7 +88,7 @@ pub enum Input<'a> {
 impl Input<'_> {
     /// The time at which the input is known to have arrived. Heartbeats that another core received carry their own
     /// arrival time, which may be later than `now`: the driver may have read the clock before it looked for them.
-    pub(super) fn came_by(&self, now: Instant) -> Instant {
+    pub(super) fn arrival_time(&self, now: Instant) -> Instant {
         match self {
             Input::Aggregate(Aggregate::Heard { at, .. }) if !planted(Bug::HeardBeforeItCame) => now.max(*at),
             _ => now,
@@ -133,19 +133,19 @@ pub enum Output {
     /// [`Input::LinkDown`] is ignored.
     Close(LinkId),
     /// Run this job where blocking is allowed, after all earlier jobs of its [lane](Job::lane). Send the results to the core as
-    /// [`Mail::Done`], in the same order.
+    /// [`Request::Done`], in the same order.
     Job(Job),
     /// Deliver a response to the waiting caller by calling [`Answer::deliver`].
     Answer(Answer),
-    /// Deliver mail to another core of the node, in order with all earlier mail for it. If that is impossible, report
-    /// [`Input::Undelivered`]. A full mailbox may refuse any mail except [`Mail::Core`].
+    /// Deliver a request to another core of the node, in order with all earlier requests for it. If that is impossible, report
+    /// [`Input::Undelivered`]. A full mailbox may reject any request except [`Request::Core`].
     ToCore {
         /// The core that it is for.
         core: CoreId,
-        /// The mail to deliver.
-        mail: Mail,
+        /// The request to deliver.
+        mail: Request,
     },
-    /// Deliver this group's mail to this core from now on. The core hosts the group, although
+    /// Deliver this group's requests to this core from now on. The core hosts the group, although
     /// [`core_of`](crate::core::core_of) assigns it to another core.
     Placed(GroupId),
     /// Pass this event to the subscribers of the node's events.

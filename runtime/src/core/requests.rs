@@ -5,11 +5,11 @@ use super::context::Context;
 use super::group::control::ChangeReply;
 use super::group::reads::{ReadReply, Wait};
 use super::ids::Slot;
-use super::liveness::replicas::{Replicas, Synced};
+use super::liveness::replicas::{Replicas, SyncedReplica};
 use super::operations::limits::slot_for_proposal;
 use super::operations::reads::needs_snapshot;
 use super::transport::Links;
-use crate::mail::{
+use crate::request::{
     Answer, CampaignError, ChangeIfError, Changed, ForceError, Limit, NotChanged, NotProposed, ReadError, ReadMode,
     Reply, TransferError, Unavailable,
 };
@@ -54,13 +54,13 @@ impl Requests<'_> {
         group: GroupId,
         query: Bytes,
         reply: ReadReply,
-        begin: impl FnOnce(&mut Synced<'_>) -> Result<Wait, raftyard_raft::ReadError>,
+        begin: impl FnOnce(&mut SyncedReplica<'_>) -> Result<Wait, raftyard_raft::ReadError>,
     ) {
         let slot = match self.slot_for_read(group) {
             Ok(slot) => slot,
             Err(error) => return self.cx.answer(Answer::Read(reply, Err(error.into()))),
         };
-        let begin = |replica: &mut Synced<'_>| match replica.is_witness {
+        let begin = |replica: &mut SyncedReplica<'_>| match replica.is_witness {
             true => Err(raftyard_raft::ReadError::NotLeader { leader: replica.other_leader() }),
             false => begin(replica),
         };

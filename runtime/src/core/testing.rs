@@ -12,11 +12,11 @@ use super::group::state::{MoveStep, ReplicaState};
 use super::host::Host;
 use super::ids::Slot;
 use super::lifecycle::creation::restore_replica;
-use super::liveness::replicas::{Synced, UpdateResult};
+use super::liveness::replicas::{SyncedReplica, UpdateResult};
 use super::machine::{Contained, Machine, OpenedMachine};
 use super::port::Output;
 use crate::group::Responses;
-use crate::mail::Unknown;
+use crate::request::Unknown;
 use bytes::Bytes;
 use machine::Memory;
 use raftyard_raft::{Body, Configuration, GroupId, Instant, Member, Message, NodeId, ReplicaId, Role, Sender, Term};
@@ -132,7 +132,7 @@ impl TestHost {
     pub(in crate::core) fn update<T: UpdateResult>(
         &mut self,
         slot: Slot,
-        change: impl FnOnce(&mut Synced<'_>, &mut Context) -> T,
+        change: impl FnOnce(&mut SyncedReplica<'_>, &mut Context) -> T,
     ) -> T {
         self.parts.replicas.update(&mut self.parts.cx, &self.parts.links, slot, change)
     }

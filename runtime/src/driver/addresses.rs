@@ -33,19 +33,19 @@ impl Addresses {
         if let Some(failed) = addresses.iter().position(|address| self.failed.get(&peer) == Some(address)) {
             addresses.rotate_left(failed + 1);
         }
-        let (place, address) = addresses.into_iter().find_map(|address| Some((connect(address)?, address)))?;
-        self.dialled.insert(place, (peer, address, None));
-        Some(place)
+        let (index, address) = addresses.into_iter().find_map(|address| Some((connect(address)?, address)))?;
+        self.dialled.insert(index, (peer, address, None));
+        Some(index)
     }
 
-    pub(super) fn handle_connected(&mut self, now: Instant, place: ConnectionIndex) {
-        if let Some((.., began)) = self.dialled.get_mut(&place) {
+    pub(super) fn handle_connected(&mut self, now: Instant, index: ConnectionIndex) {
+        if let Some((.., began)) = self.dialled.get_mut(&index) {
             *began = Some(now);
         }
     }
 
-    pub(super) fn handle_ended(&mut self, now: Instant, place: ConnectionIndex) {
-        if let Some((peer, address, began)) = self.dialled.remove(&place)
+    pub(super) fn handle_ended(&mut self, now: Instant, index: ConnectionIndex) {
+        if let Some((peer, address, began)) = self.dialled.remove(&index)
             && began.is_none_or(|began| now.since(began) < PROVEN_AFTER)
         {
             self.failed.insert(peer, address);
@@ -59,15 +59,15 @@ mod tests {
 
     #[test]
     fn dialling_skips_an_address_that_failed_however_long_the_attempt_took() {
-        let (mut addresses, place) = (Addresses::default(), ConnectionIndex::default());
+        let (mut addresses, index) = (Addresses::default(), ConnectionIndex::default());
         let all = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let ports = [false, true, true].map(|answers| {
-            addresses.dial((NodeId(2), CoreId(0)), all.into(), |_| Some(place));
-            let port = addresses.dialled[&place].1.port();
+            addresses.dial((NodeId(2), CoreId(0)), all.into(), |_| Some(index));
+            let port = addresses.dialled[&index].1.port();
             if answers {
-                addresses.handle_connected(Instant(0), place);
+                addresses.handle_connected(Instant(0), index);
             }
-            addresses.handle_ended(Instant(0).after(PROVEN_AFTER), place);
+            addresses.handle_ended(Instant(0).after(PROVEN_AFTER), index);
             port
         });
         assert_eq!(ports, [1, 2, 2]);

@@ -4,8 +4,8 @@
 //! As on the apply threads, the jobs of one lane run in order, one at a time, and lanes are served round-robin.
 
 use crate::core::jobs::{Job, Lane};
-use crate::mail::{Mail, Task};
 use crate::mailbox::Mailbox;
+use crate::request::{Request, Task};
 use corosensei::stack::DefaultStack;
 use corosensei::{Coroutine, CoroutineResult, Yielder};
 use rustc_hash::FxHashMap;
@@ -70,9 +70,9 @@ pub(super) struct Fiber<T> {
 }
 
 /// Clears `RUNNING` when dropped, to record that the thread is no longer inside a fiber.
-struct Outside;
+struct FiberExitGuard;
 
-impl Drop for Outside {
+impl Drop for FiberExitGuard {
     fn drop(&mut self) {
         RUNNING.take();
     }
@@ -110,7 +110,7 @@ impl<T: 'static> Future for Fiber<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
-        let _outside = Outside;
+        let _outside = FiberExitGuard;
         RUNNING.set(self.running.take().map(|running| Running { waker: context.waker().clone(), ..running }));
         let coroutine = self.coroutine.as_mut().expect("the fiber has not finished");
         match coroutine.resume(context.waker().clone()) {
@@ -134,7 +134,7 @@ impl<T: 'static> Future for Fiber<T> {
 /// A fiber that is dropped before it finishes unwinds its stack, as if it had panicked.
 impl<T> Drop for Fiber<T> {
     fn drop(&mut self) {
-        let _outside = Outside;
+        let _outside = FiberExitGuard;
         RUNNING.set(self.running.take());
         drop(self.coroutine.take());
     }
@@ -207,7 +207,7 @@ async fn serve() {
         let lane = job.lane();
         let done = Fiber::new(move || job.run()).await.await;
         // If the core has stopped, the result is no longer needed.
-        drop(mailbox.post(Mail::Done(done)));
+        drop(mailbox.post(Request::Done(done)));
         LANES.with_borrow_mut(|lanes| lanes.end(lane));
     }
 }

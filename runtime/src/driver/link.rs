@@ -6,7 +6,7 @@ use super::ring::ConnectionIndex;
 use super::state::Driver;
 use super::{clock, socket};
 use crate::core::port::{CoreId, Input, LinkId};
-use crate::repeats::Repeats;
+use crate::log_throttle::LogThrottle;
 use raftyard_raft::{Instant, NodeId};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
@@ -18,14 +18,14 @@ use std::time::Duration;
 #[derive(Debug, Default)]
 pub(super) struct Links {
     links: FxHashMap<LinkId, Link>,
-    by_place: FxHashMap<ConnectionIndex, LinkId>,
+    by_index: FxHashMap<ConnectionIndex, LinkId>,
     accepted: u64,
     /// The connect deadline of each link that is being dialled, earliest first.
     dialling: VecDeque<(Instant, LinkId)>,
     /// Links that could not be dialled. The core is notified after the turn in which it asked for them.
     failed: Vec<LinkId>,
     addresses: Addresses,
-    complaints: Repeats,
+    warnings: LogThrottle,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ enum Link {
     Failed,
     Dialling(ConnectionIndex),
     Connected {
-        place: ConnectionIndex,
+        index: ConnectionIndex,
         /// Whether to close the connection when the send in flight completes.
         closing: bool,
     },
@@ -42,24 +42,24 @@ enum Link {
 
 impl Links {
     /// The link of a connection, unless the core has closed it.
-    pub(super) fn link(&self, place: ConnectionIndex) -> Option<LinkId> {
-        self.by_place.get(&place).copied().filter(|link| self.links.contains_key(link))
+    pub(super) fn link(&self, index: ConnectionIndex) -> Option<LinkId> {
+        self.by_index.get(&index).copied().filter(|link| self.links.contains_key(link))
     }
 
     /// Records that a connection is established. Returns its link, unless the core has closed the link.
-    pub(super) fn connected(&mut self, place: ConnectionIndex) -> Option<LinkId> {
-        let link = self.link(place)?;
-        self.addresses.handle_connected(clock::now(), place);
-        self.links.insert(link, Link::Connected { place, closing: false });
+    pub(super) fn connected(&mut self, index: ConnectionIndex) -> Option<LinkId> {
+        let link = self.link(index)?;
+        self.addresses.handle_connected(clock::now(), index);
+        self.links.insert(link, Link::Connected { index, closing: false });
         self.dialling.retain(|(_, dialled)| *dialled != link);
         Some(link)
     }
 
     /// Records that a connection has closed or could not be established. Returns the link to report to the core, or
     /// `None` if the core closed the link itself.
-    pub(super) fn ended(&mut self, place: ConnectionIndex) -> Option<LinkId> {
-        self.addresses.handle_ended(clock::now(), place);
-        let link = self.by_place.remove(&place)?;
+    pub(super) fn ended(&mut self, index: ConnectionIndex) -> Option<LinkId> {
+        self.addresses.handle_ended(clock::now(), index);
+        let link = self.by_index.remove(&index)?;
         self.dialling.retain(|(_, dialled)| *dialled != link);
         match self.links.remove(&link)? {
             Link::Connected { closing: true, .. } => None,
@@ -99,7 +99,7 @@ impl Driver {
                 Ok(Some(socket)) => self.take_accepted(socket),
                 Ok(None) => break,
                 Err(error) => {
-                    self.complain(&format!("accepting a connection failed: {error}"));
+                    self.warn_once(&format!("accepting a connection failed: {error}"));
                     self.accept_again = Some(clock::now().after(ACCEPT_PAUSE));
                     return Ok(());
                 }
@@ -109,9 +109,9 @@ impl Driver {
     }
 
     /// Logs a warning, unless the same warning was logged recently.
-    pub(super) fn complain(&mut self, complaint: &str) {
-        if self.links.complaints.is_new(clock::now(), complaint) {
-            tracing::warn!(core = self.id.0, "{complaint}");
+    pub(super) fn warn_once(&mut self, warning: &str) {
+        if self.links.warnings.is_new(clock::now(), warning) {
+            tracing::warn!(core = self.id.0, "{warning}");
         }
     }
 
@@ -119,13 +119,13 @@ impl Driver {
         #[cfg(feature = "tls")]
         let from = socket::peer_ip(&socket);
         match self.ring.open(socket) {
-            Ok(place) => {
+            Ok(index) => {
                 self.links.accepted += 1;
                 let link = LinkId::accepted(self.links.accepted);
-                self.links.add(link, Link::Connected { place, closing: false }, place);
+                self.links.add(link, Link::Connected { index, closing: false }, index);
                 #[cfg(feature = "tls")]
                 if let Some(tls) = &mut self.tls {
-                    return tls.handle_accepted(place, from);
+                    return tls.handle_accepted(index, from);
                 }
                 self.core.handle(clock::now(), Input::LinkUp(link));
             }
@@ -140,23 +140,23 @@ impl Driver {
             let begun = socket::connect(address).and_then(|socket| self.ring.connect(socket));
             begun.inspect_err(|error| tracing::debug!(%link, %node, %address, "connecting failed: {error}")).ok()
         };
-        let Some(place) = self.links.addresses.dial((node, core), addresses, connect) else {
+        let Some(index) = self.links.addresses.dial((node, core), addresses, connect) else {
             self.links.links.insert(link, Link::Failed);
             return self.links.failed.push(link);
         };
-        self.links.add(link, Link::Dialling(place), place);
+        self.links.add(link, Link::Dialling(index), index);
         self.links.dialling.push_back((now.after(self.connect_timeout), link));
         #[cfg(feature = "tls")]
         if let Some(tls) = &mut self.tls {
-            tls.handle_dialled(place, node);
+            tls.handle_dialled(index, node);
         }
     }
 
     /// Aborts connection attempts that have timed out. They are reported like any other closed connection.
     pub(super) fn end_dialling(&mut self, now: Instant) {
         while let Some((_, link)) = self.links.dialling.pop_front_if(|(by, _)| *by <= now) {
-            if let Some(Link::Dialling(place)) = self.links.links.get(&link) {
-                self.ring.close(*place);
+            if let Some(Link::Dialling(index)) = self.links.links.get(&link) {
+                self.ring.close(*index);
             }
         }
     }
@@ -166,20 +166,20 @@ impl Driver {
     pub(super) fn send(&mut self, link: LinkId, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
         // The link may have closed while the core was filling the buffer. The core has been notified, or will be in
         // this turn.
-        let Some(&Link::Connected { place, .. }) = self.links.links.get(&link) else { return Ok(None) };
+        let Some(&Link::Connected { index, .. }) = self.links.links.get(&link) else { return Ok(None) };
         #[cfg(feature = "tls")]
-        if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(place)) {
-            return tls.send(&mut self.ring, place, buffer);
+        if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(index)) {
+            return tls.send(&mut self.ring, index, buffer);
         }
-        self.ring.queue_send(place, buffer)
+        self.ring.queue_send(index, buffer)
     }
 
     /// Closes a link after the send in flight has completed.
     pub(super) fn close(&mut self, link: LinkId) {
         match self.links.links.get_mut(&link) {
-            Some(Link::Connected { place, closing }) if self.ring.is_sending(*place) => *closing = true,
-            Some(Link::Connected { place, .. } | Link::Dialling(place)) => {
-                self.ring.close(*place);
+            Some(Link::Connected { index, closing }) if self.ring.is_sending(*index) => *closing = true,
+            Some(Link::Connected { index, .. } | Link::Dialling(index)) => {
+                self.ring.close(*index);
                 self.links.links.remove(&link);
             }
             Some(Link::Failed) | None => drop(self.links.links.remove(&link)),
@@ -187,12 +187,12 @@ impl Driver {
     }
 
     /// Handles a completed send. The core gets its buffer back, unless it has closed the link.
-    pub(super) fn handle_sent(&mut self, place: ConnectionIndex, buffer: Vec<u8>) -> io::Result<()> {
-        let Some(link) = self.links.link(place) else { return Ok(()) };
+    pub(super) fn handle_sent(&mut self, index: ConnectionIndex, buffer: Vec<u8>) -> io::Result<()> {
+        let Some(link) = self.links.link(index) else { return Ok(()) };
         let buffer = Some(buffer);
         #[cfg(feature = "tls")]
-        let buffer = match self.tls.as_mut().filter(|tls| tls.has(place)) {
-            Some(tls) => tls.resume(&mut self.ring, place)?,
+        let buffer = match self.tls.as_mut().filter(|tls| tls.has(index)) {
+            Some(tls) => tls.resume(&mut self.ring, index)?,
             None => buffer,
         };
         if matches!(self.links.links.get(&link), Some(Link::Connected { closing: true, .. })) {
@@ -204,22 +204,22 @@ impl Driver {
     }
 
     /// Handles a connection that has closed or could not be established.
-    pub(super) fn handle_ended(&mut self, place: ConnectionIndex) {
+    pub(super) fn handle_ended(&mut self, index: ConnectionIndex) {
         #[cfg(feature = "tls")]
         if let Some(tls) = &mut self.tls {
-            tls.forget(place);
+            tls.forget(index);
         }
-        if let Some(link) = self.links.ended(place) {
+        if let Some(link) = self.links.ended(index) {
             self.core.handle(clock::now(), Input::LinkDown(link));
         }
     }
 }
 
 impl Links {
-    fn add(&mut self, link: LinkId, state: Link, place: ConnectionIndex) {
+    fn add(&mut self, link: LinkId, state: Link, index: ConnectionIndex) {
         let known = self.links.insert(link, state);
         assert!(known.is_none(), "a link is dialled once");
-        let before = self.by_place.insert(place, link);
+        let before = self.by_index.insert(index, link);
         assert!(before.is_none(), "a closed connection is removed before its slot is reused");
     }
 }

@@ -3,8 +3,8 @@
 //! same limits as the mailbox, but is counted separately.
 
 use super::tasks::wake_here;
-use crate::mail::{Limit, Mail};
 use crate::mailbox::{Mailbox, SendError, may_be_held};
+use crate::request::{Limit, Request};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ptr;
@@ -12,12 +12,12 @@ use std::ptr;
 thread_local! {
     /// The mailbox of this thread's core, while the core runs tasks. The pointer is only compared, never dereferenced.
     static OWNER: Cell<*const Mailbox> = const { Cell::new(ptr::null()) };
-    static QUEUE: RefCell<Queue> = const { RefCell::new(Queue { mails: VecDeque::new(), bytes: 0, others: 0 }) };
+    static QUEUE: RefCell<Queue> = const { RefCell::new(Queue { requests: VecDeque::new(), bytes: 0, others: 0 }) };
 }
 
 #[derive(Default)]
 struct Queue {
-    mails: VecDeque<Mail>,
+    requests: VecDeque<Request>,
     /// The total size of the requests, in bytes.
     bytes: usize,
     /// The number of requests that are not proposals.
@@ -27,9 +27,9 @@ struct Queue {
 impl Queue {
     fn has_input(&self, mailbox: &Mailbox, holds: bool) -> bool {
         if holds {
-            self.others > 0 || mailbox.exceeds_hold(self.mails.len(), self.bytes)
+            self.others > 0 || mailbox.exceeds_hold(self.requests.len(), self.bytes)
         } else {
-            !self.mails.is_empty()
+            !self.requests.is_empty()
         }
     }
 }
@@ -51,17 +51,17 @@ pub(crate) fn is_own(mailbox: &Mailbox) -> bool {
     ptr::eq(OWNER.get(), mailbox)
 }
 
-pub(crate) fn send(mailbox: &Mailbox, mail: Mail) -> Result<(), SendError> {
+pub(crate) fn send(mailbox: &Mailbox, request: Request) -> Result<(), SendError> {
     let wakes = QUEUE.with_borrow_mut(|queue| {
-        if queue.mails.len() >= mailbox.capacity() {
-            return Err(SendError::Full(mail, mailbox.overload(Limit::Mailbox)));
+        if queue.requests.len() >= mailbox.capacity() {
+            return Err(SendError::Full(request, mailbox.overload(Limit::Mailbox)));
         }
-        if !mailbox.has_room(queue.bytes, mail.bytes()) {
-            return Err(SendError::Full(mail, mailbox.overload(Limit::MailboxBytes)));
+        if !mailbox.has_room(queue.bytes, request.bytes()) {
+            return Err(SendError::Full(request, mailbox.overload(Limit::MailboxBytes)));
         }
-        queue.bytes += mail.bytes();
-        queue.others += usize::from(!may_be_held(&mail));
-        queue.mails.push_back(mail);
+        queue.bytes += request.bytes();
+        queue.others += usize::from(!may_be_held(&request));
+        queue.requests.push_back(request);
         Ok(queue.has_input(mailbox, mailbox.is_holding()))
     })?;
     if wakes {
@@ -70,16 +70,16 @@ pub(crate) fn send(mailbox: &Mailbox, mail: Mail) -> Result<(), SendError> {
     Ok(())
 }
 
-/// Moves up to `count_max` requests to `mails`.
-pub(super) fn receive(mails: &mut VecDeque<Mail>, count_max: usize) {
+/// Moves up to `count_max` requests to `requests`.
+pub(super) fn receive(requests: &mut VecDeque<Request>, count_max: usize) {
     QUEUE.with_borrow_mut(|queue| {
-        if queue.mails.is_empty() {
+        if queue.requests.is_empty() {
             return;
         }
-        for mail in queue.mails.drain(..count_max.min(queue.mails.len())) {
-            queue.bytes -= mail.bytes();
-            queue.others -= usize::from(!may_be_held(&mail));
-            mails.push_back(mail);
+        for request in queue.requests.drain(..count_max.min(queue.requests.len())) {
+            queue.bytes -= request.bytes();
+            queue.others -= usize::from(!may_be_held(&request));
+            requests.push_back(request);
         }
     });
 }
@@ -96,15 +96,15 @@ mod tests {
 
     #[test]
     fn proposals_of_tasks_are_held_until_another_request_arrives() {
-        let (mailbox, group, mut mails) = (Mailbox::new(64, usize::MAX, || {}), GroupId(1), VecDeque::new());
-        let propose = || send(&mailbox, Mail::Propose { group, data: "x".into(), reply: oneshot::channel().0 });
+        let (mailbox, group, mut requests) = (Mailbox::new(64, usize::MAX, || {}), GroupId(1), VecDeque::new());
+        let propose = || send(&mailbox, Request::Propose { group, data: "x".into(), reply: oneshot::channel().0 });
         propose().expect("there is free space");
         assert!(!has_input(&mailbox, true) && has_input(&mailbox, false));
 
-        send(&mailbox, Mail::Status { group, reply: oneshot::channel().0 }).expect("there is free space");
+        send(&mailbox, Request::Status { group, reply: oneshot::channel().0 }).expect("there is free space");
         assert!(has_input(&mailbox, true));
-        receive(&mut mails, 8);
-        assert!(matches!(mails.make_contiguous(), [Mail::Propose { .. }, Mail::Status { .. }]));
+        receive(&mut requests, 8);
+        assert!(matches!(requests.make_contiguous(), [Request::Propose { .. }, Request::Status { .. }]));
         propose().expect("there is free space");
         assert!(!has_input(&mailbox, true));
     }

@@ -6,8 +6,8 @@ use crate::core::port::{CoreId, Input, LinkId, Notice, Output};
 use crate::core::{Core, CoreConfig, OpenError};
 use crate::cores::Cores;
 use crate::group::StateMachineFactory;
-use crate::mail::Answer;
 use crate::mailbox::Mailbox;
+use crate::request::Answer;
 use raftyard_raft::NodeId;
 use raftyard_storage::io::IoId;
 use raftyard_storage::sim::SimDisk;
@@ -120,8 +120,8 @@ impl Network {
                     return Ok(());
                 }
             };
-            let bell = Arc::clone(&inbox);
-            let mailbox = Arc::new(Mailbox::new(1 << 14, 64 << 20, move || bell.wake()));
+            let notifier = Arc::clone(&inbox);
+            let mailbox = Arc::new(Mailbox::new(1 << 14, 64 << 20, move || notifier.wake()));
             let cores = Arc::new(Cores::new(vec![Arc::clone(&mailbox)]));
             drop(report.send(Ok((Arc::clone(&mailbox), Arc::clone(&cores)))));
             let mut runner = Runner { node, core, disk, inbox, mailbox, cores, network, machines, ends: Vec::new() };
@@ -220,13 +220,13 @@ impl Runner {
         while let Some(aggregate) = self.mailbox.aggregate() {
             self.core.handle(clock::now(), Input::Aggregate(aggregate));
         }
-        while let Some(mail) = self.mailbox.receive() {
-            self.core.handle(clock::now(), Input::Mail(mail));
+        while let Some(request) = self.mailbox.receive() {
+            self.core.handle(clock::now(), Input::Mail(request));
         }
         self.core.end_turn();
         let mut written = Vec::new();
         while let Some(output) = self.core.poll_output() {
-            self.carry_out(output, &mut written);
+            self.execute_outputs(output, &mut written);
         }
         if !self.ends.is_empty() {
             return false;
@@ -243,7 +243,7 @@ impl Runner {
         true
     }
 
-    fn carry_out(&mut self, output: Output, written: &mut Vec<IoId>) {
+    fn execute_outputs(&mut self, output: Output, written: &mut Vec<IoId>) {
         match output {
             Output::Io { id, op } => {
                 self.disk.submit(id, op);

@@ -6,16 +6,16 @@
 //! The node starts and stops the driver.
 
 mod addresses;
+pub mod baseline;
 mod batching;
-mod bell;
 pub mod clock;
 #[cfg(feature = "executor")]
 pub(crate) mod fibers;
-pub mod floor;
 mod link;
 #[cfg(feature = "executor")]
 pub(crate) mod local;
 pub mod memory;
+mod notifier;
 mod opening;
 mod pace;
 mod polling;
@@ -103,6 +103,10 @@ pub struct CoreStart {
     pub seed: u64,
 }
 
+/// The former name of [`baseline`].
+#[doc(hidden)]
+pub use self::baseline as floor;
+
 /// Optional settings of a core.
 #[derive(Clone, Default)]
 #[non_exhaustive]
@@ -128,7 +132,7 @@ pub struct CoreOptions {
 #[derive(Debug)]
 pub struct CoreStarting {
     report: mpsc::Receiver<Result<Stage, StartError>>,
-    go: mpsc::SyncSender<Go>,
+    go: mpsc::SyncSender<StartupCommand>,
     /// Accepts requests as soon as the core is open. The core processes them when it serves.
     mailbox: Option<Arc<Mailbox>>,
     opening: Arc<Opening>,
@@ -150,14 +154,14 @@ pub struct CoreRunning {
 enum Stage {
     /// Its log is open. The logs of all cores must be compared to find out which core has which group.
     Read(Places),
-    /// Its groups are open, and it waits for [`Go::Serve`].
+    /// Its groups are open, and it waits for [`StartupCommand::Serve`].
     Opened { may_have_lost_replicas: bool, mailbox: Arc<Mailbox> },
     /// It is serving.
     Serves(Ready),
 }
 
 /// Instructions to a core that is starting.
-enum Go {
+enum StartupCommand {
     /// The assignment of groups to cores.
     Settled(Arc<Settled>),
     /// Start serving as one of `cores`.
@@ -209,7 +213,7 @@ pub enum StartError {
     Thread(io::Error),
     /// An eventfd can't be created.
     #[error("can't create an eventfd: {0}")]
-    Bell(io::Error),
+    Notifier(io::Error),
     /// An io_uring instance cannot be created, either for the write-ahead log or for the core's event loop.
     #[error("can't set up io_uring: {0}")]
     Ring(io::Error),
@@ -320,7 +324,7 @@ pub fn opened(cores: &mut [CoreStarting]) -> Result<bool, StartError> {
     let settled = Arc::new(Settled::compare(&logs));
     for core in cores.iter() {
         // If the thread has exited, it has reported the reason or panicked.
-        let _ = core.go.send(Go::Settled(Arc::clone(&settled)));
+        let _ = core.go.send(StartupCommand::Settled(Arc::clone(&settled)));
     }
     let mut lost = false;
     let opened: Vec<_> = cores.iter().map(CoreStarting::report).collect();
@@ -368,7 +372,7 @@ impl CoreStarting {
     /// Fails if the core could not start serving.
     pub fn serve(self, may_have_lost_replicas: bool, cores: &Arc<Cores>) -> Result<CoreRunning, StartError> {
         // If the thread has exited, it has reported the reason or panicked.
-        let _ = self.go.send(Go::Serve { may_have_lost_replicas, cores: Arc::clone(cores) });
+        let _ = self.go.send(StartupCommand::Serve { may_have_lost_replicas, cores: Arc::clone(cores) });
         loop {
             if let Stage::Serves(Ready { mailbox, address }) = self.report()? {
                 return Ok(CoreRunning { mailbox, address, thread: self.thread });

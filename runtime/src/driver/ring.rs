@@ -19,7 +19,7 @@ pub(super) const RECEIVE_BYTES: usize = 128 * 1024;
 /// How long a stopping core waits for the kernel to release the buffers of cancelled operations.
 const CANCEL_MAX: Duration = Duration::from_secs(2);
 
-const BELL: u64 = SharedRing::CALLER | 1 << 56;
+const NOTIFIER: u64 = SharedRing::CALLER | 1 << 56;
 const LISTENER: u64 = SharedRing::CALLER | 2 << 56;
 const RECEIVE: u64 = SharedRing::CALLER | 3 << 56;
 const SEND: u64 = SharedRing::CALLER | 4 << 56;
@@ -36,7 +36,7 @@ pub(super) struct ConnectionIndex(u32);
 #[derive(Debug)]
 pub(super) enum Event<'a> {
     /// The wake-up eventfd was signalled.
-    Bell,
+    Notified,
     /// A connection waits to be accepted. Reported once; call [`Ring::poll_listener`] to be notified of the next.
     Accept,
     /// An outgoing connection is established and has started to receive.
@@ -61,14 +61,14 @@ struct Connection {
     /// The buffer that is being sent, and how much of it was sent. A send is in flight as long as this is set.
     sending: Option<(Vec<u8>, usize)>,
     /// Whether either side has closed the connection. No new operation is started after that.
-    over: bool,
+    closed: bool,
 }
 
 /// The ring of one core.
 pub(super) struct Ring {
     ring: SharedRing,
-    bell: OwnedFd,
-    rung: Box<[u8; 8]>,
+    notifier: OwnedFd,
+    counter: Box<[u8; 8]>,
     listener: Option<OwnedFd>,
     /// Invariant: a slot is reused only when none of its operations is in flight.
     connections: Vec<Option<Box<Connection>>>,
@@ -93,13 +93,13 @@ pub(super) struct Ring {
 impl Ring {
     /// Creates a ring that wakes when `bell` is signalled, and that executes the operations of `disk`. Only the thread
     /// that creates it may use it.
-    pub(super) fn new(bell: BorrowedFd<'_>, disk: Option<UringDisk>) -> io::Result<Ring> {
+    pub(super) fn new(notifier: BorrowedFd<'_>, disk: Option<UringDisk>) -> io::Result<Ring> {
         let ring = disk.map_or_else(SharedRing::without_disk, SharedRing::new)?;
-        let bell = bell.try_clone_to_owned()?;
+        let notifier = notifier.try_clone_to_owned()?;
         let mut ring = Ring {
             ring,
-            bell,
-            rung: Box::new([0; 8]),
+            notifier,
+            counter: Box::new([0; 8]),
             listener: None,
             connections: Vec::new(),
             in_flight: 0,
@@ -112,7 +112,7 @@ impl Ring {
             alarm_after: Box::default(),
             taken: Vec::new(),
         };
-        ring.read_bell()?;
+        ring.read_notifier()?;
         Ok(ring)
     }
 
@@ -143,27 +143,27 @@ impl Ring {
             connecting: false,
             receiving: false,
             sending: None,
-            over: false,
+            closed: false,
         };
         let free = self.connections.iter().position(Option::is_none);
-        let place = free.unwrap_or_else(|| {
+        let index = free.unwrap_or_else(|| {
             self.connections.push(None);
             self.connections.len() - 1
         });
-        self.connections[place] = Some(Box::new(connection));
-        let place = ConnectionIndex(u32::try_from(place).expect("a process has fewer than 2^32 descriptors"));
-        if let Err(error) = begin(self, place) {
+        self.connections[index] = Some(Box::new(connection));
+        let index = ConnectionIndex(u32::try_from(index).expect("a process has fewer than 2^32 descriptors"));
+        if let Err(error) = begin(self, index) {
             // No operation of this connection is in flight.
-            self.connections[place.0 as usize] = None;
+            self.connections[index.0 as usize] = None;
             return Err(error);
         }
-        Ok(place)
+        Ok(index)
     }
 
     /// Sends a buffer, and returns the buffer if the kernel accepted all of it. Otherwise [`Event::Sent`] returns the
     /// buffer later. The buffer is dropped if the connection closes first.
-    pub(super) fn send(&mut self, place: ConnectionIndex, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
-        let Some(connection) = self.connection(place).filter(|connection| !connection.over) else { return Ok(None) };
+    pub(super) fn send(&mut self, index: ConnectionIndex, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+        let Some(connection) = self.connection(index).filter(|connection| !connection.closed) else { return Ok(None) };
         assert!(connection.sending.is_none(), "a connection has at most one send in flight");
         let flags = rustix::net::SendFlags::DONTWAIT | rustix::net::SendFlags::NOSIGNAL;
         let sent = match rustix::net::send(&connection.socket, &buffer, flags) {
@@ -172,27 +172,27 @@ impl Ring {
             Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => 0,
             Err(_) => {
                 // The receive in flight will fail and report that the connection has closed.
-                self.close(place);
+                self.close(index);
                 return Ok(None);
             }
         };
         connection.sending = Some((buffer, sent));
-        self.send_rest(place)?;
+        self.send_rest(index)?;
         Ok(None)
     }
 
     /// Like [`send`](Ring::send), but the send usually waits for the next [`flush`](Ring::flush), which covers all
     /// connections and the disk with one system call.
-    pub(super) fn queue_send(&mut self, place: ConnectionIndex, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+    pub(super) fn queue_send(&mut self, index: ConnectionIndex, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
         // The completion of a queued send would signal the eventfd, and wake the thread for nothing.
         if self.notifies {
-            return self.send(place, buffer);
+            return self.send(index, buffer);
         }
-        let Some(connection) = self.connection(place).filter(|connection| !connection.over) else { return Ok(None) };
+        let Some(connection) = self.connection(index).filter(|connection| !connection.closed) else { return Ok(None) };
         assert!(connection.sending.is_none(), "a connection has at most one send in flight");
         connection.sending = Some((buffer, 0));
-        self.queued.push(place);
-        self.send_rest(place).map(|()| None)
+        self.queued.push(index);
+        self.send_rest(index).map(|()| None)
     }
 
     /// Whether a send is waiting for a [`flush`](Ring::flush).
@@ -216,11 +216,11 @@ impl Ring {
         let (connections, flushed) = (&mut self.connections, &self.flushed);
         let completions = self.ring.completions();
         let (at, sent) = completions.iter().enumerate().find_map(|(at, &(data, outcome))| {
-            let place = Some(place_of(data)).filter(|place| data & KIND == SEND && flushed.contains(place))?;
-            let connection = connections[place.0 as usize].as_mut().filter(|connection| !connection.over)?;
+            let index = Some(index_of(data)).filter(|index| data & KIND == SEND && flushed.contains(index))?;
+            let connection = connections[index.0 as usize].as_mut().filter(|connection| !connection.closed)?;
             let sending = &mut connection.sending;
             let (buffer, _) = sending.take_if(|(buffer, sent)| usize::try_from(outcome) == Ok(buffer.len() - *sent))?;
-            Some((at, (place, buffer)))
+            Some((at, (index, buffer)))
         })?;
         completions.remove(at);
         self.in_flight -= 1;
@@ -243,9 +243,9 @@ impl Ring {
     }
 
     /// Closes a connection or aborts a connection attempt. [`Event::Ended`] follows once the slot is free.
-    pub(super) fn close(&mut self, place: ConnectionIndex) {
-        if let Some(connection) = self.connection(place) {
-            connection.over |= connection.connecting;
+    pub(super) fn close(&mut self, index: ConnectionIndex) {
+        if let Some(connection) = self.connection(index) {
+            connection.closed |= connection.connecting;
             // This completes the operations in flight on the connection. An error means that the connection is already
             // closed.
             let _ = rustix::net::shutdown(&connection.socket, rustix::net::Shutdown::Both);
@@ -253,8 +253,8 @@ impl Ring {
     }
 
     /// Whether a send is in flight on a connection.
-    pub(super) fn is_sending(&self, place: ConnectionIndex) -> bool {
-        let connection = self.connections.get(place.0 as usize).and_then(Option::as_ref);
+    pub(super) fn is_sending(&self, index: ConnectionIndex) -> bool {
+        let connection = self.connections.get(index.0 as usize).and_then(Option::as_ref);
         connection.is_some_and(|connection| connection.sending.is_some())
     }
 
@@ -297,11 +297,11 @@ impl Ring {
         let mut result = Ok(());
         for (data, outcome) in taken.drain(..) {
             self.in_flight -= 1;
-            let place = place_of(data);
+            let index = index_of(data);
             let handled = match data & KIND {
-                BELL => {
-                    each(Event::Bell);
-                    self.read_bell()
+                NOTIFIER => {
+                    each(Event::Notified);
+                    self.read_notifier()
                 }
                 LISTENER => {
                     each(Event::Accept);
@@ -312,9 +312,9 @@ impl Ring {
                     self.alarm = None;
                     Ok(())
                 }
-                CONNECT => self.connected(place, &mut each),
-                RECEIVE => self.received(place, outcome, &mut each),
-                SEND => self.sent(place, outcome, &mut each),
+                CONNECT => self.connected(index, &mut each),
+                RECEIVE => self.received(index, outcome, &mut each),
+                SEND => self.sent(index, outcome, &mut each),
                 _ => panic!("the kernel gives back the number it was given"),
             };
             result = result.and(handled);
@@ -323,76 +323,76 @@ impl Ring {
         result
     }
 
-    fn connected(&mut self, place: ConnectionIndex, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(place).expect("a slot is not freed while a poll is in flight");
+    fn connected(&mut self, index: ConnectionIndex, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
+        let connection = self.connection(index).expect("a slot is not freed while a poll is in flight");
         connection.connecting = false;
         let connected =
-            if connection.over { Err(io::ErrorKind::TimedOut.into()) } else { socket::connected(&connection.socket) };
+            if connection.closed { Err(io::ErrorKind::TimedOut.into()) } else { socket::connected(&connection.socket) };
         if let Err(error) = connected {
             tracing::debug!("connecting to a peer failed: {error}");
-            connection.over = true;
-            self.free_if_over(place, each);
+            connection.closed = true;
+            self.free_if_closed(index, each);
             return Ok(());
         }
-        self.receive(place)?;
-        each(Event::Connected(place));
+        self.receive(index)?;
+        each(Event::Connected(index));
         Ok(())
     }
 
-    fn received(&mut self, place: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(place).expect("a slot is not freed while a receive is in flight");
+    fn received(&mut self, index: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
+        let connection = self.connection(index).expect("a slot is not freed while a receive is in flight");
         connection.receiving = false;
         let len = usize::try_from(outcome).unwrap_or(0);
         if len == 0 && -outcome != errno::EINTR && -outcome != errno::EAGAIN {
-            connection.over = true;
-            self.close(place);
-            self.free_if_over(place, each);
+            connection.closed = true;
+            self.close(index);
+            self.free_if_closed(index, each);
             return Ok(());
         }
         if len > 0 {
             let memory = std::mem::take(&mut connection.received);
-            each(Event::Received(place, &memory[..len]));
-            let connection = self.connection(place).expect("a slot is freed only by its last completion");
+            each(Event::Received(index, &memory[..len]));
+            let connection = self.connection(index).expect("a slot is freed only by its last completion");
             connection.received = memory;
         }
-        self.receive(place)
+        self.receive(index)
     }
 
-    fn sent(&mut self, place: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(place).expect("a slot is not freed while a send is in flight");
+    fn sent(&mut self, index: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
+        let connection = self.connection(index).expect("a slot is not freed while a send is in flight");
         let (buffer, sent) = connection.sending.take().expect("a completed send was in flight");
         let sent = sent + usize::try_from(outcome).unwrap_or(0);
         let again = outcome > 0 || -outcome == errno::EINTR || -outcome == errno::EAGAIN;
-        if connection.over || !again {
+        if connection.closed || !again {
             // The connection is broken. The receive in flight reports that, unless the receive has already completed.
-            self.close(place);
-            self.free_if_over(place, each);
+            self.close(index);
+            self.free_if_closed(index, each);
         } else if sent < buffer.len() {
             connection.sending = Some((buffer, sent));
-            return self.send_rest(place);
+            return self.send_rest(index);
         } else {
-            each(Event::Sent(place, buffer));
+            each(Event::Sent(index, buffer));
         }
         Ok(())
     }
 
     /// Frees the slot of a connection that is closed and has no operation in flight.
-    fn free_if_over(&mut self, place: ConnectionIndex, each: &mut impl FnMut(Event<'_>)) {
+    fn free_if_closed(&mut self, index: ConnectionIndex, each: &mut impl FnMut(Event<'_>)) {
         let done =
-            |connection: &mut Connection| connection.over && !connection.receiving && connection.sending.is_none();
-        if self.connection(place).is_some_and(done) {
-            self.connections[place.0 as usize] = None;
-            each(Event::Ended(place));
+            |connection: &mut Connection| connection.closed && !connection.receiving && connection.sending.is_none();
+        if self.connection(index).is_some_and(done) {
+            self.connections[index.0 as usize] = None;
+            each(Event::Ended(index));
         }
     }
 
-    fn connection(&mut self, place: ConnectionIndex) -> Option<&mut Connection> {
-        self.connections.get_mut(place.0 as usize)?.as_deref_mut()
+    fn connection(&mut self, index: ConnectionIndex) -> Option<&mut Connection> {
+        self.connections.get_mut(index.0 as usize)?.as_deref_mut()
     }
 
-    fn read_bell(&mut self) -> io::Result<()> {
-        let entry = opcode::Read::new(Fd(self.bell.as_raw_fd()), self.rung.as_mut_ptr(), 8).build();
-        self.push(entry.user_data(BELL))
+    fn read_notifier(&mut self) -> io::Result<()> {
+        let entry = opcode::Read::new(Fd(self.notifier.as_raw_fd()), self.counter.as_mut_ptr(), 8).build();
+        self.push(entry.user_data(NOTIFIER))
     }
 
     /// Polls the listener for the next connection. The poll completes immediately if a connection is already pending.
@@ -403,15 +403,15 @@ impl Ring {
     }
 
     /// Polls a connecting socket for writability, which signals that the attempt has succeeded or failed.
-    fn poll_connection(&mut self, place: ConnectionIndex) -> io::Result<()> {
-        let Some(connection) = self.connection(place) else { return Ok(()) };
+    fn poll_connection(&mut self, index: ConnectionIndex) -> io::Result<()> {
+        let Some(connection) = self.connection(index) else { return Ok(()) };
         connection.connecting = true;
         let entry = opcode::PollAdd::new(Fd(connection.socket.as_raw_fd()), POLLOUT).build();
-        self.push(entry.user_data(CONNECT | u64::from(place.0)))
+        self.push(entry.user_data(CONNECT | u64::from(index.0)))
     }
 
-    fn receive(&mut self, place: ConnectionIndex) -> io::Result<()> {
-        let Some(connection) = self.connection(place) else { return Ok(()) };
+    fn receive(&mut self, index: ConnectionIndex) -> io::Result<()> {
+        let Some(connection) = self.connection(index) else { return Ok(()) };
         connection.receiving = true;
         if connection.received.is_empty() {
             connection.received = vec![0; RECEIVE_BYTES].into_boxed_slice();
@@ -419,17 +419,17 @@ impl Ring {
         let len = u32::try_from(connection.received.len()).expect("a small buffer");
         let fd = Fd(connection.socket.as_raw_fd());
         let entry = opcode::Recv::new(fd, connection.received.as_mut_ptr(), len).build();
-        self.push(entry.user_data(RECEIVE | u64::from(place.0)))
+        self.push(entry.user_data(RECEIVE | u64::from(index.0)))
     }
 
-    fn send_rest(&mut self, place: ConnectionIndex) -> io::Result<()> {
-        let connection = self.connection(place).expect("a send is in flight");
+    fn send_rest(&mut self, index: ConnectionIndex) -> io::Result<()> {
+        let connection = self.connection(index).expect("a send is in flight");
         let (buffer, sent) = connection.sending.as_ref().expect("a send is in flight");
         let rest = &buffer[*sent..];
         let len = u32::try_from(rest.len()).unwrap_or(u32::MAX);
         let fd = Fd(connection.socket.as_raw_fd());
         let entry = opcode::Send::new(fd, rest.as_ptr(), len).flags(MSG_NOSIGNAL).build();
-        self.push(entry.user_data(SEND | u64::from(place.0)))
+        self.push(entry.user_data(SEND | u64::from(index.0)))
     }
 
     #[expect(unsafe_code)]
@@ -451,8 +451,8 @@ impl Ring {
         let begin = std::time::Instant::now();
         while self.in_flight > 0 && begin.elapsed() < CANCEL_MAX && self.flush().is_ok() {
             let places = 0..self.connections.len() as u64;
-            let of_connections = places.flat_map(|place| [CONNECT | place, RECEIVE | place, SEND | place]);
-            [BELL, LISTENER, ALARM].into_iter().chain(of_connections).for_each(|data| self.ring.cancel(data));
+            let of_connections = places.flat_map(|index| [CONNECT | index, RECEIVE | index, SEND | index]);
+            [NOTIFIER, LISTENER, ALARM].into_iter().chain(of_connections).for_each(|data| self.ring.cancel(data));
             if self.wait(Duration::from_millis(10)).is_err() {
                 break;
             }
@@ -466,8 +466,8 @@ impl Ring {
     /// Closes all connections and stops listening. No more events are reported.
     pub(super) fn end(&mut self) {
         self.listener = None;
-        for place in 0..self.connections.len() {
-            self.close(ConnectionIndex(place as u32));
+        for index in 0..self.connections.len() {
+            self.close(ConnectionIndex(index as u32));
         }
         if self.cancel_all() {
             self.connections.clear();
@@ -481,12 +481,12 @@ impl Drop for Ring {
         if self.in_flight > 0 {
             tracing::warn!("the kernel did not release a core's buffers in time, so they are leaked");
             std::mem::forget(std::mem::take(&mut self.connections));
-            std::mem::forget(std::mem::replace(&mut self.rung, Box::new([0; 8])));
+            std::mem::forget(std::mem::replace(&mut self.counter, Box::new([0; 8])));
         }
     }
 }
 
-fn place_of(user_data: u64) -> ConnectionIndex {
+fn index_of(user_data: u64) -> ConnectionIndex {
     ConnectionIndex((user_data & u64::from(u32::MAX)) as u32)
 }
 
@@ -502,20 +502,20 @@ mod errno {
 
 #[cfg(test)]
 mod tests {
-    use super::super::bell::Bell;
+    use super::super::notifier::Notifier;
     use super::*;
     use std::net::{Ipv4Addr, SocketAddr, TcpListener};
     use std::os::fd::AsFd;
 
     /// Waits for a connection attempt. Returns whether it succeeded, or `None` if it is still pending after `within`.
-    fn outcome(ring: &mut Ring, place: ConnectionIndex, within: Duration) -> Option<bool> {
+    fn outcome(ring: &mut Ring, index: ConnectionIndex, within: Duration) -> Option<bool> {
         let began = std::time::Instant::now();
         let mut outcome = None;
         while outcome.is_none() && began.elapsed() < within {
             ring.wait(Duration::from_millis(10)).expect("the ring works");
             let connected = |event: Event<'_>| match event {
-                Event::Connected(of) if of == place => outcome = Some(true),
-                Event::Ended(of) if of == place => outcome = Some(false),
+                Event::Connected(of) if of == index => outcome = Some(true),
+                Event::Ended(of) if of == index => outcome = Some(false),
                 _ => {}
             };
             ring.events(connected).expect("the ring works");
@@ -526,9 +526,9 @@ mod tests {
     #[test]
     #[cfg(feature = "executor")]
     fn switching_to_eventfd_notifications_keeps_connections_and_signals_promptly() {
-        let bell = Bell::new().expect("an eventfd");
+        let notifier = Notifier::new().expect("an eventfd");
         let notified = rustix::event::eventfd(0, rustix::event::EventfdFlags::NONBLOCK).expect("an eventfd");
-        let mut ring = Ring::new(bell.as_fd(), None).expect("a ring");
+        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
         let (own, other) = std::os::unix::net::UnixStream::pair().expect("sockets");
         ring.open(own.into()).expect("the ring works");
         ring.notify(notified.as_fd()).expect("the ring works");
@@ -544,16 +544,16 @@ mod tests {
 
     #[test]
     fn a_queued_send_returns_its_buffer_only_when_all_of_it_was_sent() {
-        let bell = Bell::new().expect("an eventfd");
-        let mut ring = Ring::new(bell.as_fd(), None).expect("a ring");
+        let notifier = Notifier::new().expect("an eventfd");
+        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
         let (own, mut other) = std::os::unix::net::UnixStream::pair().expect("sockets");
-        let place = ring.open(own.into()).expect("the ring works");
+        let index = ring.open(own.into()).expect("the ring works");
         let send = |ring: &mut Ring, buffer: Vec<u8>| {
-            assert_eq!(ring.queue_send(place, buffer).expect("the ring works"), None);
+            assert_eq!(ring.queue_send(index, buffer).expect("the ring works"), None);
             ring.flush().expect("the ring works");
             ring.poll_sent()
         };
-        assert_eq!(send(&mut ring, vec![1; 3]), Some((place, vec![1; 3])));
+        assert_eq!(send(&mut ring, vec![1; 3]), Some((index, vec![1; 3])));
         assert!(!ring.has_completions(), "a completed send must not end the next sleep");
 
         // This buffer exceeds the socket's buffer, so the send completes only after the other end has read from it.
@@ -577,14 +577,14 @@ mod tests {
 
     #[test]
     fn the_completion_of_an_earlier_send_ends_the_next_sleep() {
-        let bell = Bell::new().expect("an eventfd");
-        let mut ring = Ring::new(bell.as_fd(), None).expect("a ring");
+        let notifier = Notifier::new().expect("an eventfd");
+        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
         let [(earlier, _first_peer), (later, _second_peer)] = [1, 2].map(|byte| {
             let (own, peer) = std::os::unix::net::UnixStream::pair().expect("sockets");
-            let place = ring.open(own.into()).expect("the ring works");
-            assert_eq!(ring.queue_send(place, vec![byte]).expect("the ring works"), None);
+            let index = ring.open(own.into()).expect("the ring works");
+            assert_eq!(ring.queue_send(index, vec![byte]).expect("the ring works"), None);
             ring.flush().expect("the ring works");
-            (place, peer)
+            (index, peer)
         });
         assert_eq!(ring.poll_sent(), Some((later, vec![2])));
         assert_eq!(ring.poll_sent(), None);
@@ -596,8 +596,8 @@ mod tests {
 
     #[test]
     fn a_connection_attempt_succeeds_fails_or_is_aborted() {
-        let bell = Bell::new().expect("an eventfd");
-        let mut ring = Ring::new(bell.as_fd(), None).expect("a ring");
+        let notifier = Notifier::new().expect("an eventfd");
+        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
         let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let listener = TcpListener::from(socket::bind(nowhere).expect("a free port"));
         let address = listener.local_addr().expect("bound");
@@ -609,10 +609,10 @@ mod tests {
         // The listener never accepts, so connections succeed until its backlog is full.
         rustix::net::listen(&listener, 0).expect("it is bound");
         let hangs = loop {
-            let place = connect(&mut ring);
-            match outcome(&mut ring, place, Duration::from_millis(300)) {
+            let index = connect(&mut ring);
+            match outcome(&mut ring, index, Duration::from_millis(300)) {
                 Some(connected) => assert!(connected),
-                None => break place,
+                None => break index,
             }
         };
         ring.close(hangs);

@@ -33,7 +33,7 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<Socket> {
 /// Calls [`bind`], and retries for up to `patience` while the port is in use. A killed process disappears before the
 /// kernel has closed the sockets that its rings used. A node that is restarted immediately would otherwise find its own
 /// port in use.
-pub(super) fn bind_patiently(address: SocketAddr, patience: Duration) -> io::Result<Socket> {
+pub(super) fn bind_with_retry(address: SocketAddr, patience: Duration) -> io::Result<Socket> {
     let began = Instant::now();
     loop {
         match bind(address) {

@@ -10,8 +10,8 @@ use crate::core::Core;
 use crate::core::port::CoreId;
 use crate::cores::Cores;
 use crate::group::StateMachineFactory;
-use crate::mail::{Answer, Mail};
 use crate::mailbox::Mailbox;
+use crate::request::{Answer, Request};
 use raftyard_raft::Instant;
 use raftyard_storage::io::{IoId, IoOp};
 use std::collections::VecDeque;
@@ -47,15 +47,15 @@ pub(super) struct Driver {
     /// When to accept again, after accepting has failed.
     pub(super) accept_again: Option<Instant>,
     /// Requests taken in this turn; empty between turns.
-    pub(super) mails: VecDeque<Mail>,
+    pub(super) requests: VecDeque<Request>,
     /// How fast the core processes requests.
     pub(super) pace: Pace,
     /// Application tasks that have not been spawned yet.
     #[cfg(feature = "executor")]
-    pub(super) tasks: Vec<crate::mail::Task>,
+    pub(super) tasks: Vec<crate::request::Task>,
     /// The executor, if engines run on this core. Otherwise the executor is created for the first task.
     #[cfg(feature = "executor")]
-    pub(super) engines: Option<super::tasks::EnginesHere>,
+    pub(super) engines: Option<super::tasks::CoreEngineExecutor>,
     /// Decides when new proposals wait for the log's write in flight.
     pub(super) batching: Batching,
     /// Decides how long the core polls before it sleeps.
@@ -67,9 +67,9 @@ pub(super) struct Driver {
     /// Replies to shutdown requests, which are delivered once the core has stopped.
     pub(super) shutdown_answers: Vec<Answer>,
     /// The shutdown deadline. The core stops at this time even if it still has work in flight.
-    pub(super) end_by: Option<Instant>,
+    pub(super) stop_by: Option<Instant>,
     /// Whether the core is stopping.
-    pub(super) ending: bool,
+    pub(super) stopping: bool,
     /// The reason why the core stopped unexpectedly, if it did.
     pub(super) lost: Option<CoreLost>,
 }
@@ -80,6 +80,6 @@ impl Driver {
         tracing::error!(core = self.id.0, "{why}");
         self.mailbox.close();
         self.lost = Some(why);
-        self.ending = true;
+        self.stopping = true;
     }
 }

@@ -14,7 +14,7 @@ use crate::core::jobs::{Done, Job};
 use crate::core::port::CoreId;
 use crate::engine::{ApplyThreads, HostingCore};
 use crate::group::StateMachineFactory;
-use crate::mail::{Answer, Mail, Task, Unavailable};
+use crate::request::{Answer, Request, Task, Unavailable};
 use glommio::io::BufferedFile;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use raftyard_storage::device::explain_ring_error;
@@ -121,7 +121,7 @@ fn executor(name: &str) -> io::Result<LocalExecutor> {
 }
 
 /// The executor of a core that runs engines.
-pub(super) struct EnginesHere {
+pub(super) struct CoreEngineExecutor {
     executor: LocalExecutor,
     hosting: HostingCore,
 }
@@ -131,11 +131,11 @@ pub(super) fn open_core<T: 'static>(
     core: CoreId,
     machines: &dyn StateMachineFactory,
     open: impl FnOnce() -> T + 'static,
-) -> io::Result<(Option<EnginesHere>, T)> {
+) -> io::Result<(Option<CoreEngineExecutor>, T)> {
     let Some(hosting) = machines.apply_threads().and_then(ApplyThreads::begin_core) else { return Ok((None, open())) };
     let executor = executor(&name_of(core))?;
     let opened = run_watched(&executor, async { Fiber::new(open).await.await });
-    Ok((Some(EnginesHere { executor, hosting }), opened))
+    Ok((Some(CoreEngineExecutor { executor, hosting }), opened))
 }
 
 fn name_of(core: CoreId) -> String {
@@ -149,7 +149,7 @@ impl Driver {
     }
 
     /// Dispatches a job to an apply thread, or to a task on the core that owns the engine.
-    pub(super) fn give_out(&mut self, job: Job) {
+    pub(super) fn dispatch_job(&mut self, job: Job) {
         let threads = self.machines.apply_threads().expect("only engines create jobs");
         if !threads.are_on_cores() {
             return threads.run(job, &self.mailbox);
@@ -157,27 +157,29 @@ impl Driver {
         let (core, task) = (job.core(), fibers::task(job, Arc::clone(&self.mailbox)));
         if core == self.id {
             self.tasks.push(task);
-        } else if self.cores.mailbox(core).post(Mail::Spawn(task)).is_err() {
-            drop(self.mailbox.post(Mail::Done(Done::lost())));
+        } else if self.cores.mailbox(core).post(Request::Spawn(task)).is_err() {
+            drop(self.mailbox.post(Request::Done(Done::lost())));
         }
     }
 
     /// Runs turns concurrently with the application's tasks until the core stops. If the executor cannot be created,
     /// the tasks are dropped, which notifies their callers. A core that runs engines stops in that case.
-    pub(super) fn run_beside_tasks(&mut self) {
+    pub(super) fn run_with_executor(&mut self) {
         let (made, hosting) = match self.engines.take() {
-            Some(EnginesHere { executor, hosting }) => (Ok(executor), Some(hosting)),
+            Some(CoreEngineExecutor { executor, hosting }) => (Ok(executor), Some(hosting)),
             None => (executor(&name_of(self.id)), None),
         };
         let has_engines = hosting.is_some();
         let made = made.and_then(|executor| {
             let eventfd = eventfd(0, EventfdFlags::CLOEXEC)?;
-            let bell = eventfd.try_clone()?;
+            let notifier = eventfd.try_clone()?;
             self.ring.notify(eventfd.as_fd())?;
-            Ok((executor, eventfd, bell))
+            Ok((executor, eventfd, notifier))
         });
         match made {
-            Ok((executor, eventfd, bell)) => run_watched(&executor, self.serve_beside_tasks(eventfd, bell, hosting)),
+            Ok((executor, eventfd, notifier)) => {
+                run_watched(&executor, self.serve_beside_tasks(eventfd, notifier, hosting))
+            }
             Err(error) if has_engines => self.lose(CoreLost::Ring { core: self.id, error }),
             Err(error) => {
                 tracing::error!(core = self.id.0, "cannot create the executor for tasks: {error}");
@@ -186,14 +188,14 @@ impl Driver {
         }
     }
 
-    async fn serve_beside_tasks(&mut self, eventfd: OwnedFd, bell: OwnedFd, hosting: Option<HostingCore>) {
+    async fn serve_beside_tasks(&mut self, eventfd: OwnedFd, notifier: OwnedFd, hosting: Option<HostingCore>) {
         let (wake, running) = (Rc::new(Wake::default()), Rc::new(Running::default()));
         let watcher = glommio::spawn_local(watch(eventfd, Rc::clone(&wake)));
         LOOP.set(Some(Rc::clone(&wake)));
         local::open(&self.mailbox);
         let mut tasks_ran_at = clock::now();
-        while !self.ending {
-            let idle = self.contain(Driver::turn_beside_tasks).unwrap_or(Idle::No);
+        while !self.stopping {
+            let idle = self.contain(Driver::turn_with_executor).unwrap_or(Idle::No);
             self.tasks.drain(..).for_each(|task| spawn(task, &running));
             // If this turn has woken the loop already, waiting would return at once and let no task run.
             let sleeps = !wake.woken.take() && idle == Idle::Sleeps;
@@ -201,7 +203,7 @@ impl Driver {
             if yields {
                 // Signal the loop's own eventfd, so that the loop resumes once the executor has polled for completed
                 // I/O.
-                ring(&bell);
+                ring(&notifier);
             }
             if sleeps || yields {
                 wake.wait().await;
@@ -217,14 +219,14 @@ impl Driver {
         // Reject further requests from the tasks.
         self.mailbox.close();
         wake.ended.set(true);
-        ring(&bell);
+        ring(&notifier);
         running.end(self.id).await;
         // The watcher closes its eventfd before it exits.
         watcher.await;
     }
 
     /// Runs one turn and submits its operations, because the tasks may run for a long time before the next turn.
-    fn turn_beside_tasks(&mut self) -> io::Result<Idle> {
+    fn turn_with_executor(&mut self) -> io::Result<Idle> {
         let pause = self.turn()?;
         let idle = if local::has_input(&self.mailbox, pause.holds) {
             Idle::No
@@ -246,12 +248,12 @@ impl Driver {
     /// Keeps running engine jobs until the other cores have stopped. A group that moved to another core leaves its
     /// engine on this core, and that engine is closed when the group's new core stops.
     async fn serve_other_cores(&mut self, left: &AtomicUsize, running: &Rc<Running>) {
-        let end_by = clock::now().after(SHUTDOWN_MAX);
-        while left.load(Ordering::Acquire) > 0 && clock::now() < end_by {
-            while let Some(mail) = self.mailbox.receive() {
-                match mail {
-                    Mail::Spawn(task) => spawn(task, running),
-                    mail => drop(mail.refuse(Unavailable::Stopped).map(Answer::deliver)),
+        let stop_by = clock::now().after(SHUTDOWN_MAX);
+        while left.load(Ordering::Acquire) > 0 && clock::now() < stop_by {
+            while let Some(request) = self.mailbox.receive() {
+                match request {
+                    Request::Spawn(task) => spawn(task, running),
+                    request => drop(request.refuse(Unavailable::Stopped).map(Answer::deliver)),
                 }
             }
             glommio::timer::sleep(Duration::from_millis(1)).await;
@@ -287,9 +289,9 @@ impl Running {
     /// Waits for all tasks, and drops any task that takes too long. The executor would leak unfinished tasks and
     /// everything that they own, so their callers would wait forever.
     async fn end(&self, core: CoreId) {
-        let end_by = clock::now().after(TASKS_END_MAX);
+        let stop_by = clock::now().after(TASKS_END_MAX);
         while !self.tasks.borrow().is_empty() {
-            if clock::now() >= end_by && !self.cancelled.replace(true) {
+            if clock::now() >= stop_by && !self.cancelled.replace(true) {
                 let late: Vec<Waker> = self.tasks.borrow().values().flatten().cloned().collect();
                 tracing::warn!(core = core.0, tasks = late.len(), "tasks did not finish before the shutdown deadline");
                 late.into_iter().for_each(Waker::wake);

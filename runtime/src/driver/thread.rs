@@ -1,8 +1,8 @@
 //! The thread of a core: it opens the log, serves, and shuts down.
 
 use super::batching::Batching;
-use super::bell::Bell;
 use super::link::Links;
+use super::notifier::Notifier;
 use super::opening::Opening;
 use super::pace::Pace;
 use super::polling::Polling;
@@ -12,13 +12,13 @@ use super::state::Driver;
 use super::tasks;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
-use super::{CoreLost, CoreOptions, CoreStart, Go, Ready, Stage, StartError, clock, socket};
+use super::{CoreLost, CoreOptions, CoreStart, Ready, Stage, StartError, StartupCommand, clock, socket};
 use crate::core::{Core, core_of};
 use crate::cores::Cores;
 use crate::engine::ApplyThreads;
 use crate::group::StateMachineFactory;
-use crate::mail::Answer;
 use crate::mailbox::Mailbox;
+use crate::request::Answer;
 use raftyard_storage::device::UringDisk;
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::{Recovered, Settled, Wal};
@@ -37,9 +37,9 @@ const RING_ENTRIES: u32 = 64;
 const PORT_PATIENCE: Duration = Duration::from_secs(1);
 
 /// Closes the mailbox however the thread exits, so that no caller waits for a core that has stopped.
-struct Lifeline(Arc<Mailbox>);
+struct MailboxCloseGuard(Arc<Mailbox>);
 
-impl Drop for Lifeline {
+impl Drop for MailboxCloseGuard {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -52,7 +52,7 @@ pub(super) fn run(
     options: CoreOptions,
     opening: Arc<Opening>,
     report: &mpsc::SyncSender<Result<Stage, StartError>>,
-    go: &mpsc::Receiver<Go>,
+    go: &mpsc::Receiver<StartupCommand>,
 ) -> Result<(), CoreLost> {
     let machines = Arc::clone(&start.machines);
     let _threads = machines.apply_threads().map(ApplyThreads::begin_use);
@@ -62,7 +62,7 @@ pub(super) fn run(
     let opened = read(start).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
         match reported.is_ok().then(|| go.recv()) {
-            Some(Ok(Go::Settled(settled))) => read.open(&settled, opening).map(Some),
+            Some(Ok(StartupCommand::Settled(settled))) => read.open(&settled, opening).map(Some),
             _ => Ok(None),
         }
     });
@@ -74,11 +74,12 @@ pub(super) fn run(
             return Ok(());
         }
     };
-    let _lifeline = Lifeline(Arc::clone(&opened.mailbox));
+    let _lifeline = MailboxCloseGuard(Arc::clone(&opened.mailbox));
     let may_have_lost_replicas = opened.core.may_have_lost_replicas();
     let mailbox = Arc::clone(&opened.mailbox);
     let reported = report.send(Ok(Stage::Opened { may_have_lost_replicas, mailbox })).map_err(drop);
-    let Ok(Go::Serve { may_have_lost_replicas, cores }) = reported.and_then(|()| go.recv().map_err(drop)) else {
+    let Ok(StartupCommand::Serve { may_have_lost_replicas, cores }) = reported.and_then(|()| go.recv().map_err(drop))
+    else {
         return Ok(());
     };
     if may_have_lost_replicas {
@@ -122,7 +123,7 @@ struct Parts {
     connect_timeout: Duration,
     wal_depth: usize,
     #[cfg(feature = "executor")]
-    engines: Option<tasks::EnginesHere>,
+    engines: Option<tasks::CoreEngineExecutor>,
 }
 
 /// A core whose log is open but whose groups are not.
@@ -131,7 +132,7 @@ struct Read {
     recovered: Recovered,
     disk: UringDisk,
     socket: Socket,
-    bell: Bell,
+    notifier: Notifier,
     start: CoreStart,
 }
 
@@ -142,17 +143,17 @@ fn read(start: CoreStart) -> Result<Read, StartError> {
         return Err(StartError::Pin { core: start.config.core, cpu });
     }
     let address = start.listen;
-    let socket = socket::bind_patiently(address, PORT_PATIENCE).map_err(|error| StartError::listen(address, error))?;
-    let bell = Bell::new().map_err(StartError::Bell)?;
+    let socket = socket::bind_with_retry(address, PORT_PATIENCE).map_err(|error| StartError::listen(address, error))?;
+    let notifier = Notifier::new().map_err(StartError::Notifier)?;
     let mut disk = UringDisk::open(start.data_dir.clone(), RING_ENTRIES).map_err(StartError::Ring)?;
     let (wal, recovered) = Wal::open(&mut disk, start.wal.clone(), start.seed).map_err(StartError::Wal)?;
-    Ok(Read { wal, recovered, disk, socket, bell, start })
+    Ok(Read { wal, recovered, disk, socket, notifier, start })
 }
 
 impl Read {
     /// Opens the groups that are on this core, according to the logs of all cores together.
     fn open(self, settled: &Settled, opening: Arc<Opening>) -> Result<Opened, StartError> {
-        let Read { mut wal, mut recovered, mut disk, socket, bell, start } = self;
+        let Read { mut wal, mut recovered, mut disk, socket, notifier, start } = self;
         let cores = start.config.cores;
         let home = |group| WalId(core_of(group, cores).0);
         let lost = wal.settle_moves(&mut disk, &mut recovered, settled, &home).map_err(StartError::Wal)?;
@@ -182,8 +183,8 @@ impl Read {
             core.forget();
         }
         // Until now the device was used synchronously. From now on it shares the core's ring.
-        let ring = Ring::new(bell.as_fd(), Some(disk)).map_err(StartError::Ring)?;
-        let mailbox = Arc::new(Mailbox::new(start.mailbox_max, start.mailbox_bytes_max, bell.waker()));
+        let ring = Ring::new(notifier.as_fd(), Some(disk)).map_err(StartError::Ring)?;
+        let mailbox = Arc::new(Mailbox::new(start.mailbox_max, start.mailbox_bytes_max, notifier.waker()));
         let CoreStart { resolver, machines, connect_timeout, .. } = start;
         let start = Parts {
             id,
@@ -240,7 +241,7 @@ fn serve(
         machines: start.machines,
         connect_timeout: start.connect_timeout,
         accept_again: None,
-        mails: VecDeque::new(),
+        requests: VecDeque::new(),
         pace: Pace::default(),
         #[cfg(feature = "executor")]
         tasks: Vec::new(),
@@ -251,8 +252,8 @@ fn serve(
         disk_operations: Vec::new(),
         answers: Vec::new(),
         shutdown_answers: Vec::new(),
-        end_by: None,
-        ending: false,
+        stop_by: None,
+        stopping: false,
         lost: None,
     };
     drop(report.send(Ok(Stage::Serves(Ready { mailbox, address }))));

@@ -8,8 +8,8 @@ use crate::core::Core;
 #[cfg(not(feature = "executor"))]
 use crate::core::jobs::Job;
 use crate::core::port::{Input, Notice, Output};
-use crate::mail::{Answer, Mail};
 use crate::mailbox::Mailbox;
+use crate::request::{Answer, Request};
 use raftyard_raft::Instant;
 use raftyard_storage::device::UringDisk;
 use raftyard_storage::incarnations::Incarnations;
@@ -23,11 +23,11 @@ use std::time::Duration;
 /// Maximum number of requests taken per turn. The rest wait for the next turn, so that a flood of requests cannot delay
 /// sockets and disk completions. The limit is high because requests for quiet groups may be queued behind the requests
 /// for a busy group, which the core defers.
-const MAILS_PER_TURN_MAX: usize = 4096;
+const REQUESTS_PER_TURN_MAX: usize = 4096;
 
 /// A core without capacity for proposals still takes this many requests per turn. The number is low because rejecting a
 /// request costs the core more than a full mailbox costs the sender.
-const MAILS_PER_TURN_MIN: usize = 4;
+const REQUESTS_PER_TURN_MIN: usize = 4;
 
 /// Maximum number of full buffers received from a connection per turn. Received data must not queue up during long
 /// turns, or a leader's heartbeats would be handled too late.
@@ -53,19 +53,19 @@ pub(super) struct Pause {
 impl Driver {
     /// Runs turns until the core stops.
     pub(super) fn run(&mut self) {
-        while !self.ending {
-            self.run_alone();
+        while !self.stopping {
+            self.run_without_executor();
             #[cfg(feature = "executor")]
-            if !self.ending {
-                self.run_beside_tasks();
+            if !self.stopping {
+                self.run_with_executor();
             }
         }
     }
 
     /// Runs turns without an executor until the core stops or the application submits a task. The thread sleeps on the
     /// ring between turns.
-    fn run_alone(&mut self) {
-        while !self.ending && !self.has_tasks() {
+    fn run_without_executor(&mut self) {
+        while !self.stopping && !self.has_tasks() {
             let slept = self.turn().and_then(|pause| {
                 let sleep = if self.has_tasks() { Duration::ZERO } else { self.prepare_sleep(pause)? };
                 self.receive(sleep)
@@ -99,7 +99,7 @@ impl Driver {
 
     /// The time until which new proposals stay in the mailbox, if the core holds them.
     fn holds_until(&self, now: Instant) -> Option<Instant> {
-        self.batching.holds_until(now).filter(|_| self.end_by.is_none())
+        self.batching.holds_until(now).filter(|_| self.stop_by.is_none())
     }
 
     #[cfg(not(feature = "executor"))]
@@ -109,7 +109,7 @@ impl Driver {
 
     /// Dispatches a job to an apply thread.
     #[cfg(not(feature = "executor"))]
-    fn give_out(&self, job: Job) {
+    fn dispatch_job(&self, job: Job) {
         self.machines.apply_threads().expect("only engines create jobs").run(job, &self.mailbox);
     }
 
@@ -118,19 +118,19 @@ impl Driver {
         let now = clock::now();
         self.gather(now);
         self.core.end_turn();
-        self.carry_out(now)?;
-        if self.end_by.is_some_and(|end| end <= now) {
+        self.execute_outputs(now)?;
+        if self.stop_by.is_some_and(|end| end <= now) {
             tracing::warn!(
                 core = self.id.0,
                 "the core did not finish its pending work before the shutdown deadline; stopping it now"
             );
-            self.ending = true;
+            self.stopping = true;
         }
-        if self.core.has_work() || self.ending {
+        if self.core.has_work() || self.stopping {
             return Ok(Pause { from: now, length: Duration::ZERO, holds: false });
         }
         let held = self.holds_until(now);
-        let deadlines = [self.core.next_deadline(), self.end_by, self.accept_again, self.links.next_deadline(), held];
+        let deadlines = [self.core.next_deadline(), self.stop_by, self.accept_again, self.links.next_deadline(), held];
         let next = deadlines.into_iter().flatten().min();
         let length = next.map_or(SLEEP_MAX, |next| next.since(now).min(SLEEP_MAX));
         Ok(Pause { from: now, length, holds: held.is_some() })
@@ -144,7 +144,7 @@ impl Driver {
             self.core.handle(now, Input::IoDone { id, result });
         });
         let holds = self.holds_until(now).is_some();
-        let Driver { core, mailbox, mails, pace, .. } = self;
+        let Driver { core, mailbox, requests, pace, .. } = self;
         if core.next_deadline().is_some_and(|deadline| deadline <= now) {
             core.handle(now, Input::Deadline);
         }
@@ -152,44 +152,44 @@ impl Driver {
         while let Some(aggregate) = mailbox.aggregate() {
             core.handle(now, Input::Aggregate(aggregate));
         }
-        let mails_max = mails_max(core);
-        take_requests(mailbox, holds, mails, mails_max);
-        let more = mails.len() >= mails_max;
-        pace.took(now, mails.len(), more);
+        let requests_max = requests_max(core);
+        take_requests(mailbox, holds, requests, requests_max);
+        let more = requests.len() >= requests_max;
+        pace.took(now, requests.len(), more);
         if more {
             // Suggest the time needed to drain half of the mailbox. Senders that retry then find free space, and the
             // core still has work until they do.
             mailbox.set_retry_after(pace.retry_after(mailbox.capacity() / 2));
         }
-        if mails.is_empty() {
+        if requests.is_empty() {
             return;
         }
         self.polling.handle_input(now);
         // Read the clock again, after taking the requests. A lease that was valid before a read was requested proves
         // nothing about that read.
         let now = clock::now();
-        for taken in 0..mails.len() {
+        for taken in 0..requests.len() {
             if taken % Core::PREFETCH_MAX == 0 {
-                core.prefetch_mails(mails.iter());
+                core.prefetch_requests(requests.iter());
             }
-            let Some(mail) = mails.pop_front() else { break };
-            match mail {
-                Mail::Propose { .. } => self.batching.handle_proposal(),
-                Mail::Shutdown { .. } => self.end_by = Some(now.after(SHUTDOWN_MAX)),
+            let Some(request) = requests.pop_front() else { break };
+            match request {
+                Request::Propose { .. } => self.batching.handle_proposal(),
+                Request::Shutdown { .. } => self.stop_by = Some(now.after(SHUTDOWN_MAX)),
                 _ => {}
             }
             #[cfg(feature = "executor")]
-            if let Mail::Spawn(task) = mail {
+            if let Request::Spawn(task) = request {
                 self.tasks.push(task);
                 continue;
             }
-            core.handle(now, Input::Mail(mail));
+            core.handle(now, Input::Mail(request));
         }
     }
 
     /// Executes the core's outputs. Sends go first, because the peers' part of the work takes the longest. The disk
     /// operations follow in the same system call. Replies to callers go last, because no other node waits for them.
-    fn carry_out(&mut self, now: Instant) -> io::Result<()> {
+    fn execute_outputs(&mut self, now: Instant) -> io::Result<()> {
         while let Some(output) = self.core.poll_output() {
             match output {
                 Output::Send { link, buffer } => {
@@ -199,13 +199,13 @@ impl Driver {
                 }
                 Output::Io { id, op } => self.disk_operations.push((id, op)),
                 Output::Answer(answer) => self.answers.push(answer),
-                Output::Job(job) => self.give_out(job),
+                Output::Job(job) => self.dispatch_job(job),
                 Output::Aggregate { core, aggregate } => self.cores.mailbox(core).leave(aggregate),
                 Output::Dial { link, node, core } => self.dial(link, node, core),
                 Output::Close(link) => self.close(link),
-                Output::ToCore { core: to, mail } => {
-                    if let Err((mail, why)) = self.cores.deliver(to, mail) {
-                        self.core.handle(now, Input::Undelivered { core: to, mail, why });
+                Output::ToCore { core: to, mail: request } => {
+                    if let Err((request, why)) = self.cores.deliver(to, request) {
+                        self.core.handle(now, Input::Undelivered { core: to, mail: request, why });
                     }
                 }
                 Output::Placed(group) => self.cores.place(group, self.id),
@@ -213,7 +213,7 @@ impl Driver {
                 Output::Notice(notice) => {
                     log_notice(&notice, self.ring.data_dir());
                     if let Notice::Outdated { core, met } = notice {
-                        outdate(self.ring.data_dir(), met);
+                        mark_directory_outdated(self.ring.data_dir(), met);
                         self.lose(CoreLost::Outdated { core });
                     }
                 }
@@ -223,7 +223,7 @@ impl Driver {
         for answer in self.answers.drain(..) {
             if let Answer::Shutdown(_) = answer {
                 self.shutdown_answers.push(answer);
-                self.ending = true;
+                self.stopping = true;
             } else {
                 answer.deliver();
             }
@@ -243,8 +243,8 @@ impl Driver {
         }
         if precedes_replies || self.ring.has_sends() {
             self.ring.flush()?;
-            while let Some((place, buffer)) = self.ring.poll_sent() {
-                self.handle_sent(place, buffer)?;
+            while let Some((index, buffer)) = self.ring.poll_sent() {
+                self.handle_sent(index, buffer)?;
             }
         }
         Ok(())
@@ -266,25 +266,25 @@ impl Driver {
             let mut now = || *read.get_or_insert_with(clock::now);
             ring.events(|event| match event {
                 // Requests are queued. The next turn takes them.
-                Event::Bell => {}
+                Event::Notified => {}
                 Event::Accept => accepts = true,
-                Event::Connected(place) => {
-                    if let Some(link) = links.connected(place) {
+                Event::Connected(index) => {
+                    if let Some(link) = links.connected(index) {
                         core.handle(now(), Input::LinkUp(link));
                     }
                 }
-                Event::Received(place, bytes) => {
-                    if let Some(link) = links.link(place) {
+                Event::Received(index, bytes) => {
+                    if let Some(link) = links.link(index) {
                         behind |= bytes.len() == RECEIVE_BYTES;
                         #[cfg(feature = "tls")]
-                        if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(place)) {
-                            return tls.handle_bytes(place, link, bytes, |input| core.handle(now(), input));
+                        if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(index)) {
+                            return tls.handle_bytes(index, link, bytes, |input| core.handle(now(), input));
                         }
                         core.handle(now(), Input::Bytes { link, bytes });
                     }
                 }
-                Event::Sent(place, buffer) => later.push(After::Sent(place, buffer)),
-                Event::Ended(place) => later.push(After::Ended(place)),
+                Event::Sent(index, buffer) => later.push(After::Sent(index, buffer)),
+                Event::Ended(index) => later.push(After::Ended(index)),
             })?;
             if let Some(now) = read {
                 self.polling.handle_input(now);
@@ -298,15 +298,15 @@ impl Driver {
             }
             sleep = Duration::ZERO;
         }
-        self.tend_connections(later, accepts)
+        self.process_connection_events(later, accepts)
     }
 
     /// Does the work that needs access to the ring, once its events have been consumed.
-    fn tend_connections(&mut self, later: Vec<After>, accepts: bool) -> io::Result<()> {
+    fn process_connection_events(&mut self, later: Vec<After>, accepts: bool) -> io::Result<()> {
         for event in later {
             match event {
-                After::Sent(place, buffer) => self.handle_sent(place, buffer)?,
-                After::Ended(place) => self.handle_ended(place),
+                After::Sent(index, buffer) => self.handle_sent(index, buffer)?,
+                After::Ended(index) => self.handle_ended(index),
             }
         }
         while let Some(link) = self.links.failed() {
@@ -330,14 +330,14 @@ impl Driver {
 }
 
 /// How many requests a core takes in this turn.
-fn mails_max(core: &Core) -> usize {
-    core.free_proposals().clamp(MAILS_PER_TURN_MIN, MAILS_PER_TURN_MAX)
+fn requests_max(core: &Core) -> usize {
+    core.free_proposals().clamp(REQUESTS_PER_TURN_MIN, REQUESTS_PER_TURN_MAX)
 }
 
-/// Fills `mails` with up to `mails_max` requests, unless the core `holds` proposals and all requests can wait.
+/// Fills `requests` with up to `requests_max` requests, unless the core `holds` proposals and all requests can wait.
 ///
 /// The hold covers all queues or none. Otherwise a request in one queue could overtake an earlier proposal in another.
-fn take_requests(mailbox: &Mailbox, holds: bool, mails: &mut VecDeque<Mail>, mails_max: usize) {
+fn take_requests(mailbox: &Mailbox, holds: bool, requests: &mut VecDeque<Request>, requests_max: usize) {
     let holds = holds && !mailbox.has_input(true);
     #[cfg(feature = "executor")]
     let holds = holds && !super::local::has_input(mailbox, true);
@@ -346,8 +346,8 @@ fn take_requests(mailbox: &Mailbox, holds: bool, mails: &mut VecDeque<Mail>, mai
     }
     #[cfg(feature = "executor")]
     // Local requests fill at most half of a turn, so that other threads are served too.
-    super::local::receive(mails, mails_max / 2);
-    mails.extend(std::iter::from_fn(|| mailbox.receive()).take(mails_max.saturating_sub(mails.len())));
+    super::local::receive(requests, requests_max / 2);
+    requests.extend(std::iter::from_fn(|| mailbox.receive()).take(requests_max.saturating_sub(requests.len())));
 }
 
 /// Events that are handled when the ring is no longer borrowed.
@@ -358,7 +358,7 @@ enum After {
 
 /// Records that the data directory is an older copy. This blocks the thread, which is harmless because its core is
 /// stopping.
-fn outdate(data_dir: &Path, met: u64) {
+fn mark_directory_outdated(data_dir: &Path, met: u64) {
     static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
     let _alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let disk = UringDisk::open(data_dir.to_owned(), 1).map_err(|error| error.to_string());
@@ -384,20 +384,20 @@ mod tests {
     use super::*;
     use raftyard_raft::GroupId;
 
-    fn proposal(group: u64) -> Mail {
-        Mail::Propose { group: GroupId(group), data: "x".into(), reply: oneshot::channel().0 }
+    fn proposal(group: u64) -> Request {
+        Request::Propose { group: GroupId(group), data: "x".into(), reply: oneshot::channel().0 }
     }
 
-    fn status() -> Mail {
-        Mail::Status { group: GroupId(1), reply: oneshot::channel().0 }
+    fn status() -> Request {
+        Request::Status { group: GroupId(1), reply: oneshot::channel().0 }
     }
 
     /// Returns the groups of the proposals that a turn takes during a hold.
     fn proposals_taken(mailbox: &Mailbox) -> Vec<u64> {
-        let mut mails = VecDeque::new();
-        take_requests(mailbox, true, &mut mails, 8);
-        let group = |mail| if let Mail::Propose { group, .. } = mail { Some(group.0) } else { None };
-        mails.into_iter().filter_map(group).collect()
+        let mut requests = VecDeque::new();
+        take_requests(mailbox, true, &mut requests, 8);
+        let group = |request| if let Request::Propose { group, .. } = request { Some(group.0) } else { None };
+        requests.into_iter().filter_map(group).collect()
     }
 
     #[test]

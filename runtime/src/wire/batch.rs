@@ -246,7 +246,7 @@ impl<'a> Batch<'a> {
     /// # Errors
     /// Fails if a message or the end of the batch is malformed. Earlier messages have already been returned.
     pub fn read(&mut self) -> Result<Option<Message<'_>>, FrameError> {
-        Ok(self.read_apart()?.map(|message| message.with_entries(self.entries)))
+        Ok(self.read_without_entries()?.map(|message| message.with_entries(self.entries)))
     }
 
     /// The entries of the last append that was read.
@@ -257,7 +257,7 @@ impl<'a> Batch<'a> {
     /// Like [`read`](Batch::read), but leaves the entries of an append in [`entries`](Batch::entries), from where the
     /// caller can move their data.
     #[inline]
-    pub(crate) fn read_apart(&mut self) -> Result<Option<Message<'static>>, FrameError> {
+    pub(crate) fn read_without_entries(&mut self) -> Result<Option<Message<'static>>, FrameError> {
         self.entries.clear();
         let Some((message, rest)) = self.messages.split_first() else {
             return match self.unclaimed.is_empty() && self.payload.is_empty() {
@@ -481,7 +481,7 @@ mod tests {
         for bytes in stream.chunks(30_000) {
             let read = |frame: Frame<'_>, buffer: Option<&Bytes>| {
                 let mut batch = reader.open(&frame)?.sharing(buffer);
-                while batch.read_apart()?.is_some() {
+                while batch.read_without_entries()?.is_some() {
                     let data = batch.entries()[0].data.clone();
                     received.push((frame.payload.as_ptr_range().contains(&data.as_ptr()), data));
                 }

@@ -5,11 +5,11 @@ mod apply_report;
 mod batch;
 mod checksum;
 mod decoder;
+mod drain_level;
 mod frame;
 mod handshake;
 mod heartbeat;
 mod redirect;
-mod reluctance;
 mod replacement;
 mod snapshot;
 
@@ -17,12 +17,16 @@ pub(crate) use apply_report::ApplyReport;
 pub use batch::{BatchReader, BatchWriter, format_descriptor};
 pub(crate) use checksum::{ChecksumReply, ChecksumRequest};
 pub use decoder::Decoder;
+pub use drain_level::DrainLevel;
 pub use frame::{
     Frame, FrameError, FrameKind, HEADER_BYTES, WIRE_VERSION, WIRE_VERSION_NEWEST, finish_frame, start_frame,
 };
 pub use handshake::{Hello, Introduction, Purpose, Refusal, Welcome};
 pub use heartbeat::{Bucket, CoalescedGroup, CoreHeartbeat, HeartbeatPart};
 pub use redirect::Redirect;
-pub use reluctance::Reluctance;
 pub use replacement::{ReplacementAnswer, ReplacementRequest};
-pub use snapshot::{Said, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
+pub use snapshot::{SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, TransferState};
+
+// The former names. Re-exports keep `use Said::*` working, which type aliases would not.
+#[doc(hidden)]
+pub use self::{DrainLevel as Reluctance, TransferState as Said};

@@ -52,12 +52,12 @@ pub struct SnapshotAnswer {
     /// The transfer.
     pub transfer: TransferId,
     /// The state that the receiver reports.
-    pub said: Said,
+    pub said: TransferState,
 }
 
 /// The state of a transfer at the receiver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum TransferState {
     /// The receiver acknowledges this many bytes, which advances the sender's window.
     Taken(u64),
     /// The receiver has installed the snapshot or does not need it. The Raft protocol sends a separate reply.
@@ -77,7 +77,7 @@ pub enum Said {
         /// The index after which the witness's log starts.
         base: LogIndex,
     },
-    /// The leader's reply to [`FloorQuery`](Said::FloorQuery). Since wire version 7.
+    /// The leader's reply to [`FloorQuery`](TransferState::FloorQuery). Since wire version 7.
     Floor {
         /// The group.
         group: GroupId,
@@ -86,8 +86,8 @@ pub enum Said {
     },
 }
 
-impl Said {
-    /// The first wire version that has [`FloorQuery`](Said::FloorQuery).
+impl TransferState {
+    /// The first wire version that has [`FloorQuery`](TransferState::FloorQuery).
     pub(crate) const FLOOR_VERSION: u8 = 7;
 }
 
@@ -195,14 +195,14 @@ impl SnapshotAnswer {
     /// Appends the encoded frame body to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         let (code, value, group) = match self.said {
-            Said::Taken(bytes) => (1, bytes, None),
-            Said::Done => (2, 0, None),
-            Said::Busy => (3, 0, None),
-            Said::Failed => (4, 0, None),
-            Said::Queued => (5, 0, None),
-            Said::Reserved => (6, 0, None),
-            Said::FloorQuery { group, base } => (7, base.0, Some(group.0)),
-            Said::Floor { group, index } => (8, index.0, Some(group.0)),
+            TransferState::Taken(bytes) => (1, bytes, None),
+            TransferState::Done => (2, 0, None),
+            TransferState::Busy => (3, 0, None),
+            TransferState::Failed => (4, 0, None),
+            TransferState::Queued => (5, 0, None),
+            TransferState::Reserved => (6, 0, None),
+            TransferState::FloorQuery { group, base } => (7, base.0, Some(group.0)),
+            TransferState::Floor { group, index } => (8, index.0, Some(group.0)),
         };
         for value in [self.transfer.0, code, value].into_iter().chain(group) {
             out.extend_from_slice(&value.to_le_bytes());
@@ -216,14 +216,14 @@ impl SnapshotAnswer {
     pub fn read(mut bytes: &[u8]) -> Result<SnapshotAnswer, FrameError> {
         let (transfer, code, value) = (TransferId(take(&mut bytes)?), take(&mut bytes)?, take(&mut bytes)?);
         let said = match code {
-            1 => Said::Taken(value),
-            2 => Said::Done,
-            3 => Said::Busy,
-            4 => Said::Failed,
-            5 => Said::Queued,
-            6 => Said::Reserved,
-            7 => Said::FloorQuery { group: GroupId(take(&mut bytes)?), base: LogIndex(value) },
-            8 => Said::Floor { group: GroupId(take(&mut bytes)?), index: LogIndex(value) },
+            1 => TransferState::Taken(value),
+            2 => TransferState::Done,
+            3 => TransferState::Busy,
+            4 => TransferState::Failed,
+            5 => TransferState::Queued,
+            6 => TransferState::Reserved,
+            7 => TransferState::FloorQuery { group: GroupId(take(&mut bytes)?), base: LogIndex(value) },
+            8 => TransferState::Floor { group: GroupId(take(&mut bytes)?), index: LogIndex(value) },
             _ => return Err(FrameError::Body("unknown snapshot report code")),
         };
         end(bytes).map(|()| SnapshotAnswer { transfer, said })
@@ -271,7 +271,7 @@ mod tests {
         bytes.clear();
         SnapshotChunk { transfer: TransferId(1), offset: 2 }.write(&mut bytes);
         SnapshotEnd { transfer: TransferId(3), bytes: 4, checksum: 5 }.write(&mut bytes);
-        SnapshotAnswer { transfer: TransferId(6), said: Said::Taken(7) }.write(&mut bytes);
+        SnapshotAnswer { transfer: TransferId(6), said: TransferState::Taken(7) }.write(&mut bytes);
         TransferId(8).write(&mut bytes);
         let expected = [1u64, 2, 3, 4, 5, 6, 1, 7, 8].map(|value| hex(&value.to_le_bytes())).concat();
         assert_eq!(hex(&bytes), expected);
@@ -294,9 +294,16 @@ mod tests {
         chunk.write(&mut bytes);
         assert_eq!(SnapshotChunk::read(&bytes), Ok(chunk));
         let (group, index) = (GroupId(5), LogIndex(6));
-        let added =
-            [Said::Queued, Said::Reserved, Said::FloorQuery { group, base: index }, Said::Floor { group, index }];
-        for said in [Said::Taken(9), Said::Done, Said::Busy, Said::Failed].into_iter().chain(added) {
+        let added = [
+            TransferState::Queued,
+            TransferState::Reserved,
+            TransferState::FloorQuery { group, base: index },
+            TransferState::Floor { group, index },
+        ];
+        for said in [TransferState::Taken(9), TransferState::Done, TransferState::Busy, TransferState::Failed]
+            .into_iter()
+            .chain(added)
+        {
             let answer = SnapshotAnswer { transfer: TransferId(3), said };
             bytes.clear();
             answer.write(&mut bytes);

@@ -7,7 +7,7 @@ use raftyard_raft::GroupId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::{Input, Notice};
 use raftyard_runtime::group::RoleName;
-use raftyard_runtime::mail::{CreateGroupError, Mail, NotProposed, ProposeError, ReadMode, Unknown};
+use raftyard_runtime::request::{CreateGroupError, NotProposed, ProposeError, ReadMode, Request, Unknown};
 use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ fn reads_succeed_on_a_full_disk() {
         for group in [1, 2] {
             for mode in [ReadMode::Index, ReadMode::Follower] {
                 let (reply, response) = oneshot::channel();
-                sim.input(Input::Mail(Mail::Read { group: GroupId(group), mode, query: Bytes::new(), reply }));
+                sim.input(Input::Mail(Request::Read { group: GroupId(group), mode, query: Bytes::new(), reply }));
                 sim.settle();
                 let result = response.try_recv().expect("a read completes in the same turn");
                 assert!(result.is_ok(), "round {round}, group {group}, {mode:?}: {result:?}");
@@ -100,7 +100,7 @@ fn slow_reads_on_a_full_disk_do_not_wait_for_a_timer() {
     sim.settle();
     let responses = [(); 10].map(|()| {
         let ((reply, response), query) = (oneshot::channel(), Bytes::from_static(b"takes 5 ms"));
-        sim.input(Input::Mail(Mail::Read { group: GroupId(2), mode: ReadMode::Index, query, reply }));
+        sim.input(Input::Mail(Request::Read { group: GroupId(2), mode: ReadMode::Index, query, reply }));
         response
     });
     sim.turn();

@@ -5,8 +5,8 @@ use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStart, Resolver, cores, opened, start};
 use raftyard_runtime::group::{Commands, Responses, StateMachine};
-use raftyard_runtime::mail::{Mail, Unavailable};
 use raftyard_runtime::mailbox::SendError;
+use raftyard_runtime::request::{Request, Unavailable};
 use raftyard_storage::io::WalId;
 use raftyard_storage::wal::WalConfig;
 use std::collections::BTreeMap;
@@ -56,8 +56,8 @@ fn temp_dir() -> tempfile::TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on the target's filesystem")
 }
 
-fn status() -> Mail {
-    Mail::Status { group: GroupId(1), reply: oneshot::channel().0 }
+fn status() -> Request {
+    Request::Status { group: GroupId(1), reply: oneshot::channel().0 }
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_core_survives_a_flood_of_short_connections() {
         client.join().expect("a client does not panic");
     }
     let (reply, response) = oneshot::channel();
-    core.mailbox.send(Mail::Status { group: GroupId(1), reply }).expect("the core is running");
+    core.mailbox.send(Request::Status { group: GroupId(1), reply }).expect("the core is running");
     assert_eq!(response.recv().expect("the core replies"), Err(Unavailable::NoSuchGroup));
     core.shut_down();
     core.join().expect("the core stops cleanly");

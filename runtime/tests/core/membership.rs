@@ -4,8 +4,8 @@ use crate::harness::{SimCluster, SingleCore, change_members, config, group_on_co
 use bytes::Bytes;
 use raftyard_raft::{ConfigurationError, GroupId, LogIndex, Member, MemberChange, NodeId, ReplicaId};
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::{
-    ChangeError, ChangeIfError, Changed, Mail, NotChanged, ProposeError, Unavailable, Unknown,
+use raftyard_runtime::request::{
+    ChangeError, ChangeIfError, Changed, NotChanged, ProposeError, Request, Unavailable, Unknown,
 };
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ const LEARNER: Member = Member { replica: ReplicaId(2), node: NodeId(2) };
 fn change(sim: &mut SingleCore, change: MemberChange) -> oneshot::Receiver<Result<Changed, ChangeError>> {
     let (reply, response) = oneshot::channel();
     let (group, changes, context) = (GroupId(1), vec![change], Bytes::new());
-    sim.input(Input::Mail(Mail::ChangeMembership { group, changes, context, reply }));
+    sim.input(Input::Mail(Request::ChangeMembership { group, changes, context, reply }));
     sim.settle();
     response
 }
@@ -80,7 +80,7 @@ pub(crate) fn a_change_that_needs_two_replicas_on_one_node_is_rejected() {
 fn change_if(sim: &mut SingleCore, expected: LogIndex, change: MemberChange) -> Result<Changed, ChangeIfError> {
     let (reply, response) = oneshot::channel();
     let (group, changes, context) = (GroupId(1), vec![change], Bytes::new());
-    sim.input(Input::Mail(Mail::ChangeMembershipIf { group, expected, changes, context, reply }));
+    sim.input(Input::Mail(Request::ChangeMembershipIf { group, expected, changes, context, reply }));
     sim.settle();
     response.try_recv().expect("a group of one decides at once")
 }

@@ -4,7 +4,7 @@ use crate::harness::{SingleCore, config, group_configs, not_proposed, try_respon
 use bytes::Bytes;
 use raftyard_raft::Term;
 use raftyard_runtime::group::RoleName;
-use raftyard_runtime::mail::{NotProposed, Unknown};
+use raftyard_runtime::request::{NotProposed, Unknown};
 use std::time::Duration;
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::harness::{PANIC_ONCE, SingleCore, config, not_proposed, try_response, unknown};
 use raftyard_raft::{GroupId, LogIndex, NodeId, Term};
 use raftyard_runtime::group::RoleName;
-use raftyard_runtime::mail::{NotProposed, Unknown};
+use raftyard_runtime::request::{NotProposed, Unknown};
 use std::time::Duration;
 
 #[test]

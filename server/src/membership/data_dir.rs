@@ -7,7 +7,7 @@ use super::topology::{Id, Topology};
 use crate::slots::Slots;
 use crate::{ServeError, files};
 use raftyard_node::errors::{OpenError, PreflightError};
-use raftyard_node::fs::create_dir_durably;
+use raftyard_node::files::create_dir_durably;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::io;

@@ -4,7 +4,7 @@ use super::protocol::{Exported, Failure};
 use super::{Membership, blocking, coordinator, lock, random};
 use crate::archive;
 use raftyard_node::errors::BackupError;
-use raftyard_node::fs::create_dir_durably;
+use raftyard_node::files::create_dir_durably;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;

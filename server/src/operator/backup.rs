@@ -5,7 +5,7 @@ use super::{OperatorError, salvage};
 use crate::archive::{self, FileChecksum, MANIFEST, Manifest, Origin};
 use crate::files;
 use crate::membership::protocol::{Exported, Report, Request};
-use raftyard_node::fs::{create_dir_durably, private_file};
+use raftyard_node::files::{create_dir_durably, private_file};
 use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::progress::Progress;
 use std::io::{self, BufWriter, IsTerminal, Write};

@@ -5,7 +5,7 @@ use super::{OperatorError, salvage};
 use crate::archive::{self, FileChecksum, MANIFEST, Manifest};
 use crate::files;
 use flate2::bufread::GzDecoder;
-use raftyard_node::fs::{create_dir_durably, private_file};
+use raftyard_node::files::{create_dir_durably, private_file};
 use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::progress::Progress;
 use raftyard_terminal::stdout::print;

@@ -13,7 +13,7 @@ use crate::membership::recovery::has_state;
 use crate::slots::Slots;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::WalError;
-use raftyard_node::fs::create_dir_durably;
+use raftyard_node::files::create_dir_durably;
 use raftyard_node::offline::StoppedNode;
 use raftyard_node::settings::NodeConfig;
 use raftyard_node::status::{GroupStatus, RoleName};

@@ -31,7 +31,7 @@ impl Admission {
 mod tests {
     use super::*;
     use crate::core::testing::TestHost;
-    use crate::mail::Limit;
+    use crate::request::Limit;
     use bytes::Bytes;
     use raftyard_raft::Instant;
 

@@ -19,7 +19,7 @@ use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::operations::limits::slot_for_proposal;
 use crate::core::transport::Links;
-use crate::mail::{Answer, Limit, Mail, NotProposed, ProposeError};
+use crate::request::{Answer, Limit, NotProposed, ProposeError, Request};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, Raft, Role};
 use raftyard_storage::wal::Wal;
@@ -99,10 +99,10 @@ impl Backlog {
     }
 
     /// Removes the waiting proposals of a group that leaves this core.
-    pub(in crate::core) fn take(&mut self, group: GroupId) -> impl Iterator<Item = Mail> {
+    pub(in crate::core) fn take(&mut self, group: GroupId) -> impl Iterator<Item = Request> {
         std::iter::from_fn(move || {
             let Deferred { data, reply, .. } = self.pop_if(group, |_| true)?;
-            Some(Mail::Propose { group, data, reply })
+            Some(Request::Propose { group, data, reply })
         })
     }
 
@@ -272,7 +272,7 @@ pub(super) fn charge_share(replicas: &mut ReplicaTable, slot: Slot, bytes: usize
 mod tests {
     use super::*;
     use crate::core::testing::{TestHost, is_awaited};
-    use crate::mail::Applied;
+    use crate::request::Applied;
     use raftyard_raft::{Body, LogIndex, NodeId, ReplicaId};
     use std::time::Duration;
 

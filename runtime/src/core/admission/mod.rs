@@ -10,7 +10,7 @@ use crate::core::context::Context;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use crate::group::GroupLoad;
-use crate::mail::Mail;
+use crate::request::Request;
 use accounts::Accounts;
 use fairness::Backlog;
 use raftyard_raft::{GroupId, Instant};
@@ -49,7 +49,7 @@ impl Admission {
     }
 
     /// Removes the waiting proposals of a group that leaves this core.
-    pub(super) fn take(&mut self, group: GroupId) -> impl Iterator<Item = Mail> {
+    pub(super) fn take(&mut self, group: GroupId) -> impl Iterator<Item = Request> {
         self.backlog.take(group)
     }
 

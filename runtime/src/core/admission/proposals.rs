@@ -3,9 +3,9 @@
 use super::fairness::charge_share;
 use crate::core::context::Context;
 use crate::core::ids::Slot;
-use crate::core::liveness::replicas::{Replicas, Synced};
+use crate::core::liveness::replicas::{Replicas, SyncedReplica};
 use crate::core::transport::Links;
-use crate::mail::{Answer, Applied, Limit, NotProposed, ProposeError, Reply};
+use crate::request::{Answer, Applied, Limit, NotProposed, ProposeError, Reply};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, LogPosition};
@@ -14,7 +14,7 @@ use raftyard_raft::{Instant, LogPosition};
 pub(in crate::core) type ProposeReply = Reply<Result<Applied, ProposeError>>;
 
 /// Proposes a command. A witness rejects it, because it has no state machine that could produce a response.
-fn propose(replica: &mut Synced<'_>, data: Bytes) -> Result<LogPosition, raftyard_raft::ProposeError> {
+fn propose(replica: &mut SyncedReplica<'_>, data: Bytes) -> Result<LogPosition, raftyard_raft::ProposeError> {
     if replica.is_witness && !planted(Bug::WitnessAnswers) {
         return Err(raftyard_raft::ProposeError::NotLeader { leader: replica.other_leader() });
     }

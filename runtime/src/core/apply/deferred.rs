@@ -1,7 +1,7 @@
 //! Requests that wait a bounded time for information from a state machine: the apply status of a group, a leadership transfer to
 //! a lagging follower, and a compaction beyond the last durable position that the engine reported.
 
-use super::ApplyWatch;
+use super::ApplyTracker;
 use super::backlog::PendingWork;
 use crate::apply::{ApplyStatus, PeerApplyStatus};
 use crate::core::context::{Context, Phase};
@@ -9,7 +9,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
-use crate::mail::{Answer, Limit, Mail, Reply, TransferError, Unavailable};
+use crate::request::{Answer, Limit, Reply, Request, TransferError, Unavailable};
 use crate::wire::ApplyReport;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Role};
 
@@ -43,7 +43,7 @@ impl StatusRequest {
     }
 }
 
-impl ApplyWatch {
+impl ApplyTracker {
     pub(in crate::core) fn handle_apply_status(
         &mut self,
         cx: &mut Context,
@@ -138,7 +138,7 @@ fn refresh_durable(
 pub(in crate::core) struct DeferredRequests(Vec<Deferred>);
 
 struct Deferred {
-    mail: Mail,
+    request: Request,
     /// For a compaction: the work that the engine must complete first.
     mark: Option<PendingWork>,
     expires: Instant,
@@ -155,26 +155,26 @@ impl DeferredRequests {
         cx: &mut Context,
         replicas: &mut Replicas,
         links: &Links,
-        watch: &ApplyWatch,
-        mail: Mail,
-    ) -> Option<Mail> {
+        watch: &ApplyTracker,
+        request: Request,
+    ) -> Option<Request> {
         let has_room = self.0.len() < DEFERRED_MAX;
-        let (mark, timeout) = match mail {
-            Mail::TransferLeadership { group, to, .. } if watch.is_transfer_premature(cx, replicas, group, to) => {
+        let (mark, timeout) = match request {
+            Request::TransferLeadership { group, to, .. } if watch.is_transfer_premature(cx, replicas, group, to) => {
                 if !has_room {
-                    return give_up(cx, mail);
+                    return fail_pending(cx, request);
                 }
                 (None, cx.settings.election_timeout_max)
             }
-            Mail::Compact { group, index, .. } if has_room => {
+            Request::Compact { group, index, .. } if has_room => {
                 match refresh_durable(cx, replicas, links, group, index) {
                     Some(mark) => (Some(mark), cx.config.proposal_timeout),
-                    None => return Some(mail),
+                    None => return Some(request),
                 }
             }
-            _ => return Some(mail),
+            _ => return Some(request),
         };
-        self.0.push(Deferred { mail, mark, expires: cx.now.after(timeout) });
+        self.0.push(Deferred { request, mark, expires: cx.now.after(timeout) });
         None
     }
 
@@ -183,23 +183,23 @@ impl DeferredRequests {
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
-        watch: &ApplyWatch,
-    ) -> Vec<Mail> {
+        watch: &ApplyTracker,
+    ) -> Vec<Request> {
         let mut ready = Vec::new();
         for deferred in std::mem::take(&mut self.0) {
-            let waits = match (&deferred.mail, deferred.mark) {
-                (Mail::TransferLeadership { group, to, .. }, _) => {
+            let waits = match (&deferred.request, deferred.mark) {
+                (Request::TransferLeadership { group, to, .. }, _) => {
                     watch.is_transfer_premature(cx, replicas, *group, *to)
                 }
-                (Mail::Compact { group, .. }, Some(mark)) => {
+                (Request::Compact { group, .. }, Some(mark)) => {
                     replicas.available(cx, *group).is_ok_and(|slot| !mark.is_reached(&replicas[slot]))
                 }
                 _ => false,
             };
             if !waits {
-                ready.push(deferred.mail);
+                ready.push(deferred.request);
             } else if cx.now >= deferred.expires {
-                ready.extend(give_up(cx, deferred.mail));
+                ready.extend(fail_pending(cx, deferred.request));
             } else {
                 self.0.push(deferred);
             }
@@ -209,8 +209,8 @@ impl DeferredRequests {
 }
 
 /// Fails a transfer that cannot wait any longer. A compaction is returned, and is decided by the last known position.
-fn give_up(cx: &mut Context, mail: Mail) -> Option<Mail> {
-    let Mail::TransferLeadership { reply, .. } = mail else { return Some(mail) };
+fn fail_pending(cx: &mut Context, request: Request) -> Option<Request> {
+    let Request::TransferLeadership { reply, .. } = request else { return Some(request) };
     cx.answer(Answer::Transfer(reply, Err(TransferError::TimedOut)));
     None
 }

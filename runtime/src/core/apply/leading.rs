@@ -2,13 +2,13 @@
 //! log, and hands over when its own state machine is stalled.
 
 use super::backlog::ApplyBacklog;
-use super::{ApplyView, ApplyWatch, Watched};
+use super::{ApplyTracker, ApplyView, WatchedReplica};
 use crate::apply::ApplyState;
 use crate::core::context::Phase;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
-use crate::wire::{ApplyReport, Reluctance};
+use crate::wire::{ApplyReport, DrainLevel};
 use raftyard_raft::{GroupId, Instant, LogIndex, Member};
 
 /// Maximum number of election timeouts between two attempts of a stalled leader to hand over.
@@ -20,7 +20,7 @@ const REPORTED_AFTER: u32 = 3;
 
 /// A leader's view of the state machines in its group.
 #[derive(Debug, Default)]
-pub(super) struct Leading {
+pub(super) struct LeaderApplyState {
     /// The index that a learner must have applied to be promoted, and when that index was chosen.
     promotion: Option<(LogIndex, Instant)>,
     /// The number of attempts to hand over during the current stall.
@@ -28,7 +28,7 @@ pub(super) struct Leading {
     next_attempt: Instant,
 }
 
-impl Leading {
+impl LeaderApplyState {
     /// Whether the leader waits for a learner to catch up.
     pub(super) const fn is_waiting(&self) -> bool {
         self.promotion.is_some()
@@ -41,7 +41,7 @@ impl Leading {
     }
 }
 
-impl ApplyWatch {
+impl ApplyTracker {
     /// Holds back the automatic promotion of learners until they report that they have applied the log. Call this when a
     /// replica becomes the leader, and when a leader's configuration changes.
     pub(in crate::core) fn hold_promotions(&mut self, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
@@ -59,7 +59,7 @@ impl ApplyWatch {
         if report.state != ApplyState::Current {
             self.watched(view.replicas, slot);
         }
-        let Some(Watched { leading, .. }) = self.entries.get_mut(&slot) else { return };
+        let Some(WatchedReplica { leading, .. }) = self.entries.get_mut(&slot) else { return };
         let mut lagging = view.replicas.lagging.take(slot);
         lagging.retain(|(known, _)| known.replica != report.replica);
         if report.state != ApplyState::Current {
@@ -76,7 +76,7 @@ impl ApplyWatch {
     }
 
     /// Asks for the reports that a leader is waiting for.
-    pub(super) fn poll_followers(&mut self, view: &mut ApplyView<'_>, slot: Slot, watched: &mut Watched) {
+    pub(super) fn poll_followers(&mut self, view: &mut ApplyView<'_>, slot: Slot, watched: &mut WatchedReplica) {
         let (now, timeout, state) = (view.cx.now, view.cx.settings.election_timeout_max, watched.backlog.state());
         let leading = &mut watched.leading;
         let mut lagging = view.replicas.lagging.take(slot);
@@ -139,16 +139,16 @@ fn runs_older_release(replicas: &ReplicaTable, links: &Links, slot: Slot, member
     links.reaches(member.node, replicas[slot].raft.group()) && !links.supports(member.node, ApplyReport::WIRE_VERSION)
 }
 
-impl ApplyWatch {
+impl ApplyTracker {
     /// Starts a leadership transfer if the leader's state machine is stalled and another voter can do better. Returns the group
     /// if a transfer was started.
     pub(super) fn hand_over_if_stalled(
         &mut self,
         view: &mut ApplyView<'_>,
         slot: Slot,
-        watched: &mut Watched,
+        watched: &mut WatchedReplica,
     ) -> Option<GroupId> {
-        let (now, Watched { backlog, leading, .. }) = (view.cx.now, watched);
+        let (now, WatchedReplica { backlog, leading, .. }) = (view.cx.now, watched);
         if !backlog.is_overdue(view.cx.stall_timeout()) {
             leading.attempts = 0;
             return None;
@@ -191,19 +191,19 @@ fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &ApplyBacklo
         _ => hung_for >= timeout || backlog.is_overdue(timeout.saturating_mul(2)),
     };
     let (mut successors, lagging) = (view.replicas.live_peers(view.cx, view.links, slot), &view.replicas.lagging);
-    successors.retain(|(peer, reluctance)| {
+    successors.retain(|(peer, drain_level)| {
         let does_better = lagging.report(slot, peer.replica).is_none_or(is_ahead);
-        does_better && *reluctance < Reluctance::DiskFull && hosted.could_hand_over_to(peer)
+        does_better && *drain_level < DrainLevel::DiskFull && hosted.could_hand_over_to(peer)
     });
     // A stalled voter may be slow or may hang too, so it is the last resort.
     let is_stalled = |replica| lagging.report(slot, replica).is_some_and(|peer| peer.state == ApplyState::Stalled);
     if !successors.iter().all(|(peer, _)| is_stalled(peer.replica)) {
         successors.retain(|(peer, _)| !is_stalled(peer.replica));
     }
-    successors.sort_by_key(|(peer, reluctance)| {
+    successors.sort_by_key(|(peer, drain_level)| {
         let is_unknown = !view.links.supports(peer.node, ApplyReport::WIRE_VERSION);
         let lags = lagging.report(slot, peer.replica).is_some();
-        (lags, is_unknown, *reluctance, peer.match_index < hosted.raft.commit())
+        (lags, is_unknown, *drain_level, peer.match_index < hosted.raft.commit())
     });
     successors.iter().map(|(peer, _)| Member { replica: peer.replica, node: peer.node }).collect()
 }

@@ -20,7 +20,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use backlog::ApplyBacklog;
 use deferred::StatusRequest;
-use leading::Leading;
+use leading::LeaderApplyState;
 use raftyard_raft::{GroupId, Instant, NodeId, ReplicaId, Role, Term};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, VecDeque};
@@ -32,13 +32,13 @@ const SAMPLED_MAX: usize = 8192;
 
 /// The apply progress of a core's replicas.
 #[derive(Default)]
-pub(super) struct ApplyWatch {
+pub(super) struct ApplyTracker {
     /// The number of leadership transfers that were started because the leader's state machine was stalled.
     pub(super) handovers: u64,
     /// The slots whose replicas have `watched` set, each once.
     list: VecDeque<Slot>,
     /// The replicas that still needed watching when they were last sampled. At most one entry per slot.
-    entries: FxHashMap<Slot, Watched>,
+    entries: FxHashMap<Slot, WatchedReplica>,
     /// Requests to take over a leadership that wait for the state machine. At most one per slot.
     takeovers: FxHashMap<Slot, Takeover>,
     /// Status requests that wait for reports from peers. Bounded by `STATUS_REQUESTS_MAX`.
@@ -49,7 +49,7 @@ pub(super) struct ApplyWatch {
 
 /// The apply state of one watched replica.
 #[derive(Default)]
-struct Watched {
+struct WatchedReplica {
     backlog: ApplyBacklog,
     /// Follower: the last report if it was a report of lag, with the leader's term and the time.
     reported: Option<(ApplyState, Term, Instant)>,
@@ -57,7 +57,7 @@ struct Watched {
     leader_stalled_until: Instant,
     /// Follower: the term in which it started to abstain from campaigning, and when.
     abstains: Option<(Term, Instant)>,
-    leading: Leading,
+    leading: LeaderApplyState,
 }
 
 /// The state that the watch borrows to exchange reports and to start leadership transfers.
@@ -67,7 +67,7 @@ pub(super) struct ApplyView<'a> {
     pub(super) links: &'a mut Links,
 }
 
-impl ApplyWatch {
+impl ApplyTracker {
     /// The state of the replica in `slot` when it was last sampled.
     pub(super) fn state(&self, slot: Slot) -> ApplyState {
         self.entries.get(&slot).map_or(ApplyState::Current, |watched| watched.backlog.state())
@@ -145,7 +145,7 @@ impl ApplyWatch {
     }
 
     /// The entry of a replica, which is watched from now on.
-    fn watched(&mut self, replicas: &mut ReplicaTable, slot: Slot) -> &mut Watched {
+    fn watched(&mut self, replicas: &mut ReplicaTable, slot: Slot) -> &mut WatchedReplica {
         self.watch_replica(replicas, slot);
         self.entries.entry(slot).or_default()
     }

@@ -3,7 +3,7 @@
 //! A follower reports when its state or its leader's term changes, and repeats the report while it lags. A leader asks for
 //! reports by sending its own. Reports may be lost, so a leader asks again when it holds an old report of a lagging follower.
 
-use super::{ApplyView, ApplyWatch, Watched};
+use super::{ApplyTracker, ApplyView, WatchedReplica};
 use crate::apply::ApplyState;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::{CoreId, Slot};
@@ -16,7 +16,7 @@ use raftyard_raft::{NodeId, Role};
 /// Maximum number of reports in one frame.
 const FRAME_REPORTS_MAX: usize = 2048;
 
-impl ApplyWatch {
+impl ApplyTracker {
     /// Handles the body of a frame with reports.
     pub(in crate::core) fn handle_apply_reports(
         &mut self,
@@ -52,7 +52,7 @@ impl ApplyWatch {
     }
 
     /// Sends a follower's state to its leader if that is due.
-    pub(super) fn report_to_leader(&mut self, view: &ApplyView<'_>, slot: Slot, watched: &mut Watched) {
+    pub(super) fn report_to_leader(&mut self, view: &ApplyView<'_>, slot: Slot, watched: &mut WatchedReplica) {
         let (raft, now, state) = (&view.replicas[slot].raft, view.cx.now, watched.backlog.state());
         let term = raft.term();
         let is_due = watched.reported.map_or(state != ApplyState::Current, |(reported, in_term, at)| {

@@ -6,7 +6,7 @@
 //! must never stay without a leader because all its replicas lag.
 
 use super::backlog::{LAG_DIVISOR, PendingWork};
-use super::{ApplyView, ApplyWatch};
+use super::{ApplyTracker, ApplyView};
 use crate::apply::ApplyState;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
@@ -36,7 +36,7 @@ impl Takeover {
     }
 }
 
-impl ApplyWatch {
+impl ApplyTracker {
     /// Keeps a `TimeoutNow` message until the state machine is ready. Returns false if the caller should deliver it now.
     #[cold]
     pub(in crate::core) fn delay_takeover(

@@ -14,7 +14,7 @@ use crate::core::operations::identity::identity_payload;
 use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::identity::GroupIdentity;
-use crate::mail::{Answer, Limit, Reply, Unavailable};
+use crate::request::{Answer, Limit, Reply, Unavailable};
 use crate::wire::{ChecksumReply, ChecksumRequest, Frame, FrameError, FrameKind};
 use local::{CheckRequester, LocalChecks};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Role};

@@ -41,15 +41,15 @@ impl Core {
         };
         self.host.learn_cores(node, welcome.cores);
         if known {
-            self.dialled_up(now, link, node);
+            self.handle_dial_established(now, link, node);
         }
         Ok(())
     }
 
     /// Handles an established connection to a node's core. If the connection carries messages, leaders immediately send missing
     /// entries to the replicas on that core.
-    fn dialled_up(&mut self, now: Instant, link: LinkId, node: NodeId) {
-        self.host.links.dialled_up(now, link);
+    fn handle_dial_established(&mut self, now: Instant, link: LinkId, node: NodeId) {
+        self.host.links.handle_dial_established(now, link);
         self.leadership.retry_campaigns();
         if self.host.links.purpose(link) != Some(Purpose::Messages) {
             return;
@@ -83,7 +83,7 @@ impl Core {
                 self.welcome(now, link, from);
             }
         } else if let Some((node, _, DialState::Handshaking { .. })) = self.host.links.dialled_peer(link) {
-            self.dialled_up(now, link, node);
+            self.handle_dial_established(now, link, node);
         }
     }
 

@@ -98,7 +98,7 @@ impl Core {
                         self.host.replicas.prefetch_groups(batch.groups());
                     }
                     let identity = batch.identity();
-                    let Some(message) = batch.read_apart()? else { break };
+                    let Some(message) = batch.read_without_entries()? else { break };
                     self.handle_message(now, remote, identity, &message, batch.entries());
                 }
                 Ok(())
@@ -116,7 +116,7 @@ impl Core {
                 let request = ReplacementRequest::read(frame.body)?;
                 // Learn which core of the sender the group is on, because the reply is routed there.
                 match self.host.replicas.index.contains_key(&request.group) {
-                    true => self.host.learn_from(remote, request.group),
+                    true => self.host.note_hosting_core(remote, request.group),
                     false => self.host.links.redirect(&self.host.cx, &self.host.log.wal, remote, request.group),
                 }
                 let own = self.host.replicas.index.get(&request.group).map(|&slot| self.host.replicas[slot].identity);
@@ -178,7 +178,7 @@ impl Core {
                     {
                         return Ok(());
                     }
-                    self.host.learn_from(self.host.links.remote(link, from), begin.group);
+                    self.host.note_hosting_core(self.host.links.remote(link, from), begin.group);
                     reject_reads_before_snapshot(&mut self.host.cx, &mut self.host.replicas, slot, &begin.message());
                 }
                 self.snapshots.handle_snapshot_begin(&mut self.host.snapshot_view(), now, link, from, begin);

@@ -4,12 +4,12 @@
 mod connections;
 mod deadlines;
 mod frames;
-mod mail;
 mod moves;
 mod opening;
 mod poll;
 mod recovery;
 mod replacement;
+mod requests;
 mod shutdown;
 mod turn;
 
@@ -35,7 +35,7 @@ use crate::core::snapshot::Snapshots;
 use crate::core::status::StatusQueries;
 use crate::core::tracer::Tracer;
 use crate::group::{Responses, StateMachineFactory};
-use crate::mail::{Mail, Reply};
+use crate::request::{Reply, Request};
 use crate::trace::Trace;
 use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
 use raftyard_storage::wal::{Recovered, Wal, WalError};
@@ -185,14 +185,14 @@ impl Core {
     /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise not to elect another
     /// leader starts at `now`, so an earlier reading would make the promise expire too soon.
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {
-        let now = input.came_by(now);
+        let now = input.arrival_time(now);
         self.host.cx.now = now;
         match input {
             // A core that is closing, or whose log failed, accepts no connections. It still responds to requests, with an error.
             Input::LinkUp(link) if self.host.cx.has_stopped() => {
                 self.host.cx.outputs.push_back(Output::Close(link));
             }
-            Input::Mail(mail) => self.handle_mail(now, mail),
+            Input::Mail(request) => self.handle_request(now, request),
             Input::Aggregate(aggregate) => self.host.handle_aggregate(now, aggregate),
             Input::LinkUp(link) => self.host.links.handle_up(now, link, &mut self.host.cx.outputs),
             Input::Bytes { link, bytes } => self.handle_bytes(now, link, bytes),
@@ -210,13 +210,13 @@ impl Core {
                 self.release(now);
                 self.poll_fetched_data();
             }
-            Input::Undelivered { core, mail, why } => {
+            Input::Undelivered { core, mail: request, why } => {
                 self.lifecycle.handle_undelivered(
                     &mut self.host.cx,
                     &mut self.host.replicas,
                     &self.host.links,
                     core,
-                    mail,
+                    request,
                     why,
                 );
                 self.run_move_steps();
@@ -314,11 +314,18 @@ impl Core {
 
     /// Loads the groups of the next commands into the CPU cache. Pass the commands in the order in which the core will
     /// handle them.
-    pub fn prefetch_mails<'a>(&self, mails: impl Iterator<Item = &'a Mail>) {
-        self.host.replicas.prefetch_groups(mails.take(Self::PREFETCH_MAX).filter_map(|mail| match mail {
-            Mail::Propose { group, .. } | Mail::Read { group, .. } => Some(*group),
+    pub fn prefetch_requests<'a>(&self, requests: impl Iterator<Item = &'a Request>) {
+        self.host.replicas.prefetch_groups(requests.take(Self::PREFETCH_MAX).filter_map(|request| match request {
+            Request::Propose { group, .. } | Request::Read { group, .. } => Some(*group),
             _ => None,
         }));
+    }
+
+    /// The former name of [`prefetch_requests`](Core::prefetch_requests).
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `prefetch_requests`")]
+    pub fn prefetch_mails<'a>(&self, requests: impl Iterator<Item = &'a Request>) {
+        self.prefetch_requests(requests);
     }
 
     /// Returns whether the log lost records without knowing which groups they belonged to. If so, this node may have voted

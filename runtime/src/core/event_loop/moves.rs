@@ -11,8 +11,8 @@ use crate::core::lifecycle::departure::{Departure, PendingStep, send_to_core_of_
 use crate::core::machine::{Contained, Machine, NoMachine, OpenedMachine};
 use crate::core::operations::engines::resume_engine;
 use crate::core::port::Output;
-use crate::mail::{Answer, Unknown};
 use crate::outcome::MoveError;
+use crate::request::{Answer, Unknown};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, GroupId, ReplicaId};
 use raftyard_storage::wal::RecoveredGroup;
@@ -40,25 +40,25 @@ impl Core {
         while let Some(next) = self.lifecycle.next_step() {
             match next {
                 PendingStep::Stop(group) => self.stop_to_move(group),
-                PendingStep::Leave(Departure { id, slot, to, reply, mails, .. }) => {
+                PendingStep::Leave(Departure { id, slot, to, reply, requests, .. }) => {
                     let (replica, reply) = (self.leave(slot), reply.expect("the destination core sends the reply"));
-                    let mails = mails.into_iter().map(|(_, mail)| mail);
-                    let mails = mails.chain(self.host.readers.take_requests(replica.raft.group())).collect();
-                    let live = MoveMessage::LiveReplica(Box::new(LiveReplica { replica, mails, reply }));
+                    let requests = requests.into_iter().map(|(_, request)| request);
+                    let requests = requests.chain(self.host.readers.take_requests(replica.raft.group())).collect();
+                    let live = MoveMessage::LiveReplica(Box::new(LiveReplica { replica, requests, reply }));
                     send_to_core_of_node(&mut self.host.cx, to, id, live);
                 }
                 PendingStep::Enter(live, waited_here) => {
-                    let LiveReplica { replica, mails, reply } = *live;
+                    let LiveReplica { replica, requests, reply } = *live;
                     self.enter(replica);
                     self.host.cx.answer(Answer::MoveGroup(reply, Ok(())));
                     let now = self.host.cx.now;
-                    mails.into_iter().chain(waited_here).for_each(|mail| self.handle_mail(now, mail));
+                    requests.into_iter().chain(waited_here).for_each(|request| self.handle_request(now, request));
                 }
                 PendingStep::Stranded(group) => {
                     self.host.readers.fail_group(&mut self.host.cx, group, Unknown::GroupFailed)
                 }
                 PendingStep::Lost(slot, loss) => self.handle_loss(slot, loss),
-                PendingStep::Mail(mail) => self.handle_mail(self.host.cx.now, mail),
+                PendingStep::Request(request) => self.handle_request(self.host.cx.now, request),
             }
         }
     }

@@ -10,14 +10,14 @@ use crate::core::lifecycle::opening::OpenReason;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::{Creation, Requester};
 use crate::core::machine::engine::EngineCell;
-use crate::core::machine::opening::{MachineError, check_fit, open_machine_with};
+use crate::core::machine::opening::{MachineError, check_matches_log, open_machine_with};
 use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, OpenedMachine};
 use crate::core::operations::identity::set_identity;
 use crate::event::Event;
 use crate::group::Joining;
 use crate::identity::GroupIdentity;
-use crate::mail::{Answer, CreateGroupError, Reply, Unknown};
 use crate::outcome::RemoveError;
+use crate::request::{Answer, CreateGroupError, Reply, Unknown};
 use raftyard_raft::{Base, GroupId, Instant, LogIndex, RestoreError};
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup, WalError};
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl Core {
             // This program does not match the data directory. The error would affect every group, and no restart would fix it.
             Err(error) => return Err(OpenError::Machine { group: id, error }),
         };
-        if let Err(mismatch) = check_fit(&opened, &group) {
+        if let Err(mismatch) = check_matches_log(&opened, &group) {
             drop(opened);
             return self.open_stopped(group, mismatch.to_string(), promise, now);
         }

@@ -233,7 +233,7 @@ impl Core {
             }
         }
         for (node, to, term) in need_snapshot {
-            self.snapshots.want_snapshot(&mut self.host.snapshot_view(), slot, node, to, term);
+            self.snapshots.queue_snapshot(&mut self.host.snapshot_view(), slot, node, to, term);
         }
     }
 

@@ -9,11 +9,11 @@ use crate::core::lifecycle::opening::OpenReason;
 use crate::core::lifecycle::restoring::ChunkOutcome;
 use crate::core::log::disk::Loss;
 use crate::core::machine::engine::EngineCell;
-use crate::core::machine::opening::{MachineMismatch, check_fit, open_machine_with};
+use crate::core::machine::opening::{MachineMismatch, check_matches_log, open_machine_with};
 use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
 use crate::core::operations::failure::fail_replica;
-use crate::mail::{Unavailable, Unknown};
 use crate::outcome::RestartError;
+use crate::request::{Unavailable, Unknown};
 use raftyard_raft::Instant;
 use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup};
 use std::time::Duration;
@@ -158,7 +158,7 @@ impl Core {
         } else {
             Duration::ZERO
         };
-        let fits = opened.as_ref().map_or(Ok(()), |opened| check_fit(opened, &recovered));
+        let fits = opened.as_ref().map_or(Ok(()), |opened| check_matches_log(opened, &recovered));
         if fits.is_ok() && opened.as_ref().is_ok_and(|opened| opened.members_lost) {
             return self.host.log.losses.push((slot, group, recovered.replica, Loss::Everything));
         }

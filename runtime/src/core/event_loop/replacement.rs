@@ -8,10 +8,10 @@ use crate::core::lifecycle::opening::OpenReason;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::{Creation, Requester};
 use crate::core::machine::engine::EngineCell;
-use crate::core::machine::opening::{check_fit, open_machine_with};
+use crate::core::machine::opening::{check_matches_log, open_machine_with};
 use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
-use crate::mail::Unknown;
 use crate::outcome::RestartError;
+use crate::request::Unknown;
 use crate::wire::ReplacementAnswer;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId, ReplicaId};
@@ -80,8 +80,9 @@ impl Core {
     ) {
         let configuration = Configuration::joining();
         let created = RecoveredGroup::created(group, replica, Arc::new(configuration.clone()));
-        let machine = opened
-            .and_then(|opened| check_fit(&opened, &created).map(|()| opened).map_err(|mismatch| mismatch.to_string()));
+        let machine = opened.and_then(|opened| {
+            check_matches_log(&opened, &created).map(|()| opened).map_err(|mismatch| mismatch.to_string())
+        });
         let machine = match machine {
             Ok(machine) => machine,
             Err(reason) => {

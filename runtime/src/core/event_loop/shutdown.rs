@@ -7,7 +7,7 @@ use crate::core::machine::Machine;
 use crate::core::operations::engines::{close_engines, close_remaining_engines};
 use crate::core::port::{Notice, Output};
 use crate::event::Event;
-use crate::mail::{Answer, CreateGroupError, RemoveError, Unavailable, Unknown};
+use crate::request::{Answer, CreateGroupError, RemoveError, Unavailable, Unknown};
 use raftyard_raft::Instant;
 
 impl Core {
@@ -25,7 +25,7 @@ impl Core {
         }
         for group in self.host.replicas.iter_mut() {
             group.raft.step_down(now);
-            group.give_up(Unknown::WalFailed, &mut self.host.cx.outputs);
+            group.fail_pending(Unknown::WalFailed, &mut self.host.cx.outputs);
         }
         for slot in self.host.replicas.slots() {
             self.host.replicas.count_waiting(slot);
@@ -76,7 +76,7 @@ impl Core {
         let cramped = self.host.log.wal.is_confined();
         if cramped && self.host.cx.phase == Phase::Stopping {
             for group in self.host.replicas.iter_mut().filter(|group| group.raft.has_to_persist()) {
-                group.give_up(Unknown::Stopped, &mut self.host.cx.outputs);
+                group.fail_pending(Unknown::Stopped, &mut self.host.cx.outputs);
             }
         }
         let created = self.lifecycle.is_idle(&self.host.replicas) || cramped;

@@ -5,7 +5,7 @@ use crate::core::context::Phase;
 use crate::core::log::durable::Waiting;
 use crate::core::port::Notice;
 use crate::event::Event;
-use crate::mail::Answer;
+use crate::request::Answer;
 use raftyard_raft::Instant;
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ impl Core {
             self.resume_deferred();
         }
         if !self.following.is_empty() {
-            for mail in self.following.advance(
+            for request in self.following.advance(
                 &mut self.host.cx,
                 &mut self.host.replicas,
                 &mut self.host.log.wal,
                 &self.host.links,
                 &mut self.host.readers,
             ) {
-                self.handle_mail(self.host.cx.now, mail);
+                self.handle_request(self.host.cx.now, request);
             }
         }
         self.host.watch.respond_to_status_requests(&mut self.host.cx);
@@ -136,8 +136,8 @@ impl Core {
             return;
         }
         self.host.readers.reset_budget();
-        while let Some(mail) = self.host.readers.next_ready() {
-            self.handle_mail(self.host.cx.now, mail);
+        while let Some(request) = self.host.readers.next_ready() {
+            self.handle_request(self.host.cx.now, request);
         }
         self.host.readers.reset_budget();
     }

@@ -1,7 +1,7 @@
 //! A group's pending operator requests: a membership change and a leadership transfer. There is at most one of each, because the
 //! protocol accepts only one at a time. Several callers may wait for the same transfer.
 
-use crate::mail::{
+use crate::request::{
     Answer, ChangeError, ChangeIfError, Changed, ForceError, NotChanged, NotProposed, Reply, TransferError, Unknown,
 };
 use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, Instant, LogPosition, Raft, ReplicaId, Role, Term};
@@ -182,7 +182,7 @@ impl Control {
     }
 
     /// Fails all requests, because this replica will not learn their outcome.
-    pub(in crate::core) fn give_up(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
+    pub(in crate::core) fn fail_pending(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         if let Some(lost) = self.change.take() {
             answers.extend([lost.reply.unknown(why)]);
         }

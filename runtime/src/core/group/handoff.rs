@@ -2,7 +2,7 @@
 
 use super::replica::Replica;
 use super::state::MoveId;
-use crate::mail::{Mail, MoveError, Reply, Unavailable};
+use crate::request::{MoveError, Reply, Request, Unavailable};
 use raftyard_raft::{Entry, GroupId, HardState};
 use raftyard_storage::wal::RecoveredGroup;
 use std::fmt;
@@ -62,6 +62,6 @@ pub(in crate::core) struct FinalState {
 /// A live replica, with the callers that wait for it.
 pub(in crate::core) struct LiveReplica {
     pub(in crate::core) replica: Replica,
-    pub(in crate::core) mails: Vec<Mail>,
+    pub(in crate::core) requests: Vec<Request>,
     pub(in crate::core) reply: MoveReply,
 }

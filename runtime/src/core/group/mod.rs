@@ -19,7 +19,7 @@ use crate::core::ids::Slot;
 use crate::core::machine::engine::EngineCell;
 use crate::event::Event;
 use crate::group::Failure;
-use crate::mail::Unavailable;
+use crate::request::Unavailable;
 use deadlines::Deadlines;
 use index::GroupIndex;
 use lagging::LaggingFollowers;

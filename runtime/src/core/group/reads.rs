@@ -3,7 +3,7 @@
 
 use super::freshness::Freshness;
 use crate::group::StateMachine;
-use crate::mail::{Answer, ReadAnswer, ReadError, Reply, Unavailable};
+use crate::request::{Answer, ReadAnswer, ReadError, Reply, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::{Instant, LogIndex, Raft, ReadState, ReadTicket};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -145,7 +145,7 @@ impl Reads {
     }
 
     /// Fails all reads, because this replica can no longer serve them.
-    pub(in crate::core) fn give_up(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
+    pub(in crate::core) fn fail_pending(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
         self.reject(why.into(), answers);
     }
 

@@ -17,7 +17,7 @@ use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, contain
 use crate::core::placement::preferred_leaders;
 use crate::group::{GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine};
 use crate::identity::GroupIdentity;
-use crate::mail::{Answer, Applied, NotProposed, ProposeError, Reply, Unknown};
+use crate::request::{Answer, Applied, NotProposed, ProposeError, Reply, Unknown};
 use bytes::Bytes;
 use coalescing::Coalescing;
 use engine::HostedEngine;
@@ -253,14 +253,14 @@ impl Replica {
     }
 
     /// Fails all pending requests, because this replica will not learn their outcome.
-    pub(in crate::core) fn give_up(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
+    pub(in crate::core) fn fail_pending(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         self.fail_proposals(why, answers);
-        self.reads.give_up(why.into(), answers);
+        self.reads.fail_pending(why.into(), answers);
         if let Some(engine) = &mut self.engine {
-            engine.give_up(why.into(), answers);
+            engine.fail_pending(why.into(), answers);
         }
         if let Some(mut control) = self.control.take() {
-            control.give_up(why, answers);
+            control.fail_pending(why, answers);
         }
     }
 
@@ -476,12 +476,12 @@ impl Replica {
         answers: &mut impl Extend<Answer>,
     ) -> Result<(), MachineFailed> {
         self.machine = Contained::new(contain(|| sink.release().finish(base))?);
-        self.begin_after(base, answers);
+        self.note_snapshot_installed(base, answers);
         Ok(())
     }
 
     /// Updates pending requests and leader notifications after a snapshot has replaced the log up to `base`.
-    pub(in crate::core) fn begin_after(&mut self, base: &Base, answers: &mut impl Extend<Answer>) {
+    pub(in crate::core) fn note_snapshot_installed(&mut self, base: &Base, answers: &mut impl Extend<Answer>) {
         self.notified_leader = (None, Term(0));
         if let Some(engine) = &mut self.engine {
             engine.leader = self.notified_leader;

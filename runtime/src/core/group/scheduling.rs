@@ -1,7 +1,7 @@
 //! Decides whether a replica needs a deadline, and schedules that deadline.
 
 use super::ReplicaTable;
-use super::replica::coalescing::Listed;
+use super::replica::coalescing::HeartbeatListing;
 use crate::core::ids::Slot;
 use raftyard_raft::{Instant, Role};
 
@@ -23,12 +23,15 @@ impl ReplicaTable {
     /// followers of an idle leader.
     fn has_coalesced_deadline(&self, slot: Slot) -> bool {
         let replica = &self[slot];
-        replica.coalescing.follows || (replica.raft.role() == Role::Leader && replica.coalescing.listed == Listed::No)
+        replica.coalescing.follows
+            || (replica.raft.role() == Role::Leader && replica.coalescing.listed == HeartbeatListing::No)
     }
 
     /// Whether a replica is idle and has no deadline that could expire.
     pub(in crate::core) fn is_idle(&self, slot: Slot) -> bool {
         let replica = &self[slot];
-        replica.coalescing.listed == Listed::No && replica.next_expiry().is_none() && self.has_coalesced_deadline(slot)
+        replica.coalescing.listed == HeartbeatListing::No
+            && replica.next_expiry().is_none()
+            && self.has_coalesced_deadline(slot)
     }
 }

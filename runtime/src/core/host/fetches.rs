@@ -2,7 +2,7 @@
 
 use super::Host;
 use crate::core::ids::Slot;
-use crate::core::log::disk::Fetching;
+use crate::core::log::disk::PendingFetch;
 use raftyard_raft::LogIndex;
 use raftyard_storage::wal::{FetchError, FetchId, Fetched, FetchedData};
 
@@ -20,7 +20,7 @@ impl Host {
     /// Handles a completed read, and passes the entries to the replica or reader that requested them.
     pub(in crate::core) fn handle_fetch_result(&mut self, fetched: Fetched) -> FetchOutcome {
         let Fetched { id, group, result } = fetched;
-        let Some(Fetching { slot, replica, fetch }) = self.log.take_fetch(id) else {
+        let Some(PendingFetch { slot, replica, fetch }) = self.log.take_fetch(id) else {
             let Some(query) = self.readers.take_fetch(id) else { return FetchOutcome::Others(id, result) };
             let lost = self.readers.handle_fetched(&mut self.cx, &self.replicas, query, result);
             return lost.map_or(FetchOutcome::Taken, |(slot, first)| FetchOutcome::Lost(slot, first));
@@ -39,7 +39,7 @@ impl Host {
             }
             Err(FetchError::Io(error)) => {
                 tracing::warn!(%group, %error, "reading entries from the log failed; the read will be retried");
-                self.log.retry_fetch_later(&self.cx, group, Fetching { slot, replica, fetch });
+                self.log.retry_fetch_later(&self.cx, group, PendingFetch { slot, replica, fetch });
             }
             Err(FetchError::Lost { first }) => return FetchOutcome::Lost(slot, first),
         }
@@ -56,7 +56,7 @@ impl Host {
 
     /// Retries the reads that failed with an I/O error.
     pub(in crate::core) fn retry_fetches(&mut self) {
-        for (group, Fetching { slot, replica, fetch }) in self.log.take_failed_fetches() {
+        for (group, PendingFetch { slot, replica, fetch }) in self.log.take_failed_fetches() {
             let hosted = &self.replicas[slot];
             if hosted.runs() && hosted.raft.group() == group && hosted.raft.replica() == replica {
                 self.replicas

@@ -23,13 +23,13 @@ impl Host {
         entries: &mut [Entry],
     ) {
         let update = self.replicas.begin_update(&mut self.cx, &self.links, slot);
-        let has_work = self.take_message(now, remote, &update, message, entries);
+        let has_work = self.step_replica(now, remote, &update, message, entries);
         self.replicas.finish_update(&mut self.cx, &self.links, update, has_work);
     }
 
     /// Returns whether the replica has work to do now. Most acknowledgements change nothing,
     /// because they either follow the quorum or do not complete one yet.
-    fn take_message(
+    fn step_replica(
         &mut self,
         now: Instant,
         remote: RemoteCore,
@@ -37,7 +37,7 @@ impl Host {
         message: &Message<'_>,
         entries: &mut [Entry],
     ) -> bool {
-        if !entries.is_empty() && !takes_entries(&mut self.cx, &self.replicas, &self.log.wal) {
+        if !entries.is_empty() && !has_capacity_for_entries(&mut self.cx, &self.replicas, &self.log.wal) {
             return false;
         }
         let (slot, raft) = (update.slot(), self.replicas.raft_mut(update));
@@ -54,7 +54,7 @@ impl Host {
         if group.is_witness {
             self.liveness().identify_as_witness(remote, &message.with_entries(entries));
         }
-        self.learn_from(remote, message.group);
+        self.note_hosting_core(remote, message.group);
         if quiet {
             evict_applied(&mut self.replicas, slot);
             self.replicas.count_log_bytes(slot);
@@ -88,7 +88,7 @@ fn log_rejected(cx: &mut Context, now: Instant, node: NodeId, group: GroupId, er
 /// Whether this core has capacity for the entries of an append. A rejected append gets no response, so the
 /// leader's window stays full and its own limit then rejects proposals. An entry is never rejected for its size, because the
 /// log creates a longer segment if necessary.
-fn takes_entries(cx: &mut Context, replicas: &ReplicaTable, wal: &Wal) -> bool {
+fn has_capacity_for_entries(cx: &mut Context, replicas: &ReplicaTable, wal: &Wal) -> bool {
     if wal.is_full() || replicas.log_bytes > cx.config.follower_log_bytes_max() {
         cx.counters.appends_refused += 1;
         return false;

@@ -9,7 +9,7 @@ mod messages;
 mod routing;
 mod views;
 
-use crate::core::apply::ApplyWatch;
+use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
@@ -23,7 +23,7 @@ pub(super) struct Host {
     pub(super) replicas: Replicas,
     pub(super) log: Log,
     pub(super) links: Links,
-    pub(super) watch: ApplyWatch,
+    pub(super) watch: ApplyTracker,
     pub(super) readers: Readers,
 }
 
@@ -33,7 +33,7 @@ impl Host {
             replicas: Replicas::new(recovered.groups.len(), cx.config.boot),
             log: Log::new(wal, cx.now),
             links: Links::new(&cx.config, &recovered.peers, recovered.first_log_end),
-            watch: ApplyWatch::default(),
+            watch: ApplyTracker::default(),
             readers: Readers::default(),
             cx,
         }

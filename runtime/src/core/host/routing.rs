@@ -10,7 +10,7 @@ use raftyard_raft::{GroupId, NodeId};
 
 impl Host {
     /// Notes that the core which sent a group's message hosts that group.
-    pub(in crate::core) fn learn_from(&mut self, remote: RemoteCore, group: GroupId) {
+    pub(in crate::core) fn note_hosting_core(&mut self, remote: RemoteCore, group: GroupId) {
         if remote.cores > 1 {
             self.learn_core_of(remote.from.node, remote.cores, group, remote.core);
         }

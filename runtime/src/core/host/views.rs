@@ -2,7 +2,7 @@
 
 use super::Host;
 use crate::core::admission::AdmissionView;
-use crate::core::apply::{ApplyView, ApplyWatch};
+use crate::core::apply::{ApplyTracker, ApplyView};
 use crate::core::consistency::CheckView;
 use crate::core::identity::IdentityView;
 use crate::core::leadership::HandoverView;
@@ -40,7 +40,7 @@ impl Host {
     }
 
     #[inline]
-    pub(in crate::core) fn watch_and_view(&mut self) -> (&mut ApplyWatch, ApplyView<'_>) {
+    pub(in crate::core) fn watch_and_view(&mut self) -> (&mut ApplyTracker, ApplyView<'_>) {
         let Host { cx, replicas, links, watch, .. } = self;
         (watch, ApplyView { cx, replicas, links })
     }

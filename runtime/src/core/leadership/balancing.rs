@@ -17,7 +17,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
 use crate::core::transport::Links;
 use crate::group::PeerStatus;
-use crate::wire::Reluctance;
+use crate::wire::DrainLevel;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Raft, Role};
 use std::collections::VecDeque;
@@ -311,12 +311,13 @@ impl Leadership {
     fn health(&self, cx: &Context, now: Instant, session: Option<&HeartbeatSession>, node: NodeId) -> Health {
         let timeout = cx.settings.election_timeout_max;
         let heard = session.map_or(Instant(0), |session| session.heard);
-        let declines = session.is_some_and(|session| session.reluctance(now) != Reluctance::Willing);
+        let declines = session.is_some_and(|session| session.drain_level(now) != DrainLevel::Willing);
         if declines || now.since(heard.max(self.balancing.began)) >= timeout * GONE_AFTER {
             return Health::Gone;
         }
         let backs_off = self.balancing.backoffs.iter().any(|backoff| backoff.node == node && now < backoff.until);
-        let lasts = session.is_some_and(|session| session.lasts_for(now, &cx.settings) >= timeout * HEALTHY_AFTER);
+        let lasts =
+            session.is_some_and(|session| session.uninterrupted_duration(now, &cx.settings) >= timeout * HEALTHY_AFTER);
         if lasts && !backs_off { Health::Healthy } else { Health::Unhealthy }
     }
 
@@ -338,7 +339,8 @@ impl Leadership {
             let session = replicas.session_for(links, node, slot);
             match (self.health(cx, now, session, node), configuration.member_on(node), session) {
                 (Health::Healthy, Some(member), Some(session)) => {
-                    let waited = now.since(replica.leading.since).min(session.lasts_for(now, &cx.settings));
+                    let waited =
+                        now.since(replica.leading.since).min(session.uninterrupted_duration(now, &cx.settings));
                     let can = can_hand_over(cx, replicas, links, slot, member, waited);
                     return if can { Verdict::To(member) } else { Verdict::Later };
                 }

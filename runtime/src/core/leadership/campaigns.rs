@@ -5,7 +5,7 @@
 //! go first, because callers may be waiting for them. A queued replica also tries again at its next election timeout.
 
 use super::Leadership;
-use crate::core::apply::ApplyWatch;
+use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
@@ -41,7 +41,7 @@ pub(in crate::core) struct CampaignView<'a> {
     pub(in crate::core) cx: &'a mut Context,
     pub(in crate::core) replicas: &'a mut Replicas,
     pub(in crate::core) links: &'a mut Links,
-    pub(in crate::core) watch: &'a mut ApplyWatch,
+    pub(in crate::core) watch: &'a mut ApplyTracker,
     /// Whether the log has failed or makes no progress.
     pub(in crate::core) is_stalled: bool,
 }
@@ -127,7 +127,7 @@ impl Leadership {
 
     /// Whether a replica leaves the election to the others for now. Both reasons are evaluated, so that their time limits
     /// run concurrently.
-    fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, watch: &mut ApplyWatch, slot: Slot) -> bool {
+    fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, watch: &mut ApplyTracker, slot: Slot) -> bool {
         self.draining.abstains(cx, replicas, slot) | watch.abstains_for_lag(cx, replicas, slot)
     }
 

@@ -6,14 +6,14 @@
 //! group's proposals for an election timeout.
 
 use super::HandoverView;
-use crate::core::apply::ApplyWatch;
+use crate::core::apply::ApplyTracker;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::placement::preferred_leaders;
 use crate::core::transport::Links;
 use crate::group::PeerStatus;
-use crate::wire::{CoreHeartbeat, FrameKind, Reluctance};
+use crate::wire::{CoreHeartbeat, DrainLevel, FrameKind};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, GroupId, Instant, Member, Message, NodeId, Role, Term};
 use raftyard_storage::wal::Wal;
@@ -32,7 +32,7 @@ const ABSTAIN_FOR: u32 = 2;
 pub(in crate::core) struct Draining {
     /// Whether the application has requested draining.
     pub(in crate::core) requested: bool,
-    reluctance: Reluctance,
+    drain_level: DrainLevel,
     /// The slot to visit next, during a pass over all groups.
     next: Option<Slot>,
     /// Bounded by `TRANSFERS_MAX`.
@@ -47,18 +47,18 @@ impl Draining {
     /// Decides whether this core wants to lead. If not, notifies its peers and starts a pass over its groups. Called with every
     /// heartbeat.
     pub(super) fn update(&mut self, cx: &Context, wal: &Wal, links: &mut Links, leads: bool) {
-        let before = self.reluctance;
-        self.reluctance = match (wal.is_full(), self.requested) {
-            (true, _) => Reluctance::DiskFull,
-            (false, true) => Reluctance::Draining,
+        let before = self.drain_level;
+        self.drain_level = match (wal.is_full(), self.requested) {
+            (true, _) => DrainLevel::DiskFull,
+            (false, true) => DrainLevel::Draining,
             (false, false) => return *self = Draining::default(),
         };
         let body = CoreHeartbeat::default().encode();
         for (node, core) in links.up() {
-            links.send_to_core(node, core, FrameKind::CoalesceRequest, &[self.reluctance as u8], &body);
+            links.send_to_core(node, core, FrameKind::CoalesceRequest, &[self.drain_level as u8], &body);
         }
         self.failed.retain(|_, until| cx.now < *until);
-        if leads && (before != self.reluctance || !planted(Bug::DrainedOnce)) {
+        if leads && (before != self.drain_level || !planted(Bug::DrainedOnce)) {
             self.next.get_or_insert(0);
         }
     }
@@ -121,8 +121,8 @@ impl Draining {
         let live = view.replicas.live_peers(view.cx, view.links, slot);
         // A new leader serves no reads until it has committed an entry. If no quorum has disk space for that entry, the current
         // leader is more useful.
-        let members = live.iter().map(|(peer, reluctance)| (peer.replica, *reluctance));
-        let writers = members.chain([(raft.replica(), self.reluctance)]).filter(|(_, of)| *of < Reluctance::DiskFull);
+        let members = live.iter().map(|(peer, drain_level)| (peer.replica, *drain_level));
+        let writers = members.chain([(raft.replica(), self.drain_level)]).filter(|(_, of)| *of < DrainLevel::DiskFull);
         let writers = writers.filter_map(|(replica, _)| configuration.member_index(replica));
         if !configuration.is_quorum(writers.map(|index| 1 << index).sum()) {
             return None;
@@ -134,9 +134,9 @@ impl Draining {
         };
         preferred_leaders(group, configuration)
             .filter_map(|node| live.iter().find(|(peer, _)| peer.node == node))
-            .filter(|(peer, reluctance)| *reluctance < self.reluctance && can_lead(peer))
-            .min_by_key(|(peer, reluctance)| {
-                (*reluctance, view.replicas.lagging.state(slot, peer.replica), peer.match_index < raft.commit())
+            .filter(|(peer, drain_level)| *drain_level < self.drain_level && can_lead(peer))
+            .min_by_key(|(peer, drain_level)| {
+                (*drain_level, view.replicas.lagging.state(slot, peer.replica), peer.match_index < raft.commit())
             })
             .map(|(peer, _)| Member { replica: peer.replica, node: peer.node })
     }
@@ -149,13 +149,13 @@ impl Draining {
         &self,
         cx: &Context,
         replicas: &ReplicaTable,
-        watch: &mut ApplyWatch,
+        watch: &mut ApplyTracker,
         slot: Slot,
         message: &Message<'a>,
     ) -> Option<Message<'a>> {
         let Body::PreVote { last, .. } = message.body else { return None };
         let body = Body::PreVote { last, priority: u8::MAX };
-        (watch.yields_to_candidate(cx, replicas, slot, last) || self.reluctance != Reluctance::Willing)
+        (watch.yields_to_candidate(cx, replicas, slot, last) || self.drain_level != DrainLevel::Willing)
             .then_some(Message { body, ..*message })
     }
 
@@ -163,7 +163,7 @@ impl Draining {
     /// replica that can win.
     #[inline]
     pub(in crate::core) fn note_candidate(&mut self, replicas: &ReplicaTable, slot: Slot, message: &Message<'_>) {
-        let (Body::PreVote { last, .. }, Reluctance::Draining) = (&message.body, self.reluctance) else { return };
+        let (Body::PreVote { last, .. }, DrainLevel::Draining) = (&message.body, self.drain_level) else { return };
         let raft = &replicas[slot].raft;
         if (last.term, last.index) < (raft.last().term, raft.last().index) {
             self.leaderless.insert(slot, (raft.term(), Instant(0)));
@@ -174,7 +174,7 @@ impl Draining {
     /// timeouts.
     pub(super) fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let (raft, now) = (&replicas[slot].raft, cx.now);
-        if self.reluctance == Reluctance::Willing || raft.role() != Role::Follower || raft.is_alone() {
+        if self.drain_level == DrainLevel::Willing || raft.role() != Role::Follower || raft.is_alone() {
             return false;
         }
         let (term, since) = self.leaderless.entry(slot).or_insert((raft.term(), now));

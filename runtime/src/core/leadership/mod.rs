@@ -5,7 +5,7 @@ pub(super) mod campaigns;
 mod draining;
 pub(super) mod witness;
 
-use crate::core::apply::ApplyWatch;
+use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::group::replica::members::LeaderState;
 use crate::core::liveness::replicas::Replicas;
@@ -27,7 +27,7 @@ pub(super) struct HandoverView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a mut Replicas,
     pub(super) links: &'a Links,
-    pub(super) watch: &'a ApplyWatch,
+    pub(super) watch: &'a ApplyTracker,
 }
 
 impl Leadership {

@@ -4,7 +4,9 @@
 //! A replica must never respond to a peer or a caller here before the source core has durably recorded that it moved out.
 
 use super::Lifecycle;
-use super::departure::{MOVES_MAX, PendingStep, QueuedRequests, fail_live_replica, refuse_mail, send_to_core_of_node};
+use super::departure::{
+    MOVES_MAX, PendingStep, QueuedRequests, fail_live_replica, reject_request, send_to_core_of_node,
+};
 use crate::core::context::{Context, Phase};
 use crate::core::group::handoff::{CoreMessage, FinalState, LiveReplica, MoveMessage};
 use crate::core::group::state::MoveId;
@@ -12,7 +14,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::log::durable::Waiting;
 use crate::core::transport::Links;
-use crate::mail::{Limit, Unavailable};
+use crate::request::{Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, GroupId};
 use raftyard_storage::io::WalId;
@@ -30,7 +32,7 @@ pub(in crate::core) struct Arrival {
     todo: NextRecord,
     /// Set if the source core or this core's log failed. The replica stays stopped until the node restarts.
     pub(super) lost: bool,
-    pub(super) mails: QueuedRequests,
+    pub(super) requests: QueuedRequests,
 }
 
 enum NextRecord {
@@ -63,8 +65,9 @@ impl Lifecycle {
         if let Some(why) = refusal {
             return send_to_core_of_node(cx, id.from, id, MoveMessage::Refused(why));
         }
-        let mails = self.moves.arrivals.remove(&group).map(|begun| begun.mails).unwrap_or_default();
-        let arrival = Arrival { id, known, epoch, state_recorded: false, todo: NextRecord::Begin, lost: false, mails };
+        let requests = self.moves.arrivals.remove(&group).map(|begun| begun.requests).unwrap_or_default();
+        let arrival =
+            Arrival { id, known, epoch, state_recorded: false, todo: NextRecord::Begin, lost: false, requests };
         self.moves.arrivals.insert(group, arrival);
     }
 
@@ -73,7 +76,7 @@ impl Lifecycle {
         self.moves.arrivals.get_mut(&id.group).filter(|arrival| arrival.id == id)
     }
 
-    fn set_todo(&mut self, id: MoveId, todo: NextRecord) {
+    fn set_next_record(&mut self, id: MoveId, todo: NextRecord) {
         if let Some(arrival) = self.arriving(id) {
             arrival.todo = todo;
         }
@@ -95,11 +98,11 @@ impl Lifecycle {
     }
 
     /// Handles the loss of the source core. Its log may still contain the group, so the group must not run here.
-    pub(super) fn lose_source(&mut self, cx: &mut Context, id: MoveId) {
+    pub(super) fn handle_source_lost(&mut self, cx: &mut Context, id: MoveId) {
         if let Some(arrival) = self.arriving(id) {
             arrival.lost = true;
-            let mails = std::mem::take(&mut arrival.mails);
-            mails.into_iter().for_each(|(_, mail)| refuse_mail(cx, mail, Unavailable::WalFailed));
+            let requests = std::mem::take(&mut arrival.requests);
+            requests.into_iter().for_each(|(_, request)| reject_request(cx, request, Unavailable::WalFailed));
         }
     }
 
@@ -108,7 +111,7 @@ impl Lifecycle {
         for id in self.moves.arrivals.values().map(|arrival| arrival.id).collect::<Vec<_>>() {
             // If the copy was complete, the moved-in record may be durable. The source core knows whether it had sent everything.
             send_to_core_of_node(cx, id.from, id, MoveMessage::Lost);
-            self.lose_source(cx, id);
+            self.handle_source_lost(cx, id);
         }
     }
 
@@ -124,11 +127,11 @@ impl Lifecycle {
         match body {
             MoveMessage::Begin(known, epoch) => self.begin_arrival(cx, id, known, epoch),
             MoveMessage::LiveReplica(live) => self.take_over(cx, id.group, *live),
-            MoveMessage::Chunk(at, bytes) => self.set_todo(id, NextRecord::Chunk(at, bytes)),
-            MoveMessage::Entries(entries, end) => self.set_todo(id, NextRecord::Entries(entries, end)),
-            MoveMessage::Abandoned => self.set_todo(id, NextRecord::Abandon),
+            MoveMessage::Chunk(at, bytes) => self.set_next_record(id, NextRecord::Chunk(at, bytes)),
+            MoveMessage::Entries(entries, end) => self.set_next_record(id, NextRecord::Entries(entries, end)),
+            MoveMessage::Abandoned => self.set_next_record(id, NextRecord::Abandon),
             // `Lost` comes from the source core if the group is arriving here. Otherwise it comes from the destination core.
-            MoveMessage::Lost if self.arriving(id).is_some() => self.lose_source(cx, id),
+            MoveMessage::Lost if self.arriving(id).is_some() => self.handle_source_lost(cx, id),
             answer => self.handle_move_response(cx, replicas, links, id, &answer),
         }
     }
@@ -187,7 +190,7 @@ impl Lifecycle {
             let stayed = arrival.epoch.max(1);
             wal.record_moved_out(group, arrival.known.replica, stayed, WalId(arrival.id.from.0));
         }
-        self.moves.next.extend(arrival.mails.into_iter().map(|(_, mail)| PendingStep::Mail(mail)));
+        self.moves.next.extend(arrival.requests.into_iter().map(|(_, request)| PendingStep::Request(request)));
     }
 
     /// Takes over the live replica. The source core has durably recorded that the replica moved out.
@@ -195,7 +198,7 @@ impl Lifecycle {
         let Some(arrival) = self.moves.arrivals.remove(&group).filter(|_| cx.phase != Phase::Failed) else {
             return fail_live_replica(cx, live, Unavailable::WalFailed);
         };
-        let came_here = arrival.mails.into_iter().map(|(_, mail)| mail);
+        let came_here = arrival.requests.into_iter().map(|(_, request)| request);
         self.moves.next.push_back(PendingStep::Enter(Box::new(live), came_here.collect()));
     }
 }
@@ -206,7 +209,7 @@ mod tests {
     use crate::core::ids::CoreId;
     use crate::core::port::Output;
     use crate::core::testing::TestHost;
-    use crate::mail::Mail;
+    use crate::request::Request;
 
     /// Delivers the first core's `Begin` message for `group` to the second core.
     fn begin(lifecycle: &mut Lifecycle, host: &mut TestHost, group: u64) -> MoveId {
@@ -220,7 +223,9 @@ mod tests {
             oneshot::channel().0,
         );
         leaves.pause_to_move(&mut first.lifecycle_view(), GroupId(group), Vec::new());
-        let Some(Output::ToCore { mail: Mail::Core(message), .. }) = first.deliver().pop() else { panic!("it begins") };
+        let Some(Output::ToCore { mail: Request::Core(message), .. }) = first.deliver().pop() else {
+            panic!("it begins")
+        };
         let id = message.id;
         lifecycle.handle_core_message(&mut host.parts.cx, &mut host.parts.replicas, &host.parts.links, message);
         id
@@ -229,7 +234,7 @@ mod tests {
     /// The messages that were sent to the first core.
     fn told(host: &mut TestHost) -> Vec<MoveMessage> {
         let said = |output| match output {
-            Output::ToCore { core: CoreId(0), mail: Mail::Core(message) } => message.body,
+            Output::ToCore { core: CoreId(0), mail: Request::Core(message) } => message.body,
             other => panic!("{other:?}"),
         };
         host.deliver().into_iter().map(said).collect()
@@ -274,8 +279,10 @@ mod tests {
     fn queued_requests_are_rerouted_when_a_move_is_aborted() {
         let (mut lifecycle, mut host) = second_core();
         let id = begin(&mut lifecycle, &mut host, 1);
-        let mail = Mail::Campaign { group: GroupId(1), reply: oneshot::channel().0 };
-        assert!(lifecycle.route_mail(&mut host.parts.cx, &host.parts.replicas, &host.parts.log.wal, mail).is_none());
+        let request = Request::Campaign { group: GroupId(1), reply: oneshot::channel().0 };
+        assert!(
+            lifecycle.route_request(&mut host.parts.cx, &host.parts.replicas, &host.parts.log.wal, request).is_none()
+        );
         lifecycle.handle_core_message(
             &mut host.parts.cx,
             &mut host.parts.replicas,
@@ -283,6 +290,6 @@ mod tests {
             CoreMessage { id, body: MoveMessage::Abandoned },
         );
         lifecycle.record_arriving(&mut host.parts.cx, &mut host.parts.log, GroupId(1));
-        assert!(matches!(lifecycle.moves.next.pop_front(), Some(PendingStep::Mail(Mail::Campaign { .. }))));
+        assert!(matches!(lifecycle.moves.next.pop_front(), Some(PendingStep::Request(Request::Campaign { .. }))));
     }
 }

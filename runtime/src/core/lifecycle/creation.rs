@@ -22,8 +22,8 @@ use crate::core::transport::Links;
 use crate::event::Event;
 use crate::group::{GroupConfig, Joining};
 use crate::identity::GroupIdentity;
-use crate::mail::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Reply, Unavailable};
 use crate::outcome::RemoveError;
+use crate::request::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Reply, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{
     Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, Instant, LogIndex, Member, NodeId, Paged,

@@ -30,7 +30,7 @@ use crate::core::operations::engines::resume_engine;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
 use crate::core::transport::Links;
-use crate::mail::{Answer, Limit, Mail, MoveError, Unavailable, Unknown};
+use crate::request::{Answer, Limit, MoveError, Request, Unavailable, Unknown};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, GroupId, Instant, LogIndex, LogPosition};
 use raftyard_storage::io::WalId;
@@ -45,10 +45,10 @@ const ATTEMPTS_MAX: u32 = 8;
 /// Approximate maximum size of the entries that are read and sent at a time.
 const COPY_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of requests that wait for one paused group.
-const MAILS_MAX: usize = 1024;
+const REQUESTS_MAX: usize = 1024;
 
 /// Requests for a paused group, each with its deadline.
-pub(super) type QueuedRequests = Vec<(Instant, Mail)>;
+pub(super) type QueuedRequests = Vec<(Instant, Request)>;
 
 /// A group that is moving away. Once the group is paused, its [`ReplicaState`] tracks the progress of the move.
 pub(in crate::core) struct Departure {
@@ -70,7 +70,7 @@ pub(in crate::core) struct Departure {
     busy: bool,
     /// The epoch that the destination's log gave the replica.
     epoch: u32,
-    pub(in crate::core) mails: QueuedRequests,
+    pub(in crate::core) requests: QueuedRequests,
 }
 
 /// Steps of a move that are left to the core, because they concern more than the groups that move.
@@ -80,13 +80,13 @@ pub(in crate::core) enum PendingStep {
     /// The group moved out: hand it over to the destination core.
     Leave(Departure),
     /// The group moved in: run it, and handle the requests that waited for it here.
-    Enter(Box<LiveReplica>, Vec<Mail>),
+    Enter(Box<LiveReplica>, Vec<Request>),
     /// The disk lost entries of a group that stays on this core.
     Lost(Slot, Loss),
     /// The group is stopped until the node restarts: fail the callers that wait for its entries.
     Stranded(GroupId),
     /// A request that was queued during a move that has been aborted.
-    Mail(Mail),
+    Request(Request),
 }
 
 /// The groups that move from or to this core.
@@ -170,7 +170,7 @@ impl Lifecycle {
                     ended: LogIndex(0),
                     busy: false,
                     epoch: 0,
-                    mails: Vec::new(),
+                    requests: Vec::new(),
                 };
                 self.moves.departures.insert(group, departure);
                 replicas[slot].is_departing = true;
@@ -201,33 +201,34 @@ impl Lifecycle {
 
     /// Routes a request. A request for a paused group is queued, and a request for a group that moved away is forwarded. Returns
     /// the request if this core should handle it.
-    pub(in crate::core) fn route_mail(
+    pub(in crate::core) fn route_request(
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
         wal: &Wal,
-        mail: Mail,
-    ) -> Option<Mail> {
+        request: Request,
+    ) -> Option<Request> {
         let moves = &mut self.moves;
         if moves.departures.is_empty() && moves.arrivals.is_empty() && wal.has_all_groups() {
-            return Some(mail);
+            return Some(request);
         }
-        let Some(group) = mail.group() else { return Some(mail) };
+        let Some(group) = request.group() else { return Some(request) };
         let departing = moves.departures.get_mut(&group);
         let departing = departing.filter(|departure| replicas[departure.slot].state.moves().is_some());
         let arriving = moves.arrivals.get_mut(&group);
         let lost = arriving.as_ref().is_some_and(|arrival| arrival.lost);
-        let mails = departing.map(|departure| &mut departure.mails).or(arriving.map(|arrival| &mut arrival.mails));
-        match mails {
-            Some(_) if lost => refuse_mail(cx, mail, Unavailable::WalFailed),
-            Some(mails) if mails.len() >= MAILS_MAX => {
+        let requests =
+            departing.map(|departure| &mut departure.requests).or(arriving.map(|arrival| &mut arrival.requests));
+        match requests {
+            Some(_) if lost => reject_request(cx, request, Unavailable::WalFailed),
+            Some(requests) if requests.len() >= REQUESTS_MAX => {
                 let full = cx.overload(Limit::Mailbox);
-                refuse_mail(cx, mail, Unavailable::Overloaded(full));
+                reject_request(cx, request, Unavailable::Overloaded(full));
             }
-            Some(mails) => mails.push((cx.now.after(cx.config.proposal_timeout), mail)),
+            Some(requests) => requests.push((cx.now.after(cx.config.proposal_timeout), request)),
             None => match wal.moved_to(group) {
-                Some(wal) => cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail }),
-                None => return Some(mail),
+                Some(wal) => cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail: request }),
+                None => return Some(request),
             },
         }
         None
@@ -239,23 +240,28 @@ impl Lifecycle {
         if departures.is_empty() && arrivals.is_empty() || planted(Bug::MoveAwaited) {
             return;
         }
-        let waits = departures.values_mut().map(|departure| &mut departure.mails);
-        let waits = waits.chain(arrivals.values_mut().map(|arrival| &mut arrival.mails));
-        let late: Vec<_> = waits.flat_map(|mails| mails.extract_if(.., |(until, _)| *until <= now)).collect();
+        let waits = departures.values_mut().map(|departure| &mut departure.requests);
+        let waits = waits.chain(arrivals.values_mut().map(|arrival| &mut arrival.requests));
+        let late: Vec<_> = waits.flat_map(|requests| requests.extract_if(.., |(until, _)| *until <= now)).collect();
         let slots = departures.values().map(|departure| departure.slot);
         for slot in slots.filter(|slot| replicas[*slot].state.moves().is_some()).collect::<Vec<_>>() {
             replicas[slot].expire(now, &mut cx.outputs);
             replicas.count_waiting(slot);
         }
         let why = Unavailable::Overloaded(cx.overload(Limit::Moves));
-        late.into_iter().for_each(|(_, mail)| refuse_mail(cx, mail, why));
+        late.into_iter().for_each(|(_, request)| reject_request(cx, request, why));
     }
 
     /// Pauses the group, and takes over the requests that were queued for it elsewhere on this core.
-    pub(in crate::core) fn pause_to_move(&mut self, view: &mut LifecycleView<'_>, group: GroupId, waiting: Vec<Mail>) {
+    pub(in crate::core) fn pause_to_move(
+        &mut self,
+        view: &mut LifecycleView<'_>,
+        group: GroupId,
+        waiting: Vec<Request>,
+    ) {
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
         let (slot, until) = (departure.slot, view.cx.now.after(view.cx.config.proposal_timeout));
-        departure.mails.extend(waiting.into_iter().map(|mail| (until, mail)));
+        departure.requests.extend(waiting.into_iter().map(|request| (until, request)));
         view.replicas.pause(view.cx, view.links, slot, MoveStep::Copying);
         view.log.forget_fetches(view.replicas, slot);
         self.copy(view, group);
@@ -305,7 +311,7 @@ impl Lifecycle {
             if let Some(reply) = departure.reply {
                 cx.answer(Answer::MoveGroup(reply, Err(Unavailable::WalFailed.into())));
             }
-            departure.mails.into_iter().for_each(|(_, mail)| refuse_mail(cx, mail, Unavailable::WalFailed));
+            departure.requests.into_iter().for_each(|(_, request)| reject_request(cx, request, Unavailable::WalFailed));
         }
         self.fail_arrivals(cx);
     }
@@ -478,7 +484,7 @@ impl Lifecycle {
                 self.moves.next.push_back(PendingStep::Lost(slot, loss));
             }
         }
-        self.moves.next.extend(departure.mails.into_iter().map(|(_, mail)| PendingStep::Mail(mail)));
+        self.moves.next.extend(departure.requests.into_iter().map(|(_, request)| PendingStep::Request(request)));
     }
 
     /// Handles the loss of the destination core. If the copy was complete, the destination's log may contain the group, so the
@@ -493,7 +499,7 @@ impl Lifecycle {
             }
             Some(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving) => {}
         }
-        let (reply, mails) = (departure.reply.take(), std::mem::take(&mut departure.mails));
+        let (reply, requests) = (departure.reply.take(), std::mem::take(&mut departure.requests));
         let (slot, state) = (departure.slot, ReplicaState::Stranded(departure.to));
         tracing::error!(%group, why = state.failure().as_deref(), "the group is stopped until the node restarts");
         replicas.stop(cx, links, slot, state, Unknown::GroupFailed);
@@ -501,7 +507,7 @@ impl Lifecycle {
         if let Some(reply) = reply {
             cx.answer(Answer::MoveGroup(reply, Err(Unavailable::WalFailed.into())));
         }
-        mails.into_iter().for_each(|(_, mail)| refuse_mail(cx, mail, Unavailable::GroupFailed));
+        requests.into_iter().for_each(|(_, request)| reject_request(cx, request, Unavailable::GroupFailed));
     }
 
     /// Called when the moved-out record is durable, which allows the replica to be handed over.
@@ -523,10 +529,10 @@ impl Lifecycle {
         replicas: &mut Replicas,
         links: &Links,
         _core: CoreId,
-        mail: Mail,
+        request: Request,
         why: Unavailable,
     ) {
-        let Mail::Core(CoreMessage { id, body, .. }) = mail else { return refuse_mail(cx, mail, why) };
+        let Request::Core(CoreMessage { id, body, .. }) = request else { return reject_request(cx, request, why) };
         let leaves = self.departure(id).is_some();
         match body {
             MoveMessage::LiveReplica(live) => fail_live_replica(cx, *live, why),
@@ -535,19 +541,19 @@ impl Lifecycle {
             }
             MoveMessage::Entries(_, Some(_)) if leaves => self.strand(cx, replicas, links, id.group),
             MoveMessage::Ack | MoveMessage::Refused(_) | MoveMessage::MovedIn(_) | MoveMessage::Lost => {
-                self.lose_source(cx, id)
+                self.handle_source_lost(cx, id)
             }
             _ => {}
         }
     }
 }
 
-pub(super) fn refuse_mail(cx: &mut Context, mail: Mail, why: Unavailable) {
-    cx.outputs.extend(mail.refuse(why));
+pub(super) fn reject_request(cx: &mut Context, request: Request, why: Unavailable) {
+    cx.outputs.extend(request.refuse(why));
 }
 
 pub(in crate::core) fn send_to_core_of_node(cx: &mut Context, core: CoreId, id: MoveId, body: MoveMessage) {
-    cx.outputs.push_back(Output::ToCore { core, mail: Mail::Core(CoreMessage { id, body }) });
+    cx.outputs.push_back(Output::ToCore { core, mail: Request::Core(CoreMessage { id, body }) });
 }
 
 /// Whether all records of a paused group are durable, its engine is idle, and no action still waits for those records.
@@ -568,7 +574,7 @@ pub(in crate::core) fn announce_moved_groups(cx: &mut Context, replicas: &Replic
 
 /// Fails the pending requests of a replica whose destination core is gone.
 pub(super) fn fail_live_replica(cx: &mut Context, mut live: LiveReplica, why: Unavailable) {
-    live.replica.give_up(Unknown::Stopped, &mut cx.outputs);
-    live.mails.into_iter().for_each(|mail| refuse_mail(cx, mail, why));
+    live.replica.fail_pending(Unknown::Stopped, &mut cx.outputs);
+    live.requests.into_iter().for_each(|request| reject_request(cx, request, why));
     cx.answer(Answer::MoveGroup(live.reply, Err(why.into())));
 }

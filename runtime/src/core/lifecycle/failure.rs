@@ -13,7 +13,7 @@ use crate::core::log::Log;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::Waiting;
 use crate::event::Event;
-use crate::mail::{Answer, Reply, RestartError, Unavailable};
+use crate::request::{Answer, Reply, RestartError, Unavailable};
 use raftyard_raft::GroupId;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;

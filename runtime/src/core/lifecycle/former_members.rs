@@ -9,7 +9,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
-use crate::core::operations::removal::send_for;
+use crate::core::operations::removal::send_as_replica;
 use crate::core::transport::Links;
 use raftyard_raft::{Body, DiskLoss, GroupId, Instant, LogPosition, Member, NodeId, ReplicaId, Term};
 use rustc_hash::FxHashMap;
@@ -74,7 +74,14 @@ fn ask_for_membership(replicas: &ReplicaTable, links: &mut Links, slot: Slot) {
     let (term, members) = (raft.term().next(), raft.configuration());
     let others = members.members().iter().filter(|member| member.replica != raft.replica());
     for voter in others.filter(|member| members.is_voter(member.replica)).copied().collect::<Vec<_>>() {
-        send_for(replicas, links, slot, voter, term, Body::PreVote { last: LogPosition::default(), priority: 0 });
+        send_as_replica(
+            replicas,
+            links,
+            slot,
+            voter,
+            term,
+            Body::PreVote { last: LogPosition::default(), priority: 0 },
+        );
     }
 }
 
@@ -83,6 +90,6 @@ pub(super) fn notify_lost_replica(replicas: &ReplicaTable, links: &mut Links, sl
     let raft = &replicas[slot].raft;
     if links.supports(node, 7) {
         let (term, index) = (raft.term(), raft.configuration_index());
-        send_for(replicas, links, slot, Member { replica: ReplicaId(0), node }, term, Body::NotMember { index });
+        send_as_replica(replicas, links, slot, Member { replica: ReplicaId(0), node }, term, Body::NotMember { index });
     }
 }

@@ -19,7 +19,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::log::durable::{Creation, Waiting};
 use crate::core::transport::Links;
-use crate::mail::{RemoveError, Reply};
+use crate::request::{RemoveError, Reply};
 use creation::BulkCreation;
 use departure::Moves;
 use failure::Failures;

@@ -13,7 +13,7 @@ use crate::core::log::durable::Requester;
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::open_machine_with;
 use crate::core::machine::{Contained, Machine, contain};
-use crate::mail::{Answer, CreateGroupError, RemoveError, Reply, Unavailable};
+use crate::request::{Answer, CreateGroupError, RemoveError, Reply, Unavailable};
 use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_storage::wal::{RecoveredGroup, Wal};
 use std::collections::BTreeMap;

@@ -30,7 +30,7 @@ use crate::core::operations::identity::identity_payload;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
 use crate::core::transport::Links;
-use crate::mail::Mail;
+use crate::request::Request;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, GroupId, Instant, NodeId, ReplicaId};
@@ -52,7 +52,7 @@ const SOUGHT_ATTEMPTS_MAX: u32 = 8;
 
 /// A request for a group in which this node has lost its replica, or has a new replica that is not a member yet.
 #[derive(Clone, Copy, Debug)]
-struct Request {
+struct PendingReplacement {
     token: u64,
     attempts: u32,
     due: Instant,
@@ -61,8 +61,8 @@ struct Request {
 /// The requests in progress. Empty unless a replica is lost or not yet a member.
 #[derive(Debug, Default)]
 pub(super) struct Recreation {
-    requests: FxHashMap<GroupId, Request>,
-    /// When each request is due. An entry is stale unless it matches `Request::due`.
+    requests: FxHashMap<GroupId, PendingReplacement>,
+    /// When each request is due. An entry is stale unless it matches `PendingReplacement::due`.
     due: BinaryHeap<Reverse<(Instant, GroupId)>>,
     /// The number of requests started so far, over all groups.
     tokens: u64,
@@ -139,8 +139,8 @@ impl Lifecycle {
         if let Some(wal) = wal.moved_to(group) {
             // The replica belongs on the core to which its group moved. If that core has lost all record of it, that core
             // redirects peers to this core.
-            let mail = Mail::Missed { group, replica };
-            cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail });
+            let request = Request::Missed { group, replica };
+            cx.outputs.push_back(Output::ToCore { core: CoreId(wal.0), mail: request });
         } else if core_of(group, cx.config.cores) == cx.config.core {
             self.seek_missing_replica(cx, replicas, wal, group, replica);
         }
@@ -170,7 +170,7 @@ impl Lifecycle {
             // The token is unique across all cores and all restarts of this node.
             let number = recreation.tokens * u64::from(cx.config.cores) + u64::from(cx.config.core.0);
             let token = cx.config.boot.wrapping_add(number);
-            recreation.requests.insert(group, Request { token, attempts: 0, due: cx.now });
+            recreation.requests.insert(group, PendingReplacement { token, attempts: 0, due: cx.now });
             recreation.due.push(Reverse((cx.now, group)));
         }
     }

@@ -15,7 +15,7 @@ use crate::core::ids::Slot;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
 use crate::core::operations::removal::handle_removal_of_failed;
-use crate::mail::RestartError;
+use crate::request::RestartError;
 use raftyard_raft::{Body, Instant, LogIndex, Message};
 use std::collections::BTreeMap;
 

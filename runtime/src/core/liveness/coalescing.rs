@@ -249,7 +249,7 @@ impl Liveness<'_> {
         for replica in there {
             self.replicas[slot].raft.handle_unreachable(replica);
         }
-        self.heartbeats.enlist(self.cx, self.replicas, slot);
+        self.heartbeats.queue_for_heartbeat(self.cx, self.replicas, slot);
     }
 
     /// Handles the discovery that the group's replica on `node` is on a different core than assumed. Drops the agreement with the

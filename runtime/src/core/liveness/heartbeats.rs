@@ -10,12 +10,12 @@ use super::coalescing::FollowerLag;
 use super::digests::Digests;
 use super::{Heartbeats, IdleCheck, Liveness};
 use crate::core::group::prefetch::PREFETCH_MAX;
-use crate::core::group::replica::coalescing::Listed;
+use crate::core::group::replica::coalescing::HeartbeatListing;
 use crate::core::ids::{CoreId, LinkId, Slot};
 use crate::core::transport::accepted::{Received, RemoteCore};
 use crate::core::transport::error::LinkError;
-use crate::mail::Unknown;
-use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart, Reluctance};
+use crate::request::Unknown;
+use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, DrainLevel, Frame, FrameKind, HeartbeatPart};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId, Role, Sender, Settings};
 use std::time::Duration;
@@ -73,7 +73,7 @@ pub(in crate::core) struct HeartbeatSession {
     /// The peer process that the session is with.
     boot: u64,
     /// The peer core's reason for avoiding leadership, and when that information expires.
-    reluctance: (Reluctance, Instant),
+    drain_level: (DrainLevel, Instant),
 }
 
 impl Heartbeats {
@@ -107,7 +107,7 @@ impl Heartbeats {
                 requests_received: Vec::new(),
                 digests: Digests::default(),
                 boot: 0,
-                reluctance: Default::default(),
+                drain_level: Default::default(),
             });
             self.sessions.len() - 1
         })
@@ -123,15 +123,15 @@ impl HeartbeatSession {
     }
 
     /// How long the session has lasted without interruption. Zero unless heartbeats arrive in both directions.
-    pub(in crate::core) fn lasts_for(&self, now: Instant, settings: &Settings) -> Duration {
+    pub(in crate::core) fn uninterrupted_duration(&self, now: Instant, settings: &Settings) -> Duration {
         let heard = now.since(self.heard.min(self.acked)) < settings.election_timeout_min;
         if self.up && heard { now.since(self.began) } else { Duration::ZERO }
     }
 
     /// The peer core's reason for avoiding leadership, if it reported one recently.
-    pub(in crate::core) fn reluctance(&self, now: Instant) -> Reluctance {
-        let (reluctance, until) = self.reluctance;
-        if now < until && !planted(Bug::HandedToDraining) { reluctance } else { Reluctance::Willing }
+    pub(in crate::core) fn drain_level(&self, now: Instant) -> DrainLevel {
+        let (drain_level, until) = self.drain_level;
+        if now < until && !planted(Bug::HandedToDraining) { drain_level } else { DrainLevel::Willing }
     }
 
     /// Whether groups rely on a peer that has been silent for so long that followers may elect another leader, or a
@@ -222,7 +222,7 @@ impl Liveness<'_> {
             let next = self.heartbeats.idling.pop_front_if(|idling| is_due(idling));
             let Some(IdleCheck { slot, last, .. }) = next else { break };
             let replica = &self.replicas[slot];
-            if replica.coalescing.listed != Listed::Later {
+            if replica.coalescing.listed != HeartbeatListing::Later {
                 continue;
             }
             if replica.is_replicating_since(last) {
@@ -264,7 +264,7 @@ impl Liveness<'_> {
     /// Returns whether the group needed an individual heartbeat.
     fn heartbeat_group(&mut self, now: Instant, slot: Slot) -> bool {
         let replica = &mut self.replicas[slot];
-        replica.coalescing.listed = Listed::No;
+        replica.coalescing.listed = HeartbeatListing::No;
         if !replica.runs() {
             return false;
         }
@@ -289,7 +289,7 @@ impl Liveness<'_> {
         if needs_heartbeat || (waits && self.replicas[slot].raft.unlock(self.heartbeats.key).repeat_requests()) {
             self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
         } else if waits || behind != FollowerLag::Nothing {
-            self.heartbeats.enlist(self.cx, self.replicas, slot);
+            self.heartbeats.queue_for_heartbeat(self.cx, self.replicas, slot);
         } else {
             self.replicas[slot].raft.shrink_to_fit();
             self.cx.counters.groups_settled += u64::from(leads);
@@ -339,8 +339,8 @@ impl Liveness<'_> {
         }
         let Some(session_index) = self.heartbeats.find(remote.from.node, remote.core) else { return Ok(()) };
         let session = &mut self.heartbeats.sessions[session_index];
-        if let (FrameKind::CoalesceRequest, Some(reluctance)) = (frame.kind, Reluctance::read(frame.payload)) {
-            session.reluctance = (reluctance, now.after(self.cx.settings.election_timeout_min));
+        if let (FrameKind::CoalesceRequest, Some(drain_level)) = (frame.kind, DrainLevel::read(frame.payload)) {
+            session.drain_level = (drain_level, now.after(self.cx.settings.election_timeout_min));
         }
         if (own, heard) != (session.peer, session.own) {
             return Ok(());

@@ -15,7 +15,7 @@ use crate::core::group::replica::Replica;
 use crate::core::group::state::{MoveStep, ReplicaState};
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
-use crate::mail::Unknown;
+use crate::request::Unknown;
 use raftyard_raft::{NodeId, Raft, Receipt, Role};
 use raftyard_storage::wal::BatchSeq;
 use std::ops::{Deref, DerefMut};
@@ -29,7 +29,7 @@ pub(in crate::core) struct Replicas {
 }
 
 /// A replica to which all pending heartbeats have been applied.
-pub(in crate::core) struct Synced<'a> {
+pub(in crate::core) struct SyncedReplica<'a> {
     replica: &'a mut Replica,
     key: ProtocolKey,
 }
@@ -93,10 +93,10 @@ impl Replicas {
         cx: &mut Context,
         links: &Links,
         slot: Slot,
-        change: impl FnOnce(&mut Synced<'_>, &mut Context) -> T,
+        change: impl FnOnce(&mut SyncedReplica<'_>, &mut Context) -> T,
     ) -> T {
         let update = self.begin_update(cx, links, slot);
-        let outcome = change(&mut Synced { replica: &mut self.table[slot], key: self.heartbeats.key }, cx);
+        let outcome = change(&mut SyncedReplica { replica: &mut self.table[slot], key: self.heartbeats.key }, cx);
         self.finish_update(cx, links, update, outcome.changed());
         outcome
     }
@@ -191,7 +191,7 @@ impl Replicas {
         self.table.schedule(slot);
         let replica = &self.table[slot];
         if replica.coalescing.follows && replica.raft.is_waiting() {
-            self.heartbeats.enlist(cx, &mut self.table, slot);
+            self.heartbeats.queue_for_heartbeat(cx, &mut self.table, slot);
         }
     }
 
@@ -207,7 +207,7 @@ impl Replicas {
     ) {
         let replica = &mut self.table[slot];
         replica.state = state;
-        replica.give_up(why, &mut cx.outputs);
+        replica.fail_pending(why, &mut cx.outputs);
         let (group, id, members) = (replica.raft.group(), replica.raft.replica(), replica.raft.configuration());
         if why == Unknown::GroupRemoved {
             let members = Arc::clone(members);
@@ -243,7 +243,7 @@ impl DerefMut for Replicas {
     }
 }
 
-impl Synced<'_> {
+impl SyncedReplica<'_> {
     #[inline]
     pub(in crate::core) fn raft_mut(&mut self) -> &mut Raft {
         self.replica.raft.unlock(self.key)
@@ -254,7 +254,7 @@ impl Synced<'_> {
     }
 }
 
-impl Deref for Synced<'_> {
+impl Deref for SyncedReplica<'_> {
     type Target = Replica;
 
     #[inline]
@@ -263,7 +263,7 @@ impl Deref for Synced<'_> {
     }
 }
 
-impl DerefMut for Synced<'_> {
+impl DerefMut for SyncedReplica<'_> {
     #[inline]
     fn deref_mut(&mut self) -> &mut Replica {
         self.replica

@@ -6,7 +6,7 @@ use super::{Heartbeats, IdleCheck};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
-use crate::core::group::replica::coalescing::Listed;
+use crate::core::group::replica::coalescing::HeartbeatListing;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
 use crate::wire::CoalescedGroup;
@@ -64,7 +64,7 @@ impl Heartbeats {
     pub(super) fn mark_dirty(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         self.revalidate(cx, replicas, links, slot);
         if replicas[slot].raft.role() == Role::Leader {
-            self.enlist(cx, replicas, slot);
+            self.queue_for_heartbeat(cx, replicas, slot);
         }
         let group = &mut replicas[slot];
         if !group.dirty {
@@ -74,19 +74,19 @@ impl Heartbeats {
     }
 
     /// Queues a group that has changed for the next check by the heartbeats.
-    pub(super) fn enlist(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
+    pub(super) fn queue_for_heartbeat(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
         let Replica { raft, coalescing, .. } = &mut replicas[slot];
         let leads = raft.role() == Role::Leader;
-        if coalescing.listed == Listed::Next || !(leads || coalescing.follows) {
+        if coalescing.listed == HeartbeatListing::Next || !(leads || coalescing.follows) {
             return;
         }
         if coalescing.follows || coalescing.agreed.count_ones() as usize + 1 >= raft.configuration().members().len() {
-            if coalescing.listed == Listed::No {
-                coalescing.listed = Listed::Later;
+            if coalescing.listed == HeartbeatListing::No {
+                coalescing.listed = HeartbeatListing::Later;
                 self.idling.push_back(IdleCheck { since: cx.now, slot, last: raft.last().index });
             }
         } else {
-            coalescing.listed = Listed::Next;
+            coalescing.listed = HeartbeatListing::Next;
             self.active.push_back((cx.now, slot));
         }
     }

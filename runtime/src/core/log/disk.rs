@@ -22,7 +22,7 @@ pub(in crate::core) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Entries that are being read for a replica.
 #[derive(Debug)]
-pub(in crate::core) struct Fetching {
+pub(in crate::core) struct PendingFetch {
     pub(in crate::core) slot: Slot,
     pub(in crate::core) replica: ReplicaId,
     pub(in crate::core) fetch: Fetch,
@@ -30,7 +30,7 @@ pub(in crate::core) struct Fetching {
 
 /// The state of the eviction of entries from memory.
 #[derive(Debug, Default)]
-pub(super) struct Evicting {
+pub(super) struct EvictionState {
     /// The slot that was visited last.
     cursor: Slot,
     /// For groups with unapplied entries: their commit index (applied index for an engine), and when it last changed.
@@ -65,12 +65,12 @@ pub(in crate::core) fn evict_applied(replicas: &mut ReplicaTable, slot: Slot) {
 
 impl Log {
     /// Ends a read. Returns `None` if no replica requested it.
-    pub(in crate::core) fn take_fetch(&mut self, id: FetchId) -> Option<Fetching> {
+    pub(in crate::core) fn take_fetch(&mut self, id: FetchId) -> Option<PendingFetch> {
         self.fetching.remove(&id)
     }
 
     /// Keeps a read that failed with an I/O error until it is retried.
-    pub(in crate::core) fn retry_fetch_later(&mut self, cx: &Context, group: GroupId, fetching: Fetching) {
+    pub(in crate::core) fn retry_fetch_later(&mut self, cx: &Context, group: GroupId, fetching: PendingFetch) {
         self.failed_fetches.push((group, fetching));
         self.retry_later(cx);
     }
@@ -79,7 +79,7 @@ impl Log {
         !self.failed_fetches.is_empty()
     }
 
-    pub(in crate::core) fn take_failed_fetches(&mut self) -> Vec<(GroupId, Fetching)> {
+    pub(in crate::core) fn take_failed_fetches(&mut self) -> Vec<(GroupId, PendingFetch)> {
         std::mem::take(&mut self.failed_fetches)
     }
 
@@ -96,7 +96,7 @@ impl Log {
                 continue;
             }
             let id = self.wal.fetch(raft.group(), fetch.first, raft.unknown_until(&fetch), fetch.bytes_max);
-            self.fetching.insert(id, Fetching { slot, replica: raft.replica(), fetch });
+            self.fetching.insert(id, PendingFetch { slot, replica: raft.replica(), fetch });
         }
         known
     }
@@ -104,10 +104,10 @@ impl Log {
     /// Cancels the reads of a replica that leaves this core.
     pub(in crate::core) fn forget_fetches(&mut self, replicas: &mut ReplicaTable, slot: Slot) {
         let raft = &mut replicas[slot].raft;
-        for (_, Fetching { fetch, .. }) in self.fetching.extract_if(|_, fetching| fetching.slot == slot) {
+        for (_, PendingFetch { fetch, .. }) in self.fetching.extract_if(|_, fetching| fetching.slot == slot) {
             raft.handle_fetch_failed(fetch);
         }
-        for (_, Fetching { fetch, .. }) in
+        for (_, PendingFetch { fetch, .. }) in
             self.failed_fetches.extract_if(.., |(_, failed_fetches)| failed_fetches.slot == slot)
         {
             raft.handle_fetch_failed(fetch);

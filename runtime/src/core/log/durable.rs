@@ -4,8 +4,8 @@
 use crate::core::group::state::MoveId;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::OpenedMachine;
-use crate::mail::{RemoveError, Reply};
 use crate::outcome::{CompactError, CreateGroupError};
+use crate::request::{RemoveError, Reply};
 use raftyard_raft::{Body, Configuration, GroupId, Message, NodeId, Receipt, ReplicaId, Term};
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup};
 use std::collections::VecDeque;

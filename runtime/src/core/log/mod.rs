@@ -11,7 +11,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::ids::Slot;
 use crate::core::port::Output;
-use disk::{Evicting, Fetching, Loss};
+use disk::{EvictionState, Loss, PendingFetch};
 use durable::{DurableQueue, Waiting};
 use mark::LogGrowth;
 use meter::Meter;
@@ -25,12 +25,12 @@ pub(super) struct Log {
     pub(super) durable: DurableQueue,
     pub(super) meter: Meter,
     /// Reads in flight, and the replicas that requested them.
-    fetching: FxHashMap<FetchId, Fetching>,
+    fetching: FxHashMap<FetchId, PendingFetch>,
     /// Reads that failed with an I/O error. They are retried after a delay.
-    failed_fetches: Vec<(GroupId, Fetching)>,
+    failed_fetches: Vec<(GroupId, PendingFetch)>,
     /// Losses that have yet to be recorded.
     pub(super) losses: Vec<(Slot, GroupId, ReplicaId, Loss)>,
-    evicting: Evicting,
+    evicting: EvictionState,
     /// The last batch that was released, and when the log last made progress or had nothing to write.
     progress: (BatchSeq, Instant),
     growth: LogGrowth,
@@ -49,7 +49,7 @@ impl Log {
             fetching: FxHashMap::default(),
             failed_fetches: Vec::new(),
             losses: Vec::new(),
-            evicting: Evicting::default(),
+            evicting: EvictionState::default(),
             progress: Default::default(),
             growth: LogGrowth::default(),
             retry_at: now,

@@ -106,7 +106,10 @@ pub(in crate::core) enum MachineMismatch {
 }
 
 /// Checks that a newly opened state machine is consistent with the log.
-pub(in crate::core) fn check_fit(opened: &OpenedMachine, group: &RecoveredGroup) -> Result<(), MachineMismatch> {
+pub(in crate::core) fn check_matches_log(
+    opened: &OpenedMachine,
+    group: &RecoveredGroup,
+) -> Result<(), MachineMismatch> {
     let base = group.base.index;
     if opened.preloaded {
         return Err(MachineMismatch::Preloaded);
@@ -223,7 +226,7 @@ mod tests {
         let fit = |index, term| {
             let mut opened = open(OnDisk(index), &group, None).expect("it can be opened");
             opened.holds.as_mut().expect("it has a disk").position.term = Term(term);
-            check_fit(&opened, &group)
+            check_matches_log(&opened, &group)
         };
         assert_eq!([fit(40, 1), fit(45, 1), fit(60, 1)], [Ok(()); 3]);
         let behind = |applied| Err(MachineMismatch::Behind { applied: LogIndex(applied), base: LogIndex(40) });

@@ -8,7 +8,7 @@ use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
 use crate::core::transport::Links;
-use crate::mail::Unknown;
+use crate::request::Unknown;
 use raftyard_raft::ReplicaId;
 
 /// Stops a replica whose state machine failed, and returns whether it was running. The other components of the core drop

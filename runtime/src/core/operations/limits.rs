@@ -3,7 +3,7 @@
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
-use crate::mail::{Limit, NotProposed};
+use crate::request::{Limit, NotProposed};
 use raftyard_raft::{GroupId, Raft, Role};
 use raftyard_storage::wal::Wal;
 

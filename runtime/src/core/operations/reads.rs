@@ -1,12 +1,12 @@
 //! Rejects follower reads that would otherwise wait for a snapshot.
 
-use super::removal::{notify_if_removed, send_for};
+use super::removal::{notify_if_removed, send_as_replica};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
-use crate::mail::ReadError;
+use crate::request::ReadError;
 use raftyard_raft::{Body, Member, Message, Raft, ReplicaId};
 
 /// Whether this replica leads, and the peer cannot catch up without a snapshot.
@@ -25,7 +25,7 @@ pub(in crate::core) fn reject_unservable_read(
 ) -> bool {
     let raft = &replicas[slot].raft;
     if needs_snapshot(raft, from.replica) {
-        send_for(replicas, links, slot, from, raft.term(), Body::ReadAnswer { id, index: None });
+        send_as_replica(replicas, links, slot, from, raft.term(), Body::ReadAnswer { id, index: None });
         return true;
     }
     notify_if_removed(replicas, links, slot, from);

@@ -51,7 +51,7 @@ pub(super) fn notify_if_removed(replicas: &ReplicaTable, links: &mut Links, slot
     let (members, index) = raft.committed_configuration();
     let is_removed = members.member_index(peer.replica).is_none() && peer.replica <= members.highest_replica();
     if is_removed && peer.replica != raft.replica() {
-        send_for(replicas, links, slot, peer, raft.term(), Body::NotMember { index });
+        send_as_replica(replicas, links, slot, peer, raft.term(), Body::NotMember { index });
     }
     is_removed
 }
@@ -79,7 +79,7 @@ pub(in crate::core) fn is_from_former_member(
 }
 
 /// Sends a message on behalf of a replica. The message must not depend on anything being durable.
-pub(in crate::core) fn send_for(
+pub(in crate::core) fn send_as_replica(
     replicas: &ReplicaTable,
     links: &mut Links,
     slot: Slot,

@@ -11,7 +11,7 @@ use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use crate::identity::{GroupIdentity, HistoryPin};
-use crate::mail::{Answer, EntriesError, Limit, Mail, Unavailable};
+use crate::request::{Answer, EntriesError, Limit, Request, Unavailable};
 use raftyard_raft::{LogIndex, ReadState, ReadTicket};
 use raftyard_storage::wal::Wal;
 
@@ -68,12 +68,12 @@ impl Following {
         wal: &mut Wal,
         links: &Links,
         readers: &mut Readers,
-    ) -> Vec<Mail> {
+    ) -> Vec<Request> {
         let mut returned = Vec::new();
         for (query, pin, ticket) in std::mem::take(&mut self.unconfirmed) {
             let Ok(slot) = replicas.available(cx, query.group) else {
                 let Query { group, first, bytes_max, reply, .. } = query;
-                returned.push(Mail::Follow { group, first, bytes_max, pin, reply });
+                returned.push(Request::Follow { group, first, bytes_max, pin, reply });
                 continue;
             };
             let ticket = ticket.filter(|(of, _)| *of == slot);

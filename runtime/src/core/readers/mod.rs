@@ -9,7 +9,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::group::LogEntry;
-use crate::mail::{Answer, EntriesError, Limit, Mail, Reply, Unavailable, Unknown};
+use crate::request::{Answer, EntriesError, Limit, Reply, Request, Unavailable, Unknown};
 use raftyard_raft::{Entry, GroupId, LogIndex};
 use raftyard_storage::wal::{FetchError, FetchId, FetchedData, Wal};
 use rustc_hash::FxHashMap;
@@ -121,10 +121,10 @@ impl Readers {
     }
 }
 
-impl From<Query> for Mail {
-    fn from(query: Query) -> Mail {
+impl From<Query> for Request {
+    fn from(query: Query) -> Request {
         let Query { group, first, last, bytes_max, wait, reply } = query;
-        Mail::Entries { group, first, last, bytes_max, wait, reply }
+        Request::Entries { group, first, last, bytes_max, wait, reply }
     }
 }
 
@@ -168,11 +168,11 @@ impl Readers {
     }
 
     /// The next request that is ready to be served. Its group may be moving, or have moved, to another core by now.
-    pub(super) fn next_ready(&mut self) -> Option<Mail> {
+    pub(super) fn next_ready(&mut self) -> Option<Request> {
         if self.served >= SERVED_MAX || !self.has_work() {
             return None;
         }
-        self.due.pop_front().or_else(|| self.queued.pop_front()).map(Mail::from)
+        self.due.pop_front().or_else(|| self.queued.pop_front()).map(Request::from)
     }
 }
 
@@ -235,8 +235,8 @@ impl Readers {
     }
 
     /// Removes and returns the requests that wait for entries of a group that leaves this core.
-    pub(super) fn take_requests(&mut self, group: GroupId) -> impl Iterator<Item = Mail> + use<> {
-        self.take_waiting(group).into_iter().map(Mail::from)
+    pub(super) fn take_requests(&mut self, group: GroupId) -> impl Iterator<Item = Request> + use<> {
+        self.take_waiting(group).into_iter().map(Request::from)
     }
 
     /// Fails the requests that wait for entries of a group that stops.
@@ -308,7 +308,7 @@ mod tests {
     /// Runs the part of the end of a turn that serves readers.
     fn serve(host: &mut TestHost) {
         host.readers.reset_budget();
-        while let Some(Mail::Entries { group, first, last, bytes_max, wait, reply }) = host.readers.next_ready() {
+        while let Some(Request::Entries { group, first, last, bytes_max, wait, reply }) = host.readers.next_ready() {
             host.parts.readers.handle_entries(
                 &mut host.parts.cx,
                 &host.parts.replicas,
@@ -387,7 +387,7 @@ mod tests {
         read_disk(&mut host);
         assert!(is_awaited(&answer), "it has not failed");
         // The request is returned to the core, which routes requests for moving groups.
-        assert!(matches!(host.readers.next_ready(), Some(Mail::Entries { first: LogIndex(1), .. })));
+        assert!(matches!(host.readers.next_ready(), Some(Request::Entries { first: LogIndex(1), .. })));
     }
 
     #[test]

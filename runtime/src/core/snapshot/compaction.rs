@@ -17,7 +17,7 @@ use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
 use crate::core::transport::Links;
-use crate::mail::{Answer, CompactError, Limit, Unavailable};
+use crate::request::{Answer, CompactError, Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
 use raftyard_storage::wal::{BatchSeq, StateChange, Wal};
@@ -53,7 +53,7 @@ impl Snapshots {
     #[cold]
     fn is_held(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &Wal, links: &mut Links, slot: Slot) -> bool {
         let Some(floor) = self.witness_floor(cx, replicas, wal, links, slot) else {
-            return self.keeps_log(cx, replicas, slot);
+            return self.blocks_compaction(cx, replicas, slot);
         };
         self.ask_for_floor(cx, replicas, links, slot);
         floor <= replicas[slot].stored.base
@@ -160,7 +160,7 @@ impl Snapshots {
         at_least: LogIndex,
     ) -> Option<BatchSeq> {
         let full = view.wal.is_full();
-        let keeps = !full && self.keeps_log(view.cx, view.replicas, slot);
+        let keeps = !full && self.blocks_compaction(view.cx, view.replicas, slot);
         let replica = &view.replicas[slot];
         let retains_all = keeps || (!full && replica.is_compacted_manually());
         let retained = if retains_all { u64::MAX } else { replica.retained(&view.cx.config, full) };

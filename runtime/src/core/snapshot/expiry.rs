@@ -15,7 +15,7 @@
 use super::SnapshotView;
 use crate::core::ids::Slot;
 use crate::core::log::meter::Meter;
-use crate::wire::Said;
+use crate::wire::TransferState;
 use raftyard_raft::{LogIndex, Role};
 use raftyard_storage::wal::Wal;
 
@@ -125,7 +125,7 @@ impl Expiry {
         let expired = self.marks.get(slot as usize).map_or(LogIndex(0), |mark| mark.expired);
         let raft = &view.replicas[slot].raft;
         // A leader of an earlier release does not tell a witness which entries the other voters still need.
-        let is_old = |node| node != view.cx.config.node && !view.links.supports(node, Said::FLOOR_VERSION);
+        let is_old = |node| node != view.cx.config.node && !view.links.supports(node, TransferState::FLOOR_VERSION);
         if view.replicas[slot].is_witness && raft.leader().is_some_and(|leader| is_old(leader.node)) {
             return LogIndex(0);
         }

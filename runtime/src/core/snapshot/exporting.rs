@@ -3,7 +3,7 @@
 use super::saving::chunk_bytes_max;
 use super::sending::INSTALL_TIMEOUTS;
 use super::streams::EngineSource;
-use super::taking::snapshot_of;
+use super::taking::request_snapshot;
 use super::{SnapshotView, Snapshots};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
@@ -13,7 +13,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::{Contained, contain};
 use crate::core::transport::Links;
 use crate::group::SnapshotSource;
-use crate::mail::{Answer, Exported, Reply, SnapshotError, Unavailable};
+use crate::request::{Answer, Exported, Reply, SnapshotError, Unavailable};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReadState, ReadTicket, Role};
 
 type ExportReply = Reply<Result<Exported, SnapshotError>>;
@@ -206,7 +206,7 @@ impl Snapshots {
         export.asked_at.get_or_insert(view.cx.now);
         // A replica that has applied nothing has no state that a group could start with.
         let base = raft.base_at(raft.applied()).filter(|base| base.position != LogPosition::default());
-        match snapshot_of(view.cx, view.replicas, slot, base.ok_or(SnapshotError::None)?) {
+        match request_snapshot(view.cx, view.replicas, slot, base.ok_or(SnapshotError::None)?) {
             Ok(Snapshot::OnCore(base, source)) => export.source = Some((base.position, source)),
             // The engine took this snapshot earlier, for a caller that never claimed it.
             Ok(Snapshot::OfEngine(base, source)) if base.position.index < target => view.cx.jobs.discard(group, source),

@@ -11,8 +11,8 @@ use super::{SnapshotView, Snapshots};
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::LinkId;
-use crate::mail::{Answer, ImportStep, Reply, SnapshotError, Unavailable};
-use crate::wire::{Said, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
+use crate::request::{Answer, ImportStep, Reply, SnapshotError, Unavailable};
+use crate::wire::{SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, TransferState};
 use raftyard_raft::{GroupId, Instant, LogPosition, ReplicaId, Sender};
 use raftyard_storage::wal::{BatchSeq, Wal};
 use std::collections::BTreeMap;
@@ -40,16 +40,19 @@ pub(super) struct Imports {
 
 impl Imports {
     /// Handles a transfer status that is addressed to the caller of an import.
-    pub(super) fn answer(&mut self, cx: &mut Context, group: GroupId, said: Said) {
+    pub(super) fn answer(&mut self, cx: &mut Context, group: GroupId, said: TransferState) {
         let Some(import) = self.steps.get_mut(&group) else { return };
         match said {
-            Said::Taken(bytes) if bytes < import.wanted => {}
-            Said::Taken(_) => self.end(cx, group, Ok(false)),
-            Said::Done => import.installed = true,
-            Said::Busy => self.end(cx, group, Err(SnapshotError::Busy)),
-            Said::Failed => self.end(cx, group, Err(SnapshotError::Refused)),
+            TransferState::Taken(bytes) if bytes < import.wanted => {}
+            TransferState::Taken(_) => self.end(cx, group, Ok(false)),
+            TransferState::Done => import.installed = true,
+            TransferState::Busy => self.end(cx, group, Err(SnapshotError::Busy)),
+            TransferState::Failed => self.end(cx, group, Err(SnapshotError::Refused)),
             // These reports are only sent to other nodes.
-            Said::Queued | Said::Reserved | Said::FloorQuery { .. } | Said::Floor { .. } => {}
+            TransferState::Queued
+            | TransferState::Reserved
+            | TransferState::FloorQuery { .. }
+            | TransferState::Floor { .. } => {}
         }
     }
 
@@ -156,7 +159,7 @@ impl Snapshots {
                 let begin = SnapshotBegin { transfer, group, from: ReplicaId(0), to, term, base };
                 if !is_new {
                     // The state was already imported, but may not be durable yet.
-                    return self.imports.answer(view.cx, group, Said::Done);
+                    return self.imports.answer(view.cx, group, TransferState::Done);
                 }
                 match self.begin_receiving(view, now, NO_LINK, sender, &begin) {
                     Ok(incoming) => {

@@ -20,7 +20,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::log::durable::DurableQueue;
 use crate::core::log::meter::Meter;
 use crate::core::transport::Links;
-use crate::mail::{Mail, SnapshotError};
+use crate::request::{Request, SnapshotError};
 use expiry::Expiry;
 use exporting::Export;
 use importing::Imports;
@@ -111,12 +111,12 @@ impl Snapshots {
     }
 
     /// Takes the waiting requests to compact a group's log.
-    pub(super) fn take_requests(&mut self, slot: Slot) -> Vec<Mail> {
+    pub(super) fn take_requests(&mut self, slot: Slot) -> Vec<Request> {
         let requests = std::mem::take(&mut self.requests).into_iter();
         let (taken, others): (Vec<_>, Vec<_>) = requests.partition(|request| request.slot == slot);
         self.requests = others.into();
-        let mail = |CompactionRequest { group, index, reply, .. }| Mail::Compact { group, index, reply };
-        taken.into_iter().map(mail).collect()
+        let request = |CompactionRequest { group, index, reply, .. }| Request::Compact { group, index, reply };
+        taken.into_iter().map(request).collect()
     }
 
     /// Drops all snapshot state of a group that leaves this core.

@@ -37,7 +37,7 @@ use crate::core::operations::events::report_members;
 use crate::core::permits::Permit;
 use crate::core::transport::Links;
 use crate::event::Event;
-use crate::wire::{FrameKind, Said, SnapshotAnswer, SnapshotBegin, TransferId};
+use crate::wire::{FrameKind, SnapshotAnswer, SnapshotBegin, TransferId, TransferState};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, NodeId, Raft, Sender};
@@ -147,7 +147,7 @@ fn note_installed(
 struct FinalResponse {
     sender: Sender,
     begin: SnapshotBegin,
-    said: Said,
+    said: TransferState,
     at: Instant,
 }
 
@@ -229,7 +229,7 @@ impl Snapshots {
         links: &mut Links,
         sender: Sender,
         begin: SnapshotBegin,
-        said: Said,
+        said: TransferState,
     ) {
         send_snapshot_answer(
             cx,
@@ -265,7 +265,7 @@ impl Snapshots {
             let incoming = &self.receiving.incoming[index];
             if incoming.sender.node == node {
                 let taken = incoming.acknowledged;
-                self.send_status(cx, links, index, Said::Taken(taken));
+                self.send_status(cx, links, index, TransferState::Taken(taken));
             }
         }
         let timeout = cx.config.snapshot_timeout * INSTALL_TIMEOUTS;
@@ -284,7 +284,7 @@ impl Snapshots {
             // The disk may have lost the snapshot since. The protocol would then treat it as installed, with an empty state
             // machine.
             let has_it = here.is_none_or(|slot| has(&replicas[slot].raft, begin.base.position));
-            let said = if said == Said::Done && !has_it { Said::Failed } else { said };
+            let said = if said == TransferState::Done && !has_it { TransferState::Failed } else { said };
             send_snapshot_answer(
                 cx,
                 links,
@@ -293,7 +293,7 @@ impl Snapshots {
                 begin.group,
                 &SnapshotAnswer { transfer: begin.transfer, said },
             );
-            if let Some(slot) = here.filter(|_| said == Said::Done) {
+            if let Some(slot) = here.filter(|_| said == TransferState::Done) {
                 notify_protocol(cx, replicas, links, now, sender, slot, &begin);
             }
         }
@@ -310,7 +310,7 @@ impl Snapshots {
         }
         while let Some(index) = self.receiving.installing.iter().position(|installing| installing.slot == slot) {
             let Installing { sender, begin, .. } = self.receiving.installing.swap_remove(index);
-            self.send_final_response(view.cx, view.links, sender, begin, Said::Failed);
+            self.send_final_response(view.cx, view.links, sender, begin, TransferState::Failed);
         }
     }
 
@@ -326,7 +326,7 @@ impl Snapshots {
 
     fn fail_receiving(&mut self, view: &mut SnapshotView<'_>, index: usize) {
         let Incoming { sender, begin, .. } = self.end_receiving(view.cx, view.replicas, view.wal, index);
-        self.send_final_response(view.cx, view.links, sender, begin, Said::Failed);
+        self.send_final_response(view.cx, view.links, sender, begin, TransferState::Failed);
     }
 
     /// Drops a partially received snapshot. The state machine and its log are unchanged.
@@ -341,7 +341,7 @@ impl Snapshots {
         incoming
     }
 
-    fn send_status(&mut self, cx: &mut Context, links: &mut Links, index: usize, said: Said) {
+    fn send_status(&mut self, cx: &mut Context, links: &mut Links, index: usize, said: TransferState) {
         let incoming = &self.receiving.incoming[index];
         let (sender, group) = (incoming.sender, incoming.begin.group);
         let answer = SnapshotAnswer { transfer: incoming.begin.transfer, said };

@@ -2,7 +2,7 @@
 //! bounded. A snapshot takes effect with the state record that refers to it, which follows its last chunk.
 
 use super::streams::EngineSource;
-use super::taking::snapshot_of;
+use super::taking::request_snapshot;
 use super::{SnapshotView, Snapshots};
 use crate::core::context::Context;
 use crate::core::group::replica::Snapshot;
@@ -11,7 +11,7 @@ use crate::core::log::durable::{CompactReply, Waiting};
 use crate::core::machine::envelope::envelope;
 use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::group::SnapshotSource;
-use crate::mail::{Answer, CompactError, Unavailable};
+use crate::request::{Answer, CompactError, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReplicaId};
@@ -94,7 +94,7 @@ impl Snapshots {
             return true;
         }
         let id = group.raft.group();
-        let (base, source, of_engine) = match snapshot_of(view.cx, view.replicas, slot, base) {
+        let (base, source, of_engine) = match request_snapshot(view.cx, view.replicas, slot, base) {
             Err(failed) => {
                 self.fail(view, slot, failed);
                 reject_request(view.cx, request, Unavailable::GroupFailed.into());

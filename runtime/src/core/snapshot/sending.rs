@@ -28,15 +28,15 @@ use crate::core::permits::{Permit, Ticket};
 use crate::core::transport::Links;
 use crate::event::Event;
 use crate::group::SnapshotSource;
-use crate::mail::{Answer, Unavailable};
-use crate::wire::{Said, SnapshotAnswer, SnapshotBegin, SnapshotEnd};
+use crate::request::{Answer, Unavailable};
+use crate::wire::{SnapshotAnswer, SnapshotBegin, SnapshotEnd, TransferState};
 use bytes::Bytes;
 use frames::abort_transfer;
 use holding::CatchingUp;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId, ReplicaId, Role, Term};
 use raftyard_storage::wal::Wal;
-use requests::Request;
+use requests::SlotRequest;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -171,7 +171,7 @@ pub(super) struct Sending {
     /// The peer that was checked last.
     cursor: (Slot, ReplicaId),
     /// Oldest first. At most `snapshots_max` per receiving core wait without a slot.
-    requests: VecDeque<Request>,
+    requests: VecDeque<SlotRequest>,
     /// Held while a request waits for one of the node's permits.
     ticket: Option<Ticket>,
     /// At most one for each peer of each group that is led here. `snapshots_max` bounds those that are not being installed.
@@ -246,14 +246,14 @@ impl Snapshots {
         let request = requests.iter().position(|own| (own.transfer, own.receiver.node) == (answer.transfer, node));
         let out = outgoing.iter().position(|out| (out.begin.transfer, out.receiver.node) == (answer.transfer, node));
         match (answer.said, request, out) {
-            (Said::FloorQuery { group, base }, ..) => {
+            (TransferState::FloorQuery { group, base }, ..) => {
                 self.handle_floor_query(view.replicas, view.links, node, group, base)
             }
-            (Said::Floor { group, index }, ..) => self.handle_floor(view, node, group, index),
-            (said @ (Said::Queued | Said::Reserved), Some(position), _) => {
-                requests[position].handle_report(now, said == Said::Reserved);
+            (TransferState::Floor { group, index }, ..) => self.handle_floor(view, node, group, index),
+            (said @ (TransferState::Queued | TransferState::Reserved), Some(position), _) => {
+                requests[position].handle_report(now, said == TransferState::Reserved);
             }
-            (Said::Taken(bytes), _, Some(position)) => {
+            (TransferState::Taken(bytes), _, Some(position)) => {
                 let out = &mut outgoing[position];
                 if bytes > out.sent {
                     view.cx.counters.messages_refused += 1;
@@ -265,19 +265,19 @@ impl Snapshots {
                     (out.progress_at, out.patience, out.reminders) = (now, 1, out.reminders + 1);
                 }
             }
-            (Said::Done, _, Some(position)) => {
+            (TransferState::Done, _, Some(position)) => {
                 let out = outgoing.swap_remove(position);
                 self.finish_sending(view.cx, view.replicas, &out);
             }
-            (said @ (Said::Busy | Said::Failed), ..) => {
+            (said @ (TransferState::Busy | TransferState::Failed), ..) => {
                 let requested = request.and_then(|position| requests.remove(position)).map(|own| own.receiver);
                 if let Some(receiver) = requested.or(out.map(|position| outgoing.swap_remove(position).receiver)) {
-                    let backoff_max = if said == Said::Busy { BUSY_BACKOFF_MAX } else { BACKOFF_MAX };
+                    let backoff_max = if said == TransferState::Busy { BUSY_BACKOFF_MAX } else { BACKOFF_MAX };
                     self.fail_sending(view.cx, receiver, now, backoff_max);
                 }
             }
             // The report is late: its request or transfer has ended.
-            (Said::Queued | Said::Reserved | Said::Taken(_) | Said::Done, ..) => {}
+            (TransferState::Queued | TransferState::Reserved | TransferState::Taken(_) | TransferState::Done, ..) => {}
         }
     }
 

@@ -9,7 +9,7 @@ use raftyard_raft::{Base, Instant};
 
 /// Takes a snapshot of a group's state machine. See `Replica::snapshot`. At most
 /// `snapshots_max` engines produce a snapshot at a time, because each snapshot may be a full copy of an engine's data.
-pub(super) fn snapshot_of(
+pub(super) fn request_snapshot(
     cx: &Context,
     replicas: &mut ReplicaTable,
     slot: Slot,

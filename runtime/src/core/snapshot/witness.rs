@@ -13,7 +13,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
-use crate::wire::{Said, SnapshotAnswer, TransferId};
+use crate::wire::{SnapshotAnswer, TransferId, TransferState};
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role};
 use raftyard_storage::wal::Wal;
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ impl Snapshots {
                 Some(self.floor_as_leader(replicas, slot, own, replica.stored.base))
             }
             // An older leader never reports a floor, and the log must not grow for as long as that node leads.
-            Some(leader) if !links.supports(leader, Said::FLOOR_VERSION) => None,
+            Some(leader) if !links.supports(leader, TransferState::FLOOR_VERSION) => None,
             _ => Some(self.floors.known.get(&slot).map_or(LogIndex(0), |floor| floor.index)),
         }
     }
@@ -77,11 +77,11 @@ impl Snapshots {
         let (replica, floor) = (&replicas[slot], self.floors.known.entry(slot).or_default());
         if let Some(leader) = replica.raft.leader().filter(|leader| leader.node != cx.config.node)
             && floor.ask_at <= cx.now
-            && links.supports(leader.node, Said::FLOOR_VERSION)
+            && links.supports(leader.node, TransferState::FLOOR_VERSION)
         {
             floor.ask_at = cx.now.after(cx.config.heartbeat_interval);
             let group = replica.raft.group();
-            let said = Said::FloorQuery { group, base: replica.stored.base };
+            let said = TransferState::FloorQuery { group, base: replica.stored.base };
             send_snapshot_report(links, leader.node, group, &SnapshotAnswer { transfer: TransferId(0), said });
         }
     }
@@ -97,7 +97,7 @@ impl Snapshots {
     ) {
         let Some(&slot) = replicas.index.get(&group) else { return };
         if replicas[slot].runs() && replicas[slot].raft.role() == Role::Leader {
-            let said = Said::Floor { group, index: self.floor_as_leader(replicas, slot, witness, base) };
+            let said = TransferState::Floor { group, index: self.floor_as_leader(replicas, slot, witness, base) };
             send_snapshot_report(links, witness, group, &SnapshotAnswer { transfer: TransferId(0), said });
         }
     }

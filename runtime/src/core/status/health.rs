@@ -2,7 +2,7 @@
 
 use super::StatusView;
 use crate::apply::ApplyState;
-use crate::core::apply::ApplyWatch;
+use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
@@ -75,7 +75,7 @@ impl HealthCount {
     fn count_apply_progress(
         &mut self,
         replicas: &ReplicaTable,
-        watch: &ApplyWatch,
+        watch: &ApplyTracker,
         slot: Slot,
     ) -> Option<GroupProblem> {
         let (replica, state) = (&replicas[slot], watch.state(slot));

@@ -4,7 +4,7 @@
 mod health;
 
 use crate::apply::ApplyState;
-use crate::core::apply::ApplyWatch;
+use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::members::members_without;
@@ -14,7 +14,7 @@ use crate::core::placement::preferred_leaders;
 use crate::core::transport::Links;
 use crate::group::{CoreStatus, GroupStatus, RoleName};
 use crate::health::DiskHealth;
-use crate::mail::{Answer, GroupLocation, HealthReply, Limit, Only, StatusReply, Unavailable};
+use crate::request::{Answer, GroupLocation, HealthReply, Limit, StatusFilter, StatusReply, Unavailable};
 use health::HealthCount;
 use raftyard_raft::GroupId;
 use raftyard_storage::wal::Wal;
@@ -43,7 +43,7 @@ struct StatusQuery {
 /// A query's results so far, and its reply channel.
 #[derive(Debug)]
 enum QueryResults {
-    Statuses(Only, Vec<GroupStatus>, StatusReply),
+    Statuses(StatusFilter, Vec<GroupStatus>, StatusReply),
     Health(Box<HealthCount>, HealthReply),
 }
 
@@ -52,7 +52,7 @@ pub(super) struct StatusView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a Replicas,
     pub(super) links: &'a Links,
-    pub(super) watch: &'a ApplyWatch,
+    pub(super) watch: &'a ApplyTracker,
 }
 
 impl QueryResults {
@@ -60,7 +60,7 @@ impl QueryResults {
         match self {
             QueryResults::Statuses(only, found, _) => {
                 let status = status_of(view.cx, view.replicas, view.links, slot);
-                if *only == Only::Everybody
+                if *only == StatusFilter::Everybody
                     || is_unhealthy(&status)
                     || has_stalled_replica(view.replicas, view.watch, slot, &status)
                 {
@@ -79,7 +79,12 @@ impl QueryResults {
     }
 }
 
-pub(super) fn handle_status_query_of(view: &mut StatusView<'_>, group: GroupId, only: Only, reply: StatusReply) {
+pub(super) fn handle_status_query_of(
+    view: &mut StatusView<'_>,
+    group: GroupId,
+    only: StatusFilter,
+    reply: StatusReply,
+) {
     let mut found = QueryResults::Statuses(only, Vec::new(), reply);
     if let Some(&slot) = view.replicas.index.get(&group) {
         found.add(view, slot);
@@ -103,7 +108,7 @@ fn is_unhealthy(status: &GroupStatus) -> bool {
     here || status.peers.iter().any(|peer| !peer.is_healthy())
 }
 
-fn has_stalled_replica(replicas: &ReplicaTable, watch: &ApplyWatch, slot: Slot, status: &GroupStatus) -> bool {
+fn has_stalled_replica(replicas: &ReplicaTable, watch: &ApplyTracker, slot: Slot, status: &GroupStatus) -> bool {
     let peers = status.peers.iter().map(|peer| replicas.lagging.state(slot, peer.replica));
     peers.chain([watch.state(slot)]).any(|state| state == ApplyState::Stalled)
 }
@@ -113,8 +118,8 @@ impl StatusQueries {
         self.waiting.is_empty()
     }
 
-    pub(super) fn handle(&mut self, cx: &mut Context, replicas: &ReplicaTable, only: Only, reply: StatusReply) {
-        let expected = if only == Only::Everybody { replicas.index.len() } else { 0 };
+    pub(super) fn handle(&mut self, cx: &mut Context, replicas: &ReplicaTable, only: StatusFilter, reply: StatusReply) {
+        let expected = if only == StatusFilter::Everybody { replicas.index.len() } else { 0 };
         self.begin(cx, QueryResults::Statuses(only, Vec::with_capacity(expected), reply));
     }
 

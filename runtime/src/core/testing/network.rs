@@ -37,7 +37,7 @@ impl TestHost {
         links.handle_deadline(cx.now, &mut cx.outputs);
         for link in (1..100).map(LinkId::dialled) {
             if links.dialled_peer(link).is_some_and(|(of, ..)| of == NodeId(node)) {
-                links.dialled_up(cx.now, link);
+                links.handle_dial_established(cx.now, link);
             }
         }
         let (link, from) = (LinkId::accepted(node), Sender { node: NodeId(node), keeps_promises: true });

@@ -60,7 +60,7 @@ impl Links {
     }
 
     /// The identity of a dialled peer is verified and durable, so messages can be sent.
-    pub(in crate::core) fn dialled_up(&mut self, now: Instant, link: LinkId) {
+    pub(in crate::core) fn handle_dial_established(&mut self, now: Instant, link: LinkId) {
         if let Some(&index) = self.out_by_link.get(&link) {
             self.out[index].state = DialState::Up { since: now };
             self.out[index].sends_identities = self.supports(self.out[index].node, 7);

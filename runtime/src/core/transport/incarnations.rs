@@ -34,7 +34,7 @@ use crate::core::context::Context;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::log::Log;
 use crate::core::port::Output;
-use crate::mail::Mail;
+use crate::request::Request;
 use crate::wire::Introduction;
 use raftyard_raft::NodeId;
 use raftyard_raft::planted::{Bug, planted};
@@ -106,7 +106,7 @@ impl Links {
 /// them.
 pub(super) fn share_incarnation(cx: &mut Context, node: NodeId, lineage: Lineage) {
     for core in (0..cx.config.cores).map(CoreId).filter(|core| *core != cx.config.core) {
-        cx.outputs.push_back(Output::ToCore { core, mail: Mail::Met { node, lineage: Box::new(lineage) } });
+        cx.outputs.push_back(Output::ToCore { core, mail: Request::Met { node, lineage: Box::new(lineage) } });
     }
 }
 
@@ -183,7 +183,7 @@ mod tests {
             .deliver()
             .into_iter()
             .map(|output| match output {
-                Output::ToCore { core, mail: Mail::Met { node, lineage } } => (core, node, *lineage),
+                Output::ToCore { core, mail: Request::Met { node, lineage } } => (core, node, *lineage),
                 other => panic!("{other:?}"),
             })
             .collect();

@@ -6,7 +6,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::CoreId;
 use crate::core::port::Output;
-use crate::mail::Mail;
+use crate::request::Request;
 use raftyard_raft::NodeId;
 use raftyard_storage::incarnations::{Incarnation, LogMark};
 use raftyard_storage::wal::{BatchSeq, StoreId};
@@ -87,7 +87,7 @@ impl Links {
 /// Asks the other cores of this node to add a peer. The first core needs it too, because it carries all cores' heartbeats.
 pub(in crate::core) fn announce_peer(cx: &mut Context, node: NodeId) {
     for core in (0..cx.config.cores).map(CoreId).filter(|core| *core != cx.config.core) {
-        cx.outputs.push_back(Output::ToCore { core, mail: Mail::Named { node } });
+        cx.outputs.push_back(Output::ToCore { core, mail: Request::Named { node } });
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
     use crate::core::testing::TestHost;
     use crate::core::transport::Links;
     use crate::core::transport::handshake::PeerCheck;
-    use crate::mail::Mail;
+    use crate::request::Request;
     use raftyard_raft::{GroupId, NodeId};
     use raftyard_storage::wal::StoreId;
     use std::sync::Arc;
@@ -133,7 +133,7 @@ mod tests {
         host.parts.links.resolve_pending_peers(&mut host.parts.cx);
         let told = host.deliver().into_iter().map(|output| match output {
             Output::Dial { node, .. } => (node, None),
-            Output::ToCore { core, mail: Mail::Named { node } } => (node, Some(core)),
+            Output::ToCore { core, mail: Request::Named { node } } => (node, Some(core)),
             other => panic!("{other:?}"),
         });
         // One connection is for messages, the other for heartbeats.

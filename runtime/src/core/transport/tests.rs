@@ -49,7 +49,7 @@ fn unreachable_node_is_dialled_with_exponential_backoff() {
 fn only_a_long_lived_connection_resets_the_backoff() {
     let mut times = 0;
     let pauses = pauses(5, |links, now, link| {
-        links.dialled_up(*now, link);
+        links.handle_dial_established(*now, link);
         times += 1;
         // The other connections close right after the handshake, as they would with a proxy in front of a node that is down.
         if times == 4 {
@@ -81,7 +81,7 @@ fn messages_are_sent_only_to_verified_peers_and_one_buffer_at_a_time() {
     let (mut links, mut outputs, link) = links();
     links.set_cores(NodeId(2), 1);
     assert!(!links.send(NodeId(2), Default::default(), &heartbeat()));
-    links.dialled_up(Instant(0), link);
+    links.handle_dial_established(Instant(0), link);
     assert!(links.send(NodeId(2), Default::default(), &heartbeat()));
     links.flush(&mut outputs);
     let Some(Output::Send { buffer, .. }) = outputs.pop_front() else { panic!("it is sent") };
@@ -120,7 +120,7 @@ fn moved_groups_are_forgotten_when_a_peers_core_count_changes() {
 #[test]
 fn unidentified_connections_are_limited_and_time_out() {
     let (mut links, mut outputs, link) = links();
-    links.dialled_up(Instant(0), link);
+    links.handle_dial_established(Instant(0), link);
     for n in 0..=UNIDENTIFIED_MAX as u64 {
         links.handle_up(Instant(0), LinkId::accepted(n), &mut outputs);
     }

@@ -3,20 +3,20 @@
 
 mod certificates;
 mod session;
-mod strangers;
+mod unauthenticated;
 
 pub use certificates::{CertificateError, NodeTls, TlsMode};
 
 use super::clock;
 use super::ring::{ConnectionIndex, Ring};
 use crate::core::port::{Input, LinkId};
-use crate::repeats::Repeats;
+use crate::log_throttle::LogThrottle;
 use raftyard_raft::NodeId;
 use rustc_hash::FxHashMap;
-use session::{Session, SessionError};
+use session::{SessionError, TlsSession};
 use std::io;
 use std::net::IpAddr;
-use strangers::Strangers;
+use unauthenticated::UnauthenticatedConnections;
 
 /// The first byte that a TLS client sends. No frame starts with this byte.
 const HANDSHAKE_RECORD: u8 = 22;
@@ -27,7 +27,7 @@ pub(super) struct Tls {
     cluster: u64,
     /// Invariant: a connection is absent from this map only if the mode allows it to use plain text.
     connections: FxHashMap<ConnectionIndex, Connection>,
-    strangers: Strangers<ConnectionIndex>,
+    unauthenticated: UnauthenticatedConnections<ConnectionIndex>,
     /// Connections that have failed, or that have TLS handshake or alert records to send.
     due: Vec<ConnectionIndex>,
     /// Scratch buffers, kept to reuse their allocations.
@@ -35,14 +35,14 @@ pub(super) struct Tls {
     encrypted: Vec<u8>,
     /// Outgoing and incoming failures are rate-limited separately, so that unauthenticated clients cannot suppress the
     /// warnings about peers.
-    dial_complaints: Repeats,
-    accept_complaints: Repeats,
+    dial_complaints: LogThrottle,
+    accept_complaints: LogThrottle,
 }
 
 struct Connection {
     peer: Peer,
     /// `None` until an accepted connection has sent something.
-    session: Option<Box<Session>>,
+    session: Option<Box<TlsSession>>,
     /// Whether the connection is being closed. Any further input is dropped.
     failed: bool,
 }
@@ -61,70 +61,70 @@ impl Tls {
             certificates,
             cluster,
             connections: FxHashMap::default(),
-            strangers: Strangers::new(),
+            unauthenticated: UnauthenticatedConnections::new(),
             due: Vec::new(),
             plain: Vec::new(),
             encrypted: Vec::new(),
-            dial_complaints: Repeats::default(),
-            accept_complaints: Repeats::default(),
+            dial_complaints: LogThrottle::default(),
+            accept_complaints: LogThrottle::default(),
         }
     }
 
     /// Whether the TLS layer handles this connection.
-    pub(super) fn has(&self, place: ConnectionIndex) -> bool {
-        self.connections.contains_key(&place)
+    pub(super) fn has(&self, index: ConnectionIndex) -> bool {
+        self.connections.contains_key(&index)
     }
 
-    pub(super) fn handle_dialled(&mut self, place: ConnectionIndex, node: NodeId) {
+    pub(super) fn handle_dialled(&mut self, index: ConnectionIndex, node: NodeId) {
         if self.certificates.mode() == TlsMode::Allow {
             return;
         }
         let connection = Connection { peer: Peer::Dialled(node), session: None, failed: false };
-        let connection = self.connections.entry(place).insert_entry(connection).into_mut();
+        let connection = self.connections.entry(index).insert_entry(connection).into_mut();
         match self.certificates.dial(self.cluster, node) {
-            Ok(begun) => connection.session = Some(Box::new(Session::new(begun))),
-            Err(error) => self.fail(place, &error.into()),
+            Ok(begun) => connection.session = Some(Box::new(TlsSession::new(begun))),
+            Err(error) => self.fail(index, &error.into()),
         }
     }
 
-    pub(super) fn handle_accepted(&mut self, place: ConnectionIndex, from: IpAddr) {
-        let failed = !self.strangers.admit(clock::now(), place, from);
-        self.connections.insert(place, Connection { peer: Peer::Stranger(from), session: None, failed });
-        self.due.extend(failed.then_some(place));
+    pub(super) fn handle_accepted(&mut self, index: ConnectionIndex, from: IpAddr) {
+        let failed = !self.unauthenticated.admit(clock::now(), index, from);
+        self.connections.insert(index, Connection { peer: Peer::Stranger(from), session: None, failed });
+        self.due.extend(failed.then_some(index));
     }
 
     /// Decrypts received bytes, and passes the resulting inputs to the core.
     pub(super) fn handle_bytes(
         &mut self,
-        place: ConnectionIndex,
+        index: ConnectionIndex,
         link: LinkId,
         bytes: &[u8],
         mut core: impl FnMut(Input<'_>),
     ) {
-        let Some(connection) = self.connections.get_mut(&place).filter(|connection| !connection.failed) else { return };
+        let Some(connection) = self.connections.get_mut(&index).filter(|connection| !connection.failed) else { return };
         let session = match &mut connection.session {
             Some(session) => session,
             None if bytes.first() != Some(&HANDSHAKE_RECORD) && self.certificates.mode() != TlsMode::Require => {
-                self.forget(place);
+                self.forget(index);
                 core(Input::LinkUp(link));
                 return core(Input::Bytes { link, bytes });
             }
             None => match self.certificates.accept() {
-                Ok(begun) => connection.session.insert(Box::new(Session::new(begun))),
-                Err(error) => return self.fail(place, &error.into()),
+                Ok(begun) => connection.session.insert(Box::new(TlsSession::new(begun))),
+                Err(error) => return self.fail(index, &error.into()),
             },
         };
         self.plain.clear();
         if let Err(error) = session.decrypt(bytes, self.cluster, &mut self.plain) {
-            return self.fail(place, &error);
+            return self.fail(index, &error);
         }
-        self.due.extend(session.wants_write().then_some(place));
+        self.due.extend(session.wants_write().then_some(index));
         if self.plain.is_empty() {
             return;
         }
         if let Peer::Stranger(from) = connection.peer {
             connection.peer = Peer::Accepted(from);
-            self.strangers.remove(&place);
+            self.unauthenticated.remove(&index);
             core(Input::LinkUp(link));
         }
         core(Input::Bytes { link, bytes: &self.plain });
@@ -134,30 +134,30 @@ impl Tls {
     pub(super) fn send(
         &mut self,
         ring: &mut Ring,
-        place: ConnectionIndex,
+        index: ConnectionIndex,
         buffer: Vec<u8>,
     ) -> io::Result<Option<Vec<u8>>> {
-        let Some(Connection { session: Some(session), failed: false, .. }) = self.connections.get_mut(&place) else {
+        let Some(Connection { session: Some(session), failed: false, .. }) = self.connections.get_mut(&index) else {
             return Ok(None);
         };
         session.send(buffer);
-        self.resume(ring, place)
+        self.resume(ring, index)
     }
 
     /// Sends as much as the socket accepts. Returns the core's buffer when all of it is sent. Call it again whenever
     /// the ring has completed a send.
-    pub(super) fn resume(&mut self, ring: &mut Ring, place: ConnectionIndex) -> io::Result<Option<Vec<u8>>> {
-        let Some(Connection { session: Some(session), .. }) = self.connections.get_mut(&place) else { return Ok(None) };
-        while !ring.is_sending(place) {
+    pub(super) fn resume(&mut self, ring: &mut Ring, index: ConnectionIndex) -> io::Result<Option<Vec<u8>>> {
+        let Some(Connection { session: Some(session), .. }) = self.connections.get_mut(&index) else { return Ok(None) };
+        while !ring.is_sending(index) {
             self.encrypted.clear();
             if let Err(error) = session.encrypt(&mut self.encrypted) {
-                self.fail(place, &error.into());
+                self.fail(index, &error.into());
                 break;
             }
             if self.encrypted.is_empty() {
                 return Ok(session.poll_sent());
             }
-            let Some(sent) = ring.send(place, std::mem::take(&mut self.encrypted))? else { break };
+            let Some(sent) = ring.send(index, std::mem::take(&mut self.encrypted))? else { break };
             self.encrypted = sent;
         }
         Ok(None)
@@ -167,47 +167,47 @@ impl Tls {
     /// calling [`resume`](Tls::resume) for all completed sends. That order ensures that no idle socket still holds a
     /// buffer of the core, which this function would drop.
     pub(super) fn flush(&mut self, ring: &mut Ring) -> io::Result<()> {
-        while let Some(place) = self.strangers.poll_expired(clock::now) {
-            self.close(place);
+        while let Some(index) = self.unauthenticated.poll_expired(clock::now) {
+            self.close(index);
         }
-        while let Some(place) = self.due.pop() {
-            self.resume(ring, place)?;
-            if self.connections.get(&place).is_some_and(|connection| connection.failed) {
-                ring.close(place);
+        while let Some(index) = self.due.pop() {
+            self.resume(ring, index)?;
+            if self.connections.get(&index).is_some_and(|connection| connection.failed) {
+                ring.close(index);
             }
         }
         Ok(())
     }
 
     /// Removes a connection that has closed or that continues in plain text.
-    pub(super) fn forget(&mut self, place: ConnectionIndex) {
-        self.due.retain(|due| *due != place);
-        if let Some(Connection { peer: Peer::Stranger(from), session, .. }) = self.connections.remove(&place) {
-            self.strangers.remove(&place);
+    pub(super) fn forget(&mut self, index: ConnectionIndex) {
+        self.due.retain(|due| *due != index);
+        if let Some(Connection { peer: Peer::Stranger(from), session, .. }) = self.connections.remove(&index) {
+            self.unauthenticated.remove(&index);
             if session.is_some_and(|session| session.has_exchanged_keys()) {
-                self.strangers.note_wasted(clock::now(), from);
+                self.unauthenticated.note_wasted(clock::now(), from);
             }
         }
     }
 
-    fn fail(&mut self, place: ConnectionIndex, error: &SessionError) {
-        let (logged, complaint) = match self.close(place) {
+    fn fail(&mut self, index: ConnectionIndex, error: &SessionError) {
+        let (logged, warning) = match self.close(index) {
             Some(Peer::Dialled(node)) => (&mut self.dial_complaints, format!("TLS to node {node} failed: {error}")),
             Some(Peer::Stranger(from) | Peer::Accepted(from)) => {
                 (&mut self.accept_complaints, format!("TLS from {from} failed: {error}"))
             }
             None => return,
         };
-        if logged.is_new(clock::now(), &complaint) {
-            tracing::warn!("{complaint}");
+        if logged.is_new(clock::now(), &warning) {
+            tracing::warn!("{warning}");
         }
     }
 
     /// Marks a connection to be closed by the next flush. Returns its peer, unless the connection was already marked.
-    fn close(&mut self, place: ConnectionIndex) -> Option<Peer> {
-        let connection = self.connections.get_mut(&place).filter(|connection| !connection.failed)?;
+    fn close(&mut self, index: ConnectionIndex) -> Option<Peer> {
+        let connection = self.connections.get_mut(&index).filter(|connection| !connection.failed)?;
         connection.failed = true;
-        self.due.push(place);
+        self.due.push(index);
         Some(connection.peer)
     }
 }

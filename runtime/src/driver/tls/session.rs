@@ -48,7 +48,7 @@ impl From<rustls::Error> for SessionError {
     }
 }
 
-pub(super) struct Session {
+pub(super) struct TlsSession {
     connection: Connection,
     /// Buffers the `Hello` of an accepted connection until the `Hello` has been checked.
     hello: Option<Vec<u8>>,
@@ -56,11 +56,11 @@ pub(super) struct Session {
     sending: Option<(Vec<u8>, usize)>,
 }
 
-impl Session {
-    pub(super) fn new(mut connection: Connection) -> Session {
+impl TlsSession {
+    pub(super) fn new(mut connection: Connection) -> TlsSession {
         // `PIECE_BYTES_MAX` already limits how much is buffered.
         connection.set_buffer_limit(None);
-        Session { hello: matches!(connection, Connection::Server(_)).then(Vec::new), connection, sending: None }
+        TlsSession { hello: matches!(connection, Connection::Server(_)).then(Vec::new), connection, sending: None }
     }
 
     /// Whether the handshake has come far enough to cost a key exchange and a signature.

@@ -1,7 +1,7 @@
 //! Proposals that exceed a limit are rejected, with the reason and a retry delay.
 
 use crate::harness::{SingleCore, config, not_proposed, overload, try_response};
-use raftyard_runtime::mail::{Limit, NotProposed};
+use raftyard_runtime::request::{Limit, NotProposed};
 use std::time::Duration;
 
 #[test]

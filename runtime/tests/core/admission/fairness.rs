@@ -5,7 +5,7 @@ use crate::harness::{
 };
 use raftyard_raft::GroupId;
 use raftyard_runtime::CoreConfig;
-use raftyard_runtime::mail::{Limit, NotProposed};
+use raftyard_runtime::request::{Limit, NotProposed};
 use std::time::Duration;
 
 type Interruption = fn(&mut SingleCore);

@@ -4,7 +4,7 @@ use crate::harness::{SimCluster, SingleCore, config, group_on_core, groups_on_co
 use raftyard_raft::{Configuration, GroupId, LogIndex, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::{Limit, Mail};
+use raftyard_runtime::request::{Limit, Request};
 use std::time::Duration;
 
 #[test]
@@ -93,15 +93,15 @@ pub(crate) fn groups_without_a_majority_do_not_exhaust_the_log_memory() {
         for node in nodes.map(NodeId) {
             let preferred_leader = Some(NodeId(1));
             let config = GroupConfig { group, configuration: configuration.clone(), preferred_leader };
-            cluster.input((node, CoreId(0)), Input::Mail(Mail::CreateGroup { config, reply: oneshot::channel().0 }));
+            cluster.input((node, CoreId(0)), Input::Mail(Request::CreateGroup { config, reply: oneshot::channel().0 }));
         }
     }
     cluster.advance(Duration::from_millis(500));
     assert!(groups.iter().all(|group| cluster.leader(*group).is_some_and(|(node, _)| node == NodeId(1))));
     let propose = |cluster: &mut SimCluster, group: GroupId| {
         let (reply, response) = oneshot::channel();
-        let mail = Mail::Propose { group, data: vec![7; 4_000].into(), reply };
-        cluster.input((NodeId(1), CoreId(0)), Input::Mail(mail));
+        let request = Request::Propose { group, data: vec![7; 4_000].into(), reply };
+        cluster.input((NodeId(1), CoreId(0)), Input::Mail(request));
         response
     };
     cluster.kill(NodeId(2));

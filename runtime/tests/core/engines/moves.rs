@@ -5,7 +5,7 @@ use raftyard_raft::{GroupId, ReplicaId};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::Joining;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_runtime::wire::Purpose;
 use std::time::Duration;
 
@@ -40,7 +40,10 @@ fn a_replica_that_moved_away_is_not_replaced_in_its_old_slot() {
     let mut node = TwoCores::with_engines();
     let (home, other_core) = TwoCores::home_and_other();
     let (reply, joined) = oneshot::channel();
-    node.input(home, Input::Mail(Mail::JoinGroup { joining: Joining { group: GROUP, replica: ReplicaId(3) }, reply }));
+    node.input(
+        home,
+        Input::Mail(Request::JoinGroup { joining: Joining { group: GROUP, replica: ReplicaId(3) }, reply }),
+    );
     node.settle();
     joined.try_recv().expect("the request has completed").expect("a new replica");
     let link = node.accept(home);

@@ -9,7 +9,7 @@ use raftyard_raft::{
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::{Mail, ReadMode};
+use raftyard_runtime::request::{ReadMode, Request};
 use raftyard_runtime::wire::Purpose;
 use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
@@ -266,7 +266,7 @@ fn a_stalled_engine_does_not_hold_the_read_slots_of_other_groups() {
     let read = |sim: &mut SingleCore, group| {
         let (reply, response) = oneshot::channel();
         let (group, mode, query) = (GroupId(group), ReadMode::Index, Bytes::new());
-        sim.input(Input::Mail(Mail::Read { group, mode, query, reply }));
+        sim.input(Input::Mail(Request::Read { group, mode, query, reply }));
         response
     };
     sim.hold_jobs = true;

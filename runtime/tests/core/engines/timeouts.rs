@@ -1,7 +1,7 @@
 //! Requests that stop waiting for an engine which does not open or close.
 
 use crate::harness::{PANIC_ONCE, SingleCore, config, group_config};
-use raftyard_runtime::mail::{CreateGroupError, RemoveError, RestartError, Unavailable};
+use raftyard_runtime::request::{CreateGroupError, RemoveError, RestartError, Unavailable};
 use std::time::Duration;
 
 /// The time for which a core waits for an engine to open or to delete its data, and a few heartbeats.

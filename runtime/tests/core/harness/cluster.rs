@@ -10,7 +10,7 @@ use raftyard_runtime::core::jobs::Job;
 use raftyard_runtime::core::port::{CoreId, Input, Notice, Output};
 use raftyard_runtime::event::Event;
 use raftyard_runtime::group::{GroupOptions, StateMachineFactory};
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::io::{IoError, IoId, IoOp, WalId};
 use raftyard_storage::sim::{FaultTarget, SimDisk};
@@ -310,7 +310,7 @@ impl SimCluster {
             Output::Send { link, buffer } => self.transmit((addr, link), buffer),
             Output::Close(link) => self.close((addr, link)),
             Output::Aggregate { core, aggregate } => self.input((node, core), Input::Aggregate(aggregate)),
-            Output::ToCore { core, mail } => self.input((node, core), Input::Mail(mail)),
+            Output::ToCore { core, mail: request } => self.input((node, core), Input::Mail(request)),
             Output::Job(job) => self.jobs.push_back((addr, job)),
             Output::Answer(answer) => answer.deliver(),
             Output::Event(event) => self.events.push((node, event)),
@@ -436,6 +436,6 @@ impl SimCluster {
         IS_RUNNING_JOB.set(true);
         let done = job.run();
         IS_RUNNING_JOB.set(false);
-        self.input(addr, Input::Mail(Mail::Done(done)));
+        self.input(addr, Input::Mail(Request::Done(done)));
     }
 }

@@ -6,8 +6,9 @@ use raftyard_raft::{Configuration, GroupId, Member, NodeId, Raft, ReplicaId, Rol
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::{
-    Applied, Mail, NotProposed, Overload, ProposeError, ReadAnswer, ReadError, ReadMode, Reply, TransferError, Unknown,
+use raftyard_runtime::request::{
+    Applied, NotProposed, Overload, ProposeError, ReadAnswer, ReadError, ReadMode, Reply, Request, TransferError,
+    Unknown,
 };
 use std::time::Duration;
 
@@ -18,9 +19,13 @@ pub(crate) type PendingRead = Pending<ReadAnswer, ReadError>;
 
 impl SimCluster {
     /// Sends a request to a core, without running a turn.
-    pub(crate) fn request<T>(&mut self, addr: CoreAddr, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
+    pub(crate) fn request<T>(
+        &mut self,
+        addr: CoreAddr,
+        request: impl FnOnce(Reply<T>) -> Request,
+    ) -> oneshot::Receiver<T> {
         let (reply, response) = oneshot::channel();
-        self.input(addr, Input::Mail(mail(reply)));
+        self.input(addr, Input::Mail(request(reply)));
         response
     }
 
@@ -28,7 +33,9 @@ impl SimCluster {
     pub(crate) fn create_group(&mut self, group: GroupId) {
         let config = self.group_on_all_nodes(group);
         for node in self.nodes() {
-            drop(self.request((node, core_of(group, 2)), |reply| Mail::CreateGroup { config: config.clone(), reply }));
+            drop(
+                self.request((node, core_of(group, 2)), |reply| Request::CreateGroup { config: config.clone(), reply }),
+            );
         }
     }
 
@@ -36,7 +43,7 @@ impl SimCluster {
     pub(crate) fn create_groups(&mut self, core: CoreId, groups: &[GroupId]) {
         for node in self.nodes() {
             let configs = groups.iter().map(|&group| self.group_on_all_nodes(group)).collect();
-            drop(self.request((node, core), |reply| Mail::CreateGroups { configs, reply }));
+            drop(self.request((node, core), |reply| Request::CreateGroups { configs, reply }));
         }
     }
 
@@ -45,7 +52,7 @@ impl SimCluster {
     }
 
     pub(crate) fn propose(&mut self, node: NodeId, group: GroupId) -> PendingProposal {
-        self.request(self.core_hosting(node, group), |reply| Mail::Propose {
+        self.request(self.core_hosting(node, group), |reply| Request::Propose {
             group,
             data: Bytes::from_static(b"x"),
             reply,
@@ -53,16 +60,16 @@ impl SimCluster {
     }
 
     pub(crate) fn read(&mut self, node: NodeId, group: GroupId, mode: ReadMode) -> PendingRead {
-        self.request(self.core_hosting(node, group), |reply| Mail::Read { group, mode, query: Bytes::new(), reply })
+        self.request(self.core_hosting(node, group), |reply| Request::Read { group, mode, query: Bytes::new(), reply })
     }
 
     pub(crate) fn transfer(&mut self, from: NodeId, group: GroupId, to: NodeId) -> Pending<(), TransferError> {
-        self.request(self.core_hosting(from, group), |reply| Mail::TransferLeadership { group, to, reply })
+        self.request(self.core_hosting(from, group), |reply| Request::TransferLeadership { group, to, reply })
     }
 
     /// Moves a replica to another core of its node, which must succeed within 1 ms.
     pub(crate) fn move_group(&mut self, node: NodeId, group: GroupId, to: CoreId) {
-        let response = self.request(self.core_hosting(node, group), |reply| Mail::MoveGroup { group, to, reply });
+        let response = self.request(self.core_hosting(node, group), |reply| Request::MoveGroup { group, to, reply });
         self.advance(Duration::from_millis(1));
         response.try_recv().expect("the move has completed").expect("the move succeeds");
     }

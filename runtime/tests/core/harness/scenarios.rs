@@ -4,7 +4,7 @@ use super::cluster::SimCluster;
 use super::requests::group_on_core;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, MemberChange, NodeId};
-use raftyard_runtime::mail::{ChangeError, Changed, Mail, ReadMode};
+use raftyard_runtime::request::{ChangeError, Changed, ReadMode, Request};
 use std::time::Duration;
 
 /// A cluster, its only group, and its nodes. The first node is the leader.
@@ -69,7 +69,7 @@ pub(crate) fn change_members(
 ) -> Result<Changed, ChangeError> {
     let addr = cluster.core_hosting(leader, group);
     let response =
-        cluster.request(addr, |reply| Mail::ChangeMembership { group, changes, context: Bytes::new(), reply });
+        cluster.request(addr, |reply| Request::ChangeMembership { group, changes, context: Bytes::new(), reply });
     cluster.advance(Duration::from_millis(1_200));
     response.try_recv().expect("the change has completed")
 }

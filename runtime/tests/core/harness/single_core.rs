@@ -11,8 +11,8 @@ use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId};
 use raftyard_runtime::core::port::{CoreId, Input, LinkId, Notice};
 use raftyard_runtime::event::Event;
 use raftyard_runtime::group::{CoreStatus, GroupConfig, GroupOptions, GroupStatus, Joining, StateMachineFactory};
-use raftyard_runtime::mail::{
-    CompactError, CreateGroupError, Mail, NotCreated, Only, RemoveError, Reply, RestartError, Unavailable,
+use raftyard_runtime::request::{
+    CompactError, CreateGroupError, NotCreated, RemoveError, Reply, Request, RestartError, StatusFilter, Unavailable,
 };
 use raftyard_runtime::wire::{FrameKind, Purpose, Refusal};
 use raftyard_runtime::{Core, CoreConfig};
@@ -174,14 +174,14 @@ impl SingleCore {
 
 /// Requests. The methods that return a receiver only send the request, and the other methods also run the core.
 impl SingleCore {
-    pub(crate) fn request<T>(&mut self, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
-        self.cluster.request(CORE, mail)
+    pub(crate) fn request<T>(&mut self, request: impl FnOnce(Reply<T>) -> Request) -> oneshot::Receiver<T> {
+        self.cluster.request(CORE, request)
     }
 
     /// Sends a request that completes without any time passing, and returns its response.
     #[track_caller]
-    pub(crate) fn call<T>(&mut self, mail: impl FnOnce(Reply<T>) -> Mail) -> T {
-        let response = self.request(mail);
+    pub(crate) fn call<T>(&mut self, request: impl FnOnce(Reply<T>) -> Request) -> T {
+        let response = self.request(request);
         self.settle();
         response.try_recv().expect("the request has completed")
     }
@@ -194,41 +194,41 @@ impl SingleCore {
     /// Creates a group with a voter on each of these nodes. The first node is the preferred leader.
     pub(crate) fn create_group_with(&mut self, group: u64, nodes: &[u64]) -> Result<(), CreateGroupError> {
         let config = GroupConfig { preferred_leader: Some(NodeId(nodes[0])), ..group_config(group, nodes) };
-        self.call(|reply| Mail::CreateGroup { config, reply })
+        self.call(|reply| Request::CreateGroup { config, reply })
     }
 
     pub(crate) fn create_groups(&mut self, configs: Vec<GroupConfig>) -> Pending<Vec<NotCreated>, CreateGroupError> {
-        self.request(|reply| Mail::CreateGroups { configs, reply })
+        self.request(|reply| Request::CreateGroups { configs, reply })
     }
 
     /// Creates a replica that joins a group which exists on other nodes.
     pub(crate) fn join_group(&mut self, group: u64, replica: u64) -> Result<(), CreateGroupError> {
         let joining = Joining { group: GroupId(group), replica: ReplicaId(replica) };
-        self.call(|reply| Mail::JoinGroup { joining, reply })
+        self.call(|reply| Request::JoinGroup { joining, reply })
     }
 
     pub(crate) fn propose(&mut self, group: u64, data: &[u8]) -> PendingProposal {
-        self.request(|reply| Mail::Propose { group: GroupId(group), data: Bytes::copy_from_slice(data), reply })
+        self.request(|reply| Request::Propose { group: GroupId(group), data: Bytes::copy_from_slice(data), reply })
     }
 
     pub(crate) fn status(&mut self, group: u64) -> Option<GroupStatus> {
-        self.call(|reply| Mail::Status { group: GroupId(group), reply }).ok()
+        self.call(|reply| Request::Status { group: GroupId(group), reply }).ok()
     }
 
     pub(crate) fn core_status(&mut self) -> CoreStatus {
-        self.call(|reply| Mail::Load { reply }).expect("the core is running").remove(0)
+        self.call(|reply| Request::Load { reply }).expect("the core is running").remove(0)
     }
 
-    pub(crate) fn query_statuses(&mut self, only: Only) -> Pending<Vec<GroupStatus>, Unavailable> {
-        self.request(|reply| Mail::StatusQuery { only, reply })
+    pub(crate) fn query_statuses(&mut self, only: StatusFilter) -> Pending<Vec<GroupStatus>, Unavailable> {
+        self.request(|reply| Request::StatusQuery { only, reply })
     }
 
     pub(crate) fn compact(&mut self, group: u64, index: u64) -> Pending<(), CompactError> {
-        self.request(|reply| Mail::Compact { group: GroupId(group), index: LogIndex(index), reply })
+        self.request(|reply| Request::Compact { group: GroupId(group), index: LogIndex(index), reply })
     }
 
     pub(crate) fn request_restart(&mut self, group: u64) -> Pending<(), RestartError> {
-        self.request(|reply| Mail::Restart { group: GroupId(group), reply })
+        self.request(|reply| Request::Restart { group: GroupId(group), reply })
     }
 
     /// Restarts a group. Returns `None` if there is no response yet.
@@ -239,20 +239,20 @@ impl SingleCore {
     }
 
     pub(crate) fn remove(&mut self, group: u64) -> Pending<(), RemoveError> {
-        self.request(|reply| Mail::RemoveGroup { group: GroupId(group), anyway: false, reply })
+        self.request(|reply| Request::RemoveGroup { group: GroupId(group), anyway: false, reply })
     }
 
     /// Removes a replica even if it is still a member.
     pub(crate) fn force_remove(&mut self, group: u64) -> Pending<(), RemoveError> {
-        self.request(|reply| Mail::RemoveGroup { group: GroupId(group), anyway: true, reply })
+        self.request(|reply| Request::RemoveGroup { group: GroupId(group), anyway: true, reply })
     }
 
     pub(crate) fn request_shutdown(&mut self) -> oneshot::Receiver<()> {
-        self.request(|reply| Mail::Shutdown { reply })
+        self.request(|reply| Request::Shutdown { reply })
     }
 
     pub(crate) fn shut_down(&mut self) {
-        self.call(|reply| Mail::Shutdown { reply });
+        self.call(|reply| Request::Shutdown { reply });
     }
 }
 

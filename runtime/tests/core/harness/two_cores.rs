@@ -11,7 +11,7 @@ use raftyard_raft::{GroupId, NodeId, Settings};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input, LinkId};
 use raftyard_runtime::group::GroupOptions;
-use raftyard_runtime::mail::{Mail, MoveError, Reply};
+use raftyard_runtime::request::{MoveError, Reply, Request};
 use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::sim::SimDisk;
 use std::time::Duration;
@@ -126,8 +126,12 @@ impl TwoCores {
         self.cluster.input(addr(core), input);
     }
 
-    pub(crate) fn request<T>(&mut self, core: CoreId, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
-        self.cluster.request(addr(core), mail)
+    pub(crate) fn request<T>(
+        &mut self,
+        core: CoreId,
+        request: impl FnOnce(Reply<T>) -> Request,
+    ) -> oneshot::Receiver<T> {
+        self.cluster.request(addr(core), request)
     }
 
     /// Makes a core accept a connection.
@@ -144,7 +148,7 @@ impl TwoCores {
     /// Creates a group on its default core, with a voter on each of these nodes.
     pub(crate) fn create_group(&mut self, group: GroupId, nodes: &[u64]) {
         let config = group_config(group.0, nodes);
-        let response = self.request(core_of(group, 2), |reply| Mail::CreateGroup { config, reply });
+        let response = self.request(core_of(group, 2), |reply| Request::CreateGroup { config, reply });
         self.settle();
         response.try_recv().expect("the creation has completed").expect("the group is new");
     }
@@ -154,11 +158,11 @@ impl TwoCores {
     }
 
     pub(crate) fn propose_command(&mut self, core: CoreId, data: Bytes) -> PendingProposal {
-        self.request(core, |reply| Mail::Propose { group: Self::GROUP, data, reply })
+        self.request(core, |reply| Request::Propose { group: Self::GROUP, data, reply })
     }
 
     pub(crate) fn move_group(&mut self, core: CoreId, to: CoreId) -> Pending<(), MoveError> {
-        self.request(core, |reply| Mail::MoveGroup { group: Self::GROUP, to, reply })
+        self.request(core, |reply| Request::MoveGroup { group: Self::GROUP, to, reply })
     }
 }
 

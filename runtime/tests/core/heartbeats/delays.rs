@@ -4,7 +4,7 @@
 use crate::harness::{CoreAddr, SimCluster, Traffic, groups_on_core, set_timing};
 use raftyard_raft::{GroupId, Instant, NodeId, Term};
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::mail::{CampaignError, Mail, ReadMode};
+use raftyard_runtime::request::{CampaignError, ReadMode, Request};
 use raftyard_runtime::wire::FrameKind;
 use std::time::Duration;
 
@@ -172,7 +172,7 @@ pub(crate) fn a_promise_is_timed_from_the_arrival_of_the_heartbeat() {
     let leader = cluster.cores[&addr(LEADER, 1)].replica(group).expect("the node is the leader");
     let acked = leader.peers().find(|peer| peer.member.node == FOLLOWER).expect("a follower").acked;
     let (reply, response) = oneshot::channel();
-    cluster.input(addr(FOLLOWER, 1), Input::Mail(Mail::Campaign { group, reply }));
+    cluster.input(addr(FOLLOWER, 1), Input::Mail(Request::Campaign { group, reply }));
     cluster.advance(ms(1));
     let promised = match response.try_recv().expect("the request has completed") {
         Err(CampaignError::Refused(raftyard_raft::CampaignError::Promised { until })) => until,
@@ -191,8 +191,8 @@ pub(crate) fn redirects_for_a_removed_replica_do_not_loop() {
     let (mut cluster, group) = idle_cluster(&groups_on_core(0, 1));
     cluster.move_group(FOLLOWER, group, CoreId(1));
     cluster.advance(ms(1_000));
-    let mail = Mail::RemoveGroup { group, anyway: true, reply: oneshot::channel().0 };
-    cluster.input(addr(FOLLOWER, 1), Input::Mail(mail));
+    let request = Request::RemoveGroup { group, anyway: true, reply: oneshot::channel().0 };
+    cluster.input(addr(FOLLOWER, 1), Input::Mail(request));
     cluster.advance(ms(1));
     write(&mut cluster, LEADER, group);
     cluster.network.buffers_sent.clear();

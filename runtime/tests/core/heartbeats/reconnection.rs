@@ -4,7 +4,7 @@ use crate::harness::{SimCluster, groups_on_core, set_timing};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::mail::{Mail, ReadMode};
+use raftyard_runtime::request::{ReadMode, Request};
 use std::time::Duration;
 
 /// A cluster with `count` idle groups on the second core of each node.
@@ -61,7 +61,7 @@ pub(crate) fn only_heartbeats_sent_after_a_coalescing_agreement_count() {
     for _ in 0..400 {
         // A request makes the core update the replica with the results of coalesced heartbeats.
         let (mode, query, reply) = (ReadMode::Lease, Bytes::new(), oneshot::channel().0);
-        cluster.input(addr, Input::Mail(Mail::Read { group: groups[0], mode, query, reply }));
+        cluster.input(addr, Input::Mail(Request::Read { group: groups[0], mode, query, reply }));
         cluster.advance(Duration::from_millis(1));
         let raft = cluster.cores[&addr].replica(groups[0]).expect("the node is the leader");
         acked = raft.peers().next().expect("one follower").acked;

@@ -4,7 +4,7 @@ use crate::harness::{SimCluster, Traffic, group_on_core};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input, Notice};
-use raftyard_runtime::mail::{Mail, ReadMode};
+use raftyard_runtime::request::{ReadMode, Request};
 use raftyard_runtime::wire::FrameKind;
 use std::time::Duration;
 
@@ -85,11 +85,11 @@ fn a_restarted_follower_finds_its_leader_without_any_writes() {
     let follower = NodeId(3 - leader.0);
     cluster.echo.settings().panic_on_read.insert(follower);
     let (mode, query, reply) = (ReadMode::Follower, Bytes::new(), oneshot::channel().0);
-    cluster.input((follower, CoreId(0)), Input::Mail(Mail::Read { group, mode, query, reply }));
+    cluster.input((follower, CoreId(0)), Input::Mail(Request::Read { group, mode, query, reply }));
     cluster.advance(Duration::from_millis(60));
     assert!(cluster.cores[&(follower, CoreId(0))].replica(group).is_none(), "the replica must have failed");
-    let mail = Mail::Restart { group, reply: oneshot::channel().0 };
-    cluster.input((follower, CoreId(0)), Input::Mail(mail));
+    let request = Request::Restart { group, reply: oneshot::channel().0 };
+    cluster.input((follower, CoreId(0)), Input::Mail(request));
     cluster.advance(Duration::from_secs(1));
     let replica = cluster.cores[&(follower, CoreId(0))].replica(group).expect("the replica was restarted");
     assert_eq!(replica.leader().map(|member| member.node), Some(leader));

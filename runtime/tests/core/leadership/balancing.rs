@@ -8,7 +8,7 @@ use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::CoreStatus;
-use raftyard_runtime::mail::{Mail, NotProposed, ProposeError};
+use raftyard_runtime::request::{NotProposed, ProposeError, Request};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -46,7 +46,7 @@ fn statuses(cluster: &mut SimCluster, node: NodeId) -> Vec<CoreStatus> {
     let addrs: Vec<_> = cluster.cores.keys().copied().filter(|addr| addr.0 == node).collect();
     let results = addrs.into_iter().map(|addr| {
         let (reply, response) = oneshot::channel();
-        cluster.input(addr, Input::Mail(Mail::Load { reply }));
+        cluster.input(addr, Input::Mail(Request::Load { reply }));
         cluster.advance(Duration::from_millis(1));
         response.try_recv().expect("the reply arrives in the same turn").expect("the core is running").remove(0)
     });
@@ -142,8 +142,8 @@ fn the_preferred_leader_persists_across_restarts() {
     let preferred = NodeId(node.0 % 3 + 1);
     let changes = vec![MemberChange::PreferLeader(ReplicaId(preferred.0))];
     let (reply, changed) = oneshot::channel();
-    let mail = Mail::ChangeMembership { group, changes, context: Bytes::new(), reply };
-    cluster.input((node, core_of(group, 2)), Input::Mail(mail));
+    let request = Request::ChangeMembership { group, changes, context: Bytes::new(), reply };
+    cluster.input((node, core_of(group, 2)), Input::Mail(request));
     cluster.advance(HEALTHY_AFTER + Duration::from_millis(100));
     assert!(changed.try_recv().expect("the request has completed").is_ok());
     assert_eq!(cluster.leader(group).map(|(leader, _)| leader), Some(preferred));

@@ -3,7 +3,7 @@
 use crate::harness::SimCluster;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::mail::{Mail, NotProposed, ProposeError, ReadMode};
+use raftyard_runtime::request::{NotProposed, ProposeError, ReadMode, Request};
 use std::time::Duration;
 
 const ONE: NodeId = NodeId(1);
@@ -28,7 +28,7 @@ fn led_by(cluster: &SimCluster, node: NodeId) -> Vec<GroupId> {
 }
 
 fn drain(cluster: &mut SimCluster, node: NodeId, draining: bool) {
-    (0..2).for_each(|core| cluster.input((node, CoreId(core)), Input::Mail(Mail::Drain { draining })));
+    (0..2).for_each(|core| cluster.input((node, CoreId(core)), Input::Mail(Request::Drain { draining })));
 }
 
 fn assert_no_election(cluster: &mut SimCluster) {

@@ -4,7 +4,7 @@ use crate::harness::{CoreAddr, SimCluster, SingleCore, config, group_configs, gr
 use raftyard_raft::{GroupId, NodeId, Raft, Role, Term};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::mail::{CampaignError, Mail, ProposeError, Unknown};
+use raftyard_runtime::request::{CampaignError, ProposeError, Request, Unknown};
 use std::time::Duration;
 
 /// The elections finish long before any timeout, because no replica campaigns before it can win.
@@ -61,7 +61,7 @@ fn a_requested_campaign_succeeds_only_when_the_leader_is_down() {
     let next = NodeId(leader.0 % 3 + 1);
     let campaign = |cluster: &mut SimCluster, node: NodeId| {
         let (reply, response) = oneshot::channel();
-        cluster.input((node, CoreId(0)), Input::Mail(Mail::Campaign { group, reply }));
+        cluster.input((node, CoreId(0)), Input::Mail(Request::Campaign { group, reply }));
         cluster.advance(Duration::from_millis(2));
         response.try_recv().expect("the reply arrives in the same turn")
     };

@@ -3,7 +3,7 @@
 use crate::harness::SimCluster;
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
@@ -20,7 +20,7 @@ fn cluster_with_group() -> (SimCluster, NodeId, Vec<NodeId>) {
 }
 
 fn drain(cluster: &mut SimCluster, node: NodeId) {
-    cluster.input(cluster.core_hosting(node, GROUP), Input::Mail(Mail::Drain { draining: true }));
+    cluster.input(cluster.core_hosting(node, GROUP), Input::Mail(Request::Drain { draining: true }));
 }
 
 #[test]

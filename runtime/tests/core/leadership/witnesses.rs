@@ -4,7 +4,7 @@ use crate::harness::{ScriptedLeader, SimCluster, SingleCore, config, frames, set
 use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId, Term};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{GroupConfig, GroupOptions};
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_runtime::wire::Purpose;
 use std::time::Duration;
 
@@ -35,8 +35,8 @@ fn cluster_with_witnesses(nodes: u64, witnesses: &[u64], preferred: u64) -> SimC
     let configuration = Configuration::new(members.collect()).expect("distinct nodes");
     let config = GroupConfig { group: GROUP, configuration, preferred_leader: Some(NodeId(preferred)) };
     for node in (1..=nodes).map(NodeId) {
-        let mail = Mail::CreateGroup { config: config.clone(), reply: oneshot::channel().0 };
-        cluster.input(cluster.core_hosting(node, GROUP), Input::Mail(mail));
+        let request = Request::CreateGroup { config: config.clone(), reply: oneshot::channel().0 };
+        cluster.input(cluster.core_hosting(node, GROUP), Input::Mail(request));
     }
     cluster
 }

@@ -4,7 +4,7 @@ use crate::harness::{EIO, SingleCore, config, group_config, group_configs};
 use raftyard_raft::{Base, Configuration, GroupId, Instant, LogIndex, LogPosition, NodeId, Role, Term};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::group::{Commands, Responses, StateMachine};
-use raftyard_runtime::mail::{CreateGroupError, Mail, NotCreated};
+use raftyard_runtime::request::{CreateGroupError, NotCreated, Request};
 use raftyard_storage::sim::FaultTarget;
 use std::sync::Arc;
 
@@ -131,5 +131,5 @@ impl StateMachine for EmptyWithTerm {
 #[test]
 fn invalid_position_of_an_empty_state_machine_does_not_panic_the_core() {
     let mut sim = SingleCore::with_machines(config(), |_: GroupId| EmptyWithTerm, Instant(0));
-    assert_eq!(sim.call(|reply| Mail::CreateGroup { config: group_config(1, &[1]), reply }), Ok(()));
+    assert_eq!(sim.call(|reply| Request::CreateGroup { config: group_config(1, &[1]), reply }), Ok(()));
 }

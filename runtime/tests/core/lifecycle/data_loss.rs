@@ -4,7 +4,7 @@
 use crate::harness::{CoreAddr, SimCluster, three_replicas, with_lagging_follower, write_commands};
 use raftyard_raft::{GroupId, LogIndex, NodeId};
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::mail::{Mail, RemoveError, RestartError};
+use raftyard_runtime::request::{RemoveError, Request, RestartError};
 use std::time::Duration;
 
 /// Two of three nodes have the acknowledged writes. One of them loses its disk and the other stops. The third node,
@@ -83,7 +83,7 @@ fn with_lost_storage() -> (SimCluster, GroupId, [NodeId; 3]) {
     assert!(write_commands(&mut cluster, group, 60) > 50);
     cluster.advance(Duration::from_millis(50));
     let (reply, compacted) = oneshot::channel();
-    cluster.input((nodes[1], CoreId(0)), Input::Mail(Mail::Compact { group, index: LogIndex(40), reply }));
+    cluster.input((nodes[1], CoreId(0)), Input::Mail(Request::Compact { group, index: LogIndex(40), reply }));
     cluster.advance(Duration::from_millis(50));
     assert_eq!(compacted.try_recv(), Ok(Ok(())));
     cluster.kill(nodes[1]);
@@ -94,7 +94,7 @@ fn with_lost_storage() -> (SimCluster, GroupId, [NodeId; 3]) {
 
 fn restart_replica(cluster: &mut SimCluster, node: NodeId, group: GroupId) -> Result<(), RestartError> {
     let (reply, restarted) = oneshot::channel();
-    cluster.input((node, CoreId(0)), Input::Mail(Mail::Restart { group, reply }));
+    cluster.input((node, CoreId(0)), Input::Mail(Request::Restart { group, reply }));
     cluster.advance(Duration::from_millis(500));
     restarted.try_recv().expect("the request has completed")
 }
@@ -118,7 +118,7 @@ fn a_re_replicated_replica_still_counts_as_a_member_and_cannot_be_removed() {
     let (mut cluster, group, [_, repaired, _]) = with_lost_storage();
     assert_eq!(restart_replica(&mut cluster, repaired, group), Ok(()));
     let (reply, removed) = oneshot::channel();
-    cluster.input((repaired, CoreId(0)), Input::Mail(Mail::RemoveGroup { group, anyway: false, reply }));
+    cluster.input((repaired, CoreId(0)), Input::Mail(Request::RemoveGroup { group, anyway: false, reply }));
     cluster.advance(Duration::from_millis(50));
     let removed = removed.try_recv().expect("the request has completed");
     assert!(matches!(removed, Err(RemoveError::Member { .. })), "{removed:?}");

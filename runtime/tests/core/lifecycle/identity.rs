@@ -8,15 +8,15 @@ use raftyard_runtime::consistency::ChecksumOutcome;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-fn call<T>(cluster: &mut SimCluster, node: u64, mail: impl FnOnce(oneshot::Sender<T>) -> Mail) -> T {
+fn call<T>(cluster: &mut SimCluster, node: u64, request: impl FnOnce(oneshot::Sender<T>) -> Request) -> T {
     let (reply, response) = oneshot::channel();
-    cluster.input(cluster.core_hosting(NodeId(node), GROUP), Input::Mail(mail(reply)));
+    cluster.input(cluster.core_hosting(NodeId(node), GROUP), Input::Mail(request(reply)));
     cluster.advance(Duration::from_millis(20));
     response.try_recv().expect("the request has completed")
 }
@@ -26,7 +26,7 @@ fn create(cluster: &mut SimCluster, node: u64, replicas: [u64; 3]) {
     let members = (1..).zip(replicas).map(|(node, id)| Member { replica: ReplicaId(id), node: NodeId(node) });
     let configuration = Configuration::new(members.collect()).expect("distinct members");
     let config = GroupConfig { group: GROUP, configuration, preferred_leader: Some(NodeId(1)) };
-    call(cluster, node, |reply| Mail::CreateGroup { config, reply }).expect("the group is new");
+    call(cluster, node, |reply| Request::CreateGroup { config, reply }).expect("the group is new");
 }
 
 fn write(cluster: &mut SimCluster, commands: usize) -> LogIndex {
@@ -62,13 +62,13 @@ fn restart(cluster: &mut SimCluster, node: u64, wire_version: u8) {
 fn assert_leftover_is_stopped(cluster: &mut SimCluster, compacts: bool) {
     cluster.kill(NodeId(3));
     for node in [1, 2] {
-        call(cluster, node, |reply| Mail::RemoveGroup { group: GROUP, anyway: true, reply })
+        call(cluster, node, |reply| Request::RemoveGroup { group: GROUP, anyway: true, reply })
             .expect("the node has the group");
     }
     [2, 1].into_iter().for_each(|node| create(cluster, node, [11, 12, 3]));
     let index = write(cluster, 20);
     for node in [1, 2].into_iter().filter(|_| compacts) {
-        call(cluster, node, |reply| Mail::Compact { group: GROUP, index, reply }).expect("the index is applied");
+        call(cluster, node, |reply| Request::Compact { group: GROUP, index, reply }).expect("the index is applied");
     }
     cluster.start(NodeId(3));
     cluster.advance(SECOND * 2);
@@ -99,7 +99,7 @@ fn nodes_of_the_previous_release_work_in_a_new_group_and_are_not_asked_for_check
         let index = write(&mut cluster, 5);
         assert_eq!([1, 2, 3].map(|node| applied(&cluster, node)), [index; 3]);
         let (leader, _) = cluster.leader(GROUP).expect("a leader");
-        let verify = |reply| Mail::Verify { group: GROUP, timeout: SECOND, reply };
+        let verify = |reply| Request::Verify { group: GROUP, timeout: SECOND, reply };
         let report = call(&mut cluster, leader.0, verify).expect("the node is the leader");
         assert!(report.replicas.iter().any(|replica| replica.outcome == ChecksumOutcome::OlderRelease), "{report:?}");
 
@@ -117,10 +117,11 @@ fn a_removed_learner_is_notified_without_waiting_for_a_timeout() {
     write(&mut cluster, 1);
     for change in [MemberChange::Demote(ReplicaId(3)), MemberChange::Remove(ReplicaId(3))] {
         let (changes, context) = (vec![change], Bytes::new());
-        call(&mut cluster, 1, |reply| Mail::ChangeMembership { group: GROUP, changes, context, reply })
+        call(&mut cluster, 1, |reply| Request::ChangeMembership { group: GROUP, changes, context, reply })
             .expect("the node is the leader");
     }
-    let status = call(&mut cluster, 3, |reply| Mail::Status { group: GROUP, reply }).expect("the node has the group");
+    let status =
+        call(&mut cluster, 3, |reply| Request::Status { group: GROUP, reply }).expect("the node has the group");
     assert_eq!((status.leader, status.configuration.node_of(ReplicaId(3))), (None, None));
 }
 
@@ -131,7 +132,7 @@ fn replicas_excluded_by_a_forced_membership_cannot_override_the_survivor() {
     write(&mut cluster, 5);
     [1, 2].into_iter().for_each(|node| cluster.kill(NodeId(node)));
     cluster.advance(SECOND);
-    call(&mut cluster, 3, |reply| Mail::ForceMembership { group: GROUP, learners: Vec::new(), reply })
+    call(&mut cluster, 3, |reply| Request::ForceMembership { group: GROUP, learners: Vec::new(), reply })
         .expect("the membership is forced");
     // The old majority returns behind a partition, and reaches a higher term than the survivor.
     cluster.network.blocked_receiver = Some(cluster.core_hosting(NodeId(3), GROUP));
@@ -143,7 +144,7 @@ fn replicas_excluded_by_a_forced_membership_cannot_override_the_survivor() {
     [1, 2].into_iter().for_each(|node| cluster.start(NodeId(node)));
     cluster.advance(SECOND);
     let status = |cluster: &mut SimCluster| {
-        call(cluster, 3, |reply| Mail::Status { group: GROUP, reply }).expect("the group exists")
+        call(cluster, 3, |reply| Request::Status { group: GROUP, reply }).expect("the group exists")
     };
     let before = status(&mut cluster);
     assert!(cluster.leader(GROUP).is_some_and(|(node, term)| node != NodeId(3) && term > before.term));

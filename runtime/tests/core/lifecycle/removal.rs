@@ -4,7 +4,7 @@ use crate::harness::{SingleCore, change_members, config, three_replicas, try_res
 use raftyard_raft::{GroupId, LogIndex, MemberChange, NodeId, ReplicaId};
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::{CreateGroupError, Mail};
+use raftyard_runtime::request::{CreateGroupError, Request};
 use std::time::Duration;
 
 #[test]
@@ -60,7 +60,7 @@ fn assert_learns_of_missed_removal(demoted: &[NodeId], deadline: Duration) {
     cluster.start(absent);
     cluster.advance(deadline);
     let (reply, removed) = oneshot::channel();
-    cluster.input((absent, core_of(group, 2)), Input::Mail(Mail::RemoveGroup { group, anyway: false, reply }));
+    cluster.input((absent, core_of(group, 2)), Input::Mail(Request::RemoveGroup { group, anyway: false, reply }));
     cluster.advance(Duration::from_millis(10));
     assert_eq!(removed.try_recv().expect("the request has completed"), Ok(()));
 }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raftyard_raft::{GroupId, MemberChange, ReplicaId};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::RoleName;
-use raftyard_runtime::mail::{Mail, RemoveError};
+use raftyard_runtime::request::{RemoveError, Request};
 use raftyard_runtime::wire::{FrameKind, Purpose, ReplacementRequest};
 use raftyard_storage::io::{Directory, WalId};
 use raftyard_storage::sim::SimDisk;
@@ -159,7 +159,7 @@ fn leader_counts_each_replaced_replica_once() {
     sim.create_group(1, 1).expect("the group is new");
     let (group, context, reply) = (GroupId(1), Bytes::new(), oneshot::channel().0);
     let changes = vec![MemberChange::AddLearner(member(2))];
-    sim.input(Input::Mail(Mail::ChangeMembership { group, changes, context, reply }));
+    sim.input(Input::Mail(Request::ChangeMembership { group, changes, context, reply }));
     sim.settle();
     let link = sim.connect_peer(Purpose::Messages);
     let request = ReplacementRequest { group, token: 1, newcomer: ReplicaId(3) };

@@ -4,7 +4,7 @@ use crate::harness::{EIO, PANIC_ONCE, SingleCore, config, group_config, three_re
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::group::{Commands, Failure, Responses, RoleName, StateMachine};
-use raftyard_runtime::mail::{Mail, ReadMode, RestartError, Unavailable};
+use raftyard_runtime::request::{ReadMode, Request, RestartError, Unavailable};
 use raftyard_runtime::wire::Refusal;
 use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
@@ -168,8 +168,8 @@ fn restarted_replica_keeps_its_promise_for_an_election_timeout_if_leases_are_ena
     let timeout = config.raft.election_timeout_min;
     let (group, now) = (GroupId(1), Instant(1_000_000_000));
     let mut sim = SingleCore::with_machines(config, |_: GroupId| PanicsOnRead, now);
-    sim.call(|reply| Mail::CreateGroup { config: group_config(1, &[1]), reply }).expect("the group is new");
-    sim.call(|reply| Mail::Read { group, mode: ReadMode::Index, query: Bytes::new(), reply })
+    sim.call(|reply| Request::CreateGroup { config: group_config(1, &[1]), reply }).expect("the group is new");
+    sim.call(|reply| Request::Read { group, mode: ReadMode::Index, query: Bytes::new(), reply })
         .expect_err("the read panics");
     assert_eq!(sim.restart_group(1), Some(Ok(())));
     let promise = sim.core().replica(group).expect("the group runs").promise();

@@ -3,7 +3,7 @@
 use crate::harness::{PANIC_ONCE, ScriptedLeader, SingleCore, config, try_response};
 use raftyard_raft::{GroupId, LogIndex, NodeId, Term};
 use raftyard_runtime::event::Event;
-use raftyard_runtime::mail::RestartError;
+use raftyard_runtime::request::RestartError;
 use raftyard_runtime::wire::Purpose;
 use std::time::Duration;
 

@@ -4,12 +4,12 @@ use crate::harness::{SimCluster, SingleCore, config, with_lagging_follower};
 use raftyard_raft::GroupId;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::health::{CoreHealth, GroupProblem, UnhealthyGroup, WriteLatency};
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use std::time::Duration;
 
 fn health(sim: &mut SingleCore) -> CoreHealth {
     let (reply, response) = oneshot::channel();
-    sim.input(Input::Mail(Mail::Health { reply }));
+    sim.input(Input::Mail(Request::Health { reply }));
     sim.settle();
     response.try_recv().expect("the request has completed").expect("the core is running").remove(0)
 }
@@ -54,7 +54,7 @@ fn a_follower_is_reported_down_then_lagging_then_healthy() {
     let after = |cluster: &mut SimCluster, millis| {
         cluster.advance(Duration::from_millis(millis));
         let (reply, response) = oneshot::channel();
-        cluster.input(cluster.core_hosting(leader, group), Input::Mail(Mail::Health { reply }));
+        cluster.input(cluster.core_hosting(leader, group), Input::Mail(Request::Health { reply }));
         cluster.advance(Duration::from_millis(1));
         let health = response.try_recv().expect("the request has completed").expect("the core is running").remove(0);
         let peer = health.peers.iter().find(|peer| peer.node == absent).expect("a peer");

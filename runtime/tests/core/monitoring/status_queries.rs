@@ -4,7 +4,7 @@ use crate::harness::{SimCluster, SingleCore, config, with_lagging_follower};
 use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{GroupConfig, RoleName};
-use raftyard_runtime::mail::{Limit, Mail, Only, Unavailable};
+use raftyard_runtime::request::{Limit, Request, StatusFilter, Unavailable};
 use std::time::Duration;
 
 const GROUPS: u64 = 3_000;
@@ -25,7 +25,7 @@ fn a_status_query_lists_each_group_once_and_omits_removed_groups() {
     drop(sim.force_remove(17));
     // The query must also work while the disk is stalled, because that is when operators need it.
     sim.hold_disk = true;
-    let response = sim.query_statuses(Only::Everybody);
+    let response = sim.query_statuses(StatusFilter::Everybody);
     sim.settle();
     let mut groups: Vec<u64> = response
         .try_recv()
@@ -41,14 +41,14 @@ fn a_status_query_lists_each_group_once_and_omits_removed_groups() {
 #[test]
 fn unhealthy_groups_are_found_among_many_healthy_groups() {
     let mut sim = with_many_groups();
-    let healthy = sim.query_statuses(Only::Unhealthy);
+    let healthy = sim.query_statuses(StatusFilter::Unhealthy);
     sim.settle();
     assert_eq!(healthy.try_recv().expect("the request has completed"), Ok(Vec::new()));
     drop(sim.propose(2_900, b"panic"));
     // The other voter never starts, so this group has no leader.
     sim.create_group_with(GROUPS + 1, &[1, 2]).expect("a new group");
     sim.settle();
-    let unhealthy = sim.query_statuses(Only::Unhealthy);
+    let unhealthy = sim.query_statuses(StatusFilter::Unhealthy);
     sim.settle();
     let unhealthy = unhealthy.try_recv().expect("the request has completed").expect("the core is running");
     let found: Vec<_> = unhealthy.iter().map(|status| (status.group.0, status.role == RoleName::Failed)).collect();
@@ -58,7 +58,7 @@ fn unhealthy_groups_are_found_among_many_healthy_groups() {
 #[test]
 fn excess_concurrent_status_queries_are_rejected() {
     let mut sim = with_many_groups();
-    let responses: Vec<_> = (0..20).map(|_| sim.query_statuses(Only::Everybody)).collect();
+    let responses: Vec<_> = (0..20).map(|_| sim.query_statuses(StatusFilter::Everybody)).collect();
     sim.settle();
     let responses: Vec<_> =
         responses.iter().map(|response| response.try_recv().expect("the request has completed")).collect();
@@ -75,7 +75,7 @@ fn a_member_is_reported_as_pending_until_it_has_its_snapshot() {
         let (reply, response) = oneshot::channel();
         cluster.input(
             cluster.core_hosting(leader, group),
-            Input::Mail(Mail::StatusQuery { only: Only::Unhealthy, reply }),
+            Input::Mail(Request::StatusQuery { only: StatusFilter::Unhealthy, reply }),
         );
         cluster.advance(Duration::from_millis(1));
         response.try_recv().expect("the reply arrives in the same turn").expect("the core is running")

@@ -8,7 +8,7 @@ use raftyard_raft::{
 };
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::{CreateGroupError, Mail, ProposeError, Unavailable};
+use raftyard_runtime::request::{CreateGroupError, ProposeError, Request, Unavailable};
 use raftyard_runtime::wire::Purpose;
 use raftyard_storage::io::{Directory, FileName, FilePath, SegmentNumber, WalId};
 use std::time::Duration;
@@ -262,7 +262,7 @@ fn group_that_moved_to_another_core_cannot_be_created_again() {
     let configuration = Configuration::new(vec![Member { replica: ReplicaId(9), node: NodeId(1) }]).expect("one voter");
     let config = GroupConfig { group: GROUP, configuration, preferred_leader: None };
     let (reply, created) = oneshot::channel();
-    node.input(home, Input::Mail(Mail::CreateGroups { configs: vec![config], reply }));
+    node.input(home, Input::Mail(Request::CreateGroups { configs: vec![config], reply }));
     node.settle();
     let rejected = created.try_recv().expect("the call has completed").expect("the call was accepted");
     assert_eq!(rejected.iter().map(|rejected| rejected.error).collect::<Vec<_>>(), [CreateGroupError::Exists(GROUP)]);

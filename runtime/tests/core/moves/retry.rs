@@ -3,7 +3,7 @@
 use crate::harness::{PANIC_ONCE, PendingProposal, TwoCores};
 use raftyard_raft::GroupId;
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ fn fail_during_a_move(node: &mut TwoCores) {
     while node.turn(home) | node.complete_next_io(home) {}
     node.turn(other_core);
     let (reply, restarted) = oneshot::channel();
-    node.input(home, Input::Mail(Mail::Restart { group: GROUP, reply }));
+    node.input(home, Input::Mail(Request::Restart { group: GROUP, reply }));
     while node.turn(home) | node.complete_next_io(home) {}
     restarted.try_recv().expect("the request has completed").expect("the restart succeeds");
 }

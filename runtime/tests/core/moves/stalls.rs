@@ -3,7 +3,7 @@
 use crate::harness::{SimCluster, group_on_core, with_lagging_follower, write_commands};
 use raftyard_raft::NodeId;
 use raftyard_runtime::core::port::{CoreId, Input};
-use raftyard_runtime::mail::{Mail, Only};
+use raftyard_runtime::request::{Request, StatusFilter};
 use std::time::Duration;
 
 /// A follower waits for a snapshot while the leader pauses to move to another core, whose log then fails. The move
@@ -19,7 +19,7 @@ fn abort_a_move(turns: usize) -> bool {
         write_commands(&mut cluster, group, 1);
     }
     let (reply, moved) = oneshot::channel();
-    cluster.input(home, Input::Mail(Mail::MoveGroup { group, to: CoreId(1), reply }));
+    cluster.input(home, Input::Mail(Request::MoveGroup { group, to: CoreId(1), reply }));
     for _ in 0..turns {
         cluster.turn(home);
         cluster.turn(other);
@@ -62,7 +62,7 @@ fn move_to_a_disk_that_hangs(turns: usize) -> bool {
     cluster.create_group(group);
     cluster.advance(Duration::from_millis(300));
     let (reply, moved) = oneshot::channel();
-    cluster.input(home, Input::Mail(Mail::MoveGroup { group, to: other.1, reply }));
+    cluster.input(home, Input::Mail(Request::MoveGroup { group, to: other.1, reply }));
     for _ in 0..turns {
         cluster.turn(home);
         cluster.turn(other);
@@ -75,7 +75,7 @@ fn move_to_a_disk_that_hangs(turns: usize) -> bool {
     }
     let is_paused = cluster.raft(NodeId(1), group).is_none();
     let (reply, unhealthy) = oneshot::channel();
-    cluster.input(home, Input::Mail(Mail::StatusQuery { only: Only::Unhealthy, reply }));
+    cluster.input(home, Input::Mail(Request::StatusQuery { only: StatusFilter::Unhealthy, reply }));
     cluster.advance(Duration::from_millis(1));
     assert_eq!(unhealthy.try_recv(), Ok(Ok(Vec::new())), "a moving group is healthy");
     cluster.advance(Duration::from_millis(1_100));

@@ -6,7 +6,7 @@ use raftyard_raft::{Configuration, GroupId, Member, MemberChange, NodeId, Replic
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::{CoreId, Input, Notice};
 use raftyard_runtime::group::{GroupConfig, RoleName};
-use raftyard_runtime::mail::{CreateGroupError, Mail};
+use raftyard_runtime::request::{CreateGroupError, Request};
 use raftyard_runtime::wire::{FrameKind, Refusal, Welcome};
 use raftyard_storage::wal::StoreId;
 use std::time::Duration;
@@ -70,7 +70,7 @@ fn a_group_with_commands_is_kept_when_a_peer_reports_another_directory() {
     let written = sim.propose(1, b"kept");
     let changes = vec![MemberChange::AddLearner(Member { replica: ReplicaId(2), node: NodeId(2) })];
     let (group, context, reply) = (GroupId(1), Bytes::new(), oneshot::channel().0);
-    sim.input(Input::Mail(Mail::ChangeMembership { group, changes, context, reply }));
+    sim.input(Input::Mail(Request::ChangeMembership { group, changes, context, reply }));
     sim.settle();
     assert!(matches!(try_response(&written), Some(Ok(_))));
     sim.reject_handshakes(Refusal::Store);

@@ -4,7 +4,7 @@ use crate::harness::{DialResponse, SingleCore, config, frames};
 use raftyard_raft::NodeId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::{CoreId, Input, LinkId};
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal};
 use raftyard_storage::incarnations::BootIds;
 use raftyard_storage::wal::{BatchSeq, StoreId};
@@ -36,7 +36,7 @@ fn connect(sim: &mut SingleCore, hello: &[u8]) -> Result<LinkId, Refusal> {
 fn a_retired_node_is_disconnected_and_stays_out_after_a_restart() {
     let mut sim = SingleCore::new(CoreConfig { peers: vec![PEER], ..config() });
     let link = connect(&mut sim, &hello(5)).expect("the node is a peer");
-    sim.input(Input::Mail(Mail::Retire { node: PEER }));
+    sim.input(Input::Mail(Request::Retire { node: PEER }));
     sim.settle();
     assert!(sim.peer().closed.contains(&link));
     sim.create_group_with(1, &[1, PEER.0]).expect("other members may have created it before");
@@ -84,7 +84,7 @@ fn an_emptied_node_with_a_large_id_stays_out_after_a_restart() {
 fn retiring_a_large_id_does_not_mark_another_node_as_outdated() {
     let mut sim = SingleCore::new(config());
     assert_eq!(connect(&mut sim, &hello_of(PEER, 5)).map(drop), Ok(()));
-    sim.input(Input::Mail(Mail::Retire { node: LARGE }));
+    sim.input(Input::Mail(Request::Retire { node: LARGE }));
     sim.settle();
     sim.restart();
     assert_eq!(

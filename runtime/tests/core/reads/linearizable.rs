@@ -2,7 +2,7 @@
 
 use crate::harness::{SimCluster, groups_on_core};
 use raftyard_raft::{LogIndex, NodeId};
-use raftyard_runtime::mail::ReadMode;
+use raftyard_runtime::request::ReadMode;
 use std::time::Duration;
 
 /// The same cores have both groups, and the same heartbeats confirm their reads.

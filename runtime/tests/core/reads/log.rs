@@ -4,7 +4,7 @@ use crate::harness::{SingleCore, config};
 use raftyard_raft::{GroupId, LogIndex};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{EntryContent, LogEntry};
-use raftyard_runtime::mail::{EntriesError, Mail, Unavailable};
+use raftyard_runtime::request::{EntriesError, Request, Unavailable};
 use std::time::Duration;
 
 type PendingEntries = oneshot::Receiver<Result<Vec<LogEntry>, EntriesError>>;
@@ -12,7 +12,7 @@ type PendingEntries = oneshot::Receiver<Result<Vec<LogEntry>, EntriesError>>;
 fn read_from(sim: &mut SingleCore, first: u64, wait: bool) -> PendingEntries {
     let (reply, response) = oneshot::channel();
     let (group, first, last) = (GroupId(1), LogIndex(first), LogIndex(u64::MAX));
-    sim.input(Input::Mail(Mail::Entries { group, first, last, bytes_max: 0, wait, reply }));
+    sim.input(Input::Mail(Request::Entries { group, first, last, bytes_max: 0, wait, reply }));
     response
 }
 

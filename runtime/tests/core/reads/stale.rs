@@ -4,7 +4,7 @@ use crate::harness::{PendingRead, SimCluster, Traffic};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, NodeId};
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::{Mail, ReadError};
+use raftyard_runtime::request::{ReadError, Request};
 use std::time::Duration;
 
 const GROUP: GroupId = GroupId(1);
@@ -16,8 +16,8 @@ fn start_read(cluster: &mut SimCluster, node: NodeId) -> PendingRead {
 
 fn start_read_within(cluster: &mut SimCluster, node: NodeId, staleness_max: Duration) -> PendingRead {
     let (reply, response) = oneshot::channel();
-    let mail = Mail::ReadStale { group: GROUP, staleness_max, query: Bytes::new(), reply };
-    cluster.input(cluster.core_hosting(node, GROUP), Input::Mail(mail));
+    let request = Request::ReadStale { group: GROUP, staleness_max, query: Bytes::new(), reply };
+    cluster.input(cluster.core_hosting(node, GROUP), Input::Mail(request));
     response
 }
 

@@ -8,7 +8,7 @@ use raftyard_raft::LogIndex;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::core_of;
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::mail::CompactError;
+use raftyard_runtime::request::CompactError;
 use std::time::Duration;
 
 fn write(sim: &mut SingleCore, from: u32, to: u32) {

@@ -7,7 +7,7 @@ use raftyard_raft::{
     Term,
 };
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::{ImportStep, Mail, SnapshotError};
+use raftyard_runtime::request::{ImportStep, Request, SnapshotError};
 use raftyard_runtime::wire::Purpose;
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ fn chunk_step(data: &'static str) -> ImportStep {
 /// Sends the next step of the attempt `number`.
 fn import(sim: &mut SingleCore, number: u64, step: ImportStep) -> PendingStep {
     let (reply, response) = oneshot::channel();
-    sim.input(Input::Mail(Mail::Import { group: GroupId(GROUP), number, step, reply }));
+    sim.input(Input::Mail(Request::Import { group: GroupId(GROUP), number, step, reply }));
     sim.settle();
     response
 }

@@ -4,7 +4,7 @@
 use super::{Caller, Polled, any_replica, poll};
 use crate::world::World;
 use raftyard_raft::{DiskLoss, GroupId, LogIndex, Raft};
-use raftyard_runtime::mail::{CompactError, Mail};
+use raftyard_runtime::request::{CompactError, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ impl Caller for Compactor {
             let index = LogIndex((applied.0 + 2).saturating_sub(rng.below(10)));
             world.log(|_| format!("node {}: group {group} is asked to compact up to {index}", node + 1));
             let (reply, receiver) = oneshot::channel();
-            world.mail(node, Mail::Compact { group, index, reply });
+            world.request(node, Request::Compact { group, index, reply });
             self.0 = Some(Compaction { group, node, index, receiver });
         }
         rng.micros(20_000, 500_000)

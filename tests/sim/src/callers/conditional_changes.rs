@@ -8,7 +8,7 @@ use crate::machine::conditional_context;
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_raft::{GroupId, LogIndex, MemberChange};
-use raftyard_runtime::mail::{ChangeError, ChangeIfError, Changed, Mail};
+use raftyard_runtime::request::{ChangeError, ChangeIfError, Changed, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -21,15 +21,18 @@ pub(crate) enum ChangeReceiver {
 
 impl ChangeReceiver {
     /// Builds the request for a change, which is conditional if `expected` is given.
-    pub(crate) fn request(group: GroupId, changes: Vec<MemberChange>, expected: Option<LogIndex>) -> (Mail, Self) {
+    pub(crate) fn request(group: GroupId, changes: Vec<MemberChange>, expected: Option<LogIndex>) -> (Request, Self) {
         let Some(expected) = expected else {
             let (reply, receiver) = oneshot::channel();
             let context = Bytes::from_static(b"operator");
-            return (Mail::ChangeMembership { group, changes, context, reply }, ChangeReceiver::Plain(receiver));
+            return (Request::ChangeMembership { group, changes, context, reply }, ChangeReceiver::Plain(receiver));
         };
         let (reply, receiver) = oneshot::channel();
         let context = conditional_context(expected);
-        (Mail::ChangeMembershipIf { group, expected, changes, context, reply }, ChangeReceiver::Conditional(receiver))
+        (
+            Request::ChangeMembershipIf { group, expected, changes, context, reply },
+            ChangeReceiver::Conditional(receiver),
+        )
     }
 
     pub(crate) fn try_recv(&self) -> Result<Result<Changed, ChangeIfError>, oneshot::TryRecvError> {
@@ -55,7 +58,7 @@ impl Caller for OutdatedChanger {
             let changes = vec![MemberChange::PreferLeader(leader.replica())];
             let (reply, receiver) = oneshot::channel();
             let context = conditional_context(expected);
-            world.mail(node, Mail::ChangeMembershipIf { group, expected, changes, context, reply });
+            world.request(node, Request::ChangeMembershipIf { group, expected, changes, context, reply });
             self.0 = Some((group, receiver));
         }
         rng.micros(20_000, 400_000)

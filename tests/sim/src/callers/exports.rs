@@ -4,7 +4,7 @@ use super::{Caller, Polled, any_replica, poll};
 use crate::machine::state::State;
 use crate::world::World;
 use raftyard_raft::{GroupId, LogIndex, LogPosition, Role, Term};
-use raftyard_runtime::mail::{Exported, Mail, SnapshotError};
+use raftyard_runtime::request::{Exported, Request, SnapshotError};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -98,6 +98,6 @@ fn request(
     number: u64,
 ) -> oneshot::Receiver<Result<Exported, SnapshotError>> {
     let (reply, receiver) = oneshot::channel();
-    world.mail(node, Mail::Export { group, number, reply });
+    world.request(node, Request::Export { group, number, reply });
     receiver
 }

@@ -9,7 +9,7 @@ use crate::machine::{command, operation};
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_raft::GroupId;
-use raftyard_runtime::mail::{Applied, Mail, ProposeError};
+use raftyard_runtime::request::{Applied, ProposeError, Request};
 use raftyard_runtime::session::{Session, SessionError};
 use raftyard_testkit::Rng;
 use std::time::Duration;
@@ -61,7 +61,7 @@ impl Caller for SessionClient {
             self.unknown_opens += 1;
         }
         let (reply, receiver) = oneshot::channel();
-        world.mail(node, Mail::Propose { group: GROUP, data, reply });
+        world.request(node, Request::Propose { group: GROUP, data, reply });
         self.attempt = Some((purpose, receiver));
         pause
     }

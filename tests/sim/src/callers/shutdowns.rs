@@ -3,7 +3,7 @@
 
 use super::{Caller, Polled, poll};
 use crate::world::World;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ impl Shutdown {
         let cores = world.nodes[node].core.as_ref()?;
         let request = |core| {
             let (reply, receiver) = oneshot::channel();
-            cores.post(core, Mail::Shutdown { reply });
+            cores.post(core, Request::Shutdown { reply });
             (core, receiver)
         };
         let running = (0..cores.cores.len()).map(request).collect();

@@ -5,7 +5,7 @@ use crate::machine::{fingerprint, query};
 use crate::shape::DRIFT_MAX_PPM;
 use crate::world::World;
 use raftyard_raft::{GroupId, Instant, Term};
-use raftyard_runtime::mail::{Mail, ReadAnswer, ReadError};
+use raftyard_runtime::request::{ReadAnswer, ReadError, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl Caller for StaleReader {
         if let Some((group, node)) = self.target.filter(|_| self.pending.len() < PENDING_MAX) {
             let staleness_max = Duration::from_millis([0, 20, 100, 400][rng.index(4)]);
             let (reply, receiver) = oneshot::channel();
-            world.mail(node, Mail::ReadStale { group, staleness_max, query: query(0), reply });
+            world.request(node, Request::ReadStale { group, staleness_max, query: query(0), reply });
             self.pending.push(Read { group, node, asked_at: world.now, staleness_max, receiver });
         }
         rng.micros(1_000, 60_000)

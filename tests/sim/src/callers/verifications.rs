@@ -6,7 +6,7 @@ use crate::checks::ledger::Fingerprint;
 use crate::world::World;
 use raftyard_raft::GroupId;
 use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport, VerifyError};
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ impl Caller for Verifier {
         {
             world.log(|_| format!("node {}: group {group} is verified", node + 1));
             let (reply, receiver) = oneshot::channel();
-            world.mail(node, Mail::Verify { group, timeout: rng.micros(10_000, 500_000), reply });
+            world.request(node, Request::Verify { group, timeout: rng.micros(10_000, 500_000), reply });
             self.0 = Some((group, receiver));
         }
         rng.micros(20_000, 500_000)

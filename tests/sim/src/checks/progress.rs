@@ -4,7 +4,7 @@
 use crate::machine::command;
 use crate::world::World;
 use raftyard_raft::{GroupId, Role};
-use raftyard_runtime::mail::{Applied, Mail, ProposeError};
+use raftyard_runtime::request::{Applied, ProposeError, Request};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -62,7 +62,7 @@ impl World {
                 let Some((leader, _)) = leads.max_by_key(|(_, raft)| raft.term()) else { continue };
                 let (reply, receiver) = oneshot::channel();
                 operation += 1;
-                self.mail(leader, Mail::Propose { group, data: command(operation, KEY, 0), reply });
+                self.request(leader, Request::Propose { group, data: command(operation, KEY, 0), reply });
                 responses.push(receiver);
             }
             self.run(self.now.after(Duration::from_millis(100)))?;

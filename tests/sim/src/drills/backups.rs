@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogPosition};
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::identity::GroupIdentity;
-use raftyard_runtime::mail::{ImportStep, Mail, SnapshotError};
+use raftyard_runtime::request::{ImportStep, Request, SnapshotError};
 use std::sync::Arc;
 
 /// The members import a backup in random order, and some of them crash in between. All must end up with its data.
@@ -51,7 +51,7 @@ impl Backup {
     pub(super) fn export(drill: &mut Drill, node: usize, group: GroupId) -> Result<Backup, String> {
         drill.retry("an export is complete", TIMEOUT, |drill| {
             let (mut number, mut bytes) = (0, Vec::new());
-            while let Some(Ok(exported)) = drill.call(node, |reply| Mail::Export { group, number, reply })? {
+            while let Some(Ok(exported)) = drill.call(node, |reply| Request::Export { group, number, reply })? {
                 let Some(piece) = exported.piece else {
                     return Ok(Some(Backup { position: exported.position, bytes: bytes.into() }));
                 };
@@ -78,13 +78,13 @@ impl Backup {
         let member = members.member_on(node_id(node)).expect("the node is a member");
         let joining = Joining { group, replica: member.replica };
         let identity = GroupIdentity::imported(members, self.position, crc32c::crc32c(&self.bytes));
-        drill.create_with(node, |reply| Mail::JoinToImport { joining, identity, reply })?;
+        drill.create_with(node, |reply| Request::JoinToImport { joining, identity, reply })?;
         let configuration = Arc::new(members.clone());
         let base = Base { position: self.position, configuration, configuration_index: self.position.index };
         drill.retry("an import ends", TIMEOUT, |drill| {
             let number = drill.rng.next_u64();
             for step in [ImportStep::Begin(base.clone()), ImportStep::Piece(self.bytes.clone()), ImportStep::End] {
-                match drill.call(node, |reply| Mail::Import { group, number, step, reply })? {
+                match drill.call(node, |reply| Request::Import { group, number, step, reply })? {
                     Some(Ok(true)) => return Ok(Some(Ok(()))),
                     Some(Ok(false)) => {}
                     Some(Err(SnapshotError::Busy | SnapshotError::Interrupted)) | None => break,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raftyard_raft::{Configuration, GroupId, LogIndex, Member, MemberChange, NodeId, Raft, ReplicaId};
 use raftyard_runtime::group::{GroupConfig, Joining};
 use raftyard_runtime::health::{CoreHealth, GroupProblem};
-use raftyard_runtime::mail::{Applied, CreateGroupError, Mail, ProposeError, ReadMode, Reply};
+use raftyard_runtime::request::{Applied, CreateGroupError, ProposeError, ReadMode, Reply, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -98,9 +98,9 @@ impl Drill {
     }
 
     /// Sends a request without waiting for the reply.
-    pub(super) fn send<T>(&mut self, node: usize, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
+    pub(super) fn send<T>(&mut self, node: usize, request: impl FnOnce(Reply<T>) -> Request) -> oneshot::Receiver<T> {
         let (reply, receiver) = oneshot::channel();
-        self.world.mail(node, mail(reply));
+        self.world.request(node, request(reply));
         receiver
     }
 
@@ -116,8 +116,12 @@ impl Drill {
         Err(format!("no reply within {TIMEOUT:?}: {}", std::any::type_name::<T>()))
     }
 
-    pub(super) fn call<T>(&mut self, node: usize, mail: impl FnOnce(Reply<T>) -> Mail) -> Result<Option<T>, String> {
-        let receiver = self.send(node, mail);
+    pub(super) fn call<T>(
+        &mut self,
+        node: usize,
+        request: impl FnOnce(Reply<T>) -> Request,
+    ) -> Result<Option<T>, String> {
+        let receiver = self.send(node, request);
         self.receive(&receiver)
     }
 
@@ -146,20 +150,20 @@ impl Drill {
 
     pub(super) fn create_on(&mut self, node: usize, group: GroupId, members: &Configuration) -> Result<(), String> {
         let config = GroupConfig { group, configuration: members.clone(), preferred_leader: None };
-        self.create_with(node, |reply| Mail::CreateGroup { config: config.clone(), reply })
+        self.create_with(node, |reply| Request::CreateGroup { config: config.clone(), reply })
     }
 
     pub(super) fn join(&mut self, group: GroupId, member: Member) -> Result<(), String> {
         let joining = Joining { group, replica: member.replica };
-        self.create_with(member.node.0 as usize - 1, |reply| Mail::JoinGroup { joining, reply })
+        self.create_with(member.node.0 as usize - 1, |reply| Request::JoinGroup { joining, reply })
     }
 
     pub(super) fn create_with(
         &mut self,
         node: usize,
-        mail: impl Fn(Reply<Result<(), CreateGroupError>>) -> Mail,
+        request: impl Fn(Reply<Result<(), CreateGroupError>>) -> Request,
     ) -> Result<(), String> {
-        self.retry("a replica is created", TIMEOUT, |drill| match drill.call(node, &mail)? {
+        self.retry("a replica is created", TIMEOUT, |drill| match drill.call(node, &request)? {
             Some(Ok(()) | Err(CreateGroupError::Exists(_))) => Ok(Some(())),
             Some(Err(error)) => Err(format!("node {} creates no replica: {error}", node + 1)),
             None => Ok(None),
@@ -169,7 +173,7 @@ impl Drill {
     /// Removes a node's replica, even if it is still a member.
     pub(super) fn remove(&mut self, node: usize, group: GroupId) -> Result<(), String> {
         self.world.expect_removal(node, group);
-        match self.call(node, |reply| Mail::RemoveGroup { group, anyway: true, reply })? {
+        match self.call(node, |reply| Request::RemoveGroup { group, anyway: true, reply })? {
             Some(Ok(())) => self.world.check_destroyed(node, group),
             other => Err(format!("node {} does not remove its replica: {other:?}", node + 1)),
         }
@@ -188,7 +192,7 @@ impl Drill {
             if is_done(committed) && !committed.is_joint() {
                 return Ok(Some(()));
             }
-            drill.call(node, |reply| Mail::ChangeMembership {
+            drill.call(node, |reply| Request::ChangeMembership {
                 group,
                 changes: vec![change],
                 context: Bytes::new(),
@@ -208,7 +212,8 @@ impl Drill {
     pub(super) fn propose(&mut self, node: usize, group: GroupId, padding: usize) -> Proposal {
         self.operations += 1;
         let (operation, key) = (self.operations, self.operations % 3);
-        let receiver = self.send(node, |reply| Mail::Propose { group, data: command(operation, key, padding), reply });
+        let receiver =
+            self.send(node, |reply| Request::Propose { group, data: command(operation, key, padding), reply });
         Proposal { group, operation, receiver }
     }
 
@@ -269,7 +274,7 @@ impl Drill {
     /// A linearizable read of a node's state. Returns `None` if the read fails.
     pub(super) fn read(&mut self, node: usize, group: GroupId) -> Result<Option<Fingerprint>, String> {
         let response =
-            self.call(node, |reply| Mail::Read { group, mode: ReadMode::Follower, query: query(0), reply })?;
+            self.call(node, |reply| Request::Read { group, mode: ReadMode::Follower, query: query(0), reply })?;
         Ok(response.and_then(Result::ok).map(|response| fingerprint(&response.response)))
     }
 
@@ -335,7 +340,7 @@ impl Drill {
         for core in 0..usize::from(self.world.nodes[node].options.cores) {
             let (reply, receiver) = oneshot::channel();
             let Some(cores) = &self.world.nodes[node].core else { break };
-            cores.post(core, Mail::Health { reply });
+            cores.post(core, Request::Health { reply });
             self.world.turn_soon(node);
             all.extend(self.receive(&receiver)?.and_then(Result::ok).into_iter().flatten());
         }

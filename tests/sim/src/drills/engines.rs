@@ -6,7 +6,7 @@ use crate::shape::Shape;
 use raftyard_raft::{Configuration, MemberChange, Raft};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -52,10 +52,10 @@ fn one_stalls(drill: &mut Drill) -> Result<(), String> {
 
     // Neither request can succeed, but both must get a response.
     let (current, to) = (drill.leader(GROUP)?, node_id(victim));
-    let transfer = drill.send(current, |reply| Mail::TransferLeadership { group: GROUP, to, reply });
+    let transfer = drill.send(current, |reply| Request::TransferLeadership { group: GROUP, to, reply });
     let cores = drill.world.nodes[victim].core.as_ref().ok_or("the node is down")?;
     let to = CoreId(cores.core_of(GROUP).0 ^ 1);
-    let moved = drill.send(victim, |reply| Mail::MoveGroup { group: GROUP, to, reply });
+    let moved = drill.send(victim, |reply| Request::MoveGroup { group: GROUP, to, reply });
     let end = drill.world.now.after(OBSERVATION);
     drill.retry("the watch ends", TIMEOUT, |drill| {
         let leads = drill.world.leader(GROUP).is_some_and(|(node, _)| node == victim);

@@ -3,7 +3,7 @@
 use super::drill::{TIMEOUT, member};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use raftyard_raft::{MemberChange, Raft};
-use raftyard_runtime::mail::{ForceError, Mail};
+use raftyard_runtime::request::{ForceError, Request};
 
 /// The survivor, which may lag, must keep everything that it had, even if it loses power right after the call.
 pub(super) const LOST_MAJORITY: Scenario =
@@ -31,7 +31,7 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
     let is_forced = |raft: &Raft| raft.committed_configuration().0.is_learner(newcomer.replica);
     let confirmed = drill.retry("the membership is forced", TIMEOUT, |drill| {
         let learners = vec![newcomer];
-        let result = drill.call(survivor, |reply| Mail::ForceMembership { group: GROUP, learners, reply })?;
+        let result = drill.call(survivor, |reply| Request::ForceMembership { group: GROUP, learners, reply })?;
         let confirmed = matches!(result, Some(Ok(_)));
         Ok((confirmed || drill.replica(survivor, GROUP).is_some_and(is_forced)).then_some(confirmed))
     })?;
@@ -56,7 +56,7 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
 /// A leader has a majority, so it must refuse.
 fn check_leader_rejects(drill: &mut Drill) -> Result<(), String> {
     let leader = drill.leader(GROUP)?;
-    match drill.call(leader, |reply| Mail::ForceMembership { group: GROUP, learners: Vec::new(), reply })? {
+    match drill.call(leader, |reply| Request::ForceMembership { group: GROUP, learners: Vec::new(), reply })? {
         Some(Err(ForceError::Refused(_))) => drill.world.coverage.record("force refused"),
         other => return Err(format!("force_membership in a healthy group returned {other:?}")),
     }

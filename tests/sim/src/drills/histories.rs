@@ -6,7 +6,7 @@ use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::machine::state::State;
 use raftyard_raft::{LogIndex, LogPosition, ReplicaId, Term};
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use std::time::Duration;
 
 /// Each member creates the group or imports one of two files, in random order.
@@ -130,7 +130,7 @@ fn verify(drill: &mut Drill) -> Result<Vec<ReplicaId>, String> {
     drill.retry("every replica reports a checksum", TIMEOUT, |drill| {
         let (leader, timeout) = (drill.leader(GROUP)?, Duration::from_secs(1));
         drill.propose(leader, GROUP, 0);
-        let report = drill.call(leader, |reply| Mail::Verify { group: GROUP, timeout, reply })?.and_then(Result::ok);
+        let report = drill.call(leader, |reply| Request::Verify { group: GROUP, timeout, reply })?.and_then(Result::ok);
         let complete = report.filter(|report| report.unverified().next().is_none());
         Ok(complete.map(|report| report.differing().map(|replica| replica.replica).collect()))
     })

@@ -4,7 +4,7 @@ use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::machine::query;
 use crate::shape::Shape;
 use raftyard_raft::{Raft, Role};
-use raftyard_runtime::mail::{Mail, ReadMode};
+use raftyard_runtime::request::{ReadMode, Request};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn deposed_leader(drill: &mut Drill) -> Result<(), String> {
         1 => {
             let to = drill.world.nodes[rival].id;
             drill.world.net.blocked.extend([(rival, leader), (voter, leader)]);
-            drop(drill.send(leader, |reply| Mail::TransferLeadership { group: GROUP, to, reply }));
+            drop(drill.send(leader, |reply| Request::TransferLeadership { group: GROUP, to, reply }));
             "lease: leadership transferred"
         }
         // The leader has not checked its quorum yet, so only the expiry of the lease stops it.
@@ -59,11 +59,12 @@ fn deposed_leader(drill: &mut Drill) -> Result<(), String> {
         // A pre-vote is lost while the restarted node has no connections, so the drill repeats it.
         let node = if drill.rng.chance(50) { rival } else { voter };
         if drill.replica(node, GROUP).is_some_and(|raft| matches!(raft.role(), Role::Follower | Role::PreCandidate)) {
-            drop(drill.send(node, |reply| Mail::Campaign { group: GROUP, reply }));
+            drop(drill.send(node, |reply| Request::Campaign { group: GROUP, reply }));
         }
         drill.advance(STEP)?;
     }
-    let read = drill.send(leader, |reply| Mail::Read { group: GROUP, mode: ReadMode::Lease, query: query(0), reply });
+    let read =
+        drill.send(leader, |reply| Request::Read { group: GROUP, mode: ReadMode::Lease, query: query(0), reply });
     ensure(!matches!(drill.receive(&read)?, Some(Ok(_))), || {
         format!("node {} serves a lease read after another leader has committed an entry", leader + 1)
     })?;

@@ -4,7 +4,7 @@ use super::drill::Proposal;
 use super::{Drill, GROUP, NODES, Scenario, ensure};
 use crate::machine::query;
 use crate::shape::Shape;
-use raftyard_runtime::mail::{Mail, NotProposed, ProposeError, ReadError, ReadMode, Unavailable};
+use raftyard_runtime::request::{NotProposed, ProposeError, ReadError, ReadMode, Request, Unavailable};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ fn queues(drill: &mut Drill) -> Result<(), String> {
     check_command_size(drill, leader)?;
 
     drill.isolate(leader);
-    let read = |reply| Mail::Read { group: GROUP, mode: ReadMode::Index, query: query(0), reply };
+    let read = |reply| Request::Read { group: GROUP, mode: ReadMode::Index, query: query(0), reply };
     let reads: Vec<_> = (0..FLOOD).map(|_| drill.send(leader, read)).collect();
     let proposals: Vec<Proposal> = (0..FLOOD).map(|_| drill.propose(leader, GROUP, 0)).collect();
     drill.advance(Duration::from_millis(20))?;

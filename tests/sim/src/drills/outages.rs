@@ -3,7 +3,7 @@
 use super::drill::{TIMEOUT, node_id};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ fn replica_failed(drill: &mut Drill, victim: usize) -> Result<&'static str, Stri
     drill.expect_problem(&[victim], GroupProblem::Failed, Duration::ZERO)?;
     drill.expect_problem(&others(victim), GroupProblem::ReplicaDown(node_id(victim)), DETECTION)?;
     drill.write(GROUP, 3)?;
-    let restarted = drill.call(victim, |reply| Mail::Restart { group: GROUP, reply })?;
+    let restarted = drill.call(victim, |reply| Request::Restart { group: GROUP, reply })?;
     ensure(restarted == Some(Ok(())), || format!("restart() returned {restarted:?}"))?;
     Ok("health: replica failed")
 }

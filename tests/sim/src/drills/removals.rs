@@ -4,7 +4,7 @@ use super::drill::{TIMEOUT, member};
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use raftyard_raft::{MemberChange, ReplicaId};
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::mail::{Mail, RemoveError, Unavailable};
+use raftyard_runtime::request::{RemoveError, Request, Unavailable};
 use std::time::Duration;
 
 /// A node loses power while it removes a replica. Once the removal is repeated, no data may be left, and the node must be able
@@ -37,7 +37,7 @@ fn notified(drill: &mut Drill) -> Result<(), String> {
     let is_rejected = drill.read(node, GROUP)?.is_none() && drill.world.now.since(asked_at) < Duration::from_millis(50);
     ensure(is_rejected, || "a removed replica does not reject a read at once".to_owned())?;
     drill.world.expect_removal(node, GROUP);
-    let removed = drill.call(node, |reply| Mail::RemoveGroup { group: GROUP, anyway: false, reply })?;
+    let removed = drill.call(node, |reply| Request::RemoveGroup { group: GROUP, anyway: false, reply })?;
     ensure(removed == Some(Ok(())), || format!("remove_group of a removed replica returned {removed:?}"))?;
     drill.world.check_destroyed(node, GROUP)?;
     drill.world.coverage.record("health: replica removed");
@@ -56,7 +56,7 @@ fn interrupted(drill: &mut Drill) -> Result<(), String> {
     // The replica may come back from the crash without its data, which the checks of a restart would report.
     drill.world.checks.failed(node, GROUP);
     drill.world.expect_removal(node, GROUP);
-    let remove = |reply| Mail::RemoveGroup { group: GROUP, anyway: true, reply };
+    let remove = |reply| Request::RemoveGroup { group: GROUP, anyway: true, reply };
     let first = drill.send(node, remove);
     let delay = drill.rng.micros(50, 1_500);
     drill.advance(delay)?;

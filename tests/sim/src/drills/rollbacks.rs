@@ -4,7 +4,7 @@ use super::drill::TIMEOUT;
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
 use crate::shape::Shape;
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::mail::{Mail, RestartError};
+use raftyard_runtime::request::{Request, RestartError};
 use raftyard_testkit::Rng;
 
 /// `restart` must repair a minority from the other members. It must not discard the logs of a majority: either the group serves
@@ -43,7 +43,7 @@ fn restart(drill: &mut Drill) -> Result<(), String> {
         drill.expect_problem(&[node], GroupProblem::Failed, TIMEOUT)?;
     }
     for (&node, good) in victims.iter().zip(good) {
-        match drill.call(node, |reply| Mail::Restart { group: GROUP, reply })? {
+        match drill.call(node, |reply| Request::Restart { group: GROUP, reply })? {
             Some(Ok(())) => drill.world.coverage.record("rolled back replica refilled"),
             Some(Err(RestartError::NotOpened)) => {
                 let is_needed = victims.len() > 1;

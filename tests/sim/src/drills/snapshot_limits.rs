@@ -5,7 +5,7 @@ use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
 use crate::shape::{DRIFT_MAX_PPM, Shape};
 use raftyard_raft::{GroupId, Instant, MemberChange};
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 
 /// A node returns and needs snapshots of two groups. The transfers must complete, and must not exceed the limit together.
@@ -137,7 +137,7 @@ fn compact_past_the_end(drill: &mut Drill, group: GroupId) -> Result<(), String>
 }
 
 fn limit(drill: &mut Drill, node: usize, bytes_per_second: u64) {
-    drill.world.input(node, 0, Input::Mail(Mail::LimitSnapshots { bytes_per_second }));
+    drill.world.input(node, 0, Input::Mail(Request::LimitSnapshots { bytes_per_second }));
 }
 
 /// The bytes that a core may transfer between two points in time, if its clock runs as fast as it may.

@@ -5,7 +5,7 @@ use crate::network::find_message;
 use crate::world::{Event, World};
 use raftyard_raft::{Body, GroupId, Message};
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use std::time::Duration;
 
 /// A frame that is held back until most of a group is copied.
@@ -47,9 +47,9 @@ impl World {
     }
 
     /// Called when a core sends a message to another core. Delivers the held frame once the log has been copied.
-    pub(crate) fn release_held_append(&mut self, node: usize, core: usize, mail: &Mail) {
+    pub(crate) fn release_held_append(&mut self, node: usize, core: usize, request: &Request) {
         let Some(held) = &mut self.held_append else { return };
-        if (held.node, held.core) != (node, core) || !matches!(mail, Mail::Core(_)) {
+        if (held.node, held.core) != (node, core) || !matches!(request, Request::Core(_)) {
             return;
         }
         held.messages_sent += 1;

@@ -6,8 +6,8 @@ use raftyard_runtime::Core;
 use raftyard_runtime::core::Counters;
 use raftyard_runtime::core::port::{Aggregate, CoreId, Input};
 use raftyard_runtime::cores::Cores;
-use raftyard_runtime::mail::Mail;
 use raftyard_runtime::mailbox::{Mailbox, SendError};
+use raftyard_runtime::request::Request;
 use raftyard_storage::io::IoId;
 use std::sync::Arc;
 
@@ -54,10 +54,10 @@ impl NodeCores {
     }
 
     /// Queues a request from a client or the operator.
-    pub(crate) fn send(&self, mail: Mail) -> Result<(), SendError> {
-        match mail.group() {
-            Some(group) => self.mailboxes.mailbox_of(group).send(mail),
-            None => self.mailboxes.mailbox(CoreId(0)).send(mail),
+    pub(crate) fn send(&self, request: Request) -> Result<(), SendError> {
+        match request.group() {
+            Some(group) => self.mailboxes.mailbox_of(group).send(request),
+            None => self.mailboxes.mailbox(CoreId(0)).send(request),
         }
     }
 
@@ -66,8 +66,8 @@ impl NodeCores {
         while let Some(aggregate) = self.mailboxes.mailbox(id(core)).aggregate() {
             self.cores[core].handle(now, Input::Aggregate(aggregate));
         }
-        while let Some(mail) = self.mailboxes.mailbox(id(core)).receive() {
-            self.cores[core].handle(now, Input::Mail(mail));
+        while let Some(request) = self.mailboxes.mailbox(id(core)).receive() {
+            self.cores[core].handle(now, Input::Mail(request));
         }
     }
 
@@ -77,14 +77,14 @@ impl NodeCores {
     }
 
     /// Posts a message, such as the result of a job, to a specific core.
-    pub(crate) fn post(&self, core: usize, mail: Mail) {
-        drop(self.mailboxes.mailbox(id(core)).post(mail));
+    pub(crate) fn post(&self, core: usize, request: Request) {
+        drop(self.mailboxes.mailbox(id(core)).post(request));
     }
 
     /// Delivers a message from one core to another.
-    pub(crate) fn deliver(&mut self, now: Instant, from: usize, to: CoreId, mail: Mail) {
-        if let Err((mail, reason)) = self.mailboxes.deliver(to, mail) {
-            self.cores[from].handle(now, Input::Undelivered { core: to, mail, why: reason });
+    pub(crate) fn deliver(&mut self, now: Instant, from: usize, to: CoreId, request: Request) {
+        if let Err((request, reason)) = self.mailboxes.deliver(to, request) {
+            self.cores[from].handle(now, Input::Undelivered { core: to, mail: request, why: reason });
         }
     }
 

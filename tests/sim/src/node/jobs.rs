@@ -2,7 +2,7 @@
 
 use crate::world::{Event, World};
 use raftyard_runtime::core::jobs::{Job, Lane};
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -74,7 +74,7 @@ impl World {
             jobs.remove(&lane);
         }
         if let Some(cores) = &self.nodes[node].core {
-            cores.post(core, Mail::Done(done));
+            cores.post(core, Request::Done(done));
         }
         self.turn_soon(node);
         if more {

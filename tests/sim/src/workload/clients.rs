@@ -4,7 +4,7 @@ use crate::machine::{command, fingerprint, operation, query};
 use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Instant};
-use raftyard_runtime::mail::{Applied, Mail, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode};
+use raftyard_runtime::request::{Applied, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode, Request};
 use raftyard_testkit::Rng;
 use raftyard_testkit::linearizability::{History, Op, OpId};
 use std::collections::BTreeMap;
@@ -148,7 +148,7 @@ impl World {
             let data = command(operation, key, padding as usize);
             let id = self.clients.history.begin(now, client as u64, register, Op::Write(operation));
             self.log(|_| format!("client {client} writes {operation} to {register} at node {}", node + 1));
-            self.mail(node, Mail::Propose { group, data, reply });
+            self.request(node, Request::Propose { group, data, reply });
             PendingRequest { id, group, node, at: self.now, expected: Expected::Write { operation, receiver } }
         } else {
             // Prefer lease reads during an ambush. A partitioned leader serves nothing else, and any other request would block
@@ -165,7 +165,7 @@ impl World {
             let query = query(key);
             let id = self.clients.history.begin(now, client as u64, register, Op::Read(None));
             self.log(|_| format!("client {client} reads {register} at node {} by {mode:?}", node + 1));
-            self.mail(node, Mail::Read { group, mode, query, reply });
+            self.request(node, Request::Read { group, mode, query, reply });
             PendingRequest { id, group, node, at: self.now, expected: Expected::Read { mode, receiver } }
         };
         self.hash_event(&[client as u64, group.0, pending.node as u64]);

@@ -4,7 +4,7 @@ use crate::network::snapshot_begin;
 use crate::world::{Event, World};
 use raftyard_raft::GroupId;
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::mail::{Mail, MoveError};
+use raftyard_runtime::request::{MoveError, Request};
 use std::time::Duration;
 
 /// A move in progress.
@@ -80,7 +80,7 @@ impl World {
         let to = (u64::from(cores.core_of(group).0) + 1 + self.rng.below(count - 1)) % count;
         self.log(|_| format!("node {}: group {group} is to move to core {to}", node + 1));
         let (reply, receiver) = oneshot::channel();
-        self.mail(node, Mail::MoveGroup { group, to: CoreId(to as u16), reply });
+        self.request(node, Request::MoveGroup { group, to: CoreId(to as u16), reply });
         self.moves.0.push(Move { node, group, receiver });
         true
     }

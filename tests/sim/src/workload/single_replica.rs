@@ -5,7 +5,7 @@ use crate::machine::command;
 use crate::world::{Event, World};
 use raftyard_raft::{Configuration, GroupId, Instant, LogIndex, Member, NodeId, ReplicaId};
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::{Applied, CreateGroupError, Mail, ProposeError, RemoveError};
+use raftyard_runtime::request::{Applied, CreateGroupError, ProposeError, RemoveError, Request};
 use std::time::Duration;
 
 /// Number of single-replica groups per node.
@@ -108,7 +108,7 @@ impl World {
         let (reply, receiver) = oneshot::channel();
         let config = GroupConfig { group, configuration, preferred_leader: None };
         self.log(|_| format!("node {}: group {group} is created with replica {replica}", node + 1));
-        self.mail(node, Mail::CreateGroup { config, reply });
+        self.request(node, Request::CreateGroup { config, reply });
         let expected = if reuses_id { Expected::Recreate(receiver) } else { Expected::Create(receiver) };
         self.single.groups[position].pending = Some((self.now, expected));
     }
@@ -120,7 +120,7 @@ impl World {
             let operation = FIRST_OPERATION + self.single.operations;
             let padding = if self.rng.chance(20) { 3_000 } else { self.rng.below(100) };
             let (reply, receiver) = oneshot::channel();
-            self.mail(node, Mail::Propose { group, data: command(operation, 0, padding as usize), reply });
+            self.request(node, Request::Propose { group, data: command(operation, 0, padding as usize), reply });
             self.single.groups[position].writes.push((operation, receiver));
         }
     }
@@ -130,7 +130,7 @@ impl World {
         let (reply, receiver) = oneshot::channel();
         self.log(|_| format!("node {}: group {group} is removed", node + 1));
         self.expect_removal(node, group);
-        self.mail(node, Mail::RemoveGroup { group, anyway: true, reply });
+        self.request(node, Request::RemoveGroup { group, anyway: true, reply });
         self.single.groups[position].pending = Some((self.now, Expected::Remove(receiver)));
     }
 

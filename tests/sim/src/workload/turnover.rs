@@ -7,7 +7,7 @@ use crate::node::SimNode;
 use crate::world::{Event, TICK, World};
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_runtime::wire::FrameKind;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -94,7 +94,7 @@ impl World {
         self.log(|_| format!("node {} is draining: {draining}", node + 1));
         self.turnover.draining.remove(&node);
         self.turnover.draining.extend(draining.then_some(node));
-        self.notify_cores(node, || Mail::Drain { draining });
+        self.notify_cores(node, || Request::Drain { draining });
     }
 
     fn drain_all(&mut self, draining: bool) {
@@ -105,16 +105,16 @@ impl World {
     pub(crate) fn repeat_instructions(&mut self, node: usize) {
         if let Some(retired) = self.turnover.retired.filter(|_| !self.turnover.settled) {
             let retired = self.nodes[retired].id;
-            self.notify_cores(node, || Mail::Retire { node: retired });
+            self.notify_cores(node, || Request::Retire { node: retired });
         }
         if self.turnover.draining.contains(&node) {
             self.drain(node, true);
         }
     }
 
-    fn notify_cores(&mut self, node: usize, mail: impl Fn() -> Mail) {
+    fn notify_cores(&mut self, node: usize, request: impl Fn() -> Request) {
         for core in 0..usize::from(self.nodes[node].options.cores) {
-            self.input(node, core, Input::Mail(mail()));
+            self.input(node, core, Input::Mail(request()));
         }
     }
 

@@ -23,8 +23,8 @@ use crate::workload::turnover::Turnover;
 use crate::world::event::Scheduled;
 use raftyard_raft::{GroupId, Instant, NodeId, Raft, Role};
 use raftyard_runtime::core::port::Input;
-use raftyard_runtime::mail::Mail;
 use raftyard_runtime::mailbox::SendError;
+use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::collections::{BinaryHeap, VecDeque};
 use std::time::Duration;
@@ -140,9 +140,9 @@ impl World {
     }
 
     /// Sends a request to a node, as any application thread would. Returns false if the node is down or its mailbox is full.
-    pub(crate) fn mail(&mut self, node: usize, mail: Mail) -> bool {
+    pub(crate) fn request(&mut self, node: usize, request: Request) -> bool {
         let Some(cores) = &self.nodes[node].core else { return false };
-        match cores.send(mail) {
+        match cores.send(request) {
             Ok(()) => {
                 self.turn_soon(node);
                 true

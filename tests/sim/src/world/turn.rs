@@ -118,11 +118,11 @@ impl World {
             // An earlier output of this turn may have crashed the process.
             Output::Job(job) if self.nodes[node].core.is_some() => self.queue_job(node, core, job),
             Output::Job(_) => {}
-            Output::ToCore { core: to, mail } => {
-                self.release_held_append(node, core, &mail);
+            Output::ToCore { core: to, mail: request } => {
+                self.release_held_append(node, core, &request);
                 let local = self.nodes[node].local(self.now);
                 if let Some(cores) = &mut self.nodes[node].core {
-                    cores.deliver(local, core, to, mail);
+                    cores.deliver(local, core, to, request);
                     self.turn_soon(node);
                 }
             }

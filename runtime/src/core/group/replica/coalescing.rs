@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 /// Whether a group is on one of the lists that the core checks with its heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::core) enum Listed {
+pub(in crate::core) enum HeartbeatListing {
     #[default]
     No,
     /// On the list of coalesced groups. The group is checked when it has not changed for one heartbeat interval.
@@ -42,7 +42,7 @@ pub(in crate::core) struct Coalescing {
     pub(in crate::core) number: u64,
     /// The value of `Heartbeats::generation` when heartbeats were last applied to the replica.
     pub(in crate::core) synced_at: u64,
-    pub(in crate::core) listed: Listed,
+    pub(in crate::core) listed: HeartbeatListing,
 }
 
 impl Replica {

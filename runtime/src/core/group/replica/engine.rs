@@ -11,7 +11,7 @@ use crate::core::jobs::{Jobs, Lane, Outcome};
 use crate::core::machine::engine::{EngineCell, EngineResult, EngineWork};
 use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::group::SnapshotSource;
-use crate::mail::{Answer, ReadAnswer, ReadError, Unavailable};
+use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
 use raftyard_raft::{Base, Instant, LogIndex, NodeId, Role, Term};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -141,7 +141,7 @@ impl HostedEngine {
         }
     }
 
-    pub(super) fn give_up(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
+    pub(super) fn fail_pending(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
         let waiting = self.reads.iter_mut().filter_map(|(_, reply)| reply.take());
         answers.extend(waiting.map(|reply| Answer::Read(reply, Err(why.into()))));
         self.awaited = 0;

@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::group::PeerStatus;
-use crate::mail::NotChanged;
+use crate::request::NotChanged;
 use raftyard_raft::{
     Configuration, ConfigurationError, Instant, LogIndex, Member, MemberChange, NodeId, ReplicaId, Role,
 };

@@ -3,7 +3,7 @@ mod source;
 
 use super::*;
 use crate::core::testing::{TestHost, is_awaited};
-use crate::mail::{NotProposed, ProposeError};
+use crate::request::{NotProposed, ProposeError};
 use bytes::Bytes;
 use raftyard_raft::Configuration;
 use std::time::Duration;
@@ -12,7 +12,7 @@ const GROUP: GroupId = GroupId(1);
 const OTHER: CoreId = CoreId(1);
 
 type Moved = oneshot::Receiver<Result<(), MoveError>>;
-type Proposed = oneshot::Receiver<Result<crate::mail::Applied, ProposeError>>;
+type Proposed = oneshot::Receiver<Result<crate::request::Applied, ProposeError>>;
 
 /// The first of two cores, which leads one group.
 fn host() -> (Lifecycle, TestHost) {
@@ -38,11 +38,11 @@ fn depart(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Moved {
 /// Routes a proposal. Returns `None` if this core should handle it immediately.
 fn propose(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Option<Proposed> {
     let (reply, answer) = oneshot::channel();
-    let kept = lifecycle.route_mail(
+    let kept = lifecycle.route_request(
         &mut host.parts.cx,
         &host.parts.replicas,
         &host.parts.log.wal,
-        Mail::Propose { group: GROUP, data: Bytes::new(), reply },
+        Request::Propose { group: GROUP, data: Bytes::new(), reply },
     );
     host.deliver();
     kept.is_none().then_some(answer)
@@ -51,7 +51,7 @@ fn propose(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Option<Proposed> {
 /// Delivers responses to callers, and returns the messages sent to the other core since the last call.
 fn messages(host: &mut TestHost) -> Vec<MoveMessage> {
     let body = |output| match output {
-        Output::ToCore { mail: Mail::Core(message), .. } => Some(message.body),
+        Output::ToCore { mail: Request::Core(message), .. } => Some(message.body),
         _ => None,
     };
     host.deliver().into_iter().filter_map(body).collect()
@@ -84,19 +84,20 @@ fn requests_wait_for_a_paused_group_and_resume_if_the_move_is_aborted() {
     host.deliver();
     assert_eq!(moved.try_recv(), Ok(Err(Unavailable::Stopped.into())));
     assert!(is_awaited(&waits) && host.replicas[0].runs());
-    assert!(matches!(lifecycle.moves.next.pop_front(), Some(PendingStep::Mail(Mail::Propose { .. }))));
+    assert!(matches!(lifecycle.moves.next.pop_front(), Some(PendingStep::Request(Request::Propose { .. }))));
 }
 
 #[test]
 fn requests_for_a_paused_group_are_bounded_and_time_out() {
     let (mut lifecycle, mut host) = host();
     depart(&mut lifecycle, &mut host);
-    let waiting: Vec<_> = (0..=MAILS_MAX).map(|_| propose(&mut lifecycle, &mut host).expect("it is taken")).collect();
+    let waiting: Vec<_> =
+        (0..=REQUESTS_MAX).map(|_| propose(&mut lifecycle, &mut host).expect("it is taken")).collect();
     let told = |at: usize| match waiting[at].try_recv() {
         Ok(Err(ProposeError::NotProposed(NotProposed::Overloaded(overload)))) => Some(overload.limit),
         _ => None,
     };
-    assert_eq!([told(0), told(MAILS_MAX)], [None, Some(Limit::Mailbox)]);
+    assert_eq!([told(0), told(REQUESTS_MAX)], [None, Some(Limit::Mailbox)]);
     let timeout = host.cx.config.proposal_timeout;
     let now = host.pass(timeout - Duration::from_millis(1));
     lifecycle.expire_moves(&mut host.parts.cx, &mut host.parts.replicas, now);
@@ -105,7 +106,7 @@ fn requests_for_a_paused_group_are_bounded_and_time_out() {
     let now = host.pass(Duration::from_millis(1));
     lifecycle.expire_moves(&mut host.parts.cx, &mut host.parts.replicas, now);
     host.deliver();
-    assert!((0..MAILS_MAX).all(|at| told(at) == Some(Limit::Moves)));
+    assert!((0..REQUESTS_MAX).all(|at| told(at) == Some(Limit::Moves)));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::core::ids::{CoreId, Slot};
 use crate::core::liveness::heartbeats::HeartbeatSession;
 use crate::core::transport::Links;
 use crate::group::PeerStatus;
-use crate::wire::Reluctance;
+use crate::wire::DrainLevel;
 use raftyard_raft::NodeId;
 
 impl Replicas {
@@ -51,12 +51,12 @@ impl Replicas {
     }
 
     /// The other members of a group that respond to its leader and need no snapshot, each with its core's reluctance to lead.
-    pub(in crate::core) fn live_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<(PeerStatus, Reluctance)> {
+    pub(in crate::core) fn live_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<(PeerStatus, DrainLevel)> {
         let live = self.peers_of(cx, links, slot).into_iter().filter_map(|peer| {
             let session = self.session_for(links, peer.node, slot)?;
-            let is_heard = !session.lasts_for(cx.now, &cx.settings).is_zero();
+            let is_heard = !session.uninterrupted_duration(cx.now, &cx.settings).is_zero();
             let answers = is_heard && peer.is_healthy();
-            answers.then(|| (peer, session.reluctance(cx.now)))
+            answers.then(|| (peer, session.drain_level(cx.now)))
         });
         live.collect()
     }

@@ -5,7 +5,7 @@ use crate::core::group::state::{MoveStep, ReplicaState};
 use crate::core::ids::LinkId;
 use crate::core::liveness::coalescing::members_at;
 use crate::core::testing::TestHost;
-use crate::mail::Unknown;
+use crate::request::Unknown;
 use bytes::Bytes;
 use raftyard_raft::{Body, Configuration, Member, MemberChange, NodeId, ReplicaId, Role};
 

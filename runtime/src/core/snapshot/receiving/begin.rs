@@ -10,7 +10,7 @@ use crate::core::snapshot::budget::Share;
 use crate::core::snapshot::saving::end_saving;
 use crate::core::snapshot::streams::Sink;
 use crate::core::snapshot::{SnapshotView, Snapshots};
-use crate::wire::{Said, SnapshotBegin};
+use crate::wire::{SnapshotBegin, TransferState};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, Instant, LogIndex, Sender};
 use raftyard_storage::wal::Wal;
@@ -41,7 +41,7 @@ impl Snapshots {
             let incoming = &mut self.receiving.incoming[index];
             (incoming.link, incoming.sender, incoming.progress_at) = (Some(link), sender, now);
             let taken = incoming.acknowledged;
-            return self.send_status(view.cx, view.links, index, Said::Taken(taken));
+            return self.send_status(view.cx, view.links, index, TransferState::Taken(taken));
         }
         match self.begin_receiving(view, now, link, sender, &begin) {
             Ok(incoming) => self.receiving.incoming.push(incoming),
@@ -56,7 +56,7 @@ impl Snapshots {
         link: LinkId,
         sender: Sender,
         begin: &SnapshotBegin,
-    ) -> Result<Incoming, Said> {
+    ) -> Result<Incoming, TransferState> {
         // An import has no leader. Its term is the term of its last entry.
         let imported = sender.node == view.cx.config.node;
         let reserved = self.receiving.reservations.redeem(sender.node, begin);
@@ -66,7 +66,7 @@ impl Snapshots {
         if let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
             // The log accepts one snapshot per group at a time, and the received snapshot is newer.
             let saving = self.saving.swap_remove(index);
-            end_saving(view.cx, view.wal, saving, crate::mail::CompactError::Overtaken);
+            end_saving(view.cx, view.wal, saving, crate::request::CompactError::Overtaken);
         }
         let head = envelope(&begin.base);
         let envelope_bytes = head.len() as u64;
@@ -101,18 +101,18 @@ impl Snapshots {
         sender: Sender,
         begin: &SnapshotBegin,
         imported: bool,
-    ) -> Result<Slot, Said> {
+    ) -> Result<Slot, TransferState> {
         let position = begin.base.position;
         let Some(&slot) = view.replicas.index.get(&begin.group) else {
             view.cx.counters.messages_without_group += 1;
-            return Err(Said::Failed);
+            return Err(TransferState::Failed);
         };
         // A snapshot from an earlier leader must not end a later leader's transfer.
         let terms = self.receiving.incoming.iter().filter(|other| other.slot == slot).map(|other| other.begin.term);
         let newest = terms.max().max(Some(view.replicas[slot].raft.term()));
         if !imported && self.receiving.has_from(slot, view.cx.config.node) {
             // The other members finished their imports first. After its own import, this replica needs no snapshot.
-            return Err(Said::Busy);
+            return Err(TransferState::Busy);
         }
         let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
         if !late {
@@ -120,18 +120,18 @@ impl Snapshots {
         }
         let raft = &view.replicas[slot].raft;
         if !view.replicas[slot].runs() || raft.limit() == DiskLoss::Amnesia || raft.replica() != begin.to {
-            return Err(Said::Failed);
+            return Err(TransferState::Failed);
         }
         if begin.base.configuration.is_empty() || position.index == LogIndex(0) || position.term > begin.term {
             view.cx.counters.messages_refused += 1;
-            return Err(Said::Failed);
+            return Err(TransferState::Failed);
         }
         if has(raft, position) || begin.term < raft.term() && !imported {
             // The replica needs no snapshot, and its Raft reply informs the leader.
             notify_protocol(view.cx, view.replicas, view.links, now, sender, slot, begin);
-            return Err(Said::Done);
+            return Err(TransferState::Done);
         }
-        if late { Err(Said::Failed) } else { Ok(slot) }
+        if late { Err(TransferState::Failed) } else { Ok(slot) }
     }
 
     /// Takes the slot that is reserved for a transfer, or a slot that no other sender waits for. An import needs none
@@ -142,10 +142,10 @@ impl Snapshots {
         slot: Slot,
         sender: Sender,
         reserved: Option<Permit>,
-    ) -> Result<Option<Permit>, Said> {
+    ) -> Result<Option<Permit>, TransferState> {
         let imported = sender.node == view.cx.config.node;
         if self.is_blocked(view.replicas, view.wal, slot) {
-            return Err(Said::Busy);
+            return Err(TransferState::Busy);
         }
         if reserved.is_some() {
             return Ok(reserved.filter(|_| !imported));
@@ -162,7 +162,7 @@ impl Snapshots {
             }
         }
         self.receiving.reservations.expect_retry(view.cx.now, sender.node);
-        Err(Said::Busy)
+        Err(TransferState::Busy)
     }
 
     fn has_free_slot(&self, cx: &Context) -> bool {
@@ -184,19 +184,19 @@ impl Snapshots {
     }
 
     /// Returns whether the replica's state machine is in memory, and a sink for the snapshot.
-    fn open_sink(&mut self, view: &mut SnapshotView<'_>, slot: Slot) -> Result<(bool, Sink), Said> {
+    fn open_sink(&mut self, view: &mut SnapshotView<'_>, slot: Slot) -> Result<(bool, Sink), TransferState> {
         let group = &mut view.replicas[slot];
         let opened = group.durable().and_then(|durable| Ok((durable.is_none(), Sink::of(group, &view.cx.jobs)?)));
         let (in_memory, sink) = match opened {
             Ok(opened) => opened,
             Err(failed) => {
                 self.fail(view, slot, failed);
-                return Err(Said::Failed);
+                return Err(TransferState::Failed);
             }
         };
         let Some(sink) = sink else {
             tracing::warn!(group = %view.replicas[slot].raft.group(), "this replica needs a snapshot, but its state machine's `restore` method returned None");
-            return Err(Said::Failed);
+            return Err(TransferState::Failed);
         };
         Ok((in_memory, sink))
     }

@@ -6,7 +6,7 @@ use crate::core::ids::{LinkId, Slot};
 use crate::core::snapshot::saving::{CHUNK_BYTES_MAX, TURN_BYTES_MAX, chunk_bytes_max};
 use crate::core::snapshot::sending::WINDOW_CHUNKS;
 use crate::core::snapshot::{SnapshotView, Snapshots};
-use crate::wire::{Said, SnapshotChunk, SnapshotEnd, TransferId};
+use crate::wire::{SnapshotChunk, SnapshotEnd, TransferId, TransferState};
 use bytes::Bytes;
 use raftyard_raft::Instant;
 use raftyard_storage::wal::Wal;
@@ -137,7 +137,7 @@ impl Snapshots {
                     (incoming.acknowledged, incoming.progress_at) = (incoming.acknowledged + allowed, view.cx.now);
                     if allowed > 0 {
                         // If this report is lost, the next one includes it, or the transfer times out.
-                        let said = Said::Taken(incoming.acknowledged);
+                        let said = TransferState::Taken(incoming.acknowledged);
                         self.send_status(view.cx, view.links, index, said);
                     }
                 }

@@ -10,7 +10,7 @@ use crate::core::machine::envelope::empty_envelope;
 use crate::core::snapshot::streams::Sink;
 use crate::core::snapshot::{SnapshotView, Snapshots};
 use crate::core::transport::Links;
-use crate::wire::{Said, SnapshotAnswer};
+use crate::wire::{SnapshotAnswer, TransferState};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Instant};
 use raftyard_storage::wal::{StateChange, Wal};
@@ -59,7 +59,7 @@ impl Snapshots {
                     if let Some(engine) = &mut group.engine {
                         engine.installing = true;
                     }
-                    group.begin_after(&begin.base, &mut view.cx.outputs);
+                    group.note_snapshot_installed(&begin.base, &mut view.cx.outputs);
                     writer.install(slot, begin.base.clone());
                     let reminded_at = view.cx.now;
                     let installing = Installing { slot, sender, begin, bytes, applied, reminded_at };
@@ -68,7 +68,7 @@ impl Snapshots {
                 }
             };
             if let Err(failed) = group.install(sink, &begin.base, &mut view.cx.outputs) {
-                self.send_final_response(view.cx, view.links, sender, begin, Said::Failed);
+                self.send_final_response(view.cx, view.links, sender, begin, TransferState::Failed);
                 self.fail(view, slot, failed);
                 return false;
             }
@@ -78,11 +78,11 @@ impl Snapshots {
             if sender.node == view.cx.config.node {
                 tracing::warn!(group = %begin.group, "the import was rejected because the replica is not new: it \
                      already has a log, or has lost an earlier log");
-                self.send_final_response(view.cx, view.links, sender, begin, Said::Failed);
+                self.send_final_response(view.cx, view.links, sender, begin, TransferState::Failed);
                 return false;
             }
         }
-        self.send_final_response(view.cx, view.links, sender, begin, Said::Done);
+        self.send_final_response(view.cx, view.links, sender, begin, TransferState::Done);
         installs
     }
 
@@ -96,7 +96,7 @@ impl Snapshots {
     ) -> bool {
         let index = self.receiving.installing.iter().position(|installing| installing.slot == slot);
         let ended = index.map(|index| self.receiving.installing.swap_remove(index));
-        let said = if result.is_ok() { Said::Done } else { Said::Failed };
+        let said = if result.is_ok() { TransferState::Done } else { TransferState::Failed };
         match result {
             Ok(durable) => {
                 view.replicas.update(view.cx, view.links, slot, |replica, _| replica.end_installation(durable));
@@ -110,7 +110,7 @@ impl Snapshots {
         }
         let Some(Installing { sender, begin, .. }) = ended else { return false };
         self.send_final_response(view.cx, view.links, sender, begin, said);
-        said == Said::Done
+        said == TransferState::Done
     }
 
     /// Notifies the senders that their snapshots are still being installed.
@@ -119,8 +119,10 @@ impl Snapshots {
         for installing in &mut self.receiving.installing {
             if installing.reminded_at.after(interval) <= now {
                 installing.reminded_at = now;
-                let answer =
-                    SnapshotAnswer { transfer: installing.begin.transfer, said: Said::Taken(installing.bytes) };
+                let answer = SnapshotAnswer {
+                    transfer: installing.begin.transfer,
+                    said: TransferState::Taken(installing.bytes),
+                };
                 send_snapshot_answer(cx, links, &mut self.imports, installing.sender, installing.begin.group, &answer);
             }
         }

@@ -12,7 +12,7 @@ use crate::core::operations::reads::reject_reads_before_snapshot;
 use crate::core::permits::{Permit, Ticket};
 use crate::core::snapshot::{SnapshotView, Snapshots};
 use crate::core::transport::Links;
-use crate::wire::{Said, SnapshotAnswer, SnapshotBegin, TransferId};
+use crate::wire::{SnapshotAnswer, SnapshotBegin, TransferId, TransferState};
 use raftyard_raft::{DiskLoss, GroupId, Instant, LogIndex, NodeId, Term};
 use raftyard_storage::wal::Wal;
 use std::time::Duration;
@@ -33,14 +33,14 @@ pub(super) struct Reservations {
 struct Entry {
     node: NodeId,
     /// `None` for a sender that was rejected and will retry.
-    request: Option<Request>,
+    request: Option<SlotRequest>,
     heard_at: Instant,
     /// The reserved slot, and when the reservation expires.
     reserved: Option<(Permit, Instant)>,
 }
 
 #[derive(Clone, Copy)]
-struct Request {
+struct SlotRequest {
     slot: Slot,
     group: GroupId,
     term: Term,
@@ -53,14 +53,14 @@ impl Entry {
         self.node == node && self.request.is_some_and(|own| (own.transfer, own.group) == (begin.transfer, begin.group))
     }
 
-    fn report(&self, links: &mut Links, said: Said) {
-        if let Some(Request { group, transfer, .. }) = self.request {
+    fn report(&self, links: &mut Links, said: TransferState) {
+        if let Some(SlotRequest { group, transfer, .. }) = self.request {
             send_snapshot_report(links, self.node, group, &SnapshotAnswer { transfer, said });
         }
     }
 
     fn report_state(&self, links: &mut Links) {
-        self.report(links, if self.reserved.is_some() { Said::Reserved } else { Said::Queued });
+        self.report(links, if self.reserved.is_some() { TransferState::Reserved } else { TransferState::Queued });
     }
 }
 
@@ -98,18 +98,18 @@ impl Reservations {
 
     /// Drops one request of a connection, or all of them if `transfer` is `None`.
     pub(super) fn cancel(&mut self, link: LinkId, transfer: Option<TransferId>) {
-        let matches = |own: Request| own.link == link && transfer.is_none_or(|transfer| own.transfer == transfer);
+        let matches = |own: SlotRequest| own.link == link && transfer.is_none_or(|transfer| own.transfer == transfer);
         self.queue.retain(|entry| !entry.request.is_some_and(matches));
     }
 
     /// Rejects the request for a group, if there is one.
     pub(super) fn reject(&mut self, links: &mut Links, slot: Slot) {
         for entry in self.queue.extract_if(.., |entry| entry.request.is_some_and(|own| own.slot == slot)) {
-            entry.report(links, Said::Failed);
+            entry.report(links, TransferState::Failed);
         }
     }
 
-    /// Repeats the reports to a node that is reachable again.
+    /// LogThrottle the reports to a node that is reachable again.
     pub(super) fn resend_reports(&self, links: &mut Links, node: NodeId) {
         self.queue.iter().filter(|entry| entry.node == node).for_each(|entry| entry.report_state(links));
     }
@@ -134,7 +134,7 @@ impl Snapshots {
                 return send_snapshot_report(view.links, node, group, &SnapshotAnswer { transfer, said });
             }
         };
-        let (request, heard_at) = (Some(Request { slot, group, term, link, transfer }), view.cx.now);
+        let (request, heard_at) = (Some(SlotRequest { slot, group, term, link, transfer }), view.cx.now);
         if let Some(position) = known {
             let entry = &mut self.receiving.reservations.queue[position];
             (entry.request, entry.heard_at) = (request, heard_at);
@@ -169,25 +169,25 @@ impl Snapshots {
         wal: &Wal,
         begin: &SnapshotBegin,
         renewed: bool,
-    ) -> Result<Slot, Said> {
+    ) -> Result<Slot, TransferState> {
         let Some(&slot) = replicas.index.get(&begin.group) else {
             cx.counters.messages_without_group += 1;
-            return Err(Said::Failed);
+            return Err(TransferState::Failed);
         };
         let (replica, queue) = (&replicas[slot], &self.receiving.reservations.queue);
         if !replica.runs() || replica.raft.limit() == DiskLoss::Amnesia || replica.raft.replica() != begin.to {
-            return Err(Said::Failed);
+            return Err(TransferState::Failed);
         }
         if self.receiving.has_from(slot, cx.config.node) || self.is_blocked(replicas, wal, slot) {
-            return Err(Said::Busy);
+            return Err(TransferState::Busy);
         }
         let requested = queue.iter().filter_map(|entry| entry.request).filter(|own| own.slot == slot);
         let incoming = self.receiving.incoming.iter().filter(|other| other.slot == slot);
         let mut terms = requested.map(|own| own.term).chain(incoming.map(|other| other.begin.term));
         if begin.term < replica.raft.term() || terms.any(|term| begin.term < term) {
-            return Err(Said::Failed);
+            return Err(TransferState::Failed);
         }
-        if renewed || queue.len() < QUEUE_MAX { Ok(slot) } else { Err(Said::Busy) }
+        if renewed || queue.len() < QUEUE_MAX { Ok(slot) } else { Err(TransferState::Busy) }
     }
 
     /// Drops the entries that have expired, and reserves the free slots for the oldest entries.

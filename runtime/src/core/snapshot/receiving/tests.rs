@@ -35,7 +35,7 @@ fn piece(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, offset: u
 }
 
 /// Ends the transfer. Returns the final responses to the sender, and the contents of the state machine.
-fn end(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, whole: &[u8]) -> (Vec<Said>, Bytes) {
+fn end(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, whole: &[u8]) -> (Vec<TransferState>, Bytes) {
     let (now, transfer, checksum) = (host.cx.now, TransferId(2), crc32c::crc32c(whole));
     snapshots.handle_snapshot_end(
         &mut host.snapshot_view(),
@@ -53,7 +53,7 @@ fn end(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, whole: &[u8
     (said(host), held.unwrap_or_default())
 }
 
-fn said(host: &mut TestHost) -> Vec<Said> {
+fn said(host: &mut TestHost) -> Vec<TransferState> {
     let answers = host.sent().into_iter().filter(|frame| frame.kind == FrameKind::SnapshotAnswer);
     answers.map(|frame| SnapshotAnswer::read(&frame.body).expect("the frame is well-formed").said).collect()
 }
@@ -64,12 +64,12 @@ fn complete_snapshot_replaces_the_state_machine() {
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
     snapshots.receive_snapshots(&mut host.snapshot_view());
-    assert_eq!(said(&mut host), [Said::Taken(3)]);
+    assert_eq!(said(&mut host), [TransferState::Taken(3)]);
     // The sender has not seen the acknowledgement, and resends the chunk.
     piece(&mut snapshots, &mut host, link, 0, b"one");
     piece(&mut snapshots, &mut host, link, 3, b"two");
     let (said, held) = end(&mut snapshots, &mut host, link, b"onetwo");
-    assert_eq!((&said[..], &held[..]), (&[Said::Taken(6), Said::Done][..], &b"onetwo"[..]));
+    assert_eq!((&said[..], &held[..]), (&[TransferState::Taken(6), TransferState::Done][..], &b"onetwo"[..]));
     assert_eq!(host.replicas[0].raft.applied(), LogIndex(10));
 }
 
@@ -88,7 +88,7 @@ fn snapshot_with_a_wrong_checksum_is_not_installed() {
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
     let (said, held) = end(&mut snapshots, &mut host, link, b"onf");
-    assert_eq!((&said[..], &held[..]), (&[Said::Failed][..], &b""[..]));
+    assert_eq!((&said[..], &held[..]), (&[TransferState::Failed][..], &b""[..]));
     assert_eq!(host.replicas[0].raft.applied(), LogIndex(0));
 }
 
@@ -97,7 +97,7 @@ fn snapshot_from_an_earlier_term_does_not_abort_the_current_transfer() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 5);
     begin(&mut snapshots, &mut host, 1, 3, 4);
-    assert_eq!(said(&mut host), [Said::Failed]);
+    assert_eq!(said(&mut host), [TransferState::Failed]);
     piece(&mut snapshots, &mut host, link, 0, b"one");
     assert_eq!(end(&mut snapshots, &mut host, link, b"one").1, b"one"[..]);
 }
@@ -109,7 +109,7 @@ fn sender_is_notified_when_its_snapshot_is_not_installed() {
     piece(&mut snapshots, &mut host, link, 0, b"one");
     // The group stops, as it would after a data loss or a state machine failure.
     snapshots.drop_snapshots(&mut host.snapshot_view(), 0);
-    assert_eq!(said(&mut host), [Said::Failed]);
+    assert_eq!(said(&mut host), [TransferState::Failed]);
     let mut host = TestHost::new();
     host.cx.machines = Arc::new(|_| Forgetful);
     host.add_group(1, &[1, 2, 3], &[]);
@@ -119,7 +119,7 @@ fn sender_is_notified_when_its_snapshot_is_not_installed() {
     let (now, transfer, checksum) = (host.cx.now, TransferId(2), crc32c::crc32c(b"one"));
     snapshots.handle_snapshot_end(&mut host.snapshot_view(), now, link, &SnapshotEnd { transfer, bytes: 3, checksum });
     snapshots.receive_snapshots(&mut host.snapshot_view());
-    assert_eq!(said(&mut host), [Said::Taken(3), Said::Failed]);
+    assert_eq!(said(&mut host), [TransferState::Taken(3), TransferState::Failed]);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn final_response_is_kept_until_the_sender_would_time_out() {
         NodeId(2),
         Some(CoreId(0)),
     );
-    assert_eq!(said(&mut host), [Said::Failed]);
+    assert_eq!(said(&mut host), [TransferState::Failed]);
 }
 
 #[test]
@@ -147,10 +147,10 @@ fn sender_is_rejected_as_busy_unless_a_disconnected_transfer_can_be_evicted() {
     let (mut snapshots, mut host) = follower(2);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     begin(&mut snapshots, &mut host, 2, 3, 1);
-    assert_eq!(said(&mut host), [Said::Busy]);
+    assert_eq!(said(&mut host), [TransferState::Busy]);
     snapshots.handle_transfers_down(link);
     begin(&mut snapshots, &mut host, 2, 3, 1);
-    assert_eq!(said(&mut host), [Said::Failed], "the disconnected transfer is evicted");
+    assert_eq!(said(&mut host), [TransferState::Failed], "the disconnected transfer is evicted");
     assert!(snapshots.is_receiving(1));
 }
 
@@ -163,7 +163,7 @@ fn transfer_resumes_on_a_new_connection() {
     said(&mut host);
     snapshots.handle_transfers_down(link);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
-    assert_eq!(said(&mut host), [Said::Taken(3)], "the first answer may be lost");
+    assert_eq!(said(&mut host), [TransferState::Taken(3)], "the first answer may be lost");
     piece(&mut snapshots, &mut host, link, 0, b"one");
     piece(&mut snapshots, &mut host, link, 3, b"two");
     assert_eq!(end(&mut snapshots, &mut host, link, b"onetwo").1, b"onetwo"[..]);

@@ -60,7 +60,7 @@ fn end_transfer(links: &mut Links, link: LinkId, end: &SnapshotEnd) {
 }
 
 /// Sends as many chunks as the window and the transfer's share of the rate limit allow.
-pub(super) fn send_more(
+pub(super) fn send_chunks(
     cx: &Context,
     links: &mut Links,
     out: &mut Outgoing,

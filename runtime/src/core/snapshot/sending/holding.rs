@@ -28,11 +28,18 @@ pub(super) struct CatchingUp {
 
 impl Snapshots {
     /// Whether the compaction of a group's log has to wait for a peer.
-    pub(in crate::core::snapshot) fn keeps_log(&self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
+    pub(in crate::core::snapshot) fn blocks_compaction(
+        &self,
+        cx: &Context,
+        replicas: &ReplicaTable,
+        slot: Slot,
+    ) -> bool {
         let Sending { outgoing, due, outruns, .. } = &self.sending;
         let in_flight = outgoing
             .iter()
-            .filter(|out| out.receiver.slot == slot && !has_outrun(replicas, slot, out.begin.base.position.index))
+            .filter(|out| {
+                out.receiver.slot == slot && !is_compacted_past(replicas, slot, out.begin.base.position.index)
+            })
             .map(|out| (out.receiver.to, out.taken, out.ended && out.taken == out.sent));
         let catching_up = due
             .iter()
@@ -109,7 +116,7 @@ impl Sending {
 }
 
 /// Whether the log lacks entries that follow a snapshot at `index`.
-pub(super) fn has_outrun(replicas: &ReplicaTable, slot: Slot, index: LogIndex) -> bool {
+pub(super) fn is_compacted_past(replicas: &ReplicaTable, slot: Slot, index: LogIndex) -> bool {
     index < replicas[slot].raft.base().position.index
 }
 

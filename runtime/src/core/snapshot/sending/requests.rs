@@ -5,7 +5,7 @@
 //! the opposite order once. Every wait that holds one of the two slots is bounded, so the cores cannot deadlock.
 
 use super::frames::{begin_transfer, send_abort};
-use super::holding::has_outrun;
+use super::holding::is_compacted_past;
 use super::{BACKOFF_MAX, Outgoing, Receiver, Sending, WaitingPeer, needs_snapshot, still_leads};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
@@ -14,7 +14,7 @@ use crate::core::ids::LinkId;
 use crate::core::machine::Contained;
 use crate::core::permits::Permit;
 use crate::core::snapshot::streams::EngineSource;
-use crate::core::snapshot::taking::snapshot_of;
+use crate::core::snapshot::taking::request_snapshot;
 use crate::core::snapshot::{SnapshotView, Snapshots};
 use crate::core::transport::Links;
 use crate::group::SnapshotSource;
@@ -29,7 +29,7 @@ const RENEWALS: u32 = 4;
 const SLOT_WAIT_DIVISOR: u32 = 10;
 
 /// A transfer that has not started yet.
-pub(super) struct Request {
+pub(super) struct SlotRequest {
     pub(super) receiver: Receiver,
     pub(super) transfer: TransferId,
     pub(super) link: LinkId,
@@ -51,11 +51,17 @@ enum Stage {
     Unreserved,
 }
 
-impl Request {
-    pub(super) fn new(cx: &Context, links: &Links, receiver: Receiver, transfer: TransferId, link: LinkId) -> Request {
+impl SlotRequest {
+    pub(super) fn new(
+        cx: &Context,
+        links: &Links,
+        receiver: Receiver,
+        transfer: TransferId,
+        link: LinkId,
+    ) -> SlotRequest {
         let reserves = links.supports(receiver.node, SnapshotBegin::REQUEST_VERSION);
         let (stage, now) = (if reserves { Stage::Unsent } else { Stage::Unreserved }, cx.now);
-        Request { receiver, transfer, link, stage, slot: None, slot_first: false, sent_at: now, heard_at: now }
+        SlotRequest { receiver, transfer, link, stage, slot: None, slot_first: false, sent_at: now, heard_at: now }
     }
 
     pub(super) const fn has_slot(&self) -> bool {
@@ -144,7 +150,7 @@ impl Snapshots {
         cx: &mut Context,
         replicas: &ReplicaTable,
         links: &mut Links,
-        request: &mut Request,
+        request: &mut SlotRequest,
     ) -> bool {
         let (now, timeout, receiver) = (cx.now, cx.config.snapshot_timeout, request.receiver);
         let slot_expired = request.slot.as_ref().is_some_and(|(_, since)| since.after(timeout) <= now);
@@ -175,13 +181,13 @@ impl Snapshots {
     }
 
     /// Asks the state machine for a snapshot and starts to send it. Returns false if the request has to wait.
-    fn start_transfer(&mut self, view: &mut SnapshotView<'_>, request: &mut Request) -> bool {
+    fn start_transfer(&mut self, view: &mut SnapshotView<'_>, request: &mut SlotRequest) -> bool {
         let (receiver, raft) = (request.receiver, &view.replicas[request.receiver.slot].raft);
         let (slot, group) = (receiver.slot, raft.group());
         let Some(base) = raft.base_at(raft.applied()) else { return false };
-        let (base, source) = match snapshot_of(view.cx, view.replicas, slot, base) {
+        let (base, source) = match request_snapshot(view.cx, view.replicas, slot, base) {
             Ok(Snapshot::OnCore(base, source)) => (base, source),
-            Ok(Snapshot::OfEngine(base, source)) if has_outrun(view.replicas, slot, base.position.index) => {
+            Ok(Snapshot::OfEngine(base, source)) if is_compacted_past(view.replicas, slot, base.position.index) => {
                 view.cx.jobs.discard(group, source);
                 return false;
             }

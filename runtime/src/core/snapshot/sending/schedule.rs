@@ -1,8 +1,8 @@
 //! Decides which peers are sent a snapshot now, and drives the transfers in progress.
 
-use super::frames::{abort_transfer, resume_transfer, send_more};
-use super::holding::has_outrun;
-use super::requests::Request;
+use super::frames::{abort_transfer, resume_transfer, send_chunks};
+use super::holding::is_compacted_past;
+use super::requests::SlotRequest;
 use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, WaitingPeer, needs_snapshot, still_leads};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
@@ -16,7 +16,7 @@ use std::ops::Bound;
 
 impl Snapshots {
     /// Handles the protocol's report that a peer needs entries that the log no longer has.
-    pub(in crate::core) fn want_snapshot(
+    pub(in crate::core) fn queue_snapshot(
         &mut self,
         view: &mut SnapshotView<'_>,
         slot: Slot,
@@ -26,7 +26,8 @@ impl Snapshots {
     ) {
         let receiver = Receiver { slot, to, node, term };
         let outrun = self.sending.due.iter().any(|due| {
-            let is_outrun = due.catching_up.is_some_and(|snapshot| has_outrun(view.replicas, slot, snapshot.index));
+            let is_outrun =
+                due.catching_up.is_some_and(|snapshot| is_compacted_past(view.replicas, slot, snapshot.index));
             due.receiver.is(slot, to) && due.receiver.term == term && is_outrun
         });
         self.sending.cancel(view.links, |other| other.is(slot, to));
@@ -90,7 +91,7 @@ impl Snapshots {
             return false;
         }
         let transfer = self.sending.next_id();
-        self.sending.requests.push_back(Request::new(cx, links, receiver, transfer, link));
+        self.sending.requests.push_back(SlotRequest::new(cx, links, receiver, transfer, link));
         true
     }
 
@@ -106,14 +107,14 @@ impl Snapshots {
             abort_transfer(view.links, &out);
             return self.finish_sending(view.cx, view.replicas, &out);
         }
-        if !out.ended && has_outrun(view.replicas, slot, out.begin.base.position.index) {
+        if !out.ended && is_compacted_past(view.replicas, slot, out.begin.base.position.index) {
             view.cx.counters.snapshots_failed += 1;
             abort_transfer(view.links, &out);
             return self.back_off_after_outrun(view.cx, view.replicas, out.receiver);
         }
         resume_transfer(view.cx, view.replicas, view.links, &mut out, &mut self.sending.budget);
         out.permit.take_if(|_| out.patience > 0);
-        match send_more(view.cx, view.links, &mut out, &mut self.sending.budget) {
+        match send_chunks(view.cx, view.links, &mut out, &mut self.sending.budget) {
             Ok(()) => self.sending.outgoing.push(out),
             Err(failed) => {
                 abort_transfer(view.links, &out);

@@ -19,7 +19,7 @@ fn leader(bytes: usize) -> (Snapshots, TestHost) {
     host.links.snapshot_link(NodeId(2), GroupId(1));
     host.connect(2);
     let mut snapshots = Snapshots::new(1);
-    snapshots.want_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
+    snapshots.queue_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
     (snapshots, host)
 }
 
@@ -33,7 +33,7 @@ fn send(snapshots: &mut Snapshots, host: &mut TestHost) -> (Vec<TransferId>, u64
     (begun, sent.iter().map(|frame| frame.payload.len() as u64).sum())
 }
 
-fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, said: Said) {
+fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, said: TransferState) {
     let now = host.cx.now;
     snapshots.handle_snapshot_answer(&mut host.snapshot_view(), now, NodeId(2), &SnapshotAnswer { transfer, said });
 }
@@ -42,7 +42,7 @@ fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, 
 fn rejected_snapshot_is_retried_with_exponential_backoff() {
     let busy = [200, 400, 800, 1600, 1600, 1600, 1600, 1600];
     let failed = [200, 400, 800, 1600, 3200, 6400, 12_800, 12_800];
-    for (said, expected) in [(Said::Busy, busy), (Said::Failed, failed)] {
+    for (said, expected) in [(TransferState::Busy, busy), (TransferState::Failed, failed)] {
         let (mut snapshots, mut host) = leader(0);
         let pauses = expected.map(|_| {
             let (begun, _) = send(&mut snapshots, &mut host);
@@ -52,7 +52,7 @@ fn rejected_snapshot_is_retried_with_exponential_backoff() {
             assert_eq!(send(&mut snapshots, &mut host).0, [], "not before");
             let now = host.pass(pause);
             snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
-            snapshots.want_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
+            snapshots.queue_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
             pause.as_millis()
         });
         assert_eq!(pauses, expected);
@@ -65,9 +65,9 @@ fn unacknowledged_bytes_are_limited_by_the_window() {
     let (begun, bytes) = send(&mut snapshots, &mut host);
     assert_eq!(bytes, WINDOW_CHUNKS * PIECE);
     assert_eq!(send(&mut snapshots, &mut host).1, 0);
-    answer(&mut snapshots, &mut host, begun[0], Said::Taken(PIECE));
+    answer(&mut snapshots, &mut host, begun[0], TransferState::Taken(PIECE));
     assert_eq!(send(&mut snapshots, &mut host).1, PIECE);
-    answer(&mut snapshots, &mut host, begun[0], Said::Taken(u64::MAX));
+    answer(&mut snapshots, &mut host, begun[0], TransferState::Taken(u64::MAX));
     assert_eq!((send(&mut snapshots, &mut host).1, host.cx.counters.messages_refused), (0, 1));
 }
 
@@ -75,7 +75,7 @@ fn unacknowledged_bytes_are_limited_by_the_window() {
 fn only_unacknowledged_chunks_are_resent_after_a_reconnect() {
     let (mut snapshots, mut host) = leader(1_000_000);
     let (begun, _) = send(&mut snapshots, &mut host);
-    answer(&mut snapshots, &mut host, begun[0], Said::Taken(2 * PIECE));
+    answer(&mut snapshots, &mut host, begun[0], TransferState::Taken(2 * PIECE));
     let link = snapshots.sending.outgoing[0].link.expect("the connection is up");
     snapshots.handle_transfers_down(link);
     // The next connection is up immediately. Two chunks were in flight, and the window allows two more.
@@ -99,7 +99,7 @@ fn sending_respects_the_rate_limit() {
     let (mut snapshots, mut host) = leader(1_000_000);
     host.cx.config.snapshot_bytes_per_second = 10 * PIECE;
     let (begun, first) = send(&mut snapshots, &mut host);
-    answer(&mut snapshots, &mut host, begun[0], Said::Taken(first));
+    answer(&mut snapshots, &mut host, begun[0], TransferState::Taken(first));
     assert_eq!(send(&mut snapshots, &mut host).1, 0);
     assert!(snapshots.sending.next_deadline(&host.cx) < Some(host.cx.now.after(Duration::from_millis(50))));
     host.pass(Duration::from_millis(100));
@@ -127,12 +127,12 @@ fn peer_with_all_chunks_gets_extra_time_to_install() {
         let now = host.pass(timeout);
         snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
         assert!(
-            host.sent().is_empty() && snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0),
+            host.sent().is_empty() && snapshots.blocks_compaction(&host.parts.cx, &host.parts.replicas, 0),
             "the log is held for the peer"
         );
         assert!(snapshots.sending.next_deadline(&host.cx) > Some(now));
     }
-    answer(&mut snapshots, &mut host, begun[0], Said::Done);
+    answer(&mut snapshots, &mut host, begun[0], TransferState::Done);
     assert_eq!(host.cx.counters.snapshots_sent, 1);
 }
 
@@ -149,7 +149,7 @@ fn slow_installation_does_not_block_other_transfers() {
     host.links.snapshot_link(NodeId(3), GroupId(2));
     host.connect(3);
     assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
-    snapshots.want_snapshot(&mut host.snapshot_view(), 1, NodeId(3), ReplicaId(3), Term(1));
+    snapshots.queue_snapshot(&mut host.snapshot_view(), 1, NodeId(3), ReplicaId(3), Term(1));
     assert_eq!(send(&mut snapshots, &mut host).0.len(), 0, "one at a time");
     let now = host.pass(host.cx.config.snapshot_timeout);
     snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
@@ -189,11 +189,11 @@ fn transfer_ends_when_the_peer_acknowledges_an_append() {
 fn log_is_held_after_a_snapshot_only_while_the_peer_catches_up() {
     let (mut snapshots, mut host) = leader(500_000);
     let (begun, _) = send(&mut snapshots, &mut host);
-    assert!(snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0));
-    answer(&mut snapshots, &mut host, begun[0], Said::Done);
+    assert!(snapshots.blocks_compaction(&host.parts.cx, &host.parts.replicas, 0));
+    answer(&mut snapshots, &mut host, begun[0], TransferState::Done);
     let timeout = host.cx.config.snapshot_timeout;
     let stored = [(); 3].map(|()| {
-        let stored = snapshots.keeps_log(&host.parts.cx, &host.parts.replicas, 0);
+        let stored = snapshots.blocks_compaction(&host.parts.cx, &host.parts.replicas, 0);
         let now = host.pass(timeout);
         snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
         stored

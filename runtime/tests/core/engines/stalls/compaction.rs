@@ -2,7 +2,7 @@
 
 use super::{ELECTION_MS, EngineCluster, GROUP, HEARTBEAT_MS, ONE};
 use raftyard_raft::LogIndex;
-use raftyard_runtime::mail::{Mail, NotProposed, ProposeError};
+use raftyard_runtime::request::{NotProposed, ProposeError, Request};
 use std::sync::atomic::Ordering;
 
 #[test]
@@ -24,7 +24,7 @@ fn an_idle_engine_with_a_short_log_is_left_alone_until_a_compaction_is_requested
     cluster.run(50 * HEARTBEAT_MS);
     assert_eq!(cluster.storage.durable_calls.load(Ordering::Relaxed), durable_calls);
     cluster.storage.synced.store(u64::MAX, Ordering::Relaxed);
-    assert_eq!(cluster.call(ONE, |reply| Mail::Compact { group: GROUP, index: LogIndex(2), reply }), Ok(()));
+    assert_eq!(cluster.call(ONE, |reply| Request::Compact { group: GROUP, index: LogIndex(2), reply }), Ok(()));
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn a_full_disk_is_freed_after_a_late_sync_without_another_request() {
     let addr = cluster.core_hosting(ONE, GROUP);
     let disk = cluster.disk(addr);
     disk.set_capacity(disk.used() + (4 << 20));
-    let mut write = || cluster.call(ONE, |reply| Mail::Propose { group: GROUP, data: vec![7; 4000].into(), reply });
+    let mut write = || cluster.call(ONE, |reply| Request::Propose { group: GROUP, data: vec![7; 4000].into(), reply });
     assert!((0..5000).any(|_| write() == Err(ProposeError::NotProposed(NotProposed::DiskFull))));
     cluster.run(ELECTION_MS);
     cluster.storage.synced.store(u64::MAX, Ordering::Relaxed);

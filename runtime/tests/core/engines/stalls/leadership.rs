@@ -3,7 +3,7 @@
 use super::{ELECTION_MS, EngineCluster, GROUP, HANDOVER_MS, HEARTBEAT_MS, ONE, STALL_MS, THREE, TWO, run_under_load};
 use raftyard_raft::Term;
 use raftyard_runtime::group::GroupOptions;
-use raftyard_runtime::mail::{ReadMode, TransferError};
+use raftyard_runtime::request::{ReadMode, TransferError};
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -16,7 +16,7 @@ use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::engine::{ApplyThreads, Engine};
 use raftyard_runtime::group::{Commands, GroupConfig, GroupOptions, Joining, Responses, StateMachineFactory};
 use raftyard_runtime::health::{CoreHealth, GroupProblem};
-use raftyard_runtime::mail::{Mail, Reply};
+use raftyard_runtime::request::{Reply, Request};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::{Deref, DerefMut};
@@ -127,7 +127,7 @@ impl EngineCluster {
         for node in (1..=voters).map(NodeId) {
             let config =
                 GroupConfig { group: GROUP, configuration: configuration.clone(), preferred_leader: Some(ONE) };
-            drop(self.send(node, |reply| Mail::CreateGroup { config, reply }));
+            drop(self.send(node, |reply| Request::CreateGroup { config, reply }));
         }
         self.run(3 * HEARTBEAT_MS);
         assert!(self.write(ONE));
@@ -149,14 +149,14 @@ impl EngineCluster {
         });
     }
 
-    fn send<T>(&mut self, node: NodeId, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
+    fn send<T>(&mut self, node: NodeId, request: impl FnOnce(Reply<T>) -> Request) -> oneshot::Receiver<T> {
         let addr = self.core_hosting(node, GROUP);
-        self.request(addr, mail)
+        self.request(addr, request)
     }
 
     /// Sends a request that completes within a few milliseconds.
-    fn call<T>(&mut self, node: NodeId, mail: impl FnOnce(Reply<T>) -> Mail) -> T {
-        let response = self.send(node, mail);
+    fn call<T>(&mut self, node: NodeId, request: impl FnOnce(Reply<T>) -> Request) -> T {
+        let response = self.send(node, request);
         self.run(5);
         response.try_recv().expect("the request is answered promptly")
     }
@@ -188,7 +188,7 @@ impl EngineCluster {
     }
 
     fn health(&mut self, node: NodeId) -> CoreHealth {
-        self.call(node, |reply| Mail::Health { reply }).expect("the core runs").remove(0)
+        self.call(node, |reply| Request::Health { reply }).expect("the core runs").remove(0)
     }
 
     fn problems(&mut self, node: NodeId) -> Vec<GroupProblem> {
@@ -196,21 +196,21 @@ impl EngineCluster {
     }
 
     fn apply_status(&mut self, node: NodeId) -> ApplyStatus {
-        self.call(node, |reply| Mail::ApplyStatus { group: GROUP, reply }).expect("the replica runs")
+        self.call(node, |reply| Request::ApplyStatus { group: GROUP, reply }).expect("the replica runs")
     }
 
     fn drain(&mut self, node: NodeId) {
-        (0..2).for_each(|core| self.input((node, CoreId(core)), Input::Mail(Mail::Drain { draining: true })));
+        (0..2).for_each(|core| self.input((node, CoreId(core)), Input::Mail(Request::Drain { draining: true })));
     }
 
     fn change(&mut self, change: MemberChange) {
         let (changes, context) = (vec![change], Bytes::new());
-        drop(self.send(ONE, |reply| Mail::ChangeMembership { group: GROUP, changes, context, reply }));
+        drop(self.send(ONE, |reply| Request::ChangeMembership { group: GROUP, changes, context, reply }));
     }
 
     fn join(&mut self, node: NodeId) {
         let joining = Joining { group: GROUP, replica: ReplicaId(node.0) };
-        self.call(node, |reply| Mail::JoinGroup { joining, reply }).expect("a new replica");
+        self.call(node, |reply| Request::JoinGroup { joining, reply }).expect("a new replica");
     }
 }
 

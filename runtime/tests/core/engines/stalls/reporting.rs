@@ -7,7 +7,7 @@ use raftyard_runtime::apply::ApplyState;
 use raftyard_runtime::event::Event;
 use raftyard_runtime::group::GroupOptions;
 use raftyard_runtime::health::GroupProblem;
-use raftyard_runtime::mail::{Mail, Only, ProposeError, ReadMode, Unknown};
+use raftyard_runtime::request::{ProposeError, ReadMode, Request, StatusFilter, Unknown};
 use std::time::Duration;
 
 #[test]
@@ -41,7 +41,7 @@ fn status_and_health_show_a_stalled_follower() {
     let (peer, apply) = (cluster.health(ONE).peers[0], cluster.health(TWO).apply);
     assert_eq!((peer.replicas_stalled, peer.apply_lag_entries_max, apply.stalled, apply.lag_entries_max), (1, 3, 1, 3));
     for (node, unhealthy) in [(ONE, 1), (TWO, 1), (THREE, 0)] {
-        let statuses = cluster.call(node, |reply| Mail::StatusQuery { only: Only::Unhealthy, reply });
+        let statuses = cluster.call(node, |reply| Request::StatusQuery { only: StatusFilter::Unhealthy, reply });
         assert_eq!(statuses.expect("the core runs").len(), unhealthy);
     }
 }
@@ -61,7 +61,7 @@ fn a_leader_learns_that_a_stalled_follower_was_restarted() {
 fn a_status_request_does_not_wait_long_for_a_silent_peer() {
     let mut cluster = EngineCluster::new(3);
     cluster.kill_silently(THREE);
-    let response = cluster.send(ONE, |reply| Mail::ApplyStatus { group: GROUP, reply });
+    let response = cluster.send(ONE, |reply| Request::ApplyStatus { group: GROUP, reply });
     cluster.run(ELECTION_MS / 2 + HEARTBEAT_MS);
     let peers = response.try_recv().expect("the request has completed").expect("the replica runs").peers;
     assert_eq!((peers[0].state, peers[1].state), (Some(ApplyState::Current), None));
@@ -108,7 +108,7 @@ fn readers_and_member_events_do_not_run_ahead_of_the_engine() {
     cluster.run(HEARTBEAT_MS);
     let (first, last, bytes_max) = (LogIndex(3), LogIndex(9), 1000);
     assert_eq!(cluster.replica(ONE).commit(), first);
-    let entries = |wait| move |reply| Mail::Entries { group: GROUP, first, last, bytes_max, wait, reply };
+    let entries = |wait| move |reply| Request::Entries { group: GROUP, first, last, bytes_max, wait, reply };
     let followed = cluster.send(ONE, entries(true));
     assert_eq!(cluster.call(ONE, entries(false)), Ok(Vec::new()));
     let changes = |cluster: &EngineCluster| {

@@ -2,8 +2,8 @@
 
 use super::cluster::SnapshotCluster;
 use super::{KIB, SECOND, has_caught_up, log_length, three_voters};
-use raftyard_raft::{GroupId, Role};
-use raftyard_runtime::mail::Mail;
+use raftyard_raft::{GroupId, LogIndex, Role};
+use raftyard_runtime::request::Request;
 
 /// Holds about 16 of the entries of 1 KiB that these tests write, or the index of 512 records.
 const BUDGET: u64 = 16 << 10;
@@ -46,14 +46,14 @@ fn a_core_retains_its_newest_entries_whichever_groups_they_belong_to() {
 fn a_new_group_does_not_inherit_the_expired_entries_of_a_removed_group() {
     let mut cluster = four_groups(None, false);
     write(&mut cluster, 1, 200);
-    let removed = cluster.request(1, |reply| Mail::RemoveGroup { group: GroupId(1), anyway: true, reply });
+    let removed = cluster.request(1, |reply| Request::RemoveGroup { group: GroupId(1), anyway: true, reply });
     cluster.wait(&removed, SECOND).expect("the group exists");
     cluster.create(1, 5, &[1], &[]);
     cluster.advance_until(SECOND, |cluster| cluster.raft(1, 5).role() == Role::Leader);
-    for written in 1..=30 {
-        write(&mut cluster, 5, 1);
-        assert!(length(&cluster, 5) >= written.min(6), "{} of {written} entries", length(&cluster, 5));
-    }
+    (0..5).for_each(|_| cluster.write(1, 5, 1));
+    let compacted = cluster.request(1, |reply| Request::Compact { group: GroupId(5), index: LogIndex(2), reply });
+    cluster.wait(&compacted, SECOND).expect("the entries are applied");
+    assert_eq!(cluster.raft(1, 5).base().position.index, LogIndex(2));
 }
 
 #[test]

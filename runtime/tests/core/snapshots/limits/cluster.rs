@@ -7,7 +7,7 @@ use raftyard_runtime::core::jobs::Job;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::engine::{ApplyThreads, Engine, EngineSink};
 use raftyard_runtime::group::{Commands, GroupConfig, GroupOptions, Responses, SnapshotSource, StateMachineFactory};
-use raftyard_runtime::mail::{Mail, Reply};
+use raftyard_runtime::request::{Reply, Request};
 use raftyard_runtime::{Core, CoreConfig};
 use raftyard_storage::sim::SimDisk;
 use std::collections::BTreeMap;
@@ -195,12 +195,12 @@ impl SnapshotCluster {
         self.core(node).counters().snapshots_installed
     }
 
-    pub(super) fn request<T>(&mut self, node: u64, mail: impl FnOnce(Reply<T>) -> Mail) -> oneshot::Receiver<T> {
-        self.sim.request(addr(node), mail)
+    pub(super) fn request<T>(&mut self, node: u64, request: impl FnOnce(Reply<T>) -> Request) -> oneshot::Receiver<T> {
+        self.sim.request(addr(node), request)
     }
 
     pub(super) fn limit_rate(&mut self, node: u64, bytes_per_second: u64) {
-        self.sim.input(addr(node), Input::Mail(Mail::LimitSnapshots { bytes_per_second }));
+        self.sim.input(addr(node), Input::Mail(Request::LimitSnapshots { bytes_per_second }));
     }
 
     /// Creates one replica of a group that prefers its first voter as the leader.
@@ -208,7 +208,7 @@ impl SnapshotCluster {
         let members = |ids: &[u64]| ids.iter().copied().map(member).collect();
         let configuration = Configuration::with_learners(members(voters), members(learners)).expect("distinct nodes");
         let config = GroupConfig { group: GroupId(group), configuration, preferred_leader: Some(NodeId(voters[0])) };
-        let created = self.request(node, |reply| Mail::CreateGroup { config, reply });
+        let created = self.request(node, |reply| Request::CreateGroup { config, reply });
         self.wait(&created, TIMEOUT).expect("the group is new");
     }
 
@@ -219,7 +219,7 @@ impl SnapshotCluster {
         self.advance_until(TIMEOUT, |cluster| cluster.raft(from, group).role() == Role::Leader);
         self.write(from, group, 1);
         let index = self.raft(from, group).applied();
-        let compacted = self.request(from, |reply| Mail::Compact { group: GroupId(group), index, reply });
+        let compacted = self.request(from, |reply| Request::Compact { group: GroupId(group), index, reply });
         self.wait(&compacted, TIMEOUT).expect("the entry is durable");
     }
 
@@ -232,7 +232,7 @@ impl SnapshotCluster {
 
     pub(super) fn write(&mut self, node: u64, group: u64, bytes: usize) {
         let data = vec![0; bytes].into();
-        let applied = self.request(node, |reply| Mail::Propose { group: GroupId(group), data, reply });
+        let applied = self.request(node, |reply| Request::Propose { group: GroupId(group), data, reply });
         self.wait(&applied, TIMEOUT).expect("the node leads");
     }
 

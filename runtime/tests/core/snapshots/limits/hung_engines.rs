@@ -4,13 +4,13 @@ use super::cluster::{Call, SnapshotCluster, TIMEOUT};
 use super::{KIB, SECOND, one_slot, three_voters};
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Role, Term};
 use raftyard_runtime::group::Joining;
-use raftyard_runtime::mail::{CompactError, Exported, ImportStep, Mail, SnapshotError};
+use raftyard_runtime::request::{CompactError, Exported, ImportStep, Request, SnapshotError};
 use std::sync::Arc;
 
 type PendingExport = oneshot::Receiver<Result<Exported, SnapshotError>>;
 
 fn export(cluster: &mut SnapshotCluster, node: u64, group: u64, number: u64) -> PendingExport {
-    cluster.request(node, |reply| Mail::Export { group: GroupId(group), number, reply })
+    cluster.request(node, |reply| Request::Export { group: GroupId(group), number, reply })
 }
 
 /// Two groups on one node with one slot. Their engines are in memory, and the first engine hangs.
@@ -49,7 +49,7 @@ fn a_save_from_a_hung_engine_fails_and_frees_its_slot() {
     for after in [None, Some(Call::Snapshot)] {
         let mut cluster = hung_and_healthy(after);
         let compact = |cluster: &mut SnapshotCluster, group| {
-            cluster.request(1, |reply| Mail::Compact { group: GroupId(group), index: LogIndex(2), reply })
+            cluster.request(1, |reply| Request::Compact { group: GroupId(group), index: LogIndex(2), reply })
         };
         let hung = compact(&mut cluster, 1);
         cluster.advance(TIMEOUT / 10);
@@ -68,7 +68,7 @@ fn an_import_into_a_hung_engine_fails() {
     for (after, error) in [(Call::Restore, SnapshotError::Refused), (Call::Write, SnapshotError::Interrupted)] {
         let (mut cluster, group) = (one_slot(1), GroupId(1));
         let joined =
-            cluster.request(1, |reply| Mail::JoinGroup { joining: Joining { group, replica: ReplicaId(1) }, reply });
+            cluster.request(1, |reply| Request::JoinGroup { joining: Joining { group, replica: ReplicaId(1) }, reply });
         cluster.wait(&joined, SECOND).expect("the group is new");
         cluster.engine(1, 1).get().hangs_after = Some(after);
         let members = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).expect("one member");
@@ -76,7 +76,7 @@ fn an_import_into_a_hung_engine_fails() {
         let base = Base { position, configuration: Arc::new(members), configuration_index: position.index };
         let steps = [ImportStep::Begin(base), ImportStep::Piece("state".into()), ImportStep::End];
         let failed = steps.into_iter().find_map(|step| {
-            let taken = cluster.request(1, |reply| Mail::Import { group, number: 1, step, reply });
+            let taken = cluster.request(1, |reply| Request::Import { group, number: 1, step, reply });
             cluster.wait(&taken, TIMEOUT * 11).err()
         });
         assert_eq!(failed, Some(error));

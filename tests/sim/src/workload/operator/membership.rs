@@ -99,8 +99,8 @@ impl World {
         let removes_leader = after.as_ref().is_some_and(|after| !after.keeps_vote(leader));
         let expected = expected.filter(|_| self.callers.conditional_changes && self.callers.rng.chance(50));
         self.log(|_| format!("group {group}: node {} is asked for {changes:?}", node + 1));
-        let (mail, receiver) = ChangeReceiver::request(group, changes, expected);
-        self.send_operator_request(node, mail, Expected::Change { joint, removes_leader, receiver });
+        let (request, receiver) = ChangeReceiver::request(group, changes, expected);
+        self.send_operator_request(node, request, Expected::Change { joint, removes_leader, receiver });
     }
 
     /// Whether the nodes with intact disks, excluding `lost`, are a majority now and after each pending promotion. A witness

@@ -11,7 +11,7 @@ use crate::workload::operator::requests::{Expected, PendingRequest};
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, LogIndex, ReplicaId};
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::mail::Mail;
+use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::collections::BTreeMap;
 
@@ -67,8 +67,8 @@ impl World {
         let first = LogIndex(last.saturating_sub(self.rng.below(60)) + self.rng.below(3));
         let (bytes_max, wait) = (self.rng.below(5_000) as usize, self.rng.chance(50));
         let (reply, receiver) = oneshot::channel();
-        let mail = Mail::Entries { group, first, last: LogIndex(u64::MAX), bytes_max, wait, reply };
-        self.send_operator_request(node, mail, Expected::Entries { group, first, wait, receiver });
+        let request = Request::Entries { group, first, last: LogIndex(u64::MAX), bytes_max, wait, reply };
+        self.send_operator_request(node, request, Expected::Entries { group, first, wait, receiver });
     }
 
     /// Performs a random operator action and schedules the next one.
@@ -114,11 +114,15 @@ impl World {
         let to = self.nodes[to].id;
         let (reply, receiver) = oneshot::channel();
         self.log(|_| format!("group {group}: the leader at node {} is asked to hand over to node {to}", node + 1));
-        self.send_operator_request(node, Mail::TransferLeadership { group, to, reply }, Expected::Transfer(receiver));
+        self.send_operator_request(
+            node,
+            Request::TransferLeadership { group, to, reply },
+            Expected::Transfer(receiver),
+        );
     }
 
     pub(crate) fn campaign(&mut self, node: usize, group: GroupId) {
         let (reply, receiver) = oneshot::channel();
-        self.send_operator_request(node, Mail::Campaign { group, reply }, Expected::Campaign(receiver));
+        self.send_operator_request(node, Request::Campaign { group, reply }, Expected::Campaign(receiver));
     }
 }

@@ -7,7 +7,7 @@ use crate::world::World;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term};
 use raftyard_runtime::group::{GroupConfig, Joining};
 use raftyard_runtime::identity::GroupIdentity;
-use raftyard_runtime::mail::{ImportStep, Mail};
+use raftyard_runtime::request::{ImportStep, Request};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ impl World {
     /// Restarts a failed group on a node.
     pub(crate) fn restart_failed_group(&mut self, node: usize, group: GroupId) {
         let (reply, receiver) = oneshot::channel();
-        self.send_operator_request(node, Mail::Restart { group, reply }, Expected::Restart { group, receiver });
+        self.send_operator_request(node, Request::Restart { group, reply }, Expected::Restart { group, receiver });
     }
 
     /// Creates every replica that a node should have and lacks.
@@ -69,15 +69,15 @@ impl World {
             return;
         }
         let (reply, receiver) = oneshot::channel();
-        let mail = if first && !record.imported {
-            Mail::CreateGroup { config: record.first.clone(), reply }
+        let request = if first && !record.imported {
+            Request::CreateGroup { config: record.first.clone(), reply }
         } else if first && !self.nodes[node].corrupted {
             let identity = GroupIdentity::imported(&record.first.configuration, IMPORTED_AT, 0);
-            Mail::JoinToImport { joining: Joining { group, replica }, identity, reply }
+            Request::JoinToImport { joining: Joining { group, replica }, identity, reply }
         } else {
-            Mail::JoinGroup { joining: Joining { group, replica }, reply }
+            Request::JoinGroup { joining: Joining { group, replica }, reply }
         };
-        self.send_operator_request(node, mail, Expected::Create(receiver));
+        self.send_operator_request(node, request, Expected::Create(receiver));
     }
 
     /// Sends an import step to a replica that has no members yet. The imported state is empty but has a nonzero log position.
@@ -93,7 +93,7 @@ impl World {
         let (reply, receiver) = oneshot::channel();
         self.send_operator_request(
             node,
-            Mail::Import { group, number: group.0, step, reply },
+            Request::Import { group, number: group.0, step, reply },
             Expected::Import { group, receiver },
         );
     }
@@ -116,7 +116,7 @@ impl World {
             self.expect_removal(node, group);
             self.send_operator_request(
                 node,
-                Mail::RemoveGroup { group, anyway: false, reply },
+                Request::RemoveGroup { group, anyway: false, reply },
                 Expected::Remove { group, receiver },
             );
         }
@@ -160,7 +160,7 @@ impl World {
             return;
         }
         let (reply, receiver) = oneshot::channel();
-        let mail = Mail::JoinGroup { joining: Joining { group, replica }, reply };
-        self.send_operator_request(node, mail, Expected::Recreate { group, replica, receiver });
+        let request = Request::JoinGroup { joining: Joining { group, replica }, reply };
+        self.send_operator_request(node, request, Expected::Recreate { group, replica, receiver });
     }
 }

@@ -5,8 +5,8 @@ use crate::node::SimNode;
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Instant, LogIndex, ReplicaId};
 use raftyard_runtime::group::LogEntry;
-use raftyard_runtime::mail::{
-    CampaignError, CreateGroupError, EntriesError, ImportStep, Mail, RemoveError, RestartError, SnapshotError,
+use raftyard_runtime::request::{
+    CampaignError, CreateGroupError, EntriesError, ImportStep, RemoveError, Request, RestartError, SnapshotError,
     TransferError,
 };
 use std::time::Duration;
@@ -62,8 +62,8 @@ impl PendingRequest {
 }
 
 impl World {
-    pub(super) fn send_operator_request(&mut self, node: usize, mail: Mail, expected: Expected) {
-        self.mail(node, mail);
+    pub(super) fn send_operator_request(&mut self, node: usize, request: Request, expected: Expected) {
+        self.request(node, request);
         self.operator.pending.push(PendingRequest { node, at: self.now, expected });
     }
 

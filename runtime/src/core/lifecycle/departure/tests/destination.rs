@@ -66,7 +66,7 @@ fn core_whose_log_failed_does_not_take_over_a_replica() {
     let (mut lifecycle, mut host) = destination();
     host.cx.phase = Phase::Failed;
     let (reply, moved) = oneshot::channel();
-    let live = LiveReplica { replica: host.detached_replica(), mails: Vec::new(), reply };
+    let live = LiveReplica { replica: host.detached_replica(), requests: Vec::new(), reply };
     receive(&mut lifecycle, &mut host, FIRST_MOVE, MoveMessage::LiveReplica(Box::new(live)));
     host.deliver();
     assert!(lifecycle.next_step().is_none());

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::core::log::durable::HeldMessage;
-use crate::mail::RestartError;
+use crate::request::RestartError;
 use raftyard_raft::{Body, DiskLoss, HardState, NodeId, ReplicaId, Term};
 
 /// The first of two cores, with a replica whose log is empty.
@@ -122,13 +122,13 @@ fn group_stays_stopped_if_the_end_of_its_copy_may_have_been_delivered() {
     let (mut lifecycle, mut host) = follower();
     let moved = pause(&mut lifecycle, &mut host);
     let body = advance(&mut lifecycle, &mut host).pop().expect("the copy has ended");
-    let mail = Mail::Core(CoreMessage { id: move_id(&lifecycle), body });
+    let request = Request::Core(CoreMessage { id: move_id(&lifecycle), body });
     lifecycle.handle_undelivered(
         &mut host.parts.cx,
         &mut host.parts.replicas,
         &host.parts.links,
         OTHER,
-        mail,
+        request,
         Unavailable::Stopped,
     );
     let (reply, restarted) = oneshot::channel();

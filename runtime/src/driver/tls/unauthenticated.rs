@@ -17,14 +17,14 @@ const WASTED_FOR: Duration = Duration::from_secs(1);
 const REMEMBERED_MAX: usize = 1024;
 
 /// Tracks unauthenticated connections. Both queues are ordered oldest first.
-pub(super) struct Strangers<C> {
+pub(super) struct UnauthenticatedConnections<C> {
     waiting: VecDeque<(Instant, C)>,
     wasted: VecDeque<(Instant, IpAddr)>,
 }
 
-impl<C: PartialEq> Strangers<C> {
-    pub(super) const fn new() -> Strangers<C> {
-        Strangers { waiting: VecDeque::new(), wasted: VecDeque::new() }
+impl<C: PartialEq> UnauthenticatedConnections<C> {
+    pub(super) const fn new() -> UnauthenticatedConnections<C> {
+        UnauthenticatedConnections { waiting: VecDeque::new(), wasted: VecDeque::new() }
     }
 
     /// Whether a new connection may start its handshake.
@@ -64,18 +64,19 @@ mod tests {
 
     #[test]
     fn excess_connections_evict_the_oldest_and_the_rest_time_out() {
-        let mut strangers = Strangers::new();
-        assert!((0..=WAITING_MAX).all(|connection| strangers.admit(NOW, connection, [127, 0, 0, 1].into())));
-        assert_eq!([(); 2].map(|()| strangers.poll_expired(|| NOW)), [Some(0), None]);
-        strangers.remove(&1);
-        assert_eq!(strangers.poll_expired(|| NOW.after(HANDSHAKE_TIMEOUT)), Some(2));
+        let mut unauthenticated = UnauthenticatedConnections::new();
+        assert!((0..=WAITING_MAX).all(|connection| unauthenticated.admit(NOW, connection, [127, 0, 0, 1].into())));
+        assert_eq!([(); 2].map(|()| unauthenticated.poll_expired(|| NOW)), [Some(0), None]);
+        unauthenticated.remove(&1);
+        assert_eq!(unauthenticated.poll_expired(|| NOW.after(HANDSHAKE_TIMEOUT)), Some(2));
     }
 
     #[test]
     fn only_the_address_that_wastes_key_exchanges_is_throttled() {
-        let (mut strangers, [bad, good]) = (Strangers::new(), [1, 2].map(|host| IpAddr::from([127, 0, 0, host])));
-        (0..WASTED_MAX).for_each(|_| strangers.note_wasted(NOW, bad));
-        assert!(!strangers.admit(NOW, 1, bad) && strangers.admit(NOW, 2, good));
-        assert!(strangers.admit(NOW.after(WASTED_FOR), 3, bad));
+        let (mut unauthenticated, [bad, good]) =
+            (UnauthenticatedConnections::new(), [1, 2].map(|host| IpAddr::from([127, 0, 0, host])));
+        (0..WASTED_MAX).for_each(|_| unauthenticated.note_wasted(NOW, bad));
+        assert!(!unauthenticated.admit(NOW, 1, bad) && unauthenticated.admit(NOW, 2, good));
+        assert!(unauthenticated.admit(NOW.after(WASTED_FOR), 3, bad));
     }
 }

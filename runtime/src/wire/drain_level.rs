@@ -5,7 +5,7 @@
 /// only to a core that is less reluctant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Reluctance {
+pub enum DrainLevel {
     /// The core accepts leadership.
     #[default]
     Willing = 0,
@@ -15,15 +15,15 @@ pub enum Reluctance {
     DiskFull = 2,
 }
 
-impl Reluctance {
+impl DrainLevel {
     /// Decodes the payload of a coalescing request, or returns `None` if the payload is empty. An unknown reason from a
     /// later version counts as draining.
     #[must_use]
-    pub fn read(payload: &[u8]) -> Option<Reluctance> {
+    pub fn read(payload: &[u8]) -> Option<DrainLevel> {
         Some(match payload.first()? {
-            0 => Reluctance::Willing,
-            2 => Reluctance::DiskFull,
-            _ => Reluctance::Draining,
+            0 => DrainLevel::Willing,
+            2 => DrainLevel::DiskFull,
+            _ => DrainLevel::Draining,
         })
     }
 }

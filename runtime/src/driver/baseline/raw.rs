@@ -13,7 +13,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::PathBuf;
 use std::time::Instant;
 
-pub(super) fn durable_writes(root: PathBuf, writer: u16, go_on: Rounds<'_>) -> Result<(), FloorError> {
+pub(super) fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds<'_>) -> Result<(), FloorError> {
     let path = root.join(format!("raw-{writer}"));
     let flags = OFlags::DIRECT.bits().cast_signed();
     let file = File::options().write(true).create_new(true).custom_flags(flags).open(&path)?;
@@ -26,7 +26,7 @@ pub(super) fn durable_writes(root: PathBuf, writer: u16, go_on: Rounds<'_>) -> R
         let begin = Instant::now();
         let offset = round * BLOCK_BYTES as u64 % FILE_BYTES;
         pwritev2(&file, &[IoSlice::new(&buffer)], offset, ReadWriteFlags::DSYNC).map_err(io::Error::from)?;
-        if !go_on(begin.elapsed()) {
+        if !should_continue(begin.elapsed()) {
             break;
         }
     }
@@ -44,13 +44,13 @@ pub(super) fn echo(mut socket: TcpStream) -> Result<(), FloorError> {
     }
 }
 
-pub(super) fn round_trips(mut socket: TcpStream, go_on: Rounds<'_>) -> Result<(), FloorError> {
+pub(super) fn round_trips(mut socket: TcpStream, should_continue: Rounds<'_>) -> Result<(), FloorError> {
     let mut message = [7; MESSAGE_BYTES];
     loop {
         let begin = Instant::now();
         socket.write_all(&message)?;
         socket.read_exact(&mut message)?;
-        if !go_on(begin.elapsed()) {
+        if !should_continue(begin.elapsed()) {
             return Ok(());
         }
     }

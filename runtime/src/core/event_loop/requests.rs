@@ -11,52 +11,53 @@ use crate::core::readers::Query;
 use crate::core::status::{handle_status_query_of, locate, status_of};
 use crate::group::CoreStatus;
 use crate::identity::GroupIdentity;
-use crate::mail::{Answer, Mail, Unavailable};
+use crate::request::{Answer, Request, Unavailable};
 use raftyard_raft::{Instant, LogIndex};
 
 impl Core {
-    pub(super) fn handle_mail(&mut self, now: Instant, mail: Mail) {
-        let Some(mail) = self.lifecycle.route_mail(&mut self.host.cx, &self.host.replicas, &self.host.log.wal, mail)
+    pub(super) fn handle_request(&mut self, now: Instant, request: Request) {
+        let Some(request) =
+            self.lifecycle.route_request(&mut self.host.cx, &self.host.replicas, &self.host.log.wal, request)
         else {
             return;
         };
-        match mail {
-            mail @ (Mail::TransferLeadership { .. } | Mail::Compact { .. }) => {
-                if let Some(mail) = self.deferred.defer(
+        match request {
+            request @ (Request::TransferLeadership { .. } | Request::Compact { .. }) => {
+                if let Some(request) = self.deferred.defer(
                     &mut self.host.cx,
                     &mut self.host.replicas,
                     &self.host.links,
                     &self.host.watch,
-                    mail,
+                    request,
                 ) {
-                    self.handle_deferrable(now, mail);
+                    self.handle_deferrable(now, request);
                 }
             }
-            Mail::Propose { group, data, reply } => {
+            Request::Propose { group, data, reply } => {
                 self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, reply)
             }
-            Mail::CreateGroup { config, reply } => {
+            Request::CreateGroup { config, reply } => {
                 self.lifecycle.handle_create_group(&mut self.host.lifecycle_view(), &config, Requester::Single(reply))
             }
-            Mail::CheckMembers { config, reply } => {
+            Request::CheckMembers { config, reply } => {
                 let checked = self.lifecycle.check_members(&self.host.cx, &self.host.links, &config);
                 self.host.cx.answer(Answer::CreateGroup(reply, checked));
             }
-            Mail::CreateGroups { configs, reply } => {
+            Request::CreateGroups { configs, reply } => {
                 self.lifecycle.handle_create_groups(&mut self.host.cx, configs, reply)
             }
-            Mail::JoinGroup { joining, reply } => {
+            Request::JoinGroup { joining, reply } => {
                 self.lifecycle.handle_join(&mut self.host.lifecycle_view(), joining, GroupIdentity::UNKNOWN, reply);
             }
-            Mail::JoinToImport { joining, identity, reply } => self.handle_join_to_import(joining, identity, reply),
-            Mail::RemoveGroup { group, anyway, reply } => self.handle_remove(group, anyway, reply),
-            Mail::Read { group, mode, query, reply } => {
+            Request::JoinToImport { joining, identity, reply } => self.handle_join_to_import(joining, identity, reply),
+            Request::RemoveGroup { group, anyway, reply } => self.handle_remove(group, anyway, reply),
+            Request::Read { group, mode, query, reply } => {
                 self.host.requests().handle_read(now, group, mode, query, reply)
             }
-            Mail::ReadStale { group, staleness_max, query, reply } => {
+            Request::ReadStale { group, staleness_max, query, reply } => {
                 self.host.requests().handle_stale_read(now, group, staleness_max, query, reply);
             }
-            Mail::Entries { group, first, last, bytes_max, wait, reply } => {
+            Request::Entries { group, first, last, bytes_max, wait, reply } => {
                 self.host.readers.handle_entries(
                     &mut self.host.cx,
                     &self.host.replicas,
@@ -64,7 +65,7 @@ impl Core {
                     Query { group, first, last, bytes_max, wait, reply },
                 );
             }
-            Mail::Follow { group, first, bytes_max, pin, reply } => {
+            Request::Follow { group, first, bytes_max, pin, reply } => {
                 let query = Query { group, first, last: LogIndex(u64::MAX), bytes_max, wait: true, reply };
                 self.following.handle_follow(
                     &mut self.host.cx,
@@ -75,34 +76,34 @@ impl Core {
                     pin,
                 );
             }
-            Mail::FirstIndex { group, reply } => self.host.requests().handle_first_index(group, reply),
-            Mail::LastPosition { group, reply } => self.host.requests().handle_last_position(group, reply),
-            Mail::ChangeMembership { group, changes, context, reply } => {
+            Request::FirstIndex { group, reply } => self.host.requests().handle_first_index(group, reply),
+            Request::LastPosition { group, reply } => self.host.requests().handle_last_position(group, reply),
+            Request::ChangeMembership { group, changes, context, reply } => {
                 self.host.requests().handle_change(now, group, &changes, context, ChangeReply::Changed(reply));
             }
-            Mail::ChangeMembershipIf { group, expected, changes, context, reply } => {
+            Request::ChangeMembershipIf { group, expected, changes, context, reply } => {
                 self.host.requests().handle_change_if(now, group, expected, &changes, context, reply);
             }
-            Mail::Verify { group, timeout, reply } => {
+            Request::Verify { group, timeout, reply } => {
                 self.checks.handle_verify(&mut self.host.check_view(), group, timeout, reply)
             }
-            Mail::Campaign { group, reply } => self.host.requests().handle_campaign(now, group, reply),
-            Mail::Export { group, number, reply } => {
+            Request::Campaign { group, reply } => self.host.requests().handle_campaign(now, group, reply),
+            Request::Export { group, number, reply } => {
                 self.snapshots.handle_export(&mut self.host.cx, &self.host.replicas, group, number, reply)
             }
-            Mail::Import { group, number, step, reply } => {
+            Request::Import { group, number, step, reply } => {
                 self.snapshots.handle_import(&mut self.host.snapshot_view(), group, number, step, reply);
             }
-            Mail::ForceMembership { group, learners, reply } => {
+            Request::ForceMembership { group, learners, reply } => {
                 self.host.requests().handle_force(now, group, learners, reply)
             }
-            Mail::Restart { group, reply } => {
+            Request::Restart { group, reply } => {
                 self.lifecycle.handle_restart(&mut self.host.cx, &self.host.replicas, group, reply)
             }
-            Mail::MoveGroup { group, to, reply } => {
+            Request::MoveGroup { group, to, reply } => {
                 self.lifecycle.handle_move(&mut self.host.cx, &mut self.host.replicas, group, to, reply)
             }
-            Mail::Core(message) => {
+            Request::Core(message) => {
                 self.lifecycle.handle_core_message(
                     &mut self.host.cx,
                     &mut self.host.replicas,
@@ -112,62 +113,62 @@ impl Core {
                 self.run_move_steps();
             }
             // A driver that has an executor intercepts this request.
-            Mail::Spawn(task) => drop(task),
-            Mail::Done(done) => self.handle_done(done),
-            Mail::Missed { group, replica } => self.lifecycle.seek_missing_replica(
+            Request::Spawn(task) => drop(task),
+            Request::Done(done) => self.handle_done(done),
+            Request::Missed { group, replica } => self.lifecycle.seek_missing_replica(
                 &self.host.cx,
                 &self.host.replicas,
                 &self.host.log.wal,
                 group,
                 replica,
             ),
-            Mail::Met { node, lineage } => {
+            Request::Met { node, lineage } => {
                 self.host.links.learn_incarnation(&mut self.host.cx, &mut self.host.log.wal, node, *lineage)
             }
-            Mail::Named { node } => {
+            Request::Named { node } => {
                 self.host.links.add_peer_if_known(&mut self.host.cx, node);
             }
-            Mail::Retire { node } => self.retire(now, node),
-            Mail::Drain { draining } => {
+            Request::Retire { node } => self.retire(now, node),
+            Request::Drain { draining } => {
                 self.leadership.draining.requested = draining;
                 self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links);
             }
-            Mail::LimitSnapshots { bytes_per_second } => {
+            Request::LimitSnapshots { bytes_per_second } => {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;
             }
-            Mail::Status { group, reply } => {
+            Request::Status { group, reply } => {
                 let slot = self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup);
                 let status =
                     slot.map(|&slot| Box::new(status_of(&self.host.cx, &self.host.replicas, &self.host.links, slot)));
                 self.host.cx.answer(Answer::Status(reply, status));
             }
-            Mail::ApplyStatus { group, reply } => self.host.watch.handle_apply_status(
+            Request::ApplyStatus { group, reply } => self.host.watch.handle_apply_status(
                 &mut self.host.cx,
                 &self.host.replicas,
                 &mut self.host.links,
                 group,
                 reply,
             ),
-            Mail::Locate { group, reply } => {
+            Request::Locate { group, reply } => {
                 let location = locate(&self.host.cx, &self.host.replicas, &self.host.log.wal, group);
                 self.host.cx.answer(Answer::Locate(reply, Ok(location)));
             }
-            Mail::Load { reply } => {
+            Request::Load { reply } => {
                 let status = vec![self.core_status()];
                 self.host.cx.answer(Answer::Load(reply, Ok(status)));
             }
-            Mail::Health { reply } => {
+            Request::Health { reply } => {
                 let load = self.core_status();
                 let disk = self.host.log.meter.health(&self.host.log.wal, now);
                 self.queries.handle_health(&mut self.host.status_view(), load, disk, reply);
             }
-            Mail::StatusQuery { only, reply } => {
+            Request::StatusQuery { only, reply } => {
                 self.queries.handle(&mut self.host.cx, &self.host.replicas, only, reply)
             }
-            Mail::StatusQueryOf { group, only, reply } => {
+            Request::StatusQueryOf { group, only, reply } => {
                 handle_status_query_of(&mut self.host.status_view(), group, only, reply)
             }
-            Mail::Shutdown { reply } => {
+            Request::Shutdown { reply } => {
                 if self.host.cx.phase == Phase::Running {
                     self.host.cx.phase = Phase::Stopping;
                 } else if self.host.cx.phase == Phase::Failed {
@@ -180,23 +181,23 @@ impl Core {
 
     /// Handles the requests that have waited long enough for a state machine.
     pub(super) fn resume_deferred(&mut self) {
-        for mail in self.deferred.take_ready(&mut self.host.cx, &self.host.replicas, &self.host.watch) {
-            if let Some(mail) =
-                self.lifecycle.route_mail(&mut self.host.cx, &self.host.replicas, &self.host.log.wal, mail)
+        for request in self.deferred.take_ready(&mut self.host.cx, &self.host.replicas, &self.host.watch) {
+            if let Some(request) =
+                self.lifecycle.route_request(&mut self.host.cx, &self.host.replicas, &self.host.log.wal, request)
             {
-                self.handle_deferrable(self.host.cx.now, mail);
+                self.handle_deferrable(self.host.cx.now, request);
             }
         }
     }
 
-    fn handle_deferrable(&mut self, now: Instant, mail: Mail) {
-        match mail {
-            Mail::TransferLeadership { group, to, reply } => {
+    fn handle_deferrable(&mut self, now: Instant, request: Request) {
+        match request {
+            Request::TransferLeadership { group, to, reply } => {
                 if self.host.requests().handle_transfer(now, group, to, reply) {
                     self.admission.hold(group, now.after(self.host.cx.settings.election_timeout_max));
                 }
             }
-            Mail::Compact { group, index, reply } => {
+            Request::Compact { group, index, reply } => {
                 self.snapshots.handle_compact(&mut self.host.snapshot_view(), group, index, reply)
             }
             _ => unreachable!("only transfers and compactions are deferred"),

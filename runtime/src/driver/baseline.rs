@@ -8,7 +8,7 @@ mod raw;
 
 pub use probe::{Samples, Via, alone, contended};
 
-use super::bell::Bell;
+use super::notifier::Notifier;
 use super::ring::{Event, Ring};
 use raftyard_storage::aligned::AlignedBuf;
 use raftyard_storage::device::UringDisk;
@@ -57,7 +57,9 @@ pub enum FloorError {
 /// # Errors
 /// Returns an error if a system call or the disk failed, or if a measuring thread panicked.
 pub fn durable_write(dir: &Path, samples: usize) -> Result<Vec<Duration>, FloorError> {
-    collect(samples, |go_on| on_thread("raftyard-floor", || durable_writes(dir.to_owned(), 0, go_on)))
+    collect(samples, |should_continue| {
+        on_thread("raftyard-floor", || durable_writes(dir.to_owned(), 0, should_continue))
+    })
 }
 
 /// Performs `samples` round trips of 128 bytes over loopback TCP between two threads, and returns the duration of each.
@@ -69,7 +71,7 @@ pub fn durable_write(dir: &Path, samples: usize) -> Result<Vec<Duration>, FloorE
 /// # Errors
 /// Returns an error if a system call failed or a measuring thread panicked.
 pub fn loopback_rtt(samples: usize) -> Result<Vec<Duration>, FloorError> {
-    collect(samples, |go_on| over_loopback(Via::Runtime, go_on))
+    collect(samples, |should_continue| over_loopback(Via::Runtime, should_continue))
 }
 
 fn collect(
@@ -84,7 +86,7 @@ fn collect(
     Ok(times.split_off(WARM_UP))
 }
 
-fn over_loopback(via: Via, go_on: Rounds<'_>) -> Result<(), FloorError> {
+fn over_loopback(via: Via, should_continue: Rounds<'_>) -> Result<(), FloorError> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let near = TcpStream::connect(listener.local_addr()?)?;
     let far = listener.accept()?.0;
@@ -96,7 +98,7 @@ fn over_loopback(via: Via, go_on: Rounds<'_>) -> Result<(), FloorError> {
     let round_trips = if via == Via::Runtime { round_trips } else { raw::round_trips };
     let echo =
         std::thread::Builder::new().name("raftyard-echo".to_owned()).spawn(move || pinned(last, || echo(far)))?;
-    let measured = on_thread("raftyard-rtt", move || pinned(first, || round_trips(near, go_on)));
+    let measured = on_thread("raftyard-rtt", move || pinned(first, || round_trips(near, should_continue)));
     echo.join().map_err(|_| FloorError::Panicked)??;
     measured
 }
@@ -119,7 +121,7 @@ fn pinned<T>(cpu: Option<core_affinity::CoreId>, task: impl FnOnce() -> T) -> T 
     task()
 }
 
-fn durable_writes(root: PathBuf, writer: u16, go_on: Rounds<'_>) -> Result<(), FloorError> {
+fn durable_writes(root: PathBuf, writer: u16, should_continue: Rounds<'_>) -> Result<(), FloorError> {
     let mut disk = UringDisk::open(root, 8)?;
     let path = FilePath { directory: Directory::Root, name: FileName::Spare(SegmentNumber(writer.into())) };
     let IoOutput::File { file, .. } = disk.execute(IoOp::Create(path))? else { unreachable!("a file was created") };
@@ -127,15 +129,15 @@ fn durable_writes(root: PathBuf, writer: u16, go_on: Rounds<'_>) -> Result<(), F
     disk.execute(IoOp::Sync(file))?;
     disk.execute(IoOp::SyncDirectory(Directory::Root))?;
 
-    let bell = Bell::new()?;
-    let mut ring = Ring::new(bell.as_fd(), Some(disk))?;
+    let notifier = Notifier::new()?;
+    let mut ring = Ring::new(notifier.as_fd(), Some(disk))?;
     let mut buffer = AlignedBuf::zeroed(BLOCK_BYTES);
     for round in 0.. {
         let offset = (round * BLOCK_BYTES) as u64 % FILE_BYTES;
         buffer.fill(u8::try_from(round % 251).expect("below 251"));
         let begin = Instant::now();
         let written = execute(&mut ring, IoOp::Write { file, offset, buffer, mode: WriteMode::Dsync })?;
-        if !go_on(begin.elapsed()) {
+        if !should_continue(begin.elapsed()) {
             break;
         }
         buffer = match written {
@@ -163,9 +165,9 @@ fn execute(ring: &mut Ring, op: IoOp) -> Result<IoOutput, FloorError> {
 
 /// Echoes every message until the other side closes the connection.
 fn echo(socket: TcpStream) -> Result<(), FloorError> {
-    let bell = Bell::new()?;
-    let mut ring = Ring::new(bell.as_fd(), None)?;
-    let place = ring.open(socket.into())?;
+    let notifier = Notifier::new()?;
+    let mut ring = Ring::new(notifier.as_fd(), None)?;
+    let index = ring.open(socket.into())?;
     loop {
         ring.wait(WAIT_MAX)?;
         let mut received = Vec::new();
@@ -179,19 +181,19 @@ fn echo(socket: TcpStream) -> Result<(), FloorError> {
             return Ok(());
         }
         if !received.is_empty() {
-            ring.send(place, received)?;
+            ring.send(index, received)?;
         }
     }
 }
 
-fn round_trips(socket: TcpStream, go_on: Rounds<'_>) -> Result<(), FloorError> {
-    let bell = Bell::new()?;
-    let mut ring = Ring::new(bell.as_fd(), None)?;
-    let place = ring.open(socket.into())?;
+fn round_trips(socket: TcpStream, should_continue: Rounds<'_>) -> Result<(), FloorError> {
+    let notifier = Notifier::new()?;
+    let mut ring = Ring::new(notifier.as_fd(), None)?;
+    let index = ring.open(socket.into())?;
     let mut message = vec![7; MESSAGE_BYTES];
     loop {
         let begin = Instant::now();
-        let sent = ring.send(place, message)?;
+        let sent = ring.send(index, message)?;
         message = sent.expect("an idle connection takes a small message");
         let mut received = 0;
         while received < MESSAGE_BYTES {
@@ -206,7 +208,7 @@ fn round_trips(socket: TcpStream, go_on: Rounds<'_>) -> Result<(), FloorError> {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
             }
         }
-        if !go_on(begin.elapsed()) {
+        if !should_continue(begin.elapsed()) {
             break;
         }
     }

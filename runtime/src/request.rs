@@ -37,9 +37,13 @@ pub type LoadReply = Reply<Result<Vec<CoreStatus>, Unavailable>>;
 /// Sends the health of a core, also as a list with one element.
 pub type HealthReply = Reply<Result<Vec<CoreHealth>, Unavailable>>;
 
+// The former names. Re-exports keep `use Mail::*` working, which type aliases would not.
+#[doc(hidden)]
+pub use self::{Request as Mail, StatusFilter as Only};
+
 /// Which groups a status query covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Only {
+pub enum StatusFilter {
     /// All groups.
     Everybody,
     /// Groups that need attention. These are groups without a known leader, groups that failed or were lost on this
@@ -61,7 +65,7 @@ pub struct Exported {
 }
 
 impl Exported {
-    /// Pass this as the `number` of [`Mail::Export`] to start an export again after it was
+    /// Pass this as the `number` of [`Request::Export`] to start an export again after it was
     /// [interrupted](SnapshotError::Interrupted). A move between cores interrupts an ordinary export, but waits for an
     /// export that was started with this number.
     pub const RESTART: u64 = u64::MAX;
@@ -89,7 +93,7 @@ impl fmt::Debug for Task {
 
 /// A request to a core.
 #[derive(Debug)]
-pub enum Mail {
+pub enum Request {
     /// Replicate a command.
     Propose {
         /// The group.
@@ -127,7 +131,7 @@ pub enum Mail {
         /// Receives the reply when the creation is durable.
         reply: Reply<Result<(), CreateGroupError>>,
     },
-    /// Create this node's replica of a new group, whose initial state follows with [`Mail::Import`].
+    /// Create this node's replica of a new group, whose initial state follows with [`Request::Import`].
     JoinToImport {
         /// The group and the replica.
         joining: Joining,
@@ -389,16 +393,16 @@ pub enum Mail {
     /// Report the status of all groups of the core.
     StatusQuery {
         /// Which of them to include.
-        only: Only,
+        only: StatusFilter,
         /// Receives the reply.
         reply: StatusReply,
     },
-    /// Report the status of one group as [`Mail::StatusQuery`] would. The list is empty if the group is not here.
+    /// Report the status of one group as [`Request::StatusQuery`] would. The list is empty if the group is not here.
     StatusQueryOf {
         /// The group.
         group: GroupId,
         /// Whether to include it only if it is unhealthy.
-        only: Only,
+        only: StatusFilter,
         /// Receives the reply.
         reply: StatusReply,
     },
@@ -409,14 +413,14 @@ pub enum Mail {
     },
 }
 
-impl Mail {
+impl Request {
     /// Size of the payload, which counts towards the mailbox's limit in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Mail::Propose { data, .. } => data.len(),
-            Mail::Read { query, .. } | Mail::ReadStale { query, .. } => query.len(),
-            Mail::ChangeMembership { context, .. } | Mail::ChangeMembershipIf { context, .. } => context.len(),
+            Request::Propose { data, .. } => data.len(),
+            Request::Read { query, .. } | Request::ReadStale { query, .. } => query.len(),
+            Request::ChangeMembership { context, .. } | Request::ChangeMembershipIf { context, .. } => context.len(),
             _ => 0,
         }
     }
@@ -426,57 +430,57 @@ impl Mail {
 /// caller.
 #[derive(Debug)]
 pub enum Answer {
-    /// The reply to [`Mail::Propose`].
+    /// The reply to [`Request::Propose`].
     Propose(Reply<Result<Applied, ProposeError>>, Result<Applied, ProposeError>),
-    /// The reply to [`Mail::CreateGroup`], [`Mail::CheckMembers`] and [`Mail::JoinGroup`].
+    /// The reply to [`Request::CreateGroup`], [`Request::CheckMembers`] and [`Request::JoinGroup`].
     CreateGroup(Reply<Result<(), CreateGroupError>>, Result<(), CreateGroupError>),
-    /// The reply to [`Mail::CreateGroups`].
+    /// The reply to [`Request::CreateGroups`].
     CreateGroups(BulkCreationReply, Result<Vec<NotCreated>, CreateGroupError>),
-    /// The reply to [`Mail::RemoveGroup`].
+    /// The reply to [`Request::RemoveGroup`].
     RemoveGroup(Reply<Result<(), RemoveError>>, Result<(), RemoveError>),
-    /// The reply to [`Mail::Read`] and [`Mail::ReadStale`].
+    /// The reply to [`Request::Read`] and [`Request::ReadStale`].
     Read(Reply<Result<ReadAnswer, ReadError>>, Result<ReadAnswer, ReadError>),
-    /// The reply to [`Mail::Entries`] and [`Mail::Follow`].
+    /// The reply to [`Request::Entries`] and [`Request::Follow`].
     Entries(Reply<Result<Vec<LogEntry>, EntriesError>>, Result<Vec<LogEntry>, EntriesError>),
-    /// The reply to [`Mail::FirstIndex`].
+    /// The reply to [`Request::FirstIndex`].
     FirstIndex(Reply<Result<LogIndex, Unavailable>>, Result<LogIndex, Unavailable>),
-    /// The reply to [`Mail::LastPosition`].
+    /// The reply to [`Request::LastPosition`].
     LastPosition(Reply<Result<LogPosition, Unavailable>>, Result<LogPosition, Unavailable>),
-    /// The reply to [`Mail::TransferLeadership`].
+    /// The reply to [`Request::TransferLeadership`].
     Transfer(Reply<Result<(), TransferError>>, Result<(), TransferError>),
-    /// The reply to [`Mail::ChangeMembership`].
+    /// The reply to [`Request::ChangeMembership`].
     Change(Reply<Result<Changed, ChangeError>>, Result<Changed, ChangeError>),
-    /// The reply to [`Mail::ChangeMembershipIf`].
+    /// The reply to [`Request::ChangeMembershipIf`].
     ChangeIf(Reply<Result<Changed, ChangeIfError>>, Result<Changed, ChangeIfError>),
-    /// The reply to [`Mail::Verify`].
+    /// The reply to [`Request::Verify`].
     Verify(Reply<Result<ConsistencyReport, VerifyError>>, Result<ConsistencyReport, VerifyError>),
-    /// The reply to [`Mail::Campaign`].
+    /// The reply to [`Request::Campaign`].
     Campaign(Reply<Result<(), CampaignError>>, Result<(), CampaignError>),
-    /// The reply to [`Mail::ForceMembership`].
+    /// The reply to [`Request::ForceMembership`].
     Force(Reply<Result<Changed, ForceError>>, Result<Changed, ForceError>),
-    /// The reply to [`Mail::Compact`].
+    /// The reply to [`Request::Compact`].
     Compact(Reply<Result<(), CompactError>>, Result<(), CompactError>),
-    /// The reply to [`Mail::Export`].
+    /// The reply to [`Request::Export`].
     Export(Reply<Result<Exported, SnapshotError>>, Result<Exported, SnapshotError>),
-    /// The reply to [`Mail::Import`].
+    /// The reply to [`Request::Import`].
     Import(Reply<Result<bool, SnapshotError>>, Result<bool, SnapshotError>),
-    /// The reply to [`Mail::Restart`].
+    /// The reply to [`Request::Restart`].
     Restart(Reply<Result<(), RestartError>>, Result<(), RestartError>),
-    /// The reply to [`Mail::MoveGroup`].
+    /// The reply to [`Request::MoveGroup`].
     MoveGroup(Reply<Result<(), MoveError>>, Result<(), MoveError>),
-    /// The reply to [`Mail::Status`].
+    /// The reply to [`Request::Status`].
     Status(Reply<Result<GroupStatus, Unavailable>>, Result<Box<GroupStatus>, Unavailable>),
-    /// The reply to [`Mail::ApplyStatus`].
+    /// The reply to [`Request::ApplyStatus`].
     ApplyStatus(Reply<Result<ApplyStatus, Unavailable>>, Result<Box<ApplyStatus>, Unavailable>),
-    /// The reply to [`Mail::Locate`].
+    /// The reply to [`Request::Locate`].
     Locate(Reply<Result<GroupLocation, Unavailable>>, Result<GroupLocation, Unavailable>),
-    /// The reply to [`Mail::Load`].
+    /// The reply to [`Request::Load`].
     Load(LoadReply, Result<Vec<CoreStatus>, Unavailable>),
-    /// The reply to [`Mail::Health`].
+    /// The reply to [`Request::Health`].
     Health(HealthReply, Result<Vec<CoreHealth>, Unavailable>),
-    /// The reply to [`Mail::StatusQuery`].
+    /// The reply to [`Request::StatusQuery`].
     StatusQuery(StatusReply, Result<Vec<GroupStatus>, Unavailable>),
-    /// The reply to [`Mail::Shutdown`].
+    /// The reply to [`Request::Shutdown`].
     Shutdown(Reply<()>),
 }
 

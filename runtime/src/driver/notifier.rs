@@ -7,12 +7,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// An eventfd.
 #[derive(Debug)]
-pub(super) struct Bell(OwnedFd);
+pub(super) struct Notifier(OwnedFd);
 
-impl Bell {
+impl Notifier {
     /// Creates an eventfd that has not been signalled.
-    pub(super) fn new() -> io::Result<Bell> {
-        Ok(Bell(eventfd(0, EventfdFlags::CLOEXEC)?))
+    pub(super) fn new() -> io::Result<Notifier> {
+        Ok(Notifier(eventfd(0, EventfdFlags::CLOEXEC)?))
     }
 
     /// Returns a function that wakes the current thread's core. The function can be called from any thread.
@@ -34,7 +34,7 @@ impl Bell {
     }
 }
 
-impl AsFd for Bell {
+impl AsFd for Notifier {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
