@@ -213,6 +213,9 @@ impl SimNode {
             if let Some(bytes) = shape.retention_budget {
                 opened_core.set_retention_budget(bytes);
             }
+            if let Some(bytes) = shape.index_limit {
+                opened_core.set_index_limit(bytes);
+            }
             if self.old {
                 opened_core.limit_wire_version(OLD_WIRE_VERSION);
             }

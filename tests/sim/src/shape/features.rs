@@ -24,6 +24,9 @@ impl Shape {
         if rng.chance(15) {
             self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
         }
-        self.retention_budget = rng.chance(25).then(|| 1_000 << rng.below(6));
+        match rng.chance(25).then(|| rng.below(6)) {
+            Some(size @ (1 | 3)) => self.index_limit = Some(500 << size),
+            size => self.retention_budget = size.map(|size| 1_000 << size),
+        }
     }
 }

@@ -43,6 +43,8 @@ pub(crate) struct Shape {
     pub(crate) retained: Option<(u64, u64)>,
     /// The budget for the entries that each core retains. `None` selects the default, which a simulation never reaches.
     pub(crate) retention_budget: Option<u64>,
+    /// Maximum size of the index of each core's log.
+    pub(crate) index_limit: Option<u64>,
     /// The options of each node's first start.
     pub(crate) options: Options,
     /// Whether nodes restart with different options, crash during startup, and host single-replica groups that move between cores
@@ -107,6 +109,7 @@ impl Shape {
             uncommitted_bytes_max: if rng.chance(30) { 4 << 10 } else { 1 << 20 },
             retained: rng.chance(60).then(|| (100 + rng.below(3_000), 1 + rng.below(12))),
             retention_budget: None,
+            index_limit: None,
             options,
             restless,
             late_writes: rng.chance(30),
