@@ -42,7 +42,7 @@ if command -v cargo-deny >/dev/null; then
 else
     skip cargo-deny
 fi
-step cargo clippy --workspace --all-targets --locked -- -D warnings
+step cargo clippy --workspace --all-targets --features raftyard-benches/rival --locked -- -D warnings
 step cargo test --workspace --locked
 # Check the metrics and the example files with the tools that read them.
 for tool in promtool systemd-analyze; do

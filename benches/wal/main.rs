@@ -1,5 +1,5 @@
 //! Compares Raftyard's log with raft-engine in one process, with the bare device as the baseline.
-//! `cargo run --release -p raftyard-benches --bin wal -- --help`
+//! `cargo run --release -p raftyard-benches --features rival --bin wal -- --help`
 //!
 //! In each round, every side runs every case once in a new directory, and the order of the sides alternates. The report shows
 //! medians over the rounds. Ratios are computed within a round, because the speed of a host drifts.
