@@ -26,13 +26,13 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("log", &["group"]),
     ("transport", &["group", "log"]),
     ("liveness", &["group", "transport"]),
-    ("operations", &["group", "transport", "liveness"]),
-    ("readers", &["group", "transport", "liveness"]),
+    ("operations", &["group", "log", "transport", "liveness"]),
+    ("readers", &["group", "log", "transport", "liveness"]),
     ("apply", &["group", "log", "transport", "liveness"]),
     ("requests", &["group", "transport", "liveness", "operations"]),
     ("admission", &["group", "transport", "liveness", "operations"]),
     ("consistency", &["group", "transport", "liveness", "operations"]),
-    ("identity", &["group", "transport", "liveness", "operations"]),
+    ("identity", &["group", "log", "transport", "liveness", "operations"]),
     ("lifecycle", &["group", "log", "transport", "liveness", "operations"]),
     ("snapshot", &["group", "log", "transport", "liveness", "operations"]),
     ("leadership", &["group", "transport", "liveness", "apply"]),
@@ -48,6 +48,69 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     // With the key, code could change a replica's Raft state without applying the pending heartbeats first.
     ("ProtocolKey", &["group", "liveness"]),
     ("unlock", &["group", "liveness"]),
+];
+
+/// The modules that may borrow a type mutably, apart from [`TOP`]. An entry includes its submodules.
+const MUTABLE_BORROWS: &[(&str, &[&str])] = &[
+    ("Links", &["transport"]),
+    (
+        "Wal",
+        &[
+            "log",
+            "transport",
+            "lifecycle::arrival",
+            "snapshot::views",
+            "snapshot::saving",
+            "snapshot::receiving::install",
+        ],
+    ),
+    (
+        "Log",
+        &[
+            "log",
+            "transport",
+            "lifecycle::arrival",
+            "lifecycle::creation",
+            "lifecycle::failure",
+            "lifecycle::rereplication",
+        ],
+    ),
+];
+
+/// The modules that may name a handle, or a view that can send snapshots or append them to the WAL, apart from [`TOP`]. An entry
+/// includes its submodules.
+const HANDLES: &[(&str, &[&str])] = &[
+    ("MessageSender", &["transport", "operations", "identity", "lifecycle::former_members"]),
+    (
+        "FrameSender",
+        &["transport", "apply", "consistency", "leadership", "lifecycle::recreation", "lifecycle::replacement"],
+    ),
+    ("HeartbeatSender", &["transport", "liveness"]),
+    ("Dialler", &["transport", "leadership::campaigns"]),
+    ("SnapshotControl", &["transport", "snapshot"]),
+    ("SnapshotSender", &["transport", "snapshot::views", "snapshot::sending"]),
+    ("WalReader", &["log", "readers", "lifecycle::restoring"]),
+    ("RestoreLog", &["log", "lifecycle::restoring"]),
+    ("DepartureLog", &["log", "lifecycle"]),
+    ("IdentityWriter", &["log", "operations::identity", "identity"]),
+    ("SnapshotDiscarder", &["log", "snapshot"]),
+    ("SendingView", &["snapshot::views", "snapshot::sending"]),
+    ("ReceivingView", &["snapshot::views", "snapshot::receiving"]),
+    ("CompactionView", &["snapshot::views", "snapshot::compaction", "snapshot::saving", "snapshot::expiry"]),
+];
+
+/// Paths that lead to I/O, threads or a clock. Grouped imports from `std` and `crate` are listed because they would hide such a path.
+const IMPURE: &[&str] = &[
+    "crate::driver",
+    "super::driver",
+    "std::fs",
+    "std::net",
+    "std::thread",
+    "SystemTime",
+    "Instant::now",
+    "clock_gettime",
+    "std::{",
+    "crate::{",
 ];
 
 /// Maximum number of methods of `Host`, apart from those that lend views. A new operation usually belongs to a component.
@@ -88,6 +151,19 @@ impl Source {
                 if header.starts_with("impl<") { header.split_once("> ") } else { header.split_once(' ') };
             first_word(after_generics.map_or("", |(_, name)| name))
         })
+    }
+
+    /// Whether the file belongs to [`TOP`], to one of `modules`, or to one of their submodules.
+    fn is_top_or_in(&self, modules: &[&str]) -> bool {
+        let path = self.name() + "::";
+        TOP.iter().chain(modules).any(|module| path.starts_with(&format!("{module}::")))
+    }
+
+    /// Whether the file contains `&mut Name`, with or without a lifetime or a path before the name.
+    fn borrows_mutably(&self, name: &str) -> bool {
+        let paths =
+            self.code.split("mut ").skip(1).filter_map(|rest| rest.split(|c| !is_in_word(c) && c != ':').next());
+        paths.filter_map(|path| path.rsplit("::").next()).any(|last| last == name)
     }
 
     fn defines(&self, name: &str) -> bool {
@@ -183,6 +259,40 @@ fn restricted_names_are_used_only_by_their_parts() {
         for (name, _) in RESTRICTED.iter().filter(|(_, parts)| !parts.contains(&source.part())) {
             assert!(source.words().all(|word| word != *name), "{} must not use `{name}`", source.name());
         }
+    }
+}
+
+#[test]
+fn only_listed_modules_borrow_the_links_or_the_log_mutably() {
+    let sources = sources();
+    for (name, modules) in MUTABLE_BORROWS {
+        let borrowers: Vec<_> = sources.iter().filter(|source| source.borrows_mutably(name)).collect();
+        assert!(!borrowers.is_empty(), "no module borrows `{name}` mutably; update the table");
+        for source in borrowers {
+            assert!(source.is_top_or_in(modules), "{} must take a handle instead of `&mut {name}`", source.name());
+        }
+    }
+}
+
+#[test]
+fn only_listed_modules_name_a_handle() {
+    let sources = sources();
+    for (name, modules) in HANDLES {
+        assert!(sources.iter().any(|source| source.defines(name)), "`{name}` no longer exists; update the table");
+        for source in sources.iter().filter(|source| !source.is_top_or_in(modules)) {
+            assert!(source.words().all(|word| word != *name), "{} must not use `{name}`", source.name());
+        }
+    }
+}
+
+#[test]
+fn core_names_no_driver_io_thread_or_clock() {
+    for source in sources() {
+        for path in IMPURE {
+            assert!(!source.code.contains(path), "{} must not use `{path}`", source.name());
+        }
+        let only_durations = source.code.split("std::time").skip(1).all(|rest| rest.starts_with("::Duration"));
+        assert!(only_durations, "{} may use only `Duration` from `std::time`", source.name());
     }
 }
 

@@ -9,6 +9,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
+use crate::core::transport::handles::FrameSender;
 use crate::request::{Answer, Limit, Reply, Request, TransferError, Unavailable};
 use crate::wire::ApplyReport;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Role};
@@ -48,7 +49,7 @@ impl ApplyTracker {
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
-        links: &mut Links,
+        links: &mut FrameSender<'_>,
         group: GroupId,
         reply: StatusReply,
     ) {

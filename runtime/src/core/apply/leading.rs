@@ -69,7 +69,7 @@ impl ApplyTracker {
         let Some((target, _)) = leading.promotion else { return };
         if report.applied >= target && report.state != ApplyState::Stalled {
             view.replicas
-                .update(view.cx, view.links, slot, |replica, _| replica.raft_mut().release_promotion(report.replica));
+                .update(view.cx, &view.links, slot, |replica, _| replica.raft_mut().release_promotion(report.replica));
         } else {
             view.replicas[slot].raft.hold_promotion(report.replica);
         }
@@ -83,7 +83,7 @@ impl ApplyTracker {
         lagging.retain_mut(|(report, heard)| {
             let Some(node) = view.replicas[slot].raft.configuration().node_of(report.replica) else { return false };
             if now.since(*heard) >= timeout * ASK_AFTER
-                && self.send_report(view.replicas, view.links, slot, state, node, true)
+                && self.send_report(view.replicas, &view.links, slot, state, node, true)
             {
                 *heard = now;
             }
@@ -96,15 +96,15 @@ impl ApplyTracker {
         let applied = view.replicas[slot].applied_index();
         leading.promotion = (!learners.is_empty()).then(|| current.unwrap_or((applied, now)));
         for learner in learners {
-            if !runs_older_release(view.replicas, view.links, slot, learner) {
-                self.send_report(view.replicas, view.links, slot, state, learner.node, true);
+            if !runs_older_release(view.replicas, &view.links, slot, learner) {
+                self.send_report(view.replicas, &view.links, slot, state, learner.node, true);
             } else if view
                 .replicas
-                .peers_of(view.cx, view.links, slot)
+                .peers_of(view.cx, &view.links, slot)
                 .iter()
                 .any(|peer| peer.replica == learner.replica && peer.is_healthy())
             {
-                view.replicas.update(view.cx, view.links, slot, |replica, _| {
+                view.replicas.update(view.cx, &view.links, slot, |replica, _| {
                     replica.raft_mut().release_promotion(learner.replica)
                 });
             }
@@ -168,9 +168,9 @@ impl ApplyTracker {
             return None;
         };
         // The report signals to the successor that it should take over even if it is late.
-        self.send_report(view.replicas, view.links, slot, ApplyState::Stalled, to.node, false);
+        self.send_report(view.replicas, &view.links, slot, ApplyState::Stalled, to.node, false);
         view.replicas
-            .update(view.cx, view.links, slot, |replica, _| replica.raft_mut().transfer_leadership(now, to.replica))
+            .update(view.cx, &view.links, slot, |replica, _| replica.raft_mut().transfer_leadership(now, to.replica))
             .ok()?;
         tracing::warn!(%group, to = %to.node, "the leader's state machine is stalled; transferring the leadership");
         leading.attempts = leading.attempts.saturating_add(1);
@@ -190,7 +190,7 @@ fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &ApplyBacklo
         ApplyState::Stalled => hung_for >= timeout.saturating_mul(2) && backlog.is_overtaken_at(report.applied),
         _ => hung_for >= timeout || backlog.is_overdue(timeout.saturating_mul(2)),
     };
-    let (mut successors, lagging) = (view.replicas.live_peers(view.cx, view.links, slot), &view.replicas.lagging);
+    let (mut successors, lagging) = (view.replicas.live_peers(view.cx, &view.links, slot), &view.replicas.lagging);
     successors.retain(|(peer, drain_level)| {
         let does_better = lagging.report(slot, peer.replica).is_none_or(is_ahead);
         does_better && *drain_level < DrainLevel::DiskFull && hosted.could_hand_over_to(peer)

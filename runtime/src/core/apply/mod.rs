@@ -17,7 +17,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::group::lagging::LaggingFollowers;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::liveness::replicas::Replicas;
-use crate::core::transport::Links;
+use crate::core::transport::handles::FrameSender;
 use backlog::ApplyBacklog;
 use deferred::StatusRequest;
 use leading::LeaderApplyState;
@@ -64,7 +64,7 @@ struct WatchedReplica {
 pub(super) struct ApplyView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a mut Replicas,
-    pub(super) links: &'a mut Links,
+    pub(super) links: FrameSender<'a>,
 }
 
 impl ApplyTracker {
@@ -111,7 +111,7 @@ impl ApplyTracker {
                 view.replicas[slot].watched = false;
             }
         }
-        self.flush_reports(view.links);
+        self.flush_reports(&mut view.links);
         handed_over
     }
 
@@ -126,7 +126,7 @@ impl ApplyTracker {
         if view.replicas[slot].raft.role() == Role::Leader {
             watched.reported = None;
             self.poll_followers(view, slot, &mut watched);
-            self.report_to_transferee(view.replicas, view.links, slot, &watched.backlog);
+            self.report_to_transferee(view.replicas, &view.links, slot, &watched.backlog);
             handed_over.extend(self.hand_over_if_stalled(view, slot, &mut watched));
         } else {
             watched.leading.step_down();

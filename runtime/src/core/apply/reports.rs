@@ -10,6 +10,7 @@ use crate::core::ids::{CoreId, Slot};
 use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::error::LinkError;
+use crate::core::transport::handles::FrameSender;
 use crate::wire::{ApplyReport, FrameKind};
 use raftyard_raft::{NodeId, Role};
 
@@ -44,10 +45,10 @@ impl ApplyTracker {
                 }
             }
             if report.wants_reply {
-                self.queue_report(view.replicas, view.links, slot, self.state(slot), (node, remote.core), false);
+                self.queue_report(view.replicas, &view.links, slot, self.state(slot), (node, remote.core), false);
             }
         }
-        self.flush_reports(view.links);
+        self.flush_reports(&mut view.links);
         Ok(())
     }
 
@@ -63,7 +64,7 @@ impl ApplyTracker {
         }
         let sent = raft
             .leader()
-            .is_some_and(|leader| self.send_report(view.replicas, view.links, slot, state, leader.node, false));
+            .is_some_and(|leader| self.send_report(view.replicas, &view.links, slot, state, leader.node, false));
         watched.reported = (sent && state != ApplyState::Current).then_some((state, term, now));
     }
 
@@ -101,7 +102,7 @@ impl ApplyTracker {
     }
 
     /// Sends the queued reports. They arrive before the Raft messages that are polled later in this turn.
-    pub(super) fn flush_reports(&mut self, links: &mut Links) {
+    pub(super) fn flush_reports(&mut self, links: &mut FrameSender<'_>) {
         while let Some(((node, core), records)) = self.outbox.pop_first() {
             for body in records.chunks(FRAME_REPORTS_MAX * ApplyReport::BYTES) {
                 links.send_to_core(node, core, FrameKind::ApplyReports, &[], body);

@@ -66,7 +66,7 @@ impl ApplyTracker {
         let patience = view.cx.stall_timeout() / if leader_stalled { 1 } else { LAG_DIVISOR };
         let expires = now.after(patience.max(view.cx.settings.election_timeout_min));
         let mut mark = PendingWork::of(replica);
-        view.replicas.update(view.cx, view.links, slot, |replica, _| {
+        view.replicas.update(view.cx, &view.links, slot, |replica, _| {
             if let Some(engine) = replica.engine.as_mut().filter(|engine| engine.is_idle()) {
                 engine.ask();
                 mark = mark.with_next_job();
@@ -89,7 +89,7 @@ impl ApplyTracker {
             _ => takeover.mark.reduced(held, report.applied, 0),
         };
         takeover.expires = takeover.expires.max(now.after(view.cx.settings.election_timeout_min));
-        view.replicas.poll_again(view.cx, view.links, slot);
+        view.replicas.poll_again(view.cx, &view.links, slot);
     }
 
     /// Delivers a delayed `TimeoutNow` message if the state machine is ready. Called after each poll of a replica.

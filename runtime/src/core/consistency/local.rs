@@ -101,7 +101,7 @@ impl LocalChecks {
         let limit = waiting.map(|check| check.request.index).min();
         view.replicas[slot].raft.limit_apply(limit);
         if view.replicas[slot].runs() {
-            view.replicas.poll_again(view.cx, view.links, slot);
+            view.replicas.poll_again(view.cx, &view.links, slot);
         }
     }
 }
@@ -154,7 +154,7 @@ impl LocalCheck {
 
     fn fail_replica(&self, view: &mut CheckView<'_>, failed: MachineFailed) -> Stage {
         if find(view.cx, view.replicas, &self.request) == Some(self.slot) {
-            fail_replica(view.cx, view.replicas, view.links, self.slot, failed);
+            fail_replica(view.cx, view.replicas, &mut view.links.messages(), self.slot, failed);
         }
         Stage::Done(ChecksumOutcome::Unavailable)
     }

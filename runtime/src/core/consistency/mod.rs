@@ -11,8 +11,8 @@ use crate::core::context::{Context, Phase};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::checksum::Progress;
 use crate::core::operations::identity::identity_payload;
-use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
+use crate::core::transport::handles::FrameSender;
 use crate::identity::GroupIdentity;
 use crate::request::{Answer, Limit, Reply, Unavailable};
 use crate::wire::{ChecksumReply, ChecksumRequest, Frame, FrameError, FrameKind};
@@ -47,7 +47,7 @@ struct Check {
 pub(super) struct CheckView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a mut Replicas,
-    pub(super) links: &'a mut Links,
+    pub(super) links: FrameSender<'a>,
 }
 
 impl Checks {
@@ -81,13 +81,13 @@ impl Checks {
         // A reply to a check of an earlier process must not be mistaken for a reply to this one.
         let (token, index) = (view.cx.config.boot.rotate_left(32).wrapping_add(self.started), raft.last().index);
         let members: Vec<Member> = std::iter::once(leader).chain(raft.peers().map(|peer| peer.member)).collect();
-        let identity = identity_payload(view.replicas, view.links, group);
+        let identity = identity_payload(view.replicas, &view.links, group);
         let replicas = members.into_iter().map(|Member { replica, node }| {
             let request = ChecksumRequest { token, group, replica, index, timeout };
             let failure = if replica == leader.replica {
                 self.local.start(view, request, CheckRequester::ThisCore).err()
             } else {
-                send_request(view.links, node, &request, &identity).err()
+                send_request(&mut view.links, node, &request, &identity).err()
             };
             ReplicaChecksum { replica, node, outcome: failure.unwrap_or(ChecksumOutcome::TimedOut) }
         });
@@ -115,7 +115,7 @@ impl Checks {
             false => self.local.start(view, request, requester),
         };
         if let Err(outcome) = started {
-            self.reply(view.cx, view.links, requester, &request, outcome);
+            self.reply(view.cx, &mut view.links, requester, &request, outcome);
         }
         Ok(())
     }
@@ -139,7 +139,7 @@ impl Checks {
     #[cold]
     pub(super) fn advance(&mut self, view: &mut CheckView<'_>) {
         for (requester, request, outcome) in self.local.advance(view) {
-            self.reply(view.cx, view.links, requester, &request, outcome);
+            self.reply(view.cx, &mut view.links, requester, &request, outcome);
         }
         let (now, has_stopped) = (view.cx.now, view.cx.phase != Phase::Running);
         let waits = |check: &Check| check.report.replicas.iter().any(|of| of.outcome == ChecksumOutcome::TimedOut);
@@ -152,7 +152,7 @@ impl Checks {
     fn reply(
         &mut self,
         cx: &Context,
-        links: &mut Links,
+        links: &mut FrameSender<'_>,
         to: CheckRequester,
         request: &ChecksumRequest,
         outcome: ChecksumOutcome,
@@ -177,7 +177,7 @@ impl Checks {
 }
 
 fn send_request(
-    links: &mut Links,
+    links: &mut FrameSender<'_>,
     to: NodeId,
     request: &ChecksumRequest,
     identity: &[u8],

@@ -59,7 +59,7 @@ impl Core {
         self.snapshots.resend_responses(
             &mut self.host.cx,
             &mut self.host.replicas,
-            &mut self.host.links,
+            &mut self.host.links.snapshot_control(),
             now,
             node,
             core,

@@ -3,6 +3,7 @@
 use super::Core;
 use crate::core::context::Phase;
 use crate::core::log::disk::RETRY_INTERVAL;
+use crate::core::log::handles::WalReader;
 use crate::core::snapshot::taking::drop_forgotten_snapshots;
 use raftyard_raft::{GroupId, Instant};
 
@@ -47,8 +48,13 @@ impl Core {
                 self.hand_over_leaderships(now);
             }
             self.host.flush_heartbeats();
-            self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links, now);
-            self.lifecycle.query_membership_of_failed(&self.host.cx, &self.host.replicas, &mut self.host.links, now);
+            self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links.frames(), now);
+            self.lifecycle.query_membership_of_failed(
+                &self.host.cx,
+                &self.host.replicas,
+                &mut self.host.links.messages(),
+                now,
+            );
             self.lifecycle.expire_discards(&mut self.host.cx, &mut self.host.replicas, now);
             self.lifecycle.expire_moves(&mut self.host.cx, &mut self.host.replicas, now);
             self.conflicts.expire(&self.host.cx);
@@ -76,7 +82,7 @@ impl Core {
 
     /// Transfers leadership to the groups' preferred leaders.
     fn hand_over_leaderships(&mut self, now: Instant) {
-        self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links);
+        self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links.frames());
         let begun = self.leadership.balance(&mut self.host.cx, &mut self.host.replicas, &self.host.links, now);
         self.hold_proposals(now, begun);
     }
@@ -98,7 +104,7 @@ impl Core {
             self.host.log.wal.retry();
         }
         self.host.retry_fetches();
-        self.snapshot_loader.retry(&mut self.host.log.wal);
+        self.snapshot_loader.retry(&mut WalReader::new(&mut self.host.log.wal));
     }
 
     /// When to retry after a full disk or a failed read.

@@ -2,6 +2,7 @@
 
 use super::Core;
 use crate::core::ids::{LinkId, Slot};
+use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::operations::reads::{reject_reads_before_snapshot, reject_unservable_read};
 use crate::core::operations::removal::{is_from_former_member, note_removal};
 use crate::core::transport::accepted::RemoteCore;
@@ -125,7 +126,7 @@ impl Core {
                         &mut self.host.cx,
                         &mut self.host.replicas,
                         &self.host.log.wal,
-                        &mut self.host.links,
+                        &mut self.host.links.frames(),
                         from.node,
                         &request,
                     );
@@ -170,7 +171,7 @@ impl Core {
                     if !self.admits(slot, from.node, GroupIdentity::read(frame.payload), &begin.message())
                         || is_from_former_member(
                             &self.host.replicas,
-                            &mut self.host.links,
+                            &mut self.host.links.messages(),
                             slot,
                             from.node,
                             &begin.message(),
@@ -201,7 +202,7 @@ impl Core {
             FrameKind::SnapshotAbort => self.snapshots.handle_snapshot_abort(
                 &self.host.cx,
                 &self.host.replicas,
-                &mut self.host.log.wal,
+                &mut SnapshotDiscarder::new(&mut self.host.log.wal),
                 link,
                 TransferId::read(frame.body)?,
             ),
@@ -260,7 +261,8 @@ impl Core {
                 message,
             );
         }
-        if is_from_former_member(&self.host.replicas, &mut self.host.links, slot, remote.from.node, message) {
+        if is_from_former_member(&self.host.replicas, &mut self.host.links.messages(), slot, remote.from.node, message)
+        {
             return;
         }
         if let Body::NotMember { index } = message.body {
@@ -269,7 +271,7 @@ impl Core {
         if let Body::ReadRequest { id } = message.body
             && reject_unservable_read(
                 &self.host.replicas,
-                &mut self.host.links,
+                &mut self.host.links.messages(),
                 slot,
                 Member { replica: message.from, node: remote.from.node },
                 id,

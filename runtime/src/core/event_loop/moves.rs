@@ -23,7 +23,7 @@ impl Core {
     /// Advances all groups that are moving between cores.
     pub(super) fn advance_moves(&mut self) {
         for group in self.lifecycle.departures() {
-            self.lifecycle.advance_departure(&mut self.host.lifecycle_view(), group);
+            self.lifecycle.advance_departure(&mut self.host.departure_view(), group);
             self.run_move_steps();
         }
         for group in self.lifecycle.arrivals() {
@@ -98,7 +98,7 @@ impl Core {
         }
         let requests = self.snapshots.take_requests(slot).into_iter();
         let waiting = requests.chain(self.admission.take(group)).collect();
-        self.lifecycle.pause_to_move(&mut self.host.lifecycle_view(), group, waiting);
+        self.lifecycle.pause_to_move(&mut self.host.departure_view(), group, waiting);
     }
 
     /// **The only way for a group to move away from this core.** Everything else that the core keeps for the group must

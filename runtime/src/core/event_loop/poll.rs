@@ -96,7 +96,7 @@ impl Core {
                 &self.host.cx,
                 &mut self.host.replicas,
                 &self.host.log.wal,
-                &mut self.host.links,
+                &mut self.host.links.snapshot_control(),
                 slot,
             );
             if self.host.replicas[slot].stored.queued {
@@ -155,7 +155,7 @@ impl Core {
                         tracer.note_applied(&self.host.replicas[slot].raft, before);
                     }
                 }
-                report_changes(&mut self.host.cx, &self.host.replicas, &mut self.host.links, slot, notified);
+                report_changes(&mut self.host.cx, &self.host.replicas, &mut self.host.links.messages(), slot, notified);
             }
             Err(failed) => self.fail_group(slot, failed),
         }

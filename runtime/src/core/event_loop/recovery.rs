@@ -8,6 +8,7 @@ use crate::core::lifecycle::creation::restore_replica;
 use crate::core::lifecycle::opening::OpenReason;
 use crate::core::lifecycle::restoring::ChunkOutcome;
 use crate::core::log::disk::Loss;
+use crate::core::log::handles::{RestoreLog, WalReader};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineMismatch, check_matches_log, open_machine_with};
 use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
@@ -21,7 +22,7 @@ use std::time::Duration;
 impl Core {
     /// Stops one group on this node because its state machine failed.
     pub(super) fn fail_group(&mut self, slot: Slot, failed: MachineFailed) {
-        fail_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links, slot, failed);
+        fail_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.messages(), slot, failed);
         self.clean_up_failed();
     }
 
@@ -80,7 +81,9 @@ impl Core {
             return;
         }
         match recovered.snapshot {
-            Some(_) => self.snapshot_loader.begin_restoring(&mut self.host.log.wal, slot, recovered),
+            Some(_) => {
+                self.snapshot_loader.begin_restoring(&mut WalReader::new(&mut self.host.log.wal), slot, recovered)
+            }
             None => self.reopen_machine(slot, now, recovered, None),
         }
     }
@@ -110,10 +113,11 @@ impl Core {
     /// Handles data that no replica requested: it is for a group that moves to another core, or for a state machine
     /// that is being restored.
     fn handle_other_fetch(&mut self, id: FetchId, result: Result<FetchedData, FetchError>) {
-        let result = self.lifecycle.handle_move_fetch(&mut self.host.lifecycle_view(), id, result);
+        let result = self.lifecycle.handle_move_fetch(&mut self.host.departure_view(), id, result);
         self.run_move_steps();
         let Some(result) = result else { return };
-        match self.snapshot_loader.take_chunk(&self.host.cx, &mut self.host.replicas, &mut self.host.log, id, result) {
+        let mut log = RestoreLog::new(&mut self.host.log);
+        match self.snapshot_loader.take_chunk(&self.host.cx, &mut self.host.replicas, &mut log, id, result) {
             ChunkOutcome::Taken => {}
             ChunkOutcome::Last(slot, recovered, bytes) => {
                 self.reopen_machine(slot, self.host.cx.now, *recovered, Some(bytes))

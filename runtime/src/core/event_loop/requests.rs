@@ -5,6 +5,7 @@ use crate::core::context::Phase;
 use crate::core::group::control::ChangeReply;
 use crate::core::jobs::{Done, Outcome};
 use crate::core::log::durable::Requester;
+use crate::core::log::handles::WalReader;
 use crate::core::machine::MachineFailed;
 use crate::core::operations::engines::close_engines;
 use crate::core::readers::Query;
@@ -37,7 +38,7 @@ impl Core {
                 self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, reply)
             }
             Request::CreateGroup { config, reply } => {
-                self.lifecycle.handle_create_group(&mut self.host.lifecycle_view(), &config, Requester::Single(reply))
+                self.lifecycle.handle_create_group(&mut self.host.creation_view(), &config, Requester::Single(reply))
             }
             Request::CheckMembers { config, reply } => {
                 let checked = self.lifecycle.check_members(&self.host.cx, &self.host.links, &config);
@@ -47,7 +48,7 @@ impl Core {
                 self.lifecycle.handle_create_groups(&mut self.host.cx, configs, reply)
             }
             Request::JoinGroup { joining, reply } => {
-                self.lifecycle.handle_join(&mut self.host.lifecycle_view(), joining, GroupIdentity::UNKNOWN, reply);
+                self.lifecycle.handle_join(&mut self.host.creation_view(), joining, GroupIdentity::UNKNOWN, reply);
             }
             Request::JoinToImport { joining, identity, reply } => self.handle_join_to_import(joining, identity, reply),
             Request::RemoveGroup { group, anyway, reply } => self.handle_remove(group, anyway, reply),
@@ -61,7 +62,7 @@ impl Core {
                 self.host.readers.handle_entries(
                     &mut self.host.cx,
                     &self.host.replicas,
-                    &mut self.host.log.wal,
+                    &mut WalReader::new(&mut self.host.log.wal),
                     Query { group, first, last, bytes_max, wait, reply },
                 );
             }
@@ -70,7 +71,7 @@ impl Core {
                 self.following.handle_follow(
                     &mut self.host.cx,
                     &self.host.replicas,
-                    &mut self.host.log.wal,
+                    &mut WalReader::new(&mut self.host.log.wal),
                     &mut self.host.readers,
                     query,
                     pin,
@@ -131,7 +132,7 @@ impl Core {
             Request::Retire { node } => self.retire(now, node),
             Request::Drain { draining } => {
                 self.leadership.draining.requested = draining;
-                self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links);
+                self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links.frames());
             }
             Request::LimitSnapshots { bytes_per_second } => {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;
@@ -145,7 +146,7 @@ impl Core {
             Request::ApplyStatus { group, reply } => self.host.watch.handle_apply_status(
                 &mut self.host.cx,
                 &self.host.replicas,
-                &mut self.host.links,
+                &mut self.host.links.frames(),
                 group,
                 reply,
             ),

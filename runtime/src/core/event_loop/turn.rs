@@ -3,6 +3,7 @@
 use super::Core;
 use crate::core::context::Phase;
 use crate::core::log::durable::Waiting;
+use crate::core::log::handles::WalReader;
 use crate::core::port::Notice;
 use crate::event::Event;
 use crate::request::Answer;
@@ -22,7 +23,7 @@ impl Core {
             for request in self.following.advance(
                 &mut self.host.cx,
                 &mut self.host.replicas,
-                &mut self.host.log.wal,
+                &mut WalReader::new(&mut self.host.log.wal),
                 &self.host.links,
                 &mut self.host.readers,
             ) {
@@ -37,7 +38,7 @@ impl Core {
             self.host.links.retired.record(&mut self.host.log.wal);
             self.lifecycle.record_restarts(&self.host.replicas, &mut self.host.log);
             self.lifecycle.record_removals(&self.host.replicas, &mut self.host.log);
-            self.lifecycle.create_in_bulk(&mut self.host.lifecycle_view());
+            self.lifecycle.create_in_bulk(&mut self.host.creation_view());
             self.lifecycle.record_creations(&self.host.replicas, &mut self.host.log);
             self.leadership.begin_campaigns(&mut self.host.campaign_view());
             if self.leadership.draining.has_work() {
@@ -45,15 +46,14 @@ impl Core {
                 self.hold_proposals(self.host.cx.now, begun);
             }
             self.host.liveness().check_idle_groups();
-            for slot in self.snapshots.receive_snapshots(&mut self.host.snapshot_view()) {
+            for slot in self.snapshots.receive_snapshots(&mut self.host.receiving_view()) {
                 self.host.readers.note_applied(&self.host.replicas, slot);
             }
             self.poll_groups();
             self.advance_moves();
-            self.lifecycle.respond_to_replacements(&self.host.replicas, &mut self.host.links);
-            let mut view = self.host.snapshot_view();
-            self.snapshots.compact_logs(&mut view);
-            self.snapshots.send_snapshots(&mut view);
+            self.lifecycle.respond_to_replacements(&self.host.replicas, &mut self.host.links.frames());
+            self.snapshots.compact_logs(&mut self.host.compaction_view());
+            self.snapshots.send_snapshots(&mut self.host.sending_view());
             self.host.log.evict(&self.host.cx, &mut self.host.replicas);
             self.host.liveness().respond_to_requests();
         }

@@ -25,7 +25,7 @@ impl Host {
             self.cx.note_response_time(expires);
         }
         self.readers.note_applied(&self.replicas, slot);
-        report_members(&mut self.cx, &self.replicas, &mut self.links, slot, applied);
+        report_members(&mut self.cx, &self.replicas, &mut self.links.messages(), slot, applied);
     }
 
     /// Submits a replica's pending work to its engine.
@@ -36,6 +36,6 @@ impl Host {
         if self.replicas[slot].engine.as_ref().is_some_and(|engine| !engine.is_idle()) {
             self.watch.watch_replica(&mut self.replicas, slot);
         }
-        report_changes(&mut self.cx, &self.replicas, &mut self.links, slot, notified);
+        report_changes(&mut self.cx, &self.replicas, &mut self.links.messages(), slot, notified);
     }
 }

@@ -7,10 +7,11 @@ use crate::core::consistency::CheckView;
 use crate::core::identity::IdentityView;
 use crate::core::leadership::HandoverView;
 use crate::core::leadership::campaigns::CampaignView;
-use crate::core::lifecycle::LifecycleView;
+use crate::core::lifecycle::{CreationView, DepartureView};
 use crate::core::liveness::Liveness;
+use crate::core::log::handles::{DepartureLog, IdentityWriter, SnapshotDiscarder};
 use crate::core::requests::Requests;
-use crate::core::snapshot::SnapshotView;
+use crate::core::snapshot::views::{CompactionView, ReceivingView, SendingView, SnapshotView};
 use crate::core::status::StatusView;
 
 impl Host {
@@ -18,7 +19,7 @@ impl Host {
     pub(in crate::core) fn liveness(&mut self) -> Liveness<'_> {
         let Host { cx, replicas, log, links, .. } = self;
         let is_stalled = log.is_stalled(cx);
-        replicas.liveness(cx, links, log.wal.released(), is_stalled)
+        replicas.liveness(cx, links.heartbeats(), log.wal.released(), is_stalled)
     }
 
     #[inline]
@@ -42,25 +43,25 @@ impl Host {
     #[inline]
     pub(in crate::core) fn watch_and_view(&mut self) -> (&mut ApplyTracker, ApplyView<'_>) {
         let Host { cx, replicas, links, watch, .. } = self;
-        (watch, ApplyView { cx, replicas, links })
+        (watch, ApplyView { cx, replicas, links: links.frames() })
     }
 
     #[inline]
     pub(in crate::core) fn check_view(&mut self) -> CheckView<'_> {
         let Host { cx, replicas, links, .. } = self;
-        CheckView { cx, replicas, links }
+        CheckView { cx, replicas, links: links.frames() }
     }
 
     #[inline]
     pub(in crate::core) fn identity_view(&mut self) -> IdentityView<'_> {
         let Host { cx, replicas, log, links, .. } = self;
-        IdentityView { cx, replicas, wal: &mut log.wal, links }
+        IdentityView { cx, replicas, wal: IdentityWriter::new(&mut log.wal), links: links.messages() }
     }
 
     #[inline]
     pub(in crate::core) fn campaign_view(&mut self) -> CampaignView<'_> {
         let Host { cx, replicas, links, watch, log, .. } = self;
-        CampaignView { is_stalled: log.is_stalled(cx), cx, replicas, links, watch }
+        CampaignView { is_stalled: log.is_stalled(cx), cx, replicas, links: links.dialler(), watch }
     }
 
     #[inline]
@@ -70,14 +71,45 @@ impl Host {
     }
 
     #[inline]
-    pub(in crate::core) fn lifecycle_view(&mut self) -> LifecycleView<'_> {
+    pub(in crate::core) fn creation_view(&mut self) -> CreationView<'_> {
         let Host { cx, replicas, log, links, .. } = self;
-        LifecycleView { cx, replicas, log, links }
+        CreationView { cx, replicas, wal: &log.wal, links }
+    }
+
+    #[inline]
+    pub(in crate::core) fn departure_view(&mut self) -> DepartureView<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        DepartureView { cx, replicas, log: DepartureLog::new(log), links }
     }
 
     #[inline]
     pub(in crate::core) fn snapshot_view(&mut self) -> SnapshotView<'_> {
         let Host { cx, replicas, log, links, .. } = self;
-        SnapshotView { cx, replicas, wal: &mut log.wal, durable: &mut log.durable, meter: &log.meter, links }
+        SnapshotView { cx, replicas, wal: SnapshotDiscarder::new(&mut log.wal), links: links.snapshot_control() }
+    }
+
+    #[inline]
+    pub(in crate::core) fn sending_view(&mut self) -> SendingView<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        SendingView { cx, replicas, wal: SnapshotDiscarder::new(&mut log.wal), links: links.snapshot_sender() }
+    }
+
+    #[inline]
+    pub(in crate::core) fn receiving_view(&mut self) -> ReceivingView<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        ReceivingView { cx, replicas, wal: &mut log.wal, links: links.snapshot_control() }
+    }
+
+    #[inline]
+    pub(in crate::core) fn compaction_view(&mut self) -> CompactionView<'_> {
+        let Host { cx, replicas, log, links, .. } = self;
+        CompactionView {
+            cx,
+            replicas,
+            wal: &mut log.wal,
+            durable: &mut log.durable,
+            meter: &log.meter,
+            links: links.snapshot_control(),
+        }
     }
 }

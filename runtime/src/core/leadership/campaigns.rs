@@ -10,7 +10,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::{Replicas, Update};
-use crate::core::transport::Links;
+use crate::core::transport::handles::Dialler;
 use raftyard_raft::{GroupId, Instant, Role};
 use raftyard_storage::wal::BatchSeq;
 use std::cmp::Reverse;
@@ -40,7 +40,7 @@ pub(super) struct Campaigns {
 pub(in crate::core) struct CampaignView<'a> {
     pub(in crate::core) cx: &'a mut Context,
     pub(in crate::core) replicas: &'a mut Replicas,
-    pub(in crate::core) links: &'a mut Links,
+    pub(in crate::core) links: Dialler<'a>,
     pub(in crate::core) watch: &'a mut ApplyTracker,
     /// Whether the log has failed or makes no progress.
     pub(in crate::core) is_stalled: bool,
@@ -65,7 +65,7 @@ impl Leadership {
             let Some((slot, group)) = self.campaigns.first.pop_front() else { return };
             if view.replicas[slot].raft.group() != group {
                 // Removed meanwhile.
-            } else if could_win(view.replicas, view.links, slot) {
+            } else if could_win(view.replicas, &mut view.links, slot) {
                 self.begin_campaign(view, slot);
             } else {
                 self.campaigns.unreachable.push((slot, group));
@@ -83,7 +83,7 @@ impl Leadership {
             return;
         }
         // A learner cannot campaign, and the replica may have found a leader by now.
-        if view.replicas.update(view.cx, view.links, slot, |replica, cx| {
+        if view.replicas.update(view.cx, &view.links, slot, |replica, cx| {
             replica.runs() && replica.raft_mut().campaign(cx.now).is_ok()
         }) {
             self.campaigns.running.push_back((slot, view.cx.now));
@@ -150,7 +150,7 @@ impl Leadership {
 }
 
 /// Whether this core is connected to a quorum in both directions.
-fn could_win(replicas: &ReplicaTable, links: &mut Links, slot: Slot) -> bool {
+fn could_win(replicas: &ReplicaTable, links: &mut Dialler<'_>, slot: Slot) -> bool {
     let raft = &replicas[slot].raft;
     raft.configuration().members().iter().for_each(|member| links.connect(member.node, raft.group()));
     let reachable = raft.configuration().members().iter().enumerate().filter(|(_, member)| {

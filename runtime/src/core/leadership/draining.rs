@@ -11,7 +11,7 @@ use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::placement::preferred_leaders;
-use crate::core::transport::Links;
+use crate::core::transport::handles::FrameSender;
 use crate::group::PeerStatus;
 use crate::wire::{CoreHeartbeat, DrainLevel, FrameKind};
 use raftyard_raft::planted::{Bug, planted};
@@ -46,7 +46,7 @@ pub(in crate::core) struct Draining {
 impl Draining {
     /// Decides whether this core wants to lead. If not, notifies its peers and starts a pass over its groups. Called with every
     /// heartbeat.
-    pub(super) fn update(&mut self, cx: &Context, wal: &Wal, links: &mut Links, leads: bool) {
+    pub(super) fn update(&mut self, cx: &Context, wal: &Wal, links: &mut FrameSender<'_>, leads: bool) {
         let before = self.drain_level;
         self.drain_level = match (wal.is_full(), self.requested) {
             (true, _) => DrainLevel::DiskFull,

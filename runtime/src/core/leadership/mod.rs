@@ -10,6 +10,7 @@ use crate::core::context::Context;
 use crate::core::group::replica::members::LeaderState;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
+use crate::core::transport::handles::FrameSender;
 use balancing::Balancing;
 use campaigns::Campaigns;
 use draining::Draining;
@@ -36,7 +37,7 @@ impl Leadership {
     }
 
     /// Re-evaluates whether this core should transfer its leaders away.
-    pub(super) fn update_draining(&mut self, cx: &Context, wal: &Wal, links: &mut Links) {
+    pub(super) fn update_draining(&mut self, cx: &Context, wal: &Wal, links: &mut FrameSender<'_>) {
         self.draining.update(cx, wal, links, self.balancing.led > 0);
     }
 

@@ -222,7 +222,7 @@ mod tests {
             CoreId(1),
             oneshot::channel().0,
         );
-        leaves.pause_to_move(&mut first.lifecycle_view(), GroupId(group), Vec::new());
+        leaves.pause_to_move(&mut first.departure_view(), GroupId(group), Vec::new());
         let Some(Output::ToCore { mail: Request::Core(message), .. }) = first.deliver().pop() else {
             panic!("it begins")
         };

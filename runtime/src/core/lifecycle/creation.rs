@@ -5,7 +5,7 @@
 
 use super::opening::OpenReason;
 use super::recreation::pending_member;
-use super::{Lifecycle, LifecycleView};
+use super::{CreationView, Lifecycle};
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
@@ -126,7 +126,7 @@ impl Lifecycle {
     }
 
     /// Starts a bounded number of queued creations per turn.
-    pub(in crate::core) fn create_in_bulk(&mut self, view: &mut LifecycleView<'_>) {
+    pub(in crate::core) fn create_in_bulk(&mut self, view: &mut CreationView<'_>) {
         let waiting_max = view.cx.config.creations_max.min(CREATED_MAX);
         // A stopping core rejects every creation, which is cheap, so it needs no bound.
         let share = if view.cx.phase == Phase::Running { CREATED_MAX } else { usize::MAX };
@@ -200,7 +200,7 @@ impl Lifecycle {
 
     pub(in crate::core) fn handle_create_group(
         &mut self,
-        view: &mut LifecycleView<'_>,
+        view: &mut CreationView<'_>,
         config: &GroupConfig,
         requester: Requester,
     ) {
@@ -217,7 +217,7 @@ impl Lifecycle {
         self.handle_creation(
             view.cx,
             view.replicas,
-            &view.log.wal,
+            view.wal,
             checked,
             NewReplica { group, replica, configuration, identity, preferred },
             requester,
@@ -227,7 +227,7 @@ impl Lifecycle {
     /// Creates a replica with no known members. If `identity` is known, the replica is the target of an import.
     pub(in crate::core) fn handle_join(
         &mut self,
-        view: &mut LifecycleView<'_>,
+        view: &mut CreationView<'_>,
         Joining { group, replica }: Joining,
         identity: GroupIdentity,
         reply: Reply<Result<(), CreateGroupError>>,
@@ -235,7 +235,7 @@ impl Lifecycle {
         let checked = self.check_joining(group, replica);
         let (configuration, identity) = (Configuration::joining(), identity.stored(identity.is_known()));
         let new_replica = NewReplica { group, replica, configuration, identity, preferred: false };
-        self.handle_creation(view.cx, view.replicas, &view.log.wal, checked, new_replica, Requester::Single(reply));
+        self.handle_creation(view.cx, view.replicas, view.wal, checked, new_replica, Requester::Single(reply));
     }
 
     /// Checks that a group may be created on this node with these members.
@@ -484,7 +484,7 @@ mod tests {
 
     /// Runs one turn and makes its batch durable.
     fn turn(lifecycle: &mut Lifecycle, host: &mut TestHost) {
-        lifecycle.create_in_bulk(&mut host.lifecycle_view());
+        lifecycle.create_in_bulk(&mut host.creation_view());
         lifecycle.record_creations(&host.parts.replicas, &mut host.parts.log);
         host.write();
         let released = host.log.wal.released();

@@ -16,7 +16,7 @@
 mod tests;
 
 use super::arrival::Arrival;
-use super::{Lifecycle, LifecycleView};
+use super::{DepartureView, Lifecycle};
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::handoff::{CoreMessage, FinalState, LiveReplica, MoveMessage, MoveReply};
@@ -25,7 +25,6 @@ use crate::core::ids::{CoreId, Slot};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
-use crate::core::log::durable::Waiting;
 use crate::core::operations::engines::resume_engine;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
@@ -255,7 +254,7 @@ impl Lifecycle {
     /// Pauses the group, and takes over the requests that were queued for it elsewhere on this core.
     pub(in crate::core) fn pause_to_move(
         &mut self,
-        view: &mut LifecycleView<'_>,
+        view: &mut DepartureView<'_>,
         group: GroupId,
         waiting: Vec<Request>,
     ) {
@@ -316,7 +315,7 @@ impl Lifecycle {
         self.fail_arrivals(cx);
     }
 
-    pub(in crate::core) fn advance_departure(&mut self, view: &mut LifecycleView<'_>, group: GroupId) {
+    pub(in crate::core) fn advance_departure(&mut self, view: &mut DepartureView<'_>, group: GroupId) {
         let stops = view.cx.phase != Phase::Running;
         let Some(&Departure { slot, to, busy, epoch, .. }) = self.moves.departures.get(&group) else {
             return;
@@ -336,18 +335,18 @@ impl Lifecycle {
             Some(MoveStep::Arrived) if view.log.wal.has_room_for(0) => {
                 hosted.state = ReplicaState::Moving(MoveStep::Leaving);
                 let replica = hosted.raft.replica();
-                let seq = view.log.wal.record_moved_out(group, replica, epoch, WalId(to.0));
+                let seq = view.log.record_moved_out(group, replica, epoch, WalId(to.0));
                 if planted(Bug::AnsweredBeforeOut) {
                     return self.moved_out(view.replicas, group);
                 }
-                view.log.durable.push(seq, Waiting::MovedOut(group));
+                view.log.complete_when_durable(seq, group);
             }
             _ => {}
         }
     }
 
     /// Copies the next part that is missing from the destination's log.
-    fn copy(&mut self, view: &mut LifecycleView<'_>, group: GroupId) {
+    fn copy(&mut self, view: &mut DepartureView<'_>, group: GroupId) {
         let Some(known) = view.log.wal.describe(group) else { return };
         let epoch = view.log.wal.epoch(group);
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
@@ -364,7 +363,7 @@ impl Lifecycle {
         }
         if known.snapshot.is_some_and(|(_, bytes)| departure.snapshot_copied < bytes) {
             departure.busy = true;
-            let read = view.log.wal.fetch_chunk(group, departure.snapshot_copied);
+            let read = view.log.reader().fetch_chunk(group, departure.snapshot_copied);
             self.moves.reading.insert(read, id);
             return;
         }
@@ -377,11 +376,11 @@ impl Lifecycle {
         if !paused && (copied == last || (copied > known.base.index && copied >= departure.ended)) {
             return self.moves.next.push_back(PendingStep::Stop(group));
         }
-        if paused && !is_drained(view.replicas, view.log, slot) {
+        if paused && !is_drained(view.replicas, &view.log, slot) {
             return;
         }
         if copied < last {
-            let read = view.log.wal.fetch(group, copied.next(), last, COPY_BYTES_MAX);
+            let read = view.log.reader().fetch(group, copied.next(), last, COPY_BYTES_MAX);
             self.moves.reading.insert(read, id);
             let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
             (departure.ended, departure.busy) = (last, true);
@@ -393,7 +392,7 @@ impl Lifecycle {
     /// Consumes the result of a log read that belongs to a move. Returns any other result to the caller.
     pub(in crate::core) fn handle_move_fetch(
         &mut self,
-        view: &mut LifecycleView<'_>,
+        view: &mut DepartureView<'_>,
         read: FetchId,
         result: Result<FetchedData, FetchError>,
     ) -> Option<Result<FetchedData, FetchError>> {

@@ -182,7 +182,7 @@ mod tests {
         fail_replica(
             &mut host.parts.cx,
             &mut host.parts.replicas,
-            &mut host.parts.links,
+            &mut host.parts.links.messages(),
             0,
             MachineFailed { reason: "it can't".to_owned(), at: Some(LogIndex(at)) },
         );

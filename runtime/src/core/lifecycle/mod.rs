@@ -16,8 +16,8 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
-use crate::core::log::Log;
 use crate::core::log::durable::{Creation, Waiting};
+use crate::core::log::handles::DepartureLog;
 use crate::core::transport::Links;
 use crate::request::{RemoveError, Reply};
 use creation::BulkCreation;
@@ -26,6 +26,7 @@ use failure::Failures;
 use former_members::FailedReplicas;
 use opening::Openings;
 use raftyard_raft::GroupId;
+use raftyard_storage::wal::Wal;
 use recreation::Recreation;
 use replacement::PendingRequest;
 use rereplication::PendingDiscards;
@@ -56,11 +57,19 @@ pub(super) struct Lifecycle {
     may_have_lost_replicas: bool,
 }
 
-/// The state that creations, restarts and moves borrow. They write to the log, but cannot send to other nodes.
-pub(super) struct LifecycleView<'a> {
+/// The state that requests to create or join a group borrow. They only queue a creation, so they cannot write to the log or send.
+pub(super) struct CreationView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a ReplicaTable,
+    pub(super) wal: &'a Wal,
+    pub(super) links: &'a Links,
+}
+
+/// The state that a move to another core borrows. It pauses the replica and reads its log, but cannot send to other nodes.
+pub(super) struct DepartureView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a mut Replicas,
-    pub(super) log: &'a mut Log,
+    pub(super) log: DepartureLog<'a>,
     pub(super) links: &'a Links,
 }
 

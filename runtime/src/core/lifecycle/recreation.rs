@@ -30,6 +30,7 @@ use crate::core::operations::identity::identity_payload;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
 use crate::core::transport::Links;
+use crate::core::transport::handles::FrameSender;
 use crate::request::Request;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use raftyard_raft::planted::{Bug, planted};
@@ -190,7 +191,7 @@ impl Lifecycle {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        links: &mut Links,
+        links: &mut FrameSender<'_>,
         now: Instant,
     ) {
         for _ in 0..REQUESTS_MAX {
@@ -282,7 +283,7 @@ mod tests {
 
     fn questions(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Vec<ReplacementRequest> {
         let now = host.cx.now;
-        lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links, now);
+        lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links.frames(), now);
         let read = |frame: SentFrame| ReplacementRequest::read(&frame.body).expect("the frame is well-formed");
         host.sent().into_iter().map(read).collect()
     }

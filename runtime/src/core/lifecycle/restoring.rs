@@ -4,10 +4,10 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
-use crate::core::log::Log;
 use crate::core::log::disk::Loss;
+use crate::core::log::handles::{RestoreLog, WalReader};
 use raftyard_raft::LogIndex;
-use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup, Wal};
+use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup};
 use rustc_hash::FxHashMap;
 
 /// Maximum number of retries of a failed read, which take about five seconds. After that the group stays stopped.
@@ -48,17 +48,17 @@ impl SnapshotLoader {
     }
 
     /// Retries the reads that failed with an I/O error.
-    pub(in crate::core) fn retry(&mut self, wal: &mut Wal) {
+    pub(in crate::core) fn retry(&mut self, wal: &mut WalReader<'_>) {
         std::mem::take(&mut self.failed_reads).into_iter().for_each(|restoring| self.read_next_chunk(wal, restoring));
     }
 
     /// Starts reading a snapshot from the log, in order to reopen the replica with it.
-    pub(in crate::core) fn begin_restoring(&mut self, wal: &mut Wal, slot: Slot, recovered: RecoveredGroup) {
+    pub(in crate::core) fn begin_restoring(&mut self, wal: &mut WalReader<'_>, slot: Slot, recovered: RecoveredGroup) {
         self.read_next_chunk(wal, Restoring { slot, recovered, bytes: Vec::new(), failures: 0 });
     }
 
     /// Reads the next chunk.
-    fn read_next_chunk(&mut self, wal: &mut Wal, restoring: Restoring) {
+    fn read_next_chunk(&mut self, wal: &mut WalReader<'_>, restoring: Restoring) {
         let id = wal.fetch_chunk(restoring.recovered.group, restoring.bytes.len() as u64);
         self.restoring.insert(id, restoring);
     }
@@ -68,7 +68,7 @@ impl SnapshotLoader {
         &mut self,
         cx: &Context,
         replicas: &mut ReplicaTable,
-        log: &mut Log,
+        log: &mut RestoreLog<'_>,
         id: FetchId,
         result: Result<FetchedData, FetchError>,
     ) -> ChunkOutcome {
@@ -95,13 +95,13 @@ impl SnapshotLoader {
             }
             // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.
             _ => {
-                log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
+                log.report_loss(slot, group, replica, Loss::From(LogIndex(0)));
                 return ChunkOutcome::Taken;
             }
         }
         let read = restoring.bytes.len() as u64;
         if read < total {
-            self.read_next_chunk(&mut log.wal, restoring);
+            self.read_next_chunk(&mut log.reader(), restoring);
             return ChunkOutcome::Taken;
         }
         ChunkOutcome::Last(slot, Box::new(restoring.recovered), restoring.bytes)

@@ -53,7 +53,7 @@ impl Liveness<'_> {
 
     /// Requests coalescing from the followers that are caught up.
     pub(super) fn request_coalescing(&mut self, slot: Slot) {
-        self.heartbeats.revalidate(self.cx, self.replicas, self.links, slot);
+        self.heartbeats.revalidate(self.cx, self.replicas, &self.links, slot);
         let hosted = &self.replicas[slot];
         let wanted = hosted.raft.caught_up() & !hosted.commit_known();
         let (group, term, own) = (hosted.raft.group(), hosted.raft.term(), hosted.raft.replica());
@@ -65,7 +65,7 @@ impl Liveness<'_> {
             }
             let Some(session_index) = self
                 .heartbeats
-                .session_with(self.replicas, self.links, member.node, slot)
+                .session_with(self.replicas, &self.links, member.node, slot)
                 .filter(|&session_index| self.may_request(session_index))
             else {
                 continue;
@@ -79,7 +79,7 @@ impl Liveness<'_> {
 
     /// Records that request `number` was sent to a follower, which may consider itself coalesced from now on.
     pub(super) fn note_requested(&mut self, slot: Slot, session_index: usize, index: usize, number: u64) {
-        self.heartbeats.revalidate(self.cx, self.replicas, self.links, slot);
+        self.heartbeats.revalidate(self.cx, self.replicas, &self.links, slot);
         self.heartbeats.sessions[session_index].used = true;
         let Replica { raft, coalescing, .. } = &mut self.replicas[slot];
         if coalescing.asked == 0 {
@@ -105,7 +105,7 @@ impl Liveness<'_> {
         // The request proves that the leader is alive, whether this replica agrees or not.
         raft.unlock(self.heartbeats.key).handle_leader_heard(self.cx.now);
         if raft.unlock(self.heartbeats.key).handle_all_committed(request.last) {
-            self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
+            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         }
     }
 
@@ -153,7 +153,7 @@ impl Liveness<'_> {
         (coalescing.follows, coalescing.session, coalescing.number, coalescing.term) =
             (true, session_index, number, raft.term());
         if raft.is_waiting() {
-            self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
+            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         }
     }
 
@@ -172,7 +172,7 @@ impl Liveness<'_> {
         }
         // Only heartbeats sent after `since` count, and adding a follower advances `since` for all followers. So first apply the
         // acknowledgements that the other followers have already sent.
-        self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
+        self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
         let coalescing = &mut self.replicas[slot].coalescing;
         if coalescing.asked & bit != 0 {
             (coalescing.agreed, coalescing.since) = (coalescing.agreed | bit, now);
@@ -191,7 +191,7 @@ impl Liveness<'_> {
         let node = self.heartbeats.sessions[session_index].node;
         let members = self.replicas[slot].coalescing.members.clone();
         let Some(index) = members.and_then(|members| member_index_on(&members, release, node)) else { return };
-        self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
+        self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
         let after = self.heartbeats.number;
         let replica = &mut self.replicas[slot];
         replica.coalescing.agreed &= !(1 << index);
@@ -199,7 +199,7 @@ impl Liveness<'_> {
         replica.coalescing.after = after;
         // The follower may have been reopened with a shorter log, so the leader probes it.
         replica.raft.handle_unreachable(release.replica);
-        self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
+        self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
     }
 
     /// The leader's core has released this follower. Ignored if the follower has agreed to a later request since.
@@ -208,7 +208,7 @@ impl Liveness<'_> {
         if !coalescing.follows || coalescing.session != session_index || number <= coalescing.number {
             return;
         }
-        self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
+        self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
         self.replicas[slot].coalescing.follows = false;
         self.replicas.schedule(slot);
     }
@@ -217,7 +217,7 @@ impl Liveness<'_> {
     /// election deadline back. A leader sends individual heartbeats until it knows its followers' progress again.
     pub(super) fn leave_sessions(&mut self, slot: Slot, node: NodeId, only: Option<usize>) {
         let role = self.replicas[slot].raft.role();
-        self.heartbeats.apply_heartbeats(self.cx, self.replicas, self.links, slot);
+        self.heartbeats.apply_heartbeats(self.cx, self.replicas, &self.links, slot);
         let coalescing = &mut self.replicas[slot].coalescing;
         let ends = coalescing.follows && self.heartbeats.sessions[coalescing.session].node == node;
         if ends && only.is_none_or(|only| only == coalescing.session) && !planted(Bug::VoterUnwatched) {
@@ -230,7 +230,7 @@ impl Liveness<'_> {
         // A core may host a hundred thousand groups, and most have no output now. Polling them all would delay its heartbeats.
         let replica = &self.replicas[slot];
         if replica.raft.role() != role || replica.has_output() {
-            self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
+            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         }
     }
 
@@ -241,7 +241,7 @@ impl Liveness<'_> {
         if hosted.raft.role() != Role::Leader || there.peek().is_none() {
             return;
         }
-        let session = self.heartbeats.session_with(self.replicas, self.links, node, slot);
+        let session = self.heartbeats.session_with(self.replicas, &self.links, node, slot);
         if session.is_none() || only.is_some_and(|only| session != Some(only)) {
             return;
         }
@@ -255,7 +255,7 @@ impl Liveness<'_> {
     /// Handles the discovery that the group's replica on `node` is on a different core than assumed. Drops the agreement with the
     /// old core, and sends that core a release.
     pub(in crate::core) fn leave_core(&mut self, slot: Slot, node: NodeId) {
-        self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
+        self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
         self.release_followers_on(slot, node);
         self.forget_coalesced(slot, node);
     }
@@ -268,7 +268,7 @@ impl Liveness<'_> {
         self.heartbeats.send_releases(
             self.cx,
             self.replicas,
-            self.links,
+            &self.links,
             slot,
             term,
             asked.filter(|member| member.node == node),

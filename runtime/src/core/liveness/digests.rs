@@ -257,7 +257,7 @@ impl Liveness<'_> {
                         now,
                         keeps_promises,
                     );
-                    self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
+                    self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
                 }
                 self.cx.counters.groups_returned += 1;
             }

@@ -272,7 +272,7 @@ impl Liveness<'_> {
         let mut behind = if leads { self.behind(slot) } else { FollowerLag::Nothing };
         if behind == FollowerLag::Entries {
             // An acknowledged heartbeat may complete the operation that made the group active, such as a read.
-            self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
+            self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
             behind = self.behind(slot);
         }
         if behind != FollowerLag::Nothing {
@@ -287,7 +287,7 @@ impl Liveness<'_> {
             self.replicas[slot].raft.unlock(self.heartbeats.key).send_heartbeats(now);
         }
         if needs_heartbeat || (waits && self.replicas[slot].raft.unlock(self.heartbeats.key).repeat_requests()) {
-            self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
+            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         } else if waits || behind != FollowerLag::Nothing {
             self.heartbeats.queue_for_heartbeat(self.cx, self.replicas, slot);
         } else {
@@ -502,7 +502,7 @@ impl Liveness<'_> {
             if !self.replicas[slot].runs() || raft.role() != Role::Leader || raft.is_alone() {
                 continue;
             }
-            self.heartbeats.sync_heartbeats(self.cx, self.replicas, self.links, slot);
+            self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
             let replica = &mut self.replicas[slot];
             if let Some(outgoing) = replica.raft.unlock(self.heartbeats.key).resign(self.cx.now) {
                 self.links.send(outgoing.node, replica.identity, &outgoing.message);
@@ -512,7 +512,7 @@ impl Liveness<'_> {
             replica.fail_proposals(Unknown::LeaderChanged, &mut self.cx.outputs);
             self.replicas.count_waiting(slot);
             self.cx.counters.leaders_resigned += 1;
-            self.heartbeats.mark_dirty(self.cx, self.replicas, self.links, slot);
+            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::protocol::ProtocolKey;
 use crate::core::ids::{CoreId, Slot};
-use crate::core::transport::Links;
+use crate::core::transport::handles::HeartbeatSender;
 use crate::wire::HeartbeatPart;
 use heartbeats::HeartbeatSession;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId};
@@ -82,7 +82,7 @@ pub(super) struct Liveness<'a> {
     heartbeats: &'a mut Heartbeats,
     replicas: &'a mut ReplicaTable,
     cx: &'a mut Context,
-    links: &'a mut Links,
+    links: HeartbeatSender<'a>,
     /// The newest durable batch of the log.
     released: BatchSeq,
     /// Whether the log has failed or makes no progress.

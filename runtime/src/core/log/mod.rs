@@ -2,6 +2,7 @@
 
 pub(super) mod disk;
 pub(super) mod durable;
+pub(super) mod handles;
 pub(super) mod mark;
 pub(super) mod meter;
 mod stall;

@@ -7,7 +7,7 @@ use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
-use crate::core::transport::Links;
+use crate::core::transport::handles::MessageSender;
 use crate::request::Unknown;
 use raftyard_raft::ReplicaId;
 
@@ -16,7 +16,7 @@ use raftyard_raft::ReplicaId;
 pub(in crate::core) fn fail_replica(
     cx: &mut Context,
     replicas: &mut Replicas,
-    links: &mut Links,
+    links: &mut MessageSender<'_>,
     slot: Slot,
     failed: MachineFailed,
 ) -> bool {

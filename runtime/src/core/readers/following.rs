@@ -9,11 +9,11 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
+use crate::core::log::handles::WalReader;
 use crate::core::transport::Links;
 use crate::identity::{GroupIdentity, HistoryPin};
 use crate::request::{Answer, EntriesError, Limit, Request, Unavailable};
 use raftyard_raft::{LogIndex, ReadState, ReadTicket};
-use raftyard_storage::wal::Wal;
 
 /// Maximum number of requests that wait for the leader to confirm its commit index.
 const UNCONFIRMED_MAX: usize = 1024;
@@ -37,7 +37,7 @@ impl Following {
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
-        wal: &mut Wal,
+        wal: &mut WalReader<'_>,
         readers: &mut Readers,
         query: Query,
         pin: HistoryPin,
@@ -65,7 +65,7 @@ impl Following {
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
-        wal: &mut Wal,
+        wal: &mut WalReader<'_>,
         links: &Links,
         readers: &mut Readers,
     ) -> Vec<Request> {

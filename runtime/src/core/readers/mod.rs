@@ -8,10 +8,11 @@ pub(super) mod following;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
+use crate::core::log::handles::WalReader;
 use crate::group::LogEntry;
 use crate::request::{Answer, EntriesError, Limit, Reply, Request, Unavailable, Unknown};
 use raftyard_raft::{Entry, GroupId, LogIndex};
-use raftyard_storage::wal::{FetchError, FetchId, FetchedData, Wal};
+use raftyard_storage::wal::{FetchError, FetchId, FetchedData};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
 
@@ -129,7 +130,13 @@ impl From<Query> for Request {
 }
 
 impl Readers {
-    pub(super) fn handle_entries(&mut self, cx: &mut Context, replicas: &ReplicaTable, wal: &mut Wal, query: Query) {
+    pub(super) fn handle_entries(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaTable,
+        wal: &mut WalReader<'_>,
+        query: Query,
+    ) {
         let served = self.served >= SERVED_MAX;
         let found = if served { Ok(EntryLookup::Unknown) } else { find_entries(cx, replicas, &query) };
         let waits = match found {
@@ -278,7 +285,7 @@ mod tests {
         host.parts.readers.handle_entries(
             &mut host.parts.cx,
             &host.parts.replicas,
-            &mut host.parts.log.wal,
+            &mut WalReader::new(&mut host.parts.log.wal),
             Query { group: GroupId(1), first, last, bytes_max, wait, reply },
         );
         host.deliver();
@@ -312,7 +319,7 @@ mod tests {
             host.parts.readers.handle_entries(
                 &mut host.parts.cx,
                 &host.parts.replicas,
-                &mut host.parts.log.wal,
+                &mut WalReader::new(&mut host.parts.log.wal),
                 Query { group, first, last, bytes_max, wait, reply },
             );
         }

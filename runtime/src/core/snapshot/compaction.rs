@@ -9,14 +9,15 @@
 //! - The running replica has already applied the entries.
 //! - A snapshot takes effect only through a record that follows all of its chunks.
 
+use super::Snapshots;
 use super::saving::{CompactionRequest, TURN_BYTES_MAX};
-use super::{SnapshotView, Snapshots};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
-use crate::core::transport::Links;
+use crate::core::snapshot::views::{CompactionView, SnapshotView};
+use crate::core::transport::handles::SnapshotControl;
 use crate::request::{Answer, CompactError, Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
@@ -37,7 +38,7 @@ impl Snapshots {
         cx: &Context,
         replicas: &mut ReplicaTable,
         wal: &Wal,
-        links: &mut Links,
+        links: &mut SnapshotControl<'_>,
         slot: Slot,
     ) {
         let full = wal.is_full();
@@ -51,7 +52,14 @@ impl Snapshots {
 
     /// Whether a log that is due for compaction has to wait for a peer.
     #[cold]
-    fn is_held(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &Wal, links: &mut Links, slot: Slot) -> bool {
+    fn is_held(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaTable,
+        wal: &Wal,
+        links: &mut SnapshotControl<'_>,
+        slot: Slot,
+    ) -> bool {
         let Some(floor) = self.witness_floor(cx, replicas, wal, links, slot) else {
             return self.blocks_compaction(cx, replicas, slot);
         };
@@ -60,7 +68,7 @@ impl Snapshots {
     }
 
     /// Compacts logs until the batch is full.
-    pub(in crate::core) fn compact_logs(&mut self, view: &mut SnapshotView<'_>) {
+    pub(in crate::core) fn compact_logs(&mut self, view: &mut CompactionView<'_>) {
         if view.wal.is_full() && view.replicas.count() > 0 {
             for _ in 0..view.replicas.count().min(COMPACTIONS_MAX) {
                 self.compact_cursor = (self.compact_cursor + 1) % view.replicas.count();
@@ -68,7 +76,7 @@ impl Snapshots {
                     view.cx,
                     view.replicas,
                     view.wal,
-                    view.links,
+                    &mut view.links,
                     Slot::try_from(self.compact_cursor).expect("a core hosts fewer than 2^32 groups"),
                 );
             }
@@ -76,7 +84,7 @@ impl Snapshots {
         if self.expiry.is_due(view.meter) {
             self.expire_entries(view);
         }
-        self.sweep_floors(view);
+        self.sweep_floors(&mut view.narrow());
         self.serve_requests(view);
         let (room, mut saves) = (view.wal.room_bytes(), 0);
         self.save_snapshots(view);
@@ -105,19 +113,19 @@ impl Snapshots {
 
     /// Queues the logs that have entries which the core's budget no longer covers.
     #[cold]
-    fn expire_entries(&mut self, view: &mut SnapshotView<'_>) {
+    fn expire_entries(&mut self, view: &mut CompactionView<'_>) {
         for slot in self.expiry.sweep(view) {
             view.replicas[slot].stored.has_expired = true;
-            self.check_log_length(view.cx, view.replicas, view.wal, view.links, slot);
+            self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, slot);
             if view.replicas[slot].engine.is_some() {
                 // If the engine's durable position holds the log back, the poll starts to watch that position.
-                view.replicas.poll_again(view.cx, view.links, slot);
+                view.replicas.poll_again(view.cx, &view.links, slot);
             }
         }
     }
 
     /// Compacts a log, or starts saving the snapshot that compaction needs. Returns false if the compaction has to wait.
-    fn compact_log(&mut self, view: &mut SnapshotView<'_>, slot: Slot) -> bool {
+    fn compact_log(&mut self, view: &mut CompactionView<'_>, slot: Slot) -> bool {
         let group = &view.replicas[slot];
         let applied = group.raft.applied();
         if group.stored.reset_due {
@@ -125,7 +133,7 @@ impl Snapshots {
         }
         match group.durable() {
             Err(failed) => {
-                self.fail(view, slot, failed);
+                self.fail(&mut view.narrow(), slot, failed);
             }
             Ok(Some(durable)) => {
                 self.compact_entries(view, slot, durable.position.index.min(applied), None, LogIndex(0));
@@ -141,7 +149,7 @@ impl Snapshots {
                 } else if planted(Bug::CompactedUnsaved) {
                     self.compact_entries(view, slot, applied, None, LogIndex(0));
                 } else {
-                    return self.begin_saving(view, slot, None);
+                    return self.begin_saving(&mut view.narrow(), slot, None);
                 }
             }
         }
@@ -153,7 +161,7 @@ impl Snapshots {
     /// `at_least`. Returns `None` if there was nothing to record.
     pub(super) fn compact_entries(
         &mut self,
-        view: &mut SnapshotView<'_>,
+        view: &mut CompactionView<'_>,
         slot: Slot,
         held: LogIndex,
         snapshot: Option<(LogPosition, u64)>,
@@ -164,7 +172,7 @@ impl Snapshots {
         let replica = &view.replicas[slot];
         let retains_all = keeps || (!full && replica.is_compacted_manually());
         let retained = if retains_all { u64::MAX } else { replica.retained(&view.cx.config, full) };
-        let floor = self.witness_floor(view.cx, view.replicas, view.wal, view.links, slot).unwrap_or(held);
+        let floor = self.witness_floor(view.cx, view.replicas, view.wal, &view.links, slot).unwrap_or(held);
         let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(view, slot) };
         let Replica { raft, stored, .. } = &mut view.replicas[slot];
         stored.has_expired &= held < expired;
@@ -234,7 +242,7 @@ impl Snapshots {
                 if let Some(engine) = &mut view.replicas[slot].engine {
                     // The engine's durable position may have advanced. Refresh it for the next request.
                     engine.ask();
-                    view.replicas.poll_again(view.cx, view.links, slot);
+                    view.replicas.poll_again(view.cx, &view.links, slot);
                 }
                 Err(CompactError::NotDurable { index, durable: durable.position.index })
             }
@@ -246,7 +254,7 @@ impl Snapshots {
     }
 
     /// Serves compaction requests until the batch is full. A request that needs a snapshot waits for it to be saved.
-    fn serve_requests(&mut self, view: &mut SnapshotView<'_>) {
+    fn serve_requests(&mut self, view: &mut CompactionView<'_>) {
         for _ in 0..self.requests.len() {
             if !view.wal.has_room_for(0) {
                 return;
@@ -261,14 +269,14 @@ impl Snapshots {
         }
     }
 
-    fn serve_request(&mut self, view: &mut SnapshotView<'_>, request: CompactionRequest) {
+    fn serve_request(&mut self, view: &mut CompactionView<'_>, request: CompactionRequest) {
         let CompactionRequest { slot, index, .. } = request;
         let group = &view.replicas[slot];
         let held = match group.durable() {
             Ok(Some(durable)) => durable.position.index.min(group.raft.applied()),
             Ok(None) => group.stored.snapshot.map_or(LogIndex(0), |(position, _)| position.index),
             Err(failed) => {
-                self.fail(view, slot, failed);
+                self.fail(&mut view.narrow(), slot, failed);
                 return view.cx.answer(Answer::Compact(request.reply, Err(Unavailable::GroupFailed.into())));
             }
         };
@@ -281,7 +289,7 @@ impl Snapshots {
         }
         if held < index {
             // The state machine is in memory, so its snapshot must be saved in the log first.
-            self.begin_saving(view, slot, Some(request));
+            self.begin_saving(&mut view.narrow(), slot, Some(request));
             return;
         }
         match self.compact_entries(view, slot, held, None, index) {
@@ -317,11 +325,11 @@ mod tests {
             &host.parts.cx,
             &mut host.parts.replicas,
             &host.parts.log.wal,
-            &mut host.parts.links,
+            &mut host.parts.links.snapshot_control(),
             0,
         );
         for _ in 0..3 {
-            snapshots.compact_logs(&mut host.snapshot_view());
+            snapshots.compact_logs(&mut host.compaction_view());
             host.write();
         }
         host.replicas[0].raft.base().position.index

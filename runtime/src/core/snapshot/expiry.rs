@@ -12,9 +12,9 @@
 //! This module only decides which entries are no longer worth retaining. Compaction still checks that the state machine
 //! holds them durably, and that no snapshot transfer or witness needs them.
 
-use super::SnapshotView;
 use crate::core::ids::Slot;
 use crate::core::log::meter::Meter;
+use crate::core::snapshot::views::CompactionView;
 use crate::wire::TransferState;
 use raftyard_raft::{LogIndex, Role};
 use raftyard_storage::wal::Wal;
@@ -78,7 +78,7 @@ impl Expiry {
     }
 
     /// Visits the groups that are due. Returns those whose expired entries should be compacted.
-    pub(super) fn sweep(&mut self, view: &SnapshotView<'_>) -> Vec<Slot> {
+    pub(super) fn sweep(&mut self, view: &CompactionView<'_>) -> Vec<Slot> {
         let (groups, period) = (view.replicas.count(), self.lower_limit() / 2);
         let is_tight = view.wal.usage().live > self.budget_bytes / 2
             || view.wal.index_bytes() > self.budget_bytes.min(self.index_bytes_max / 2);
@@ -99,7 +99,7 @@ impl Expiry {
         found
     }
 
-    fn visit(&mut self, view: &SnapshotView<'_>, slot: Slot, is_tight: bool) -> bool {
+    fn visit(&mut self, view: &CompactionView<'_>, slot: Slot, is_tight: bool) -> bool {
         let replica = &view.replicas[slot];
         if !replica.runs() || replica.has_own_retention() {
             return false;
@@ -121,7 +121,7 @@ impl Expiry {
 
     /// Returns the index up to which a group's entries have expired and no member is known to need them. If the log's
     /// index has outgrown its limit, lagging members are disregarded, and they will get a snapshot.
-    pub(super) fn discardable(&self, view: &SnapshotView<'_>, slot: Slot) -> LogIndex {
+    pub(super) fn discardable(&self, view: &CompactionView<'_>, slot: Slot) -> LogIndex {
         let expired = self.marks.get(slot as usize).map_or(LogIndex(0), |mark| mark.expired);
         let raft = &view.replicas[slot].raft;
         // A leader of an earlier release does not tell a witness which entries the other voters still need.
@@ -175,8 +175,8 @@ mod tests {
         host.links.set_cores(NodeId(3), 2);
         let mut expiry = Expiry::new(1 << 30);
         expiry.marks.push(Mark { applied: LogIndex(1), expired: LogIndex(1) });
-        assert_eq!(expiry.discardable(&host.snapshot_view(), slot), LogIndex(0));
+        assert_eq!(expiry.discardable(&host.compaction_view(), slot), LogIndex(0));
         host.connect(3);
-        assert_eq!(expiry.discardable(&host.snapshot_view(), slot), LogIndex(1));
+        assert_eq!(expiry.discardable(&host.compaction_view(), slot), LogIndex(1));
     }
 }

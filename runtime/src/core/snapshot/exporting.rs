@@ -1,16 +1,17 @@
 //! Exports: snapshots that a program reads from a group.
 
+use super::Snapshots;
 use super::saving::chunk_bytes_max;
 use super::sending::INSTALL_TIMEOUTS;
 use super::streams::EngineSource;
 use super::taking::request_snapshot;
-use super::{SnapshotView, Snapshots};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Snapshot;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::{Contained, contain};
+use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::Links;
 use crate::group::SnapshotSource;
 use crate::request::{Answer, Exported, Reply, SnapshotError, Unavailable};
@@ -193,7 +194,7 @@ impl Snapshots {
             return Ok(());
         }
         export.overdue = false;
-        let Some(target) = export.target(view.cx, view.replicas, view.links) else { return Ok(()) };
+        let Some(target) = export.target(view.cx, view.replicas, &view.links) else { return Ok(()) };
         let raft = &view.replicas[slot].raft;
         if raft.applied() < target {
             if std::mem::replace(&mut export.applied, raft.applied()) < raft.applied() {
@@ -214,7 +215,7 @@ impl Snapshots {
                 let source = EngineSource::new(source, group, &view.cx.jobs);
                 export.source = Some((base.position, Contained::new(Box::new(source) as Box<dyn SnapshotSource>)));
             }
-            Ok(Snapshot::Later { begins: true }) => view.replicas.poll_again(view.cx, view.links, slot),
+            Ok(Snapshot::Later { begins: true }) => view.replicas.poll_again(view.cx, &view.links, slot),
             Ok(Snapshot::Later { begins: false }) => {}
             Ok(Snapshot::None) => return Err(SnapshotError::None),
             Err(failed) => {

@@ -5,12 +5,13 @@
 //! replica with the state can win an election. The group therefore starts with that state even if nodes crash during the import.
 //! A member that imported nothing receives the state from the leader.
 
+use super::Snapshots;
 use super::saving::chunk_bytes_max;
 use super::sending::INSTALL_TIMEOUTS;
-use super::{SnapshotView, Snapshots};
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::LinkId;
+use crate::core::snapshot::views::SnapshotView;
 use crate::request::{Answer, ImportStep, Reply, SnapshotError, Unavailable};
 use crate::wire::{SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, TransferState};
 use raftyard_raft::{GroupId, Instant, LogPosition, ReplicaId, Sender};

@@ -12,20 +12,17 @@ mod sending;
 mod stalls;
 mod streams;
 pub(super) mod taking;
+pub(super) mod views;
 mod witness;
 
 use crate::core::context::Context;
 use crate::core::ids::Slot;
-use crate::core::liveness::replicas::Replicas;
-use crate::core::log::durable::DurableQueue;
-use crate::core::log::meter::Meter;
-use crate::core::transport::Links;
+use crate::core::snapshot::views::SnapshotView;
 use crate::request::{Request, SnapshotError};
 use expiry::Expiry;
 use exporting::Export;
 use importing::Imports;
 use raftyard_raft::Instant;
-use raftyard_storage::wal::Wal;
 use receiving::Receiving;
 use saving::{CompactionRequest, Saving};
 use sending::Sending;
@@ -52,17 +49,6 @@ pub(super) struct Snapshots {
     /// Pending compaction requests. Bounded by `REQUESTS_MAX`.
     requests: VecDeque<CompactionRequest>,
     imports: Imports,
-}
-
-/// The state that snapshots and compactions borrow. A snapshot is read from a replica, written to the log and sent to peers. The
-/// log's reads, losses and evictions are out of reach.
-pub(super) struct SnapshotView<'a> {
-    pub(super) cx: &'a mut Context,
-    pub(super) replicas: &'a mut Replicas,
-    pub(super) wal: &'a mut Wal,
-    pub(super) durable: &'a mut DurableQueue,
-    pub(super) meter: &'a Meter,
-    pub(super) links: &'a mut Links,
 }
 
 impl Snapshots {

@@ -1,15 +1,17 @@
 //! Saves snapshots of in-memory state machines in the log. Both the number of concurrent saves and the bytes written per turn are
 //! bounded. A snapshot takes effect with the state record that refers to it, which follows its last chunk.
 
+use super::Snapshots;
 use super::streams::EngineSource;
 use super::taking::request_snapshot;
-use super::{SnapshotView, Snapshots};
 use crate::core::context::Context;
 use crate::core::group::replica::Snapshot;
 use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
+use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::machine::envelope::envelope;
 use crate::core::machine::{Contained, MachineFailed, contain};
+use crate::core::snapshot::views::{CompactionView, SnapshotView};
 use crate::group::SnapshotSource;
 use crate::request::{Answer, CompactError, Unavailable};
 use bytes::Bytes;
@@ -102,7 +104,7 @@ impl Snapshots {
             }
             Ok(Snapshot::Later { begins }) => {
                 if begins {
-                    view.replicas.poll_again(view.cx, view.links, slot);
+                    view.replicas.poll_again(view.cx, &view.links, slot);
                 }
                 self.requests.extend(request);
                 return false;
@@ -146,7 +148,7 @@ impl Snapshots {
     }
 
     /// Records more of each snapshot until the batch is full.
-    pub(super) fn save_snapshots(&mut self, view: &mut SnapshotView<'_>) {
+    pub(super) fn save_snapshots(&mut self, view: &mut CompactionView<'_>) {
         let mut budget = TURN_BYTES_MAX;
         for mut saving in std::mem::take(&mut self.saving) {
             match record_chunks(view.cx, view.wal, &mut saving, &mut budget) {
@@ -155,21 +157,21 @@ impl Snapshots {
                     self.stalls.insert(view.cx, view.replicas, saving.slot);
                     let replica = &mut view.replicas[saving.slot];
                     replica.stored.refused_at = replica.raft.applied();
-                    end_saving(view.cx, view.wal, saving, CompactError::NoSnapshot);
+                    end_saving(view.cx, &mut SnapshotDiscarder::new(view.wal), saving, CompactError::NoSnapshot);
                 }
                 Ok(false) => self.saving.push(saving),
                 Ok(true) => self.commit_snapshot(view, saving),
                 Err(failed) => {
                     let slot = saving.slot;
-                    end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
-                    self.fail(view, slot, failed);
+                    end_saving(view.cx, &mut SnapshotDiscarder::new(view.wal), saving, Unavailable::GroupFailed.into());
+                    self.fail(&mut view.narrow(), slot, failed);
                 }
             }
         }
     }
 
     /// Called when all chunks are recorded. Writes the record that makes the snapshot current and advances the log's base.
-    fn commit_snapshot(&mut self, view: &mut SnapshotView<'_>, saving: Saving) {
+    fn commit_snapshot(&mut self, view: &mut CompactionView<'_>, saving: Saving) {
         let Saving { slot, position, offset, requests, .. } = saving;
         let at_least = requests.iter().map(|request| request.index).max().unwrap_or_default();
         let seq = self.compact_entries(view, slot, position.index, Some((position, offset)), at_least);
@@ -215,7 +217,7 @@ fn record_chunks(cx: &Context, wal: &mut Wal, saving: &mut Saving, budget: &mut 
 }
 
 /// Aborts a snapshot that is being saved in the log.
-pub(super) fn end_saving(cx: &mut Context, wal: &mut Wal, saving: Saving, why: CompactError) {
+pub(super) fn end_saving(cx: &mut Context, wal: &mut SnapshotDiscarder<'_>, saving: Saving, why: CompactError) {
     wal.abandon_snapshot(saving.group);
     for request in saving.requests {
         cx.answer(Answer::Compact(request.reply, Err(why)));
@@ -241,7 +243,7 @@ mod tests {
     fn compact(snapshots: &mut Snapshots, host: &mut TestHost, index: u64) -> Waits {
         let (reply, answer) = oneshot::channel();
         snapshots.handle_compact(&mut host.snapshot_view(), GroupId(1), LogIndex(index), reply);
-        snapshots.compact_logs(&mut host.snapshot_view());
+        snapshots.compact_logs(&mut host.compaction_view());
         host.deliver();
         answer
     }

@@ -14,18 +14,20 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
+use super::Snapshots;
 use super::budget::{Budget, Share, TICK};
 use super::receiving::Receiving;
 use super::saving::end_saving;
-use super::{SnapshotView, Snapshots};
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
+use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::machine::{Contained, MachineFailed};
 use crate::core::operations::failure::fail_replica;
 use crate::core::permits::{Permit, Ticket};
-use crate::core::transport::Links;
+use crate::core::snapshot::views::SnapshotView;
+use crate::core::transport::handles::SnapshotControl;
 use crate::event::Event;
 use crate::group::SnapshotSource;
 use crate::request::{Answer, Unavailable};
@@ -35,7 +37,6 @@ use frames::abort_transfer;
 use holding::CatchingUp;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId, ReplicaId, Role, Term};
-use raftyard_storage::wal::Wal;
 use requests::SlotRequest;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -218,14 +219,14 @@ impl Sending {
     }
 
     /// Ends the requests, transfers and retries for some peers, and frees the slots that these peers hold for them.
-    fn cancel(&mut self, links: &mut Links, matches: impl Fn(&Receiver) -> bool) {
+    fn cancel(&mut self, links: &mut SnapshotControl<'_>, matches: impl Fn(&Receiver) -> bool) {
         self.requests.iter().filter(|request| matches(&request.receiver)).for_each(|request| request.withdraw(links));
         self.requests.retain(|request| !matches(&request.receiver));
         self.outgoing.extract_if(.., |out| matches(&out.receiver)).for_each(|out| abort_transfer(links, &out));
         self.due.retain(|due| !matches(&due.receiver));
     }
 
-    fn forget(&mut self, links: &mut Links, slot: Slot) {
+    fn forget(&mut self, links: &mut SnapshotControl<'_>, slot: Slot) {
         self.cancel(links, |receiver| receiver.slot == slot);
         self.wanted.retain(|(of, _), _| *of != slot);
         self.failures.retain(|(of, _), _| *of != slot);
@@ -247,7 +248,7 @@ impl Snapshots {
         let out = outgoing.iter().position(|out| (out.begin.transfer, out.receiver.node) == (answer.transfer, node));
         match (answer.said, request, out) {
             (TransferState::FloorQuery { group, base }, ..) => {
-                self.handle_floor_query(view.replicas, view.links, node, group, base)
+                self.handle_floor_query(view.replicas, &mut view.links, node, group, base)
             }
             (TransferState::Floor { group, index }, ..) => self.handle_floor(view, node, group, index),
             (said @ (TransferState::Queued | TransferState::Reserved), Some(position), _) => {
@@ -324,13 +325,13 @@ impl Snapshots {
                 // The peer has acknowledged everything, so the transfer was waiting for the state machine.
                 self.stalls.insert(view.cx, view.replicas, out.receiver.slot);
             }
-            abort_transfer(view.links, &out);
+            abort_transfer(&mut view.links, &out);
             self.fail_sending(view.cx, out.receiver, now, 0);
         }
         while let Some(index) = self.sending.due.iter().position(|due| due.at <= now) {
             let ScheduledRetry { receiver, catching_up, .. } = self.sending.due.swap_remove(index);
             if view.replicas[receiver.slot].raft.term() == receiver.term {
-                view.replicas.update(view.cx, view.links, receiver.slot, |replica, _| {
+                view.replicas.update(view.cx, &view.links, receiver.slot, |replica, _| {
                     replica.raft_mut().handle_snapshot_failed(receiver.to)
                 });
                 if let Some(before) = catching_up {
@@ -344,7 +345,7 @@ impl Snapshots {
     /// Handles a state machine failure during snapshot work. Returns whether the group was running. A group that is paused for a
     /// move is not failed now. It may resume, and fails then.
     pub(super) fn fail(&mut self, view: &mut SnapshotView<'_>, slot: Slot, failed: MachineFailed) -> bool {
-        let ran = fail_replica(view.cx, view.replicas, view.links, slot, failed);
+        let ran = fail_replica(view.cx, view.replicas, &mut view.links.messages(), slot, failed);
         if ran {
             self.drop_snapshots(view, slot);
         }
@@ -353,19 +354,24 @@ impl Snapshots {
 
     /// Ends the transfers and saves of a group that was removed, stopped or replaced.
     pub(in crate::core) fn drop_snapshots(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
-        self.sending.forget(view.links, slot);
+        self.sending.forget(&mut view.links, slot);
         self.floors.forget(slot);
-        self.receiving.reject_request(view.links, slot);
+        self.receiving.reject_request(&mut view.links, slot);
         while let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
             let saving = self.saving.swap_remove(index);
-            end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
+            end_saving(view.cx, &mut view.wal, saving, Unavailable::GroupFailed.into());
         }
         self.end_receiving_of(view, slot);
         self.end_exports(view.cx, Unavailable::GroupFailed.into(), |of| of == slot);
     }
 
     /// Ends all transfers and saves, because the core stops or its log failed.
-    pub(in crate::core) fn drop_all_snapshots(&mut self, cx: &mut Context, wal: &mut Wal, why: Unavailable) {
+    pub(in crate::core) fn drop_all_snapshots(
+        &mut self,
+        cx: &mut Context,
+        wal: &mut SnapshotDiscarder<'_>,
+        why: Unavailable,
+    ) {
         self.sending = Sending::new(self.sending.next);
         while let Some(saving) = self.saving.pop() {
             end_saving(cx, wal, saving, why.into());

@@ -6,6 +6,7 @@ pub(super) mod accepted;
 mod closing;
 mod dialling;
 pub(super) mod error;
+pub(super) mod handles;
 pub(super) mod handshake;
 mod hosting;
 mod incarnations;

@@ -31,7 +31,7 @@ fn ask(lifecycle: &mut Lifecycle, host: &mut TestHost, to: u16) -> Moved {
 /// Starts a move to the other core and pauses the group.
 fn depart(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Moved {
     let answer = ask(lifecycle, host, OTHER.0);
-    lifecycle.pause_to_move(&mut host.lifecycle_view(), GROUP, Vec::new());
+    lifecycle.pause_to_move(&mut host.departure_view(), GROUP, Vec::new());
     answer
 }
 
@@ -139,7 +139,7 @@ fn replacement_request_resumes_after_an_aborted_move() {
     lifecycle.check_membership(&host.parts.cx, &host.parts.replicas, 0);
     depart(&mut lifecycle, &mut host);
     let now = host.cx.now;
-    lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links, now);
+    lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links.frames(), now);
     assert!(!lifecycle.has_request_for(GROUP), "a paused replica asks nothing");
     let id = lifecycle.moves.departures[&GROUP].id;
     lifecycle.handle_move_response(

@@ -6,10 +6,11 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::envelope::envelope;
 use crate::core::permits::Permit;
+use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::budget::Share;
 use crate::core::snapshot::saving::end_saving;
 use crate::core::snapshot::streams::Sink;
-use crate::core::snapshot::{SnapshotView, Snapshots};
+use crate::core::snapshot::views::SnapshotView;
 use crate::wire::{SnapshotBegin, TransferState};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, Instant, LogIndex, Sender};
@@ -41,11 +42,11 @@ impl Snapshots {
             let incoming = &mut self.receiving.incoming[index];
             (incoming.link, incoming.sender, incoming.progress_at) = (Some(link), sender, now);
             let taken = incoming.acknowledged;
-            return self.send_status(view.cx, view.links, index, TransferState::Taken(taken));
+            return self.send_status(view.cx, &mut view.links, index, TransferState::Taken(taken));
         }
         match self.begin_receiving(view, now, link, sender, &begin) {
             Ok(incoming) => self.receiving.incoming.push(incoming),
-            Err(said) => self.send_final_response(view.cx, view.links, sender, begin, said),
+            Err(said) => self.send_final_response(view.cx, &mut view.links, sender, begin, said),
         }
     }
 
@@ -66,7 +67,7 @@ impl Snapshots {
         if let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
             // The log accepts one snapshot per group at a time, and the received snapshot is newer.
             let saving = self.saving.swap_remove(index);
-            end_saving(view.cx, view.wal, saving, crate::request::CompactError::Overtaken);
+            end_saving(view.cx, &mut view.wal, saving, crate::request::CompactError::Overtaken);
         }
         let head = envelope(&begin.base);
         let envelope_bytes = head.len() as u64;
@@ -128,7 +129,7 @@ impl Snapshots {
         }
         if has(raft, position) || begin.term < raft.term() && !imported {
             // The replica needs no snapshot, and its Raft reply informs the leader.
-            notify_protocol(view.cx, view.replicas, view.links, now, sender, slot, begin);
+            notify_protocol(view.cx, view.replicas, &view.links, now, sender, slot, begin);
             return Err(TransferState::Done);
         }
         if late { Err(TransferState::Failed) } else { Ok(slot) }
@@ -144,7 +145,7 @@ impl Snapshots {
         reserved: Option<Permit>,
     ) -> Result<Option<Permit>, TransferState> {
         let imported = sender.node == view.cx.config.node;
-        if self.is_blocked(view.replicas, view.wal, slot) {
+        if self.is_blocked(view.replicas, &view.wal, slot) {
             return Err(TransferState::Busy);
         }
         if reserved.is_some() {

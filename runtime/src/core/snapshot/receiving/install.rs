@@ -7,9 +7,10 @@ use crate::core::group::replica::retention::StoredLog;
 use crate::core::ids::Slot;
 use crate::core::machine::MachineFailed;
 use crate::core::machine::envelope::empty_envelope;
+use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::streams::Sink;
-use crate::core::snapshot::{SnapshotView, Snapshots};
-use crate::core::transport::Links;
+use crate::core::snapshot::views::SnapshotView;
+use crate::core::transport::handles::SnapshotControl;
 use crate::wire::{SnapshotAnswer, TransferState};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Instant};
@@ -43,7 +44,7 @@ impl Snapshots {
         let Incoming { slot, sender, begin, sink, log, received: bytes, .. } = incoming;
         let position = begin.base.position;
         let (before, applied) = (view.replicas[slot].raft.base().position, view.replicas[slot].raft.applied());
-        notify_protocol(view.cx, view.replicas, view.links, view.cx.now, sender, slot, &begin);
+        notify_protocol(view.cx, view.replicas, &view.links, view.cx.now, sender, slot, &begin);
         let group = &mut view.replicas[slot];
         let taken = before != position && group.raft.base().position == position;
         let installs = taken || planted(Bug::SnapshotUnasked);
@@ -68,21 +69,21 @@ impl Snapshots {
                 }
             };
             if let Err(failed) = group.install(sink, &begin.base, &mut view.cx.outputs) {
-                self.send_final_response(view.cx, view.links, sender, begin, TransferState::Failed);
+                self.send_final_response(view.cx, &mut view.links, sender, begin, TransferState::Failed);
                 self.fail(view, slot, failed);
                 return false;
             }
-            note_installed(view.cx, view.replicas, view.links, slot, sender, &begin, applied);
+            note_installed(view.cx, view.replicas, &mut view.links, slot, sender, &begin, applied);
         } else {
             view.wal.abandon_snapshot(begin.group);
             if sender.node == view.cx.config.node {
                 tracing::warn!(group = %begin.group, "the import was rejected because the replica is not new: it \
                      already has a log, or has lost an earlier log");
-                self.send_final_response(view.cx, view.links, sender, begin, TransferState::Failed);
+                self.send_final_response(view.cx, &mut view.links, sender, begin, TransferState::Failed);
                 return false;
             }
         }
-        self.send_final_response(view.cx, view.links, sender, begin, TransferState::Done);
+        self.send_final_response(view.cx, &mut view.links, sender, begin, TransferState::Done);
         installs
     }
 
@@ -99,9 +100,9 @@ impl Snapshots {
         let said = if result.is_ok() { TransferState::Done } else { TransferState::Failed };
         match result {
             Ok(durable) => {
-                view.replicas.update(view.cx, view.links, slot, |replica, _| replica.end_installation(durable));
+                view.replicas.update(view.cx, &view.links, slot, |replica, _| replica.end_installation(durable));
                 if let Some(Installing { sender, begin, applied, .. }) = &ended {
-                    note_installed(view.cx, view.replicas, view.links, slot, *sender, begin, *applied);
+                    note_installed(view.cx, view.replicas, &mut view.links, slot, *sender, begin, *applied);
                 }
             }
             Err(failed) => {
@@ -109,12 +110,12 @@ impl Snapshots {
             }
         }
         let Some(Installing { sender, begin, .. }) = ended else { return false };
-        self.send_final_response(view.cx, view.links, sender, begin, said);
+        self.send_final_response(view.cx, &mut view.links, sender, begin, said);
         said == TransferState::Done
     }
 
     /// Notifies the senders that their snapshots are still being installed.
-    pub(super) fn remind_senders(&mut self, cx: &mut Context, links: &mut Links, now: Instant) {
+    pub(super) fn remind_senders(&mut self, cx: &mut Context, links: &mut SnapshotControl<'_>, now: Instant) {
         let interval = reminder_interval(&cx.config);
         for installing in &mut self.receiving.installing {
             if installing.reminded_at.after(interval) <= now {

@@ -10,8 +10,9 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
 use crate::core::operations::reads::reject_reads_before_snapshot;
 use crate::core::permits::{Permit, Ticket};
-use crate::core::snapshot::{SnapshotView, Snapshots};
-use crate::core::transport::Links;
+use crate::core::snapshot::Snapshots;
+use crate::core::snapshot::views::SnapshotView;
+use crate::core::transport::handles::SnapshotControl;
 use crate::wire::{SnapshotAnswer, SnapshotBegin, TransferId, TransferState};
 use raftyard_raft::{DiskLoss, GroupId, Instant, LogIndex, NodeId, Term};
 use raftyard_storage::wal::Wal;
@@ -53,13 +54,13 @@ impl Entry {
         self.node == node && self.request.is_some_and(|own| (own.transfer, own.group) == (begin.transfer, begin.group))
     }
 
-    fn report(&self, links: &mut Links, said: TransferState) {
+    fn report(&self, links: &mut SnapshotControl<'_>, said: TransferState) {
         if let Some(SlotRequest { group, transfer, .. }) = self.request {
             send_snapshot_report(links, self.node, group, &SnapshotAnswer { transfer, said });
         }
     }
 
-    fn report_state(&self, links: &mut Links) {
+    fn report_state(&self, links: &mut SnapshotControl<'_>) {
         self.report(links, if self.reserved.is_some() { TransferState::Reserved } else { TransferState::Queued });
     }
 }
@@ -103,14 +104,14 @@ impl Reservations {
     }
 
     /// Rejects the request for a group, if there is one.
-    pub(super) fn reject(&mut self, links: &mut Links, slot: Slot) {
+    pub(super) fn reject(&mut self, links: &mut SnapshotControl<'_>, slot: Slot) {
         for entry in self.queue.extract_if(.., |entry| entry.request.is_some_and(|own| own.slot == slot)) {
             entry.report(links, TransferState::Failed);
         }
     }
 
     /// LogThrottle the reports to a node that is reachable again.
-    pub(super) fn resend_reports(&self, links: &mut Links, node: NodeId) {
+    pub(super) fn resend_reports(&self, links: &mut SnapshotControl<'_>, node: NodeId) {
         self.queue.iter().filter(|entry| entry.node == node).for_each(|entry| entry.report_state(links));
     }
 }
@@ -127,24 +128,24 @@ impl Snapshots {
         let SnapshotBegin { group, term, transfer, .. } = *begin;
         Self::reject_reads(view.cx, view.replicas, begin);
         let known = self.receiving.reservations.queue.iter().position(|entry| entry.is_for(node, begin));
-        let slot = match self.check_slot_request(view.cx, view.replicas, view.wal, begin, known.is_some()) {
+        let slot = match self.check_slot_request(view.cx, view.replicas, &view.wal, begin, known.is_some()) {
             Ok(slot) => slot,
             Err(said) => {
                 self.receiving.reservations.queue.retain(|entry| !entry.is_for(node, begin));
-                return send_snapshot_report(view.links, node, group, &SnapshotAnswer { transfer, said });
+                return send_snapshot_report(&mut view.links, node, group, &SnapshotAnswer { transfer, said });
             }
         };
         let (request, heard_at) = (Some(SlotRequest { slot, group, term, link, transfer }), view.cx.now);
         if let Some(position) = known {
             let entry = &mut self.receiving.reservations.queue[position];
             (entry.request, entry.heard_at) = (request, heard_at);
-            entry.report_state(view.links);
+            entry.report_state(&mut view.links);
         } else {
             // The request supersedes an earlier attempt for the same group.
-            self.receiving.reservations.reject(view.links, slot);
+            self.receiving.reservations.reject(&mut view.links, slot);
             self.end_receiving_of(view, slot);
             let entry = Entry { node, request, heard_at, reserved: None };
-            entry.report_state(view.links);
+            entry.report_state(&mut view.links);
             self.receiving.reservations.queue.push(entry);
         }
         if self.receiving.reservations.has_waiting() {
@@ -191,7 +192,7 @@ impl Snapshots {
     }
 
     /// Drops the entries that have expired, and reserves the free slots for the oldest entries.
-    pub(super) fn grant_reservations(&mut self, cx: &Context, wal: &Wal, links: &mut Links) {
+    pub(super) fn grant_reservations(&mut self, cx: &Context, wal: &Wal, links: &mut SnapshotControl<'_>) {
         let super::Receiving { reservations, incoming, budget, .. } = &mut self.receiving;
         let mut ticket = reservations.ticket.take();
         if reservations.queue.is_empty() {

@@ -8,24 +8,29 @@ use crate::core::machine::{MachineFailed, contain};
 use crate::core::operations::identity::identity_payload;
 use crate::core::snapshot::budget::Budget;
 use crate::core::snapshot::saving::chunk_bytes_max;
-use crate::core::transport::Links;
-use crate::wire::{FrameKind, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
+use crate::core::transport::handles::{SnapshotControl, SnapshotSender};
+use crate::wire::{SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
 use bytes::Bytes;
 
-pub(super) fn begin_transfer(replicas: &ReplicaTable, links: &mut Links, link: LinkId, begin: &SnapshotBegin) {
+pub(super) fn begin_transfer(
+    replicas: &ReplicaTable,
+    links: &mut SnapshotSender<'_>,
+    link: LinkId,
+    begin: &SnapshotBegin,
+) {
     let mut body = Vec::new();
     begin.write(&mut body);
     // Raft messages to an older peer carry no identity, so its snapshots carry none either.
     let identified = links.dialled_peer(link).is_some_and(|(node, ..)| links.supports(node, 7));
     let identity = if identified { identity_payload(replicas, links, begin.group) } else { Vec::new() };
-    links.send_snapshot(link, FrameKind::SnapshotBegin, &identity, &body);
+    links.send_begin(link, &identity, &body);
 }
 
 /// Resumes a transfer on a new connection, if there is one, and sends all unacknowledged frames again.
 pub(super) fn resume_transfer(
     cx: &mut Context,
     replicas: &ReplicaTable,
-    links: &mut Links,
+    links: &mut SnapshotSender<'_>,
     out: &mut Outgoing,
     budget: &mut Budget,
 ) {
@@ -47,22 +52,22 @@ pub(super) fn resume_transfer(
     }
 }
 
-fn send_chunk(links: &mut Links, link: LinkId, transfer: TransferId, offset: u64, chunk: &Bytes) {
+fn send_chunk(links: &mut SnapshotSender<'_>, link: LinkId, transfer: TransferId, offset: u64, chunk: &Bytes) {
     let mut body = Vec::new();
     SnapshotChunk { transfer, offset }.write(&mut body);
-    links.send_snapshot(link, FrameKind::SnapshotChunk, chunk, &body);
+    links.send_chunk(link, chunk, &body);
 }
 
-fn end_transfer(links: &mut Links, link: LinkId, end: &SnapshotEnd) {
+fn end_transfer(links: &mut SnapshotSender<'_>, link: LinkId, end: &SnapshotEnd) {
     let mut body = Vec::new();
     end.write(&mut body);
-    links.send_snapshot(link, FrameKind::SnapshotEnd, &[], &body);
+    links.send_end(link, &body);
 }
 
 /// Sends as many chunks as the window and the transfer's share of the rate limit allow.
 pub(super) fn send_chunks(
     cx: &Context,
-    links: &mut Links,
+    links: &mut SnapshotSender<'_>,
     out: &mut Outgoing,
     budget: &mut Budget,
 ) -> Result<(), MachineFailed> {
@@ -95,14 +100,14 @@ pub(super) fn send_chunks(
 }
 
 /// Notifies the peer that no more chunks will follow.
-pub(super) fn abort_transfer(links: &mut Links, out: &Outgoing) {
+pub(super) fn abort_transfer(links: &mut SnapshotControl<'_>, out: &Outgoing) {
     if let Some(link) = out.link {
         send_abort(links, link, out.begin.transfer);
     }
 }
 
-pub(super) fn send_abort(links: &mut Links, link: LinkId, transfer: TransferId) {
+pub(super) fn send_abort(links: &mut SnapshotControl<'_>, link: LinkId, transfer: TransferId) {
     let mut body = Vec::new();
     transfer.write(&mut body);
-    links.send_snapshot(link, FrameKind::SnapshotAbort, &[], &body);
+    links.send_abort(link, &body);
 }

@@ -13,10 +13,12 @@ use crate::core::group::replica::Snapshot;
 use crate::core::ids::LinkId;
 use crate::core::machine::Contained;
 use crate::core::permits::Permit;
+use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::streams::EngineSource;
 use crate::core::snapshot::taking::request_snapshot;
-use crate::core::snapshot::{SnapshotView, Snapshots};
+use crate::core::snapshot::views::SendingView;
 use crate::core::transport::Links;
+use crate::core::transport::handles::{SnapshotControl, SnapshotSender};
 use crate::group::SnapshotSource;
 use crate::wire::{SnapshotBegin, TransferId};
 use raftyard_raft::planted::{Bug, planted};
@@ -83,7 +85,7 @@ impl SlotRequest {
     }
 
     /// Removes the request from the receiver's queue, or returns its reservation.
-    pub(super) fn withdraw(&self, links: &mut Links) {
+    pub(super) fn withdraw(&self, links: &mut SnapshotControl<'_>) {
         if self.is_sent() {
             send_abort(links, self.link, self.transfer);
         }
@@ -99,7 +101,7 @@ impl SlotRequest {
     }
 
     /// Sends the request for the first time, or renews it, if either is due.
-    fn send(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Links) {
+    fn send(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut SnapshotSender<'_>) {
         let now = cx.now;
         if self.stage == Stage::Unsent && (self.has_slot() || !self.slot_first) {
             (self.stage, self.heard_at) = (Stage::Queued, now);
@@ -120,11 +122,11 @@ impl SlotRequest {
 
 impl Snapshots {
     /// Advances all requests, oldest first.
-    pub(super) fn advance_requests(&mut self, view: &mut SnapshotView<'_>) {
+    pub(super) fn advance_requests(&mut self, view: &mut SendingView<'_>) {
         let mut lacks_permit = false;
         for _ in 0..self.sending.requests.len() {
             let Some(mut request) = self.sending.requests.pop_front() else { break };
-            if !self.check_request(view.cx, view.replicas, view.links, &mut request) {
+            if !self.check_request(view.cx, view.replicas, &mut view.links.snapshot_control(), &mut request) {
                 continue;
             }
             if (request.is_admitted() || request.slot_first)
@@ -138,7 +140,7 @@ impl Snapshots {
             if request.is_admitted() && request.has_slot() && self.start_transfer(view, &mut request) {
                 continue;
             }
-            request.send(view.cx, view.replicas, view.links);
+            request.send(view.cx, view.replicas, &mut view.links);
             self.sending.requests.push_back(request);
         }
         self.sending.ticket.take_if(|_| !lacks_permit);
@@ -149,7 +151,7 @@ impl Snapshots {
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
-        links: &mut Links,
+        links: &mut SnapshotControl<'_>,
         request: &mut SlotRequest,
     ) -> bool {
         let (now, timeout, receiver) = (cx.now, cx.config.snapshot_timeout, request.receiver);
@@ -181,7 +183,7 @@ impl Snapshots {
     }
 
     /// Asks the state machine for a snapshot and starts to send it. Returns false if the request has to wait.
-    fn start_transfer(&mut self, view: &mut SnapshotView<'_>, request: &mut SlotRequest) -> bool {
+    fn start_transfer(&mut self, view: &mut SendingView<'_>, request: &mut SlotRequest) -> bool {
         let (receiver, raft) = (request.receiver, &view.replicas[request.receiver.slot].raft);
         let (slot, group) = (receiver.slot, raft.group());
         let Some(base) = raft.base_at(raft.applied()) else { return false };
@@ -197,26 +199,26 @@ impl Snapshots {
             }
             Ok(Snapshot::Later { begins }) => {
                 if begins {
-                    view.replicas.poll_again(view.cx, view.links, slot);
+                    view.replicas.poll_again(view.cx, &view.links, slot);
                 }
                 return false;
             }
             Ok(Snapshot::None) => {
                 tracing::warn!(%group, replica = %receiver.to, "a peer needs a snapshot, but the state machine returned none");
-                request.withdraw(view.links);
+                request.withdraw(&mut view.links.snapshot_control());
                 if !planted(Bug::NoneForEver) {
                     self.fail_sending(view.cx, receiver, view.cx.now, BACKOFF_MAX);
                 }
                 return true;
             }
             Err(failed) => {
-                request.withdraw(view.links);
-                self.fail(view, slot, failed);
+                request.withdraw(&mut view.links.snapshot_control());
+                self.fail(&mut view.narrow(), slot, failed);
                 return true;
             }
         };
         let (begin, permit) = (request.begin(view.replicas, base), request.slot.take().map(|(permit, _)| permit));
-        begin_transfer(view.replicas, view.links, request.link, &begin);
+        begin_transfer(view.replicas, &mut view.links, request.link, &begin);
         self.sending.outgoing.push(Outgoing::new(receiver, begin, request.link, permit, source, view.cx.now));
         true
     }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::core::log::durable::HeldMessage;
+use crate::core::log::durable::Waiting;
 use crate::request::RestartError;
 use raftyard_raft::{Body, DiskLoss, HardState, NodeId, ReplicaId, Term};
 
@@ -28,7 +29,7 @@ fn answer(lifecycle: &mut Lifecycle, host: &mut TestHost, body: &MoveMessage) {
 
 /// Advances the move by one step, and returns the messages to the destination since the last call.
 fn advance(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Vec<MoveMessage> {
-    lifecycle.advance_departure(&mut host.lifecycle_view(), GROUP);
+    lifecycle.advance_departure(&mut host.departure_view(), GROUP);
     messages(host)
 }
 
@@ -60,7 +61,7 @@ fn copy_of_a_running_group_is_never_declared_complete() {
     let (_moved, read) = begin_reading(&mut lifecycle, &mut host);
     host.write();
     let fetched = host.log.wal.poll_fetched().expect("the read has completed");
-    lifecycle.handle_move_fetch(&mut host.lifecycle_view(), read, fetched.result);
+    lifecycle.handle_move_fetch(&mut host.departure_view(), read, fetched.result);
     assert!(matches!(&messages(&mut host)[..], [MoveMessage::Entries(entries, None)] if entries.len() == 1));
     assert!(host.replicas[0].runs());
 }
@@ -194,7 +195,7 @@ fn move_is_abandoned_when_the_core_stops_or_the_group_fails_or_is_removed() {
 fn corrupt_entry_that_a_copy_finds_restricts_the_replica() {
     let (mut lifecycle, mut host) = host();
     let (moved, read) = begin_reading(&mut lifecycle, &mut host);
-    lifecycle.handle_move_fetch(&mut host.lifecycle_view(), read, Err(FetchError::Lost { first: LogIndex(1) }));
+    lifecycle.handle_move_fetch(&mut host.departure_view(), read, Err(FetchError::Lost { first: LogIndex(1) }));
     host.deliver();
     assert_eq!(moved.try_recv(), Ok(Err(Unavailable::GroupFailed.into())));
     assert!(matches!(lifecycle.next_step(), Some(PendingStep::Lost(0, Loss::From(LogIndex(1))))));
