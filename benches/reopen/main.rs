@@ -1,6 +1,6 @@
 //! Measures how long a large log takes to open after a clean shutdown and after a crash, compared with raft-engine holding the
 //! same entries. Raftyard reads with direct I/O, and raft-engine reads from the page cache.
-//! `cargo run --release -p raftyard-benches --bin reopen -- --help`
+//! `cargo run --release -p raftyard-benches --features rival --bin reopen -- --help`
 
 use bytes::Bytes;
 use clap::Parser;
