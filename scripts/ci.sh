@@ -52,8 +52,9 @@ for tool in promtool systemd-analyze; do
         skip "$tool"
     fi
 done
-# Run the core's tests again, with engines instead of state machines that run on the core.
-RAFTYARD_TEST_ENGINES=1 step cargo test -p raftyard-runtime --locked --test core -- --skip driver::
+# Run the core's tests again, with engines instead of state machines that run on the core. Selecting the whole workspace
+# reuses the build above.
+RAFTYARD_TEST_ENGINES=1 step cargo test --workspace --locked --test core -- --skip driver::
 # Test the beacon against Python members, using the binary that the tests built.
 step bash scripts/beacon.sh python target/debug/raftyard
 # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
