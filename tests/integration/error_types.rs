@@ -91,12 +91,11 @@ errors!(BEACON_ERRORS:
 /// Fails if a newly exported error type is missing from the list.
 #[test]
 fn every_error_of_the_library_is_checked() {
-    let exported = include_str!("../../node/src/lib.rs").split(|letter: char| !letter.is_alphanumeric());
+    let sources = concat!(include_str!("../../node/src/lib.rs"), include_str!("../../node/src/errors.rs"));
+    let exported = sources.split(|letter: char| !letter.is_alphanumeric());
     for error in exported.filter(|word| word.ends_with("Error") && *word != "Error") {
-        assert!(
-            [LIBRARY_ERRORS, TLS_ERRORS].concat().contains(&&*format!("raftyard::{error}")),
-            "{error} is not on the list"
-        );
+        let is_listed = LIBRARY_ERRORS.iter().chain(TLS_ERRORS).any(|path| path.ends_with(&format!("::{error}")));
+        assert!(is_listed, "{error} is not on the list");
     }
 }
 
