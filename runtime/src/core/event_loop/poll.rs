@@ -238,7 +238,7 @@ impl Core {
     }
 
     /// Called after every event that may have made a replica the leader, or ended its leadership.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note_leader(&mut self, slot: Slot) {
         if self.leadership.note_leader(&self.host.cx, &mut self.host.replicas, slot) {
             self.host.watch.hold_promotions(&mut self.host.replicas, &self.host.links, slot);

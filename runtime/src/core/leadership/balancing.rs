@@ -145,7 +145,7 @@ fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot, t
 impl Leadership {
     /// Updates whether a group is led here, and whether it should be. Called after every event that may change either.
     /// Returns true if the replica has become the leader, or leads a new configuration.
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn note_leader(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) -> bool {
         let replica = &replicas[slot];
         let leads = replica.runs() && replica.raft.role() == Role::Leader;

@@ -103,7 +103,7 @@ impl Replicas {
     }
 
     /// The first half of [`update`](Replicas::update), for a change that involves other state of the core too.
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn begin_update(&mut self, cx: &mut Context, links: &Links, slot: Slot) -> Update {
         let synced = self.table[slot].coalescing.synced_at != self.heartbeats.generation
             && self.heartbeats.apply_heartbeats(cx, &mut self.table, links, slot);
@@ -120,7 +120,7 @@ impl Replicas {
     }
 
     /// The second half of [`update`](Replicas::update).
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn finish_update(
         &mut self,
         cx: &mut Context,
