@@ -40,7 +40,7 @@ const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 /// One member of a cluster that agrees on a leader and on one configuration.
 ///
 /// Dropping a `Beacon` shuts the member down and waits for its thread to exit. The [module
-/// documentation](crate::beacon) has an example.
+/// documentation](crate) has an example.
 #[derive(Debug)]
 pub struct Beacon {
     id: MemberId,
