@@ -37,6 +37,12 @@ impl StateMachine for Nothing {
     fn apply(&mut self, _: Commands<'_>, _: &mut Responses) {}
 }
 
+/// An enum variant cannot have an alias, so these variants must keep names that the rest of the code no longer uses.
+const _: () = {
+    use raftyard_runtime::core::port::Aggregate;
+    let _ = (StartError::Bell, Aggregate::Said);
+};
+
 #[test]
 fn released_constructors_validate_their_configuration() {
     let (config, machines) = (NodeConfig::default, |_: GroupId| Nothing);

@@ -211,9 +211,9 @@ pub enum StartError {
     /// The thread can't be started.
     #[error("can't start a thread: {0}")]
     Thread(io::Error),
-    /// An eventfd can't be created.
+    /// The eventfd that wakes the core can't be created.
     #[error("can't create an eventfd: {0}")]
-    Notifier(io::Error),
+    Bell(io::Error),
     /// An io_uring instance cannot be created, either for the write-ahead log or for the core's event loop.
     #[error("can't set up io_uring: {0}")]
     Ring(io::Error),

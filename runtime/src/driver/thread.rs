@@ -144,7 +144,7 @@ fn read(start: CoreStart) -> Result<Read, StartError> {
     }
     let address = start.listen;
     let socket = socket::bind_with_retry(address, PORT_PATIENCE).map_err(|error| StartError::listen(address, error))?;
-    let notifier = Notifier::new().map_err(StartError::Notifier)?;
+    let notifier = Notifier::new().map_err(StartError::Bell)?;
     let mut disk = UringDisk::open(start.data_dir.clone(), RING_ENTRIES).map_err(StartError::Ring)?;
     let (wal, recovered) = Wal::open(&mut disk, start.wal.clone(), start.seed).map_err(StartError::Wal)?;
     Ok(Read { wal, recovered, disk, socket, notifier, start })

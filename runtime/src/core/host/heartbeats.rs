@@ -24,7 +24,7 @@ impl Host {
     /// Handles heartbeat data from another core of this node.
     pub(in crate::core) fn handle_aggregate(&mut self, now: Instant, aggregate: Aggregate) {
         match aggregate {
-            Aggregate::TransferState(parts) => self.liveness().take_submitted(parts),
+            Aggregate::Said(parts) => self.liveness().take_submitted(parts),
             Aggregate::Heard { link, from, parts, mark, .. } => {
                 self.links.note_mark(from.node, mark);
                 self.liveness().receive_heartbeats(now, link, from, parts);

@@ -26,7 +26,7 @@ impl Liveness<'_> {
         } else if !parts.is_empty() {
             self.cx
                 .outputs
-                .push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::TransferState(parts) });
+                .push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Said(parts) });
         }
     }
 
