@@ -17,6 +17,9 @@ struct Cores;
 #[doc = include_str!("../docs/library/engine-contract.md")]
 struct EngineContract;
 
+#[doc = include_str!("../docs/library/forwarding.md")]
+struct Forwarding;
+
 #[doc = include_str!("../docs/library/groups.md")]
 struct Groups;
 

@@ -57,6 +57,7 @@
 //! | Configure a node | [`settings`], [`cores`] |
 //! | Write an engine, or support snapshots | [`machine`], [`entries`], [`files`] |
 //! | Send requests and handle their results | [`requests`], [`errors`], [`sessions`] |
+//! | Send your own messages to other nodes | [`calls`] |
 //! | Monitor a node | [`health`], [`status`], [`baseline`] |
 //! | Back up and recover data | [`backup`], [`offline`] |
 //! | Test a program | [`testing`] |
@@ -91,8 +92,8 @@ pub use raftyard_node::{
 };
 #[doc(inline)]
 pub use raftyard_node::{
-    backup, baseline, cores, entries, errors, files, health, machine, offline, requests, sessions, settings, status,
-    testing,
+    backup, baseline, calls, cores, entries, errors, files, health, machine, offline, requests, sessions, settings,
+    status, testing,
 };
 
 // Earlier releases exported every name from the root. Those paths keep working, but are not documented here.

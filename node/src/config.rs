@@ -80,7 +80,8 @@ pub struct NodeConfig {
     /// The size at which the write-ahead log stops adding records to a batch. Default: 1 MiB.
     pub batch_bytes_max: usize,
     /// Maximum size of a command that is proposed on this node. Nodes may use different limits, because a follower
-    /// accepts every entry from its leader. Default: 8 MiB.
+    /// accepts every entry from its leader. The limit also applies to the forwarded requests, calls and replies that this
+    /// node sends. Default: 8 MiB.
     pub entry_bytes_max: usize,
     /// Maximum total size of the log entries that one core keeps in memory for all its groups. Above this limit,
     /// proposals fail with `Overloaded`. Default: 1 GiB.
@@ -107,8 +108,8 @@ pub struct NodeConfig {
     /// Default: 100 ms.
     pub heartbeat_interval: Duration,
     /// How long a proposal may wait to be applied. After this time, the proposal fails with `Unknown`, but the command
-    /// may still be applied later. The same timeout applies while a read waits for the leader's confirmation.
-    /// Default: 5 s.
+    /// may still be applied later. The same timeout applies while a read waits for the leader's confirmation,
+    /// and to requests to other nodes. Default: 5 s.
     pub proposal_timeout: Duration,
     /// Timeout for establishing a connection to another node. Default: 1 s.
     pub connect_timeout: Duration,

@@ -1,6 +1,7 @@
 //! Sends a request to a core's mailbox, and reports a failed delivery through the request's own error type.
 
 use crate::pending::Pending;
+use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
 use raftyard_runtime::consistency::VerifyError;
 use raftyard_runtime::mailbox::{Mailbox, SendError};
 use raftyard_runtime::request::{
@@ -43,6 +44,24 @@ impl DeliveryError for ProposeError {
 
     fn full(overload: Overload) -> ProposeError {
         ProposeError::NotProposed(NotProposed::Overloaded(overload))
+    }
+}
+
+impl DeliveryError for CallError {
+    const CLOSED: CallError = CallError::NotHandled(NotHandled::Unavailable(Unavailable::CLOSED));
+    const LOST: CallError = CallError::NoReply(NoReply::Stopped);
+
+    fn full(overload: Overload) -> CallError {
+        CallError::NotHandled(Unavailable::full(overload).into())
+    }
+}
+
+impl<E> DeliveryError for ForwardError<E> {
+    const CLOSED: Self = ForwardError::NotHandled(NotHandled::Unavailable(Unavailable::CLOSED));
+    const LOST: Self = ForwardError::NoReply(NoReply::Stopped);
+
+    fn full(overload: Overload) -> Self {
+        CallError::full(overload).into()
     }
 }
 

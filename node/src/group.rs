@@ -68,7 +68,7 @@ impl GroupHandle {
     /// majority.
     ///
     /// Only the leader accepts proposals. Any other node returns [`NotProposed::NotLeader`](crate::NotProposed::NotLeader), which names the leader if
-    /// it is known.
+    /// it is known. To send the command to the leader instead, use [`propose_on_leader`](GroupHandle::propose_on_leader).
     ///
     /// # Errors
     /// - [`ProposeError::NotProposed`](crate::ProposeError::NotProposed) means that this proposal will never be applied, so you can safely propose the

@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod backup;
+pub mod calls;
 pub mod cores;
 pub mod entries;
 pub mod errors;
@@ -22,6 +23,7 @@ mod builder;
 mod config;
 mod create_groups;
 mod delivery;
+mod forwarding;
 mod group;
 mod log_reader;
 mod node;

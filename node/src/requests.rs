@@ -5,11 +5,12 @@
 
 use crate::entries::{LogEntry, LogIndex, LogPosition};
 use crate::errors::{
-    CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, MoveError,
-    ProposeError, ReadError, RemoveError, RestartError, TransferError, Unavailable,
+    CallError, CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError,
+    ForwardError, MoveError, ProposeError, ReadError, RemoveError, RestartError, TransferError, Unavailable,
 };
 use crate::pending::Pending;
 use crate::status::GroupStatus;
+use bytes::Bytes;
 
 pub use crate::create_groups::CreateGroups;
 pub use crate::node::Shutdown;
@@ -21,6 +22,17 @@ pub use raftyard_runtime::request::{Applied, Changed, GroupLocation, ReadAnswer}
 
 /// The result of [`GroupHandle::propose`](crate::GroupHandle::propose).
 pub type Propose = Pending<Result<Applied, ProposeError>>;
+
+/// The result of [`GroupHandle::propose_on_leader`](crate::GroupHandle::propose_on_leader) and
+/// [`GroupHandle::propose_on`](crate::GroupHandle::propose_on).
+pub type ForwardProposal = Pending<Result<Applied, ForwardError<ProposeError>>>;
+
+/// The result of [`GroupHandle::read_on_leader`](crate::GroupHandle::read_on_leader) and
+/// [`GroupHandle::read_on`](crate::GroupHandle::read_on).
+pub type ForwardRead = Pending<Result<ReadAnswer, ForwardError<ReadError>>>;
+
+/// The result of [`Node::call`](crate::Node::call).
+pub type CallReply = Pending<Result<Bytes, CallError>>;
 
 /// The result of [`GroupHandle::entries`](crate::GroupHandle::entries).
 pub type Entries = Pending<Result<Vec<LogEntry>, EntriesError>>;

@@ -1,5 +1,6 @@
 //! A client that proposes the commands of a session and retries them safely.
 
+use crate::errors::{ForwardError, Limit, NoReply, NotHandled, Overload};
 use crate::pending::block_on_polled;
 use crate::shutdown::record_blocking_wait;
 use crate::{
@@ -7,6 +8,7 @@ use crate::{
 };
 use futures_timer::Delay;
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -27,8 +29,9 @@ const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// because each new client costs one log entry and one slot in the session table. Create new clients after you recreate
 /// the group from a file or call `force_membership` on it.
 ///
-/// Raftyard does not forward proposals. If the client has no `GroupHandle` from the leader's node, it returns an error
-/// that names that node. See [`resume`](SessionClient::resume) for how to continue on that node.
+/// A client from [`forwarding`](SessionClient::forwarding) sends its commands to the leader's node. A client from
+/// [`new`](SessionClient::new) uses only its own handles, and returns an error that names the leader if it has no handle
+/// from that node.
 ///
 /// # Examples
 ///
@@ -72,6 +75,8 @@ pub struct SessionClient {
     /// The position in `replicas` to try next. After a success it is the leader's position.
     next: usize,
     session: Option<Session>,
+    /// Whether the replicas forward the commands to their leader.
+    forwards: bool,
 }
 
 /// The reason why a [`SessionClient`] cannot return the state machine's response to a command.
@@ -106,6 +111,45 @@ pub enum SessionProposeError {
     /// that it does not understand.
     #[error("the state machine does not support sessions; it must pass commands to Sessions::apply")]
     NoSession,
+    /// The command **was applied**, but the leader cannot forward its response.
+    #[error(
+        "the command was applied, but its response has {bytes} bytes, and at most {bytes_max} can be forwarded (entry_bytes_max)"
+    )]
+    #[non_exhaustive]
+    ResponseTooLarge {
+        /// The size of the response in bytes.
+        bytes: usize,
+        /// The leader's limit.
+        bytes_max: usize,
+    },
+}
+
+impl SessionProposeError {
+    /// Returns whether it is both safe and useful to pass the same data to [`SessionClient::propose`] again.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            // The client names a leader only if it cannot reach that leader.
+            SessionProposeError::NotProposed(reason) => reason.is_retryable() && reason.leader().is_none(),
+            other => *other == SessionProposeError::NotOpened,
+        }
+    }
+
+    /// Returns the suggested delay before a retry, if the command was rejected because of overload.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        if let SessionProposeError::NotProposed(reason) = self { reason.retry_after() } else { None }
+    }
+
+    /// Returns the leader's node, if the error names it.
+    #[must_use]
+    pub fn leader(&self) -> Option<NodeId> {
+        match self {
+            SessionProposeError::NotProposed(reason) => reason.leader(),
+            SessionProposeError::Unknown { leader, .. } => *leader,
+            _ => None,
+        }
+    }
 }
 
 /// The result of [`SessionClient::propose`] or [`SessionClient::resume`]. Await it on any executor, or call
@@ -137,7 +181,17 @@ impl SessionClient {
         let replicas: Vec<GroupHandle> = replicas.into_iter().collect();
         let group = replicas.first().expect("a session client needs at least one group handle").id();
         assert!(replicas.iter().all(|replica| replica.id() == group), "all handles must belong to the same group");
-        SessionClient { replicas, next: 0, session: None }
+        SessionClient { replicas, next: 0, session: None, forwards: false }
+    }
+
+    /// Creates a client that proposes through [`GroupHandle::propose_on_leader`], so it works on every node that has a
+    /// replica of the group.
+    ///
+    /// If the leader runs a release without forwarding, the client fails with [`NotProposed::NotLeader`], which names the
+    /// leader.
+    #[must_use]
+    pub fn forwarding(group: GroupHandle) -> SessionClient {
+        SessionClient { forwards: true, ..SessionClient::new([group]) }
     }
 
     /// Proposes `data` as a new command, and retries until the command is applied or `timeout` expires. The timeout
@@ -160,8 +214,8 @@ impl SessionClient {
     /// [`propose`](SessionClient::propose).
     ///
     /// `command` comes from [`SessionProposeError::Unknown`] or from [`Session::command`]. The command's header
-    /// identifies its session, so any client of the group can resume the command. To continue on another node, send
-    /// `command` there with your own RPC and call this method on that node. Resume the command before its original
+    /// identifies its session, so any client of the group can resume the command. To continue on another node, call
+    /// this method on a [`forwarding`](SessionClient::forwarding) client, or send `command` to that node. Resume the command before its original
     /// client proposes another command. Otherwise the result is [`Expired`](SessionProposeError::Expired).
     ///
     /// This method assumes that an earlier attempt may have succeeded, so it never returns
@@ -169,7 +223,7 @@ impl SessionClient {
     pub fn resume(&mut self, timeout: Duration, command: Bytes) -> SessionPropose<'_> {
         let deadline = deadline_after(timeout);
         SessionPropose(Box::pin(async move {
-            let attempts = self.retry(deadline, &command).await;
+            let attempts = self.retry(deadline, &command).await?;
             Attempts { in_doubt: true, ..attempts }.outcome(command)
         }))
     }
@@ -181,7 +235,7 @@ impl SessionClient {
                 None => self.open(deadline).await?,
             };
             let command = self.session.insert(session).command(&data);
-            let attempts = self.retry(deadline, &command).await;
+            let attempts = self.retry(deadline, &command).await?;
             let in_doubt = attempts.in_doubt;
             let outcome = attempts.outcome(command);
             if !matches!(outcome, Err(SessionProposeError::Expired)) {
@@ -199,7 +253,7 @@ impl SessionClient {
     }
 
     async fn open(&mut self, deadline: Instant) -> Result<Session, SessionProposeError> {
-        match self.retry(deadline, &Session::open()).await.last {
+        match self.retry(deadline, &Session::open()).await?.last {
             Ok(applied) => Session::opened(&applied.response).map_err(|error| match error {
                 SessionError::Expired => SessionProposeError::NotOpened,
                 SessionError::NoSession => SessionProposeError::NoSession,
@@ -210,18 +264,19 @@ impl SessionClient {
     }
 
     /// Proposes `command` to the replicas in turn, at least once.
-    async fn retry(&mut self, deadline: Instant, command: &Bytes) -> Attempts {
+    async fn retry(&mut self, deadline: Instant, command: &Bytes) -> Result<Attempts, SessionProposeError> {
         let remaining = || deadline.saturating_duration_since(Instant::now());
-        let mut attempt_timeout = if self.replicas.len() > 1 { FIRST_ATTEMPT_TIMEOUT } else { Duration::MAX };
+        let has_alternatives = self.replicas.len() > 1 || self.forwards;
+        let mut attempt_timeout = if has_alternatives { FIRST_ATTEMPT_TIMEOUT } else { Duration::MAX };
         let (mut in_doubt, mut pause, mut round) = (false, PAUSE_MIN, Vec::new());
         loop {
             let timeout = attempt_timeout.min(remaining());
-            let error = match self.replicas[self.next].propose_within(timeout, command.clone()).await {
-                Ok(applied) => return Attempts { last: Ok(applied), in_doubt },
+            let error = match self.attempt(timeout, command.clone()).await? {
+                Ok(applied) => return Ok(Attempts { last: Ok(applied), in_doubt }),
                 Err(error) => error,
             };
             in_doubt |= matches!(error, ProposeError::Unknown(_));
-            let failed = Attempts { last: Err(error), in_doubt };
+            let failed = Ok(Attempts { last: Err(error), in_doubt });
             match error {
                 ProposeError::NotProposed(NotProposed::TooLarge { .. }) => return failed,
                 ProposeError::Unknown(Unknown::TimedOut) => attempt_timeout = attempt_timeout.saturating_mul(2),
@@ -233,13 +288,62 @@ impl SessionClient {
                 if is_permanent_failure(&round) {
                     return failed;
                 }
-                Delay::new(round.drain(..).map(retry_after).fold(pause, Duration::max).min(remaining())).await;
+                let delay = round.drain(..).filter_map(|error| error.retry_after()).fold(pause, Duration::max);
+                Delay::new(delay.min(remaining())).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             }
             if remaining().is_zero() {
                 return failed;
             }
         }
+    }
+
+    /// Proposes `command` once. The outer error ends the retries.
+    async fn attempt(
+        &self,
+        timeout: Duration,
+        command: Bytes,
+    ) -> Result<Result<Applied, ProposeError>, SessionProposeError> {
+        let replica = &self.replicas[self.next];
+        if !self.forwards {
+            return Ok(replica.propose_within(timeout, command).await);
+        }
+        let (mut reply, mut timer) = (replica.propose_on_leader(command), Delay::new(timeout));
+        let reply_or_timeout = poll_fn(|context| match Pin::new(&mut reply).poll(context) {
+            Poll::Ready(result) => Poll::Ready(Some(result)),
+            Poll::Pending => Pin::new(&mut timer).poll(context).map(|()| None),
+        });
+        match reply_or_timeout.await {
+            None => Ok(Err(ProposeError::Unknown(Unknown::TimedOut))),
+            Some(Err(ForwardError::NoReply(NoReply::TooLarge { bytes, bytes_max, .. }))) => {
+                Err(SessionProposeError::ResponseTooLarge { bytes, bytes_max })
+            }
+            Some(result) => Ok(result.map_err(as_local_error)),
+        }
+    }
+}
+
+/// The closest error of a local proposal. It names a leader only if forwarding cannot reach that leader, which ends the retries.
+fn as_local_error(error: ForwardError<ProposeError>) -> ProposeError {
+    let not_leader = |leader| ProposeError::NotProposed(NotProposed::NotLeader { leader });
+    match error {
+        ForwardError::Failed { error, .. } if error.leader().is_some() => not_leader(None),
+        ForwardError::Failed { error, .. } => error,
+        ForwardError::NoReply(NoReply::TimedOut(_)) => ProposeError::Unknown(Unknown::TimedOut),
+        ForwardError::NoReply(NoReply::Stopped) => ProposeError::Unknown(Unknown::Stopped),
+        ForwardError::NoReply(_) => ProposeError::Unknown(Unknown::LeaderChanged),
+        ForwardError::NotHandled(reason) => match reason {
+            NotHandled::OlderRelease(leader) | NotHandled::UnknownNode(leader) => not_leader(Some(leader)),
+            NotHandled::QueueFull { retry_after, .. } => {
+                ProposeError::NotProposed(NotProposed::Overloaded(Overload { limit: Limit::Proposals, retry_after }))
+            }
+            NotHandled::TooLarge { bytes, bytes_max } => {
+                ProposeError::NotProposed(NotProposed::TooLarge { bytes, bytes_max })
+            }
+            NotHandled::Unavailable(reason) => ProposeError::NotProposed(reason.into()),
+            NotHandled::Removed => ProposeError::NotProposed(NotProposed::NoSuchGroup),
+            _ => not_leader(None),
+        },
     }
 }
 
@@ -254,22 +358,8 @@ fn is_permanent_failure(round: &[ProposeError]) -> bool {
         matches!(error, ProposeError::NotProposed(GroupFailed | NoSuchGroup | ShuttingDown | WalFailed))
     };
     // A leader never refers to itself, so a leader that all replicas name is on another node.
-    let leader = round.first().and_then(|error| named_leader(*error));
-    round.iter().all(is_stopped) || (leader.is_some() && round.iter().all(|error| named_leader(*error) == leader))
-}
-
-fn named_leader(error: ProposeError) -> Option<NodeId> {
-    match error {
-        ProposeError::NotProposed(NotProposed::NotLeader { leader }) => leader,
-        _ => None,
-    }
-}
-
-fn retry_after(error: ProposeError) -> Duration {
-    match error {
-        ProposeError::NotProposed(NotProposed::Overloaded(overload)) => overload.retry_after,
-        _ => Duration::ZERO,
-    }
+    let leader = round.first().and_then(ProposeError::leader);
+    round.iter().all(is_stopped) || (leader.is_some() && round.iter().all(|error| error.leader() == leader))
 }
 
 impl Attempts {
@@ -282,7 +372,7 @@ impl Attempts {
             },
             Err(ProposeError::NotProposed(reason)) if !self.in_doubt => Err(SessionProposeError::NotProposed(reason)),
             Err(last_attempt) => {
-                Err(SessionProposeError::Unknown { command, leader: named_leader(last_attempt), last_attempt })
+                Err(SessionProposeError::Unknown { command, leader: last_attempt.leader(), last_attempt })
             }
         }
     }

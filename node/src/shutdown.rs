@@ -35,7 +35,7 @@ impl StoppingNode {
             drop(sender.send(result));
         });
         receiver.recv_timeout(timeout).unwrap_or_else(|error| {
-            router.events().end();
+            router.end();
             if error == RecvTimeoutError::Disconnected {
                 return Err(CoreLost::ThreadPanicked);
             }
@@ -70,7 +70,7 @@ impl StoppingNode {
 impl Drop for StoppingNode {
     fn drop(&mut self) {
         drop(self.join(&AtomicU16::new(0)));
-        self.router.events().end();
+        self.router.end();
     }
 }
 

@@ -130,4 +130,6 @@ pub enum Bug {
     RetiredStaysConnected = 164,
     RetirementForgotten = 165,
     LiveCopyBelieved = 166,
+    CallServedTwice = 170,
+    LostCallNotHandled = 171,
 }

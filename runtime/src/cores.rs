@@ -4,6 +4,7 @@
 //! A group may have moved to a core other than the default core for its id. The table of moved groups need not be up to
 //! date: a core forwards requests for a group that has moved away.
 
+use crate::call::{Calls, Inbox, IncomingCall};
 use crate::core::core_of;
 use crate::core::port::CoreId;
 use crate::mailbox::{Mailbox, SendError};
@@ -24,6 +25,7 @@ pub struct Cores {
     /// Whether `moved` contains any group. While it is empty, lookups skip the lock.
     any: AtomicBool,
     events: Arc<Publisher>,
+    inbox: Inbox,
     /// One watch for each status query in progress.
     watches: Mutex<Vec<Weak<MovedGroups>>>,
 }
@@ -57,6 +59,7 @@ impl Cores {
             moved: RwLock::default(),
             any: AtomicBool::new(false),
             events: Arc::default(),
+            inbox: Inbox::default(),
             watches: Mutex::default(),
         }
     }
@@ -71,6 +74,31 @@ impl Cores {
     #[must_use]
     pub fn events(&self) -> &Arc<Publisher> {
         &self.events
+    }
+
+    /// Returns the receiver of the calls to this node's application.
+    #[must_use]
+    pub fn calls(&self) -> Calls {
+        self.inbox.open()
+    }
+
+    /// Serves a call that [`Core::poll_call`](crate::Core::poll_call) has returned on `core`. This never blocks.
+    pub fn serve(&self, core: CoreId, call: IncomingCall) {
+        crate::call::serve(self, core, call);
+    }
+
+    /// Notifies the receivers of events and calls that the node has stopped.
+    pub fn end(&self) {
+        self.events.end();
+        self.inbox.close();
+    }
+
+    pub(crate) const fn inbox(&self) -> &Inbox {
+        &self.inbox
+    }
+
+    pub(crate) fn shared_mailbox(&self, core: CoreId) -> Arc<Mailbox> {
+        Arc::clone(&self.mailboxes[usize::from(core.0)])
     }
 
     /// The core that hosts a group, or would host it if it were created.

@@ -2,6 +2,7 @@
 #![deny(unsafe_code)]
 
 pub mod apply;
+pub mod call;
 pub mod consistency;
 pub mod core;
 pub mod cores;
@@ -17,6 +18,7 @@ pub mod mailbox;
 mod outcome;
 mod pace;
 pub mod request;
+mod retry;
 pub mod session;
 pub mod subscription;
 mod threads;

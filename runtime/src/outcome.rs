@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raftyard_raft::{ConfigurationError, GroupId, LogIndex, NodeId, ReplicaId, RestoreError, Term};
 use std::time::Duration;
 
-/// A command that was applied to the state machine on this node.
+/// A command that was applied to the state machine on the node that accepted the proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// The command's index in the group's log.

@@ -1,6 +1,7 @@
 //! Requests to a core from other threads, and the replies to them.
 
 use crate::apply::ApplyStatus;
+use crate::call::{CompletedCall, OutgoingCall, ServedCall};
 use crate::consistency::{ConsistencyReport, VerifyError};
 use crate::core::CoreMessage;
 use crate::core::jobs::Done;
@@ -411,6 +412,10 @@ pub enum Request {
         /// Receives the reply.
         reply: Reply<()>,
     },
+    /// Send a request to another node. See [`Request::forward_proposal`], [`Request::forward_read`] and [`Request::call`].
+    Call(Box<OutgoingCall>),
+    /// The result of a call that this core received.
+    Served(Box<ServedCall>),
 }
 
 impl Request {
@@ -421,6 +426,7 @@ impl Request {
             Request::Propose { data, .. } => data.len(),
             Request::Read { query, .. } | Request::ReadStale { query, .. } => query.len(),
             Request::ChangeMembership { context, .. } | Request::ChangeMembershipIf { context, .. } => context.len(),
+            Request::Call(call) => call.data.len(),
             _ => 0,
         }
     }
@@ -482,6 +488,8 @@ pub enum Answer {
     StatusQuery(StatusReply, Result<Vec<GroupStatus>, Unavailable>),
     /// The reply to [`Request::Shutdown`].
     Shutdown(Reply<()>),
+    /// The reply to [`Request::Call`].
+    Call(Box<CompletedCall>),
 }
 
 impl Answer {
@@ -514,6 +522,7 @@ impl Answer {
             Answer::Health(reply, result) => drop(reply.send(result)),
             Answer::StatusQuery(reply, result) => drop(reply.send(result)),
             Answer::Shutdown(reply) => drop(reply.send(())),
+            Answer::Call(call) => call.deliver(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Helpers for requests that travel between the cores of a node: finding a request's group, and rejecting a request
 //! that cannot be delivered.
 
+use crate::call::{CompletedCall, NotHandled};
 use crate::request::{
     Answer, ChangeError, CreateGroupError, ForceError, NotChanged, ProposeError, ReadError, Request, Unavailable,
 };
@@ -36,6 +37,7 @@ impl Request {
             | Request::Status { group, .. } => Some(*group),
             Request::CreateGroup { config, .. } => Some(config.group),
             Request::JoinGroup { joining, .. } | Request::JoinToImport { joining, .. } => Some(joining.group),
+            Request::Call(call) => call.operation.group(),
             Request::CreateGroups { .. }
             | Request::CheckMembers { .. }
             | Request::Load { .. }
@@ -44,6 +46,7 @@ impl Request {
             | Request::Core(_)
             | Request::Spawn(_)
             | Request::Done(_)
+            | Request::Served(_)
             | Request::Missed { .. }
             | Request::Met { .. }
             | Request::Named { .. }
@@ -96,9 +99,13 @@ impl Request {
                 Answer::StatusQuery(reply, Err(why))
             }
             Request::Shutdown { reply } => Answer::Shutdown(reply),
+            Request::Call(call) => {
+                Answer::Call(Box::new(CompletedCall { caller: call.caller, result: Err(NotHandled::from(why).into()) }))
+            }
             Request::Core(_)
             | Request::Spawn(_)
             | Request::Done(_)
+            | Request::Served(_)
             | Request::Missed { .. }
             | Request::Met { .. }
             | Request::Named { .. }

@@ -49,11 +49,15 @@ errors!(LIBRARY_ERRORS:
     raftyard::Unavailable,
     raftyard::Unknown,
     raftyard::VerifyError,
+    raftyard::errors::CallError,
+    raftyard::errors::ForwardError<raftyard::ProposeError>,
     raftyard::errors::IoError,
     raftyard::errors::MachineError,
     raftyard::errors::ManifestError,
     raftyard::errors::NoCampaign,
+    raftyard::errors::NoReply,
     raftyard::errors::NotForced,
+    raftyard::errors::NotHandled,
     raftyard::errors::OpenCoreError,
     raftyard::errors::ProbeError,
     raftyard::errors::RecordFault,
@@ -94,7 +98,8 @@ fn every_error_of_the_library_is_checked() {
     let sources = concat!(include_str!("../../node/src/lib.rs"), include_str!("../../node/src/errors.rs"));
     let exported = sources.split(|letter: char| !letter.is_alphanumeric());
     for error in exported.filter(|word| word.ends_with("Error") && *word != "Error") {
-        let is_listed = LIBRARY_ERRORS.iter().chain(TLS_ERRORS).any(|path| path.ends_with(&format!("::{error}")));
+        let mut paths = LIBRARY_ERRORS.iter().chain(TLS_ERRORS).filter_map(|path| path.split('<').next());
+        let is_listed = paths.any(|path| path.trim_end().ends_with(&format!("::{error}")));
         assert!(is_listed, "{error} is not on the list");
     }
 }

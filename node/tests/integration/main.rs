@@ -12,10 +12,12 @@
 
 mod backups;
 mod busy_polling;
+mod calls;
 mod consistency_checks;
 mod crashes;
 mod engines;
 mod events;
+mod forwarding;
 mod group_failures;
 mod group_identity;
 mod groups;

@@ -222,3 +222,24 @@ fn sessions_work_in_a_group_that_starts_from_exported_state() {
     let node = open();
     assert_eq!(increment(&mut SessionClient::new([node.group(GROUP)])), "3");
 }
+
+#[test]
+fn forwarding_client_applies_each_command_once_across_a_failover() {
+    let cluster = TestCluster::new(3);
+    let mut nodes: Vec<Node> = (1..=3).map(|id| cluster.open(NodeId(id), |_| Counter::new(Arc::default()))).collect();
+    for node in &nodes {
+        node.create_group(cluster.group_of_all(GROUP)).wait().expect("the group is created");
+    }
+    let leader = eventually("a leader", || {
+        nodes.iter().position(|node| node.group(GROUP).read(ReadMode::Index, "").wait().is_ok())
+    });
+    let leader = nodes.remove(leader);
+    let mut client = SessionClient::forwarding(nodes[0].group(GROUP));
+    let mut increment = || client.propose(LONG, "increment").wait().expect("the command is applied").response;
+    assert_eq!(increment(), "1");
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.lose_power(leader));
+        (2..200).for_each(|count| assert_eq!(increment(), count.to_string()));
+    });
+    assert_eq!(increment(), "200");
+}

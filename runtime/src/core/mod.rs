@@ -7,6 +7,7 @@
 
 mod admission;
 mod apply;
+mod calls;
 mod config;
 mod consistency;
 mod context;

@@ -217,6 +217,9 @@ impl Runner {
             self.core.handle(clock::now(), Input::Deadline);
         }
         self.mailbox.stay_awake();
+        while let Some(call) = self.core.poll_call() {
+            self.cores.serve(CoreId(0), call);
+        }
         while let Some(aggregate) = self.mailbox.aggregate() {
             self.core.handle(clock::now(), Input::Aggregate(aggregate));
         }

@@ -144,11 +144,14 @@ impl Driver {
             self.core.handle(now, Input::IoDone { id, result });
         });
         let holds = self.holds_until(now).is_some();
-        let Driver { core, mailbox, requests, pace, .. } = self;
+        let Driver { id, core, cores, mailbox, requests, pace, .. } = self;
         if core.next_deadline().is_some_and(|deadline| deadline <= now) {
             core.handle(now, Input::Deadline);
         }
         mailbox.stay_awake();
+        while let Some(call) = core.poll_call() {
+            cores.serve(*id, call);
+        }
         while let Some(aggregate) = mailbox.aggregate() {
             core.handle(now, Input::Aggregate(aggregate));
         }

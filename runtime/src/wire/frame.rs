@@ -10,7 +10,7 @@ pub const WIRE_VERSION: u8 = 5;
 
 /// The newest version that this build supports. Features added after [`WIRE_VERSION`] are used only with peers that
 /// also support them ([`Introduction`](super::Introduction)).
-pub const WIRE_VERSION_NEWEST: u8 = 7;
+pub const WIRE_VERSION_NEWEST: u8 = 8;
 
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 20;
@@ -60,6 +60,10 @@ pub enum FrameKind {
     ChecksumRequest = 20,
     /// The member's reply (version 7).
     ChecksumReply = 21,
+    /// A forwarded request, or a call from the application (version 8).
+    Call = 22,
+    /// The reply to a call (version 8).
+    CallReply = 23,
 }
 
 /// A complete frame whose checksum matched.
@@ -212,6 +216,8 @@ fn kind_of(byte: u8) -> Result<FrameKind, FrameError> {
         16 => Ok(FrameKind::ApplyReports),
         20 => Ok(FrameKind::ChecksumRequest),
         21 => Ok(FrameKind::ChecksumReply),
+        22 => Ok(FrameKind::Call),
+        23 => Ok(FrameKind::CallReply),
         found => Err(FrameError::Kind { found }),
     }
 }

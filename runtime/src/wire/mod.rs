@@ -3,6 +3,7 @@
 
 mod apply_report;
 mod batch;
+pub(crate) mod call;
 mod checksum;
 mod decoder;
 mod drain_level;

@@ -256,6 +256,10 @@ registry! {
     RetirementForgotten: simulator,
     /// A node that was restored from a copy taken during its last run is accepted as if it had lost nothing.
     LiveCopyBelieved: simulator,
+    /// A call whose frame arrives twice is served twice.
+    CallServedTwice: simulator,
+    /// A call whose connection closes after it was sent is reported as not handled.
+    LostCallNotHandled: simulator,
 }
 
 #[cfg(test)]

@@ -55,6 +55,7 @@ impl Core {
             return;
         }
         self.host.cx.report(Event::PeerConnected { node, core: self.host.cx.config.core });
+        self.calls.resume(&mut self.host.call_view());
         let core = self.host.links.dialled_peer(link).map(|(_, core, _)| core);
         self.snapshots.resend_responses(
             &mut self.host.cx,
@@ -210,6 +211,7 @@ impl Core {
     }
 
     fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {
+        self.calls.handle_link_down(&mut self.host.cx, &self.host.links, link);
         self.snapshots.handle_transfers_down(link);
         self.host.liveness().handle_link_down(link);
         if let Some(node) = self.host.links.close(now, link, refused, &mut self.host.cx.outputs) {

@@ -50,6 +50,10 @@ impl Core {
                     self.handle_hello(now, link, &Hello::read(frame.body)?, Introduction::read(frame.payload)?)
                 }
                 (Some(Accepted::Up { from }), kind) => match self.host.links.purpose(link) {
+                    Some(Purpose::Messages) if matches!(kind, FrameKind::Call | FrameKind::CallReply) => {
+                        let remote = self.host.links.remote(link, from);
+                        Ok(self.calls.handle_frame(&mut self.host.call_view(), link, remote, frame)?)
+                    }
                     Some(Purpose::Messages) => {
                         self.handle_messages(now, self.host.links.remote(link, from), frame, buffer, reader)
                     }

@@ -13,9 +13,11 @@ mod requests;
 mod shutdown;
 mod turn;
 
+use crate::call::IncomingCall;
 use crate::core::admission::Admission;
 use crate::core::apply::deferred::DeferredRequests;
 use crate::core::apply::durability::DurabilityChecks;
+use crate::core::calls::Calls;
 use crate::core::config::CoreConfig;
 use crate::core::consistency::Checks;
 use crate::core::context::{Context, Phase};
@@ -82,6 +84,7 @@ pub struct Core {
     pub(super) snapshots: Snapshots,
     pub(super) lifecycle: Lifecycle,
     snapshot_loader: SnapshotLoader,
+    calls: Calls,
     conflicts: Conflicts,
     pub(super) checks: Checks,
     pub(super) queries: StatusQueries,
@@ -133,6 +136,7 @@ impl Core {
             leadership: Leadership::new(now),
             snapshots: Snapshots::new(seed),
             lifecycle: Lifecycle::default(),
+            calls: Calls::default(),
             conflicts: Conflicts::default(),
             checks: Checks::default(),
             queries: StatusQueries::default(),
@@ -197,8 +201,12 @@ impl Core {
             Input::LinkUp(link) => self.host.links.handle_up(now, link, &mut self.host.cx.outputs),
             Input::Bytes { link, bytes } => self.handle_bytes(now, link, bytes),
             Input::Behind => self.host.cx.behind = true,
-            Input::Sent { link, buffer } => self.host.links.handle_sent(link, buffer),
+            Input::Sent { link, buffer } => {
+                self.host.links.handle_sent(link, buffer);
+                self.calls.note_sent();
+            }
             Input::LinkDown(link) => {
+                self.calls.handle_link_down(&mut self.host.cx, &self.host.links, link);
                 self.snapshots.handle_transfers_down(link);
                 self.host.liveness().handle_link_down(link);
                 if let Some(node) = self.host.links.handle_down(now, link) {
@@ -231,6 +239,12 @@ impl Core {
         self.host.cx.outputs.pop_front().or_else(|| self.host.cx.jobs.next().map(Output::Job))
     }
 
+    /// Returns the next call that this core has received. At the start of each turn, the driver must pass all of them to
+    /// [`Cores::serve`](crate::cores::Cores::serve).
+    pub fn poll_call(&mut self) -> Option<IncomingCall> {
+        self.calls.poll_call()
+    }
+
     /// Returns the latest time at which the driver must pass [`Input::Deadline`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
@@ -257,7 +271,8 @@ impl Core {
             || self.snapshots.has_work();
         let runs = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping);
         let may_go_on = wait && self.host.log.wal.has_room() || self.can_poll_postponed();
-        runs && may_go_on || !self.queries.is_empty() || self.checks.has_work() || self.host.readers.has_work()
+        let has_requests = !self.queries.is_empty() || self.checks.has_work() || self.host.readers.has_work();
+        runs && may_go_on || has_requests || self.calls.has_work()
     }
 
     /// Returns the core's counters.

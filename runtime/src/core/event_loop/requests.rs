@@ -37,6 +37,8 @@ impl Core {
             Request::Propose { group, data, reply } => {
                 self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, reply)
             }
+            Request::Call(call) => self.calls.handle_call(&mut self.host.call_view(), *call),
+            Request::Served(call) => self.calls.handle_served(&mut self.host.call_view(), *call),
             Request::CreateGroup { config, reply } => {
                 self.lifecycle.handle_create_group(&mut self.host.creation_view(), &config, Requester::Single(reply))
             }

@@ -33,6 +33,7 @@ impl Core {
             self.note_leader(slot);
         }
         self.host.readers.fail_all(&mut self.host.cx);
+        self.calls.fail_all(&mut self.host.cx, Unavailable::WalFailed);
         self.snapshots.drop_all_snapshots(
             &mut self.host.cx,
             &mut SnapshotDiscarder::new(&mut self.host.log.wal),
@@ -87,6 +88,7 @@ impl Core {
         let created = self.lifecycle.is_idle(&self.host.replicas) || cramped;
         let finished = || created && self.host.replicas.iter().all(|group| group.next_expiry().is_none());
         if self.host.cx.phase == Phase::Stopping
+            && (cramped || !self.calls.is_forwarding(self.host.cx.now))
             && finished()
             && (self.host.log.wal.is_idle() || self.host.log.wal.awaits_room())
         {
@@ -97,6 +99,7 @@ impl Core {
                 Unavailable::Stopped,
             );
             self.lifecycle.fail_restarts(&mut self.host.cx, Unavailable::Stopped);
+            self.calls.fail_all(&mut self.host.cx, Unavailable::Stopped);
             self.host.links.close_all(&mut self.host.cx.outputs);
             close_engines(&self.host.cx, &self.host.replicas);
             self.host.log.wal.close();

@@ -80,6 +80,7 @@ impl Core {
             None
         };
         self.host.log.poll_io(&mut self.host.cx);
+        self.calls.end_turn(&mut self.host.call_view());
         self.host.links.flush(&mut self.host.cx.outputs);
         self.end_shutdown();
         self.host.cx.behind = false;

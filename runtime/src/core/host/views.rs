@@ -3,6 +3,7 @@
 use super::Host;
 use crate::core::admission::AdmissionView;
 use crate::core::apply::{ApplyTracker, ApplyView};
+use crate::core::calls::CallView;
 use crate::core::consistency::CheckView;
 use crate::core::identity::IdentityView;
 use crate::core::leadership::HandoverView;
@@ -50,6 +51,12 @@ impl Host {
     pub(in crate::core) fn check_view(&mut self) -> CheckView<'_> {
         let Host { cx, replicas, links, .. } = self;
         CheckView { cx, replicas, links: links.frames() }
+    }
+
+    #[inline]
+    pub(in crate::core) fn call_view(&mut self) -> CallView<'_> {
+        let Host { cx, replicas, links, .. } = self;
+        CallView { cx, replicas, links: links.frames() }
     }
 
     #[inline]

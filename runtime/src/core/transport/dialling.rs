@@ -73,6 +73,12 @@ impl Links {
         Some((out.node, out.core, out.state))
     }
 
+    /// The core that receives messages over a dialled connection; `None` if the connection is for something else, or is not up.
+    pub(in crate::core) fn message_receiver(&self, link: LinkId) -> Option<(NodeId, CoreId)> {
+        let out = &self.out[*self.out_by_link.get(&link)?];
+        (out.purpose == Purpose::Messages && matches!(out.state, DialState::Up { .. })).then_some((out.node, out.core))
+    }
+
     /// Whether this core has a connection for messages to a core, up or not.
     pub(in crate::core) fn knows(&self, node: NodeId, core: CoreId) -> bool {
         self.out_by_place.contains_key(&(node, core, Purpose::Messages))

@@ -72,6 +72,11 @@ impl FrameSender<'_> {
         MessageSender(self.0)
     }
 
+    /// See [`Links::connected_core`].
+    pub(in crate::core) fn connected_core(&mut self, node: NodeId, group: GroupId) -> Option<CoreId> {
+        self.0.connected_core(node, group)
+    }
+
     /// See [`Links::send_frame`].
     #[inline]
     pub(in crate::core) fn send_frame(&mut self, node: NodeId, group: GroupId, kind: FrameKind, body: &[u8]) -> bool {

@@ -26,6 +26,12 @@ impl Links {
         index.is_some_and(|&index| matches!(self.out[index].state, DialState::Up { .. }))
     }
 
+    /// The core of another node that hosts a group, if messages can be sent to it now. Otherwise that core is dialled.
+    pub(in crate::core) fn connected_core(&mut self, node: NodeId, group: GroupId) -> Option<CoreId> {
+        let index = self.route(node, group, Purpose::Messages)?;
+        matches!(self.out[index].state, DialState::Up { .. }).then_some(self.out[index].core)
+    }
+
     /// The connection for a group's messages to a node.
     #[inline]
     pub(super) fn message_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {

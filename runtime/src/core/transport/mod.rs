@@ -200,6 +200,11 @@ impl Links {
         self.wire_version >= version
     }
 
+    #[cfg(test)]
+    pub(super) fn set_wire_version_of(&mut self, node: NodeId, version: u8) {
+        self.peers.get_mut(&node).expect("the node is a peer").wire_version = version;
+    }
+
     /// Announces and uses at most this wire version.
     pub(super) fn limit_wire_version(&mut self, version: u8) {
         self.wire_version = self.wire_version.min(version);

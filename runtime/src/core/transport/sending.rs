@@ -108,6 +108,12 @@ impl Links {
         put_frame(out, FrameKind::Heartbeats, &mark, &body);
     }
 
+    /// The bytes that wait in the send buffer for messages to a core.
+    pub(in crate::core) fn waiting_bytes(&self, node: NodeId, core: CoreId) -> usize {
+        let out = self.out_by_place.get(&(node, core, Purpose::Messages)).map(|&index| &self.out[index]);
+        out.map_or(0, |out| out.buffer.len() + out.writer.open_bytes(&out.buffer))
+    }
+
     fn put_in_order(&mut self, index: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
         let out = &mut self.out[index];
         let bytes = payload.len() + body.len();

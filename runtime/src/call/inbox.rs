@@ -1,0 +1,115 @@
+//! The queue through which the application receives calls from other nodes.
+
+use super::Response;
+use super::serving::Responder;
+use bytes::Bytes;
+use raftyard_raft::NodeId;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+/// The receiver of the calls that are sent to this node's application. Get it from `Node::calls`.
+///
+/// All clones share one queue, and each call goes to one of them. When the last clone is dropped, the node rejects the queued
+/// calls and all later calls.
+#[derive(Clone, Debug)]
+pub struct Calls(Arc<Queue>);
+
+/// A call from the application on another node, or on this node.
+///
+/// Reply to it from any thread, at any time. If you drop it instead, the caller gets
+/// [`NoReply::Dropped`](super::NoReply::Dropped). Until then, the call counts against the limit for its sender.
+#[derive(Debug)]
+pub struct Call {
+    data: Bytes,
+    responder: Responder,
+}
+
+impl Calls {
+    /// Returns the next call, or `None` once the node has stopped and the queue is empty.
+    ///
+    /// The future works on any executor. It is cancel safe: dropping it does not lose a call.
+    pub async fn next(&self) -> Option<Call> {
+        self.0.receiver.recv_async().await.ok()
+    }
+
+    /// Blocks this thread until the next call arrives. Returns `None` once the node has stopped and the queue is empty.
+    /// Do not call this on an async executor or on a core's thread.
+    #[must_use]
+    pub fn wait(&self) -> Option<Call> {
+        self.0.receiver.recv().ok()
+    }
+
+    /// Like [`wait`](Calls::wait), but also returns `None` if no call arrives within `timeout`.
+    #[must_use]
+    pub fn wait_timeout(&self, timeout: Duration) -> Option<Call> {
+        self.0.receiver.recv_timeout(timeout).ok()
+    }
+}
+
+impl Call {
+    /// Returns the node that sent the call.
+    #[must_use]
+    pub const fn sender(&self) -> NodeId {
+        self.responder.ticket.share.node
+    }
+
+    /// Returns the bytes that the caller passed.
+    #[must_use]
+    pub const fn data(&self) -> &Bytes {
+        &self.data
+    }
+
+    /// Sends the reply, which may have up to `entry_bytes_max` bytes. This never blocks. The reply is discarded if the
+    /// caller has stopped waiting.
+    pub fn reply(self, data: impl Into<Bytes>) {
+        self.responder.respond(Response::Application(data.into()));
+    }
+}
+
+/// The sending side of a node's queue of calls. It is closed while no [`Calls`] exists.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox(Mutex<Option<(flume::Sender<Call>, Weak<Queue>)>>);
+
+impl Inbox {
+    pub(crate) fn open(&self) -> Calls {
+        let mut open = self.lock();
+        let queue = open.as_ref().and_then(|(_, queue)| queue.upgrade()).unwrap_or_else(|| {
+            // The cores limit the calls that they serve, and thereby the length of this queue.
+            let (sender, receiver) = flume::unbounded();
+            let queue = Arc::new(Queue { receiver });
+            *open = Some((sender, Arc::downgrade(&queue)));
+            queue
+        });
+        Calls(queue)
+    }
+
+    /// Makes the receivers return `None` once they have taken the queued calls.
+    pub(crate) fn close(&self) {
+        let open = self.lock().take();
+        drop(open);
+    }
+
+    pub(super) fn deliver(&self, data: Bytes, responder: Responder) {
+        // The strong reference ensures that the queue's `drop` runs after the send, and so finds this call.
+        let open = self.lock().as_ref().and_then(|(sender, queue)| Some((sender.clone(), queue.upgrade()?)));
+        match open {
+            Some((sender, _queue)) => drop(sender.send(Call { data, responder })),
+            None => responder.respond(Response::NoReceiver),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<(flume::Sender<Call>, Weak<Queue>)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug)]
+struct Queue {
+    receiver: flume::Receiver<Call>,
+}
+
+impl Drop for Queue {
+    fn drop(&mut self) {
+        self.receiver.drain().for_each(|call| call.responder.respond(Response::NoReceiver));
+    }
+}

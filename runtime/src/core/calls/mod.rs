@@ -1,0 +1,168 @@
+//! Calls between nodes. This component sends each call at most once, matches replies to their callers, and limits the calls in
+//! flight. It never changes a replica: the driver serves the calls that arrive. See `docs/internals/calls.md`.
+
+mod incoming;
+mod outgoing;
+mod quotas;
+mod replies;
+#[cfg(test)]
+mod tests;
+
+use crate::call::{CallId, IncomingCall, Operation, OutgoingCall, Response, ServedCall, Share, Ticket};
+use crate::core::context::{Context, Phase};
+use crate::core::group::ReplicaTable;
+use crate::core::ids::{CoreId, LinkId};
+use crate::core::transport::Links;
+use crate::core::transport::accepted::RemoteCore;
+use crate::core::transport::handles::FrameSender;
+use crate::request::Unavailable;
+use crate::wire::call::{read_call, read_reply};
+use crate::wire::{Frame, FrameError, FrameKind};
+use bytes::Bytes;
+use incoming::Incoming;
+use outgoing::Outgoing;
+use raftyard_raft::{Instant, NodeId};
+use replies::Replies;
+
+/// The calls of one core, in both directions.
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    outgoing: Outgoing,
+    incoming: Incoming,
+    replies: Replies,
+    /// Whether a send has completed since replies were last tried.
+    may_resume: bool,
+}
+
+/// The state that calls borrow. They read the replicas only to find a group's leader.
+pub(super) struct CallView<'a> {
+    pub(super) cx: &'a mut Context,
+    pub(super) replicas: &'a ReplicaTable,
+    pub(super) links: FrameSender<'a>,
+}
+
+impl CallView<'_> {
+    /// Puts a frame into a send buffer. Returns false if there is no connection, or if the frame would leave less than half of the
+    /// buffer for Raft messages. An empty buffer takes a frame of any size.
+    fn send(&mut self, (node, core): (NodeId, CoreId), kind: FrameKind, data: &[u8], body: &[u8]) -> bool {
+        let waiting = self.links.waiting_bytes(node, core);
+        (waiting == 0 || waiting + data.len() <= self.cx.config.send_buffer_bytes_max / 2)
+            && self.links.send_to_core(node, core, kind, data, body)
+    }
+}
+
+/// A call from this node to itself. It takes the same path as any other call, except that it is not encoded.
+struct OwnCall {
+    id: CallId,
+    operation: Operation,
+    data: Bytes,
+}
+
+impl Calls {
+    pub(super) fn handle_call(&mut self, view: &mut CallView<'_>, call: OutgoingCall) {
+        let Some(OwnCall { id, operation, data }) = self.outgoing.start(view, call) else { return };
+        let ticket = Ticket { id, core: view.cx.config.core, share: Share::new(view.cx.config.node, operation, &data) };
+        self.admit(view, IncomingCall { ticket, operation, data });
+    }
+
+    /// Handles a call or a reply that arrived over `link`.
+    pub(super) fn handle_frame(
+        &mut self,
+        view: &mut CallView<'_>,
+        link: LinkId,
+        remote: RemoteCore,
+        frame: &Frame<'_>,
+    ) -> Result<(), FrameError> {
+        if frame.kind == FrameKind::CallReply {
+            let (id, response) = read_reply(frame.payload, frame.body)?;
+            self.outgoing.complete(view.cx, remote.from.node, id, response);
+            return Ok(());
+        }
+        let (id, operation) = read_call(frame.body)?;
+        if self.incoming.note_arrival(link, id) {
+            let ticket =
+                Ticket { id, core: remote.core, share: Share::new(remote.from.node, operation, frame.payload) };
+            self.admit(view, IncomingCall { ticket, operation, data: Bytes::copy_from_slice(frame.payload) });
+        }
+        Ok(())
+    }
+
+    /// Returns the next call that the driver must serve.
+    #[inline]
+    pub(super) fn poll_call(&mut self) -> Option<IncomingCall> {
+        self.incoming.poll_call()
+    }
+
+    /// Whether calls are waiting for the driver, or replies for the end of a turn.
+    #[inline]
+    pub(super) fn has_work(&self) -> bool {
+        self.incoming.has_calls() || self.may_resume
+    }
+
+    /// Notes that a send has completed, so a send buffer may have space for waiting replies.
+    #[inline]
+    pub(super) fn note_sent(&mut self) {
+        self.may_resume = !self.replies.is_empty();
+    }
+
+    #[inline]
+    pub(super) fn end_turn(&mut self, view: &mut CallView<'_>) {
+        if std::mem::take(&mut self.may_resume) {
+            self.replies.resume(view);
+        }
+    }
+
+    pub(super) fn handle_served(&mut self, view: &mut CallView<'_>, ServedCall { ticket, response }: ServedCall) {
+        self.incoming.release(view.cx, ticket);
+        if matches!(view.cx.phase, Phase::Closing | Phase::Failed) {
+            // Sending would dial a connection that the core has closed permanently.
+            return;
+        }
+        let (bytes, bytes_max) = (response.data().len(), view.cx.config.entry_bytes_max);
+        self.reply(view, ticket, if bytes > bytes_max { Response::TooLarge { bytes, bytes_max } } else { response });
+    }
+
+    /// Sends the calls and replies that wait for a connection. Call this as soon as a connection is established, so that later
+    /// calls do not overtake them.
+    pub(super) fn resume(&mut self, view: &mut CallView<'_>) {
+        self.outgoing.resume(view);
+        self.replies.resume(view);
+    }
+
+    pub(super) fn handle_heartbeat(&mut self, view: &mut CallView<'_>) {
+        self.resume(view);
+        self.outgoing.expire(view.cx);
+    }
+
+    /// Call this before the connection is removed from `links`.
+    pub(super) fn handle_link_down(&mut self, cx: &mut Context, links: &Links, link: LinkId) {
+        self.incoming.forget_link(link);
+        self.outgoing.handle_link_down(cx, links, link);
+    }
+
+    /// Whether a forwarded request is in flight in either direction. A shutdown waits for those, as it does for local requests.
+    pub(super) fn is_forwarding(&self, now: Instant) -> bool {
+        self.outgoing.is_forwarding() || self.incoming.is_forwarding(now)
+    }
+
+    /// Fails all calls of this core, because it has closed its connections.
+    pub(super) fn fail_all(&mut self, cx: &mut Context, reason: Unavailable) {
+        self.outgoing.fail_all(cx, reason.into());
+        self.replies = Replies::default();
+    }
+
+    fn admit(&mut self, view: &mut CallView<'_>, call: IncomingCall) {
+        let ticket = call.ticket;
+        if let Err(rejection) = self.incoming.admit(view.cx, call) {
+            self.reply(view, ticket, rejection);
+        }
+    }
+
+    fn reply(&mut self, view: &mut CallView<'_>, ticket: Ticket, response: Response) {
+        if ticket.share.node == view.cx.config.node {
+            self.outgoing.complete(view.cx, ticket.share.node, ticket.id, response);
+        } else {
+            self.replies.send(view, ticket, response);
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The calls that a core sends. A call first waits for a connection, and then for its reply.
+//!
+//! A call that is still waiting for a connection fails with [`NotHandled`]. Once its frame is in a send buffer, the call is never
+//! sent again, and only the receiver's reply can show that it had no effect.
+
+use super::quotas::Quotas;
+use super::{CallView, OwnCall};
+use crate::call::{
+    CallError, CallId, Caller, CompletedCall, NoReply, NotHandled, Operation, OutgoingCall, Response, Share, Target,
+};
+use crate::core::context::Context;
+use crate::core::ids::{CoreId, LinkId};
+use crate::core::transport::Links;
+use crate::request::{Answer, Limit};
+use crate::wire::FrameKind;
+use crate::wire::call::{CALLS_VERSION, encode_call};
+use bytes::Bytes;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{GroupId, Instant, NodeId};
+use std::collections::BTreeMap;
+
+/// The application's calls are routed like a group with this id. No group has it, and it maps to the first core.
+const APPLICATION_ROUTE: GroupId = GroupId(0);
+
+#[derive(Debug, Default)]
+pub(super) struct Outgoing {
+    /// The number of the last call that was sent.
+    number: u64,
+    /// Counts the calls in `unsent` and `sent`.
+    quotas: Quotas,
+    /// The calls that wait for a connection, oldest first.
+    unsent: Vec<Unsent>,
+    /// The calls that wait for a reply, by number.
+    sent: BTreeMap<u64, Sent>,
+}
+
+/// The state of a call that lasts until the call has a result.
+#[derive(Debug)]
+struct Waiter {
+    caller: Caller,
+    share: Share,
+    expires: Instant,
+}
+
+#[derive(Debug)]
+struct Unsent {
+    waiter: Waiter,
+    operation: Operation,
+    data: Bytes,
+    /// The call fails if there is no connection by this time.
+    connect_by: Instant,
+}
+
+#[derive(Debug)]
+struct Sent {
+    waiter: Waiter,
+    /// The receiver's core.
+    core: CoreId,
+    /// Whether the connection that carried the call has closed.
+    is_disconnected: bool,
+}
+
+impl Outgoing {
+    /// Starts a call. If its target is this node, returns the call so that this core receives it.
+    pub(super) fn start(&mut self, view: &mut CallView<'_>, call: OutgoingCall) -> Option<OwnCall> {
+        let share = match self.reserve(view, &call) {
+            Ok(share) => share,
+            Err(reason) => {
+                answer(view.cx, call.caller, Err(reason.into()));
+                return None;
+            }
+        };
+        let OutgoingCall { operation, data, timeout, caller } = call;
+        let expires = view.cx.now.after(timeout.unwrap_or(view.cx.config.proposal_timeout));
+        let waiter = Waiter { caller, share, expires };
+        if share.node == view.cx.config.node {
+            let id = self.next_id(view.cx);
+            self.sent.insert(id.number, Sent { waiter, core: view.cx.config.core, is_disconnected: false });
+            return Some(OwnCall { id, operation, data });
+        }
+        let connect_by = expires.min(view.cx.now.after(view.cx.settings.election_timeout_max));
+        self.send(view, Unsent { waiter, operation, data, connect_by });
+        None
+    }
+
+    /// Delivers a reply from `node` to its caller, unless the call has already failed.
+    pub(super) fn complete(&mut self, cx: &mut Context, node: NodeId, id: CallId, response: Response) {
+        // A reply to an earlier process of this node may have the number of a current call.
+        let is_expected = |sent: &Sent| id.boot == cx.config.boot && sent.waiter.share.node == node;
+        if self.sent.get(&id.number).is_some_and(is_expected)
+            && let Some(sent) = self.sent.remove(&id.number)
+        {
+            finish(cx, &mut self.quotas, sent.waiter, Ok((node, response)));
+        }
+    }
+
+    /// Sends the calls that have a connection now, and fails those that have waited in vain.
+    pub(super) fn resume(&mut self, view: &mut CallView<'_>) {
+        for call in std::mem::take(&mut self.unsent) {
+            let Waiter { caller, share, .. } = &call.waiter;
+            // If the leader has changed, failing now lets the caller try the new leader.
+            if call.connect_by <= view.cx.now || resolve(view, caller.target, call.operation) != Ok(share.node) {
+                let error = NotHandled::Unreachable(share.node).into();
+                finish(view.cx, &mut self.quotas, call.waiter, Err(error));
+            } else {
+                self.send(view, call);
+            }
+        }
+    }
+
+    /// Fails the calls whose replies have not arrived in time.
+    pub(super) fn expire(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        let is_over = |_: &u64, sent: &mut Sent| sent.waiter.expires <= now || sent.waiter.caller.has_left();
+        for (_, Sent { waiter, is_disconnected, .. }) in self.sent.extract_if(.., is_over) {
+            let node = waiter.share.node;
+            let error = if is_disconnected { connection_lost(node) } else { NoReply::TimedOut(node).into() };
+            finish(cx, &mut self.quotas, waiter, Err(error));
+        }
+    }
+
+    pub(super) fn handle_link_down(&mut self, cx: &mut Context, links: &Links, link: LinkId) {
+        if let Some(peer) = links.message_sender(link) {
+            // Replies arrive over this connection, so any of them may be lost.
+            for (_, sent) in self.sent.extract_if(.., |_, sent| (sent.waiter.share.node, sent.core) == peer) {
+                finish(cx, &mut self.quotas, sent.waiter, Err(connection_lost(peer.0)));
+            }
+        } else if let Some(peer) = links.message_receiver(link) {
+            // A peer that shuts down sends its replies first, but they travel over the other connection and may arrive later.
+            let soon = cx.now.after(cx.config.heartbeat_interval);
+            for sent in self.sent.values_mut().filter(|sent| (sent.waiter.share.node, sent.core) == peer) {
+                (sent.is_disconnected, sent.waiter.expires) = (true, sent.waiter.expires.min(soon));
+            }
+        }
+    }
+
+    pub(super) fn is_forwarding(&self) -> bool {
+        self.quotas.has_forwarded()
+    }
+
+    pub(super) fn fail_all(&mut self, cx: &mut Context, if_unsent: NotHandled) {
+        for call in std::mem::take(&mut self.unsent) {
+            finish(cx, &mut self.quotas, call.waiter, Err(if_unsent.into()));
+        }
+        for call in std::mem::take(&mut self.sent).into_values() {
+            finish(cx, &mut self.quotas, call.waiter, Err(NoReply::Stopped.into()));
+        }
+    }
+
+    /// Finds a call's target, and counts the call against the limits for that node.
+    fn reserve(&mut self, view: &CallView<'_>, call: &OutgoingCall) -> Result<Share, NotHandled> {
+        view.cx.check_running()?;
+        let (bytes, bytes_max) = (call.data.len(), view.cx.config.entry_bytes_max);
+        if bytes > bytes_max {
+            return Err(NotHandled::TooLarge { bytes, bytes_max });
+        }
+        let node = resolve(view, call.caller.target, call.operation)?;
+        if node != view.cx.config.node && !view.links.can_reach(view.cx, node) {
+            return Err(NotHandled::UnknownNode(node));
+        }
+        let share = Share::new(node, call.operation, &call.data);
+        if self.quotas.reserve(&view.cx.config, share) { Ok(share) } else { Err(queue_full(view.cx, node)) }
+    }
+
+    /// Puts a call into the send buffer, or keeps it until there is a connection.
+    fn send(&mut self, view: &mut CallView<'_>, call: Unsent) {
+        let node = call.waiter.share.node;
+        let route = call.operation.group().unwrap_or(APPLICATION_ROUTE);
+        let Some(core) = view.links.connected_core(node, route) else { return self.unsent.push(call) };
+        let Unsent { waiter, operation, data, .. } = call;
+        if !view.links.supports(node, CALLS_VERSION) {
+            return finish(view.cx, &mut self.quotas, waiter, Err(NotHandled::OlderRelease(node).into()));
+        }
+        // The number is assigned only now, so that the numbers on each connection increase.
+        let id = self.next_id(view.cx);
+        if view.send((node, core), FrameKind::Call, &data, encode_call(id, operation).as_flattened()) {
+            self.sent.insert(id.number, Sent { waiter, core, is_disconnected: false });
+        } else {
+            let error = queue_full(view.cx, node).into();
+            finish(view.cx, &mut self.quotas, waiter, Err(error));
+        }
+    }
+
+    fn next_id(&mut self, cx: &Context) -> CallId {
+        self.number += 1;
+        CallId { boot: cx.config.boot, number: self.number }
+    }
+}
+
+/// The node that a call is for.
+fn resolve(view: &CallView<'_>, target: Target, operation: Operation) -> Result<NodeId, NotHandled> {
+    match (target, operation.group()) {
+        (Target::Node(node), _) => Ok(node),
+        (Target::Leader, group) => {
+            let slot = view.replicas.available(view.cx, group.expect("only a group has a leader"))?;
+            let replica = &view.replicas[slot];
+            if replica.is_former_member() {
+                // No leader contacts this replica again.
+                return Err(NotHandled::Removed);
+            }
+            replica.raft.leader().map(|leader| leader.node).ok_or(NotHandled::NoLeader)
+        }
+    }
+}
+
+fn queue_full(cx: &Context, node: NodeId) -> NotHandled {
+    NotHandled::QueueFull { node, retry_after: cx.overload(Limit::Proposals).retry_after }
+}
+
+fn connection_lost(node: NodeId) -> CallError {
+    if planted(Bug::LostCallNotHandled) {
+        return NotHandled::Unreachable(node).into();
+    }
+    NoReply::ConnectionLost(node).into()
+}
+
+fn finish(cx: &mut Context, quotas: &mut Quotas, waiter: Waiter, result: Result<(NodeId, Response), CallError>) {
+    quotas.release(waiter.share);
+    answer(cx, waiter.caller, result);
+}
+
+fn answer(cx: &mut Context, caller: Caller, result: Result<(NodeId, Response), CallError>) {
+    cx.answer(Answer::Call(Box::new(CompletedCall { caller, result })));
+}

@@ -1,0 +1,72 @@
+//! Sends the replies to calls, and keeps those that wait for a connection or for space in its send buffer.
+
+use super::CallView;
+use crate::call::{CallId, Response, Ticket};
+use crate::core::ids::CoreId;
+use crate::wire::FrameKind;
+use crate::wire::call::{CALLS_VERSION, encode_reply};
+use raftyard_raft::{Instant, NodeId};
+use std::collections::{BTreeMap, VecDeque};
+
+/// The waiting replies, by the core that sent the calls. Empty queues are removed.
+#[derive(Debug, Default)]
+pub(super) struct Replies(BTreeMap<(NodeId, CoreId), Queue>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// At most as many as both kinds of calls may have in flight.
+    replies: VecDeque<Reply>,
+    /// The size of their data. At most `send_buffer_bytes_max`.
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Reply {
+    id: CallId,
+    response: Response,
+    expires: Instant,
+}
+
+impl Replies {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Sends a reply, or keeps it until it can be sent. If too much data is waiting, the reply only reports that.
+    pub(super) fn send(&mut self, view: &mut CallView<'_>, ticket: Ticket, response: Response) {
+        let to = (ticket.share.node, ticket.core);
+        let mut reply = Reply { id: ticket.id, response, expires: view.cx.now.after(view.cx.config.proposal_timeout) };
+        if reply.try_send(view, to) {
+            return;
+        }
+        let queue = self.0.entry(to).or_default();
+        if queue.bytes + reply.response.data().len() > view.cx.config.send_buffer_bytes_max {
+            reply.response = Response::Discarded;
+        }
+        if queue.replies.len() / 2 < view.cx.config.proposals_max {
+            queue.bytes += reply.response.data().len();
+            queue.replies.push_back(reply);
+        }
+    }
+
+    /// Sends the waiting replies that can be sent now, and drops those that have expired.
+    pub(super) fn resume(&mut self, view: &mut CallView<'_>) {
+        self.0.retain(|&to, queue| {
+            while let Some(reply) = queue.replies.pop_front_if(|it| it.expires <= view.cx.now || it.try_send(view, to))
+            {
+                queue.bytes -= reply.response.data().len();
+            }
+            !queue.replies.is_empty()
+        });
+    }
+}
+
+impl Reply {
+    fn try_send(&self, view: &mut CallView<'_>, to: (NodeId, CoreId)) -> bool {
+        let body = encode_reply(self.id, &self.response);
+        // The sender of the call may have restarted with an older release.
+        view.links.supports(to.0, CALLS_VERSION)
+            && view.send(to, FrameKind::CallReply, self.response.data(), body.as_flattened())
+    }
+}

@@ -1,0 +1,235 @@
+use super::*;
+use crate::call::{CallError, NoReply, NotHandled};
+use crate::core::config::CoreConfig;
+use crate::core::testing::{TestHost, is_awaited};
+use crate::request::Request;
+use crate::wire::call::{CALLS_VERSION, encode_call, encode_reply};
+use raftyard_raft::{GroupId, Sender};
+
+const PEER: NodeId = NodeId(2);
+/// The connection over which the peer's frames arrive.
+const FROM_PEER: LinkId = LinkId::accepted(2);
+
+type Result = oneshot::Receiver<std::result::Result<Bytes, CallError>>;
+
+struct Fixture {
+    host: TestHost,
+    calls: Calls,
+}
+
+impl Fixture {
+    fn new(adjust: impl FnOnce(&mut CoreConfig)) -> Fixture {
+        Fixture { host: TestHost::with(adjust), calls: Calls::default() }
+    }
+
+    fn connected(adjust: impl FnOnce(&mut CoreConfig)) -> Fixture {
+        let mut fixture = Fixture::new(adjust);
+        fixture.connect(PEER, CALLS_VERSION);
+        fixture
+    }
+
+    fn connect(&mut self, node: NodeId, version: u8) {
+        self.host.connect(node.0);
+        self.host.links.set_wire_version_of(node, version);
+        self.calls.resume(&mut self.host.call_view());
+    }
+
+    fn call(&mut self, node: NodeId, data: &'static str) -> Result {
+        let (reply, result) = oneshot::channel();
+        let Request::Call(call) = Request::call(node, data.into(), None, reply) else { unreachable!() };
+        self.calls.handle_call(&mut self.host.call_view(), *call);
+        self.host.deliver();
+        result
+    }
+
+    fn sent_calls(&mut self) -> Vec<(CallId, Vec<u8>)> {
+        let frames = self.host.sent().into_iter().filter(|frame| frame.kind == FrameKind::Call);
+        frames.map(|frame| (read_call(&frame.body).unwrap().0, frame.payload)).collect()
+    }
+
+    fn sent_replies(&mut self) -> Vec<Response> {
+        let frames = self.host.sent().into_iter().filter(|frame| frame.kind == FrameKind::CallReply);
+        frames.map(|frame| read_reply(&frame.payload, &frame.body).unwrap().1).collect()
+    }
+
+    fn receive(&mut self, node: NodeId, kind: FrameKind, payload: &[u8], body: &[[u8; 8]]) {
+        let remote = RemoteCore { from: Sender { node, keeps_promises: true }, core: CoreId(0), cores: 1 };
+        let frame = Frame { kind, payload, body: body.as_flattened() };
+        self.calls.handle_frame(&mut self.host.call_view(), LinkId::accepted(node.0), remote, &frame).unwrap();
+        self.host.deliver();
+    }
+
+    fn receive_reply(&mut self, node: NodeId, id: CallId) {
+        self.receive(node, FrameKind::CallReply, b"reply", &encode_reply(id, &Response::Application("reply".into())));
+    }
+
+    fn receive_call(&mut self, number: u64, operation: Operation) {
+        self.receive(PEER, FrameKind::Call, b"call", &encode_call(CallId { boot: 5, number }, operation));
+    }
+
+    fn serve(&mut self, number: u64, operation: Operation, response: Response) {
+        self.receive_call(number, operation);
+        let ticket = self.calls.poll_call().unwrap().ticket;
+        self.calls.handle_served(&mut self.host.call_view(), ServedCall { ticket, response });
+    }
+
+    fn disconnect(&mut self, link: LinkId) {
+        let host = &mut self.host.parts;
+        self.calls.handle_link_down(&mut host.cx, &host.links, link);
+        host.links.handle_down(host.cx.now, link);
+        self.host.deliver();
+    }
+
+    fn link_to_peer(&self) -> LinkId {
+        (1..100).map(LinkId::dialled).find(|link| self.host.links.message_receiver(*link).is_some()).unwrap()
+    }
+
+    fn pass(&mut self, duration: std::time::Duration) {
+        self.host.pass(duration);
+        self.calls.handle_heartbeat(&mut self.host.call_view());
+        self.host.deliver();
+    }
+}
+
+#[test]
+fn calls_wait_for_a_connection_and_are_sent_once() {
+    let mut fixture = Fixture::new(|_| ());
+    let results = ["first", "second"].map(|data| fixture.call(PEER, data));
+    fixture.connect(PEER, CALLS_VERSION);
+    let sent = fixture.sent_calls();
+    assert_eq!([&sent[0].1[..], &sent[1].1], [&b"first"[..], b"second"]);
+    fixture.receive_reply(PEER, sent[1].0);
+    assert_eq!(results[1].try_recv(), Ok(Ok("reply".into())));
+
+    fixture.disconnect(FROM_PEER);
+    assert_eq!(results[0].try_recv(), Ok(Err(NoReply::ConnectionLost(PEER).into())));
+    fixture.connect(PEER, CALLS_VERSION);
+    assert_eq!(fixture.sent_calls(), []);
+}
+
+#[test]
+fn call_that_was_never_sent_is_not_handled() {
+    let mut fixture = Fixture::new(|_| ());
+    let result = fixture.call(PEER, "call");
+    fixture.pass(fixture.host.cx.settings.election_timeout_max);
+    assert_eq!(result.try_recv(), Ok(Err(NotHandled::Unreachable(PEER).into())));
+    fixture.connect(PEER, CALLS_VERSION - 1);
+    assert_eq!(fixture.call(PEER, "call").try_recv(), Ok(Err(NotHandled::OlderRelease(PEER).into())));
+    assert_eq!(fixture.call(NodeId(9), "call").try_recv(), Ok(Err(NotHandled::UnknownNode(NodeId(9)).into())));
+    assert_eq!(fixture.sent_calls(), []);
+}
+
+#[test]
+fn reply_from_another_node_or_to_an_earlier_process_is_ignored() {
+    let mut fixture = Fixture::connected(|config| config.boot = 8);
+    let result = fixture.call(PEER, "call");
+    let id = fixture.sent_calls()[0].0;
+    fixture.receive_reply(PEER, CallId { boot: 7, ..id });
+    fixture.receive_reply(NodeId(3), id);
+    assert!(is_awaited(&result));
+    fixture.pass(fixture.host.cx.config.proposal_timeout);
+    assert_eq!(result.try_recv(), Ok(Err(NoReply::TimedOut(PEER).into())));
+}
+
+#[test]
+fn reply_may_arrive_shortly_after_the_connection_to_its_sender_has_closed() {
+    let mut fixture = Fixture::connected(|_| ());
+    let results = ["first", "second"].map(|data| fixture.call(PEER, data));
+    let id = fixture.sent_calls()[0].0;
+    fixture.disconnect(fixture.link_to_peer());
+    fixture.receive_reply(PEER, id);
+    assert_eq!(results[0].try_recv(), Ok(Ok("reply".into())));
+    fixture.pass(fixture.host.cx.config.heartbeat_interval);
+    assert_eq!(results[1].try_recv(), Ok(Err(NoReply::ConnectionLost(PEER).into())));
+}
+
+#[test]
+fn unreachable_peer_uses_up_only_its_own_limit() {
+    let is_full = |result: Result| matches!(result.try_recv(), Ok(Err(error)) if error.retry_after().is_some());
+    let by_count = |config: &mut CoreConfig| config.proposals_max = 2;
+    let by_bytes = |config: &mut CoreConfig| config.send_buffer_bytes_max = 4 * 2 * "twenty bytes of data".len();
+    for mut fixture in [Fixture::connected(by_count), Fixture::connected(by_bytes)] {
+        let full = [3, 3, 3, 2].map(|node| is_full(fixture.call(NodeId(node), "twenty bytes of data")));
+        assert_eq!(full, [false, false, true, false]);
+        fixture.pass(fixture.host.cx.settings.election_timeout_max);
+        assert!(!is_full(fixture.call(NodeId(3), "twenty bytes of data")));
+    }
+}
+
+#[test]
+fn repeated_frame_is_served_once() {
+    let mut fixture = Fixture::connected(|_| ());
+    [1, 2, 2, 1].into_iter().for_each(|number| fixture.receive_call(number, Operation::Application));
+    let served: Vec<u64> = std::iter::from_fn(|| fixture.calls.poll_call()).map(|call| call.ticket.id.number).collect();
+    assert_eq!(served, [1, 2]);
+    assert_eq!(fixture.sent_replies(), [], "a rejection would claim that the call was not handled");
+}
+
+#[test]
+fn unanswered_calls_of_the_application_do_not_block_forwarding() {
+    let mut fixture = Fixture::connected(|config| config.proposals_max = 1);
+    fixture.receive_call(1, Operation::Application);
+    fixture.receive_call(2, Operation::Application);
+    assert!(matches!(fixture.sent_replies()[..], [Response::QueueFull { .. }]));
+    assert!(!fixture.calls.is_forwarding(fixture.host.cx.now));
+    fixture.receive_call(3, Operation::Propose(GroupId(1)));
+    assert!(fixture.sent_replies().is_empty() && fixture.calls.is_forwarding(fixture.host.cx.now));
+}
+
+#[test]
+fn reply_waits_for_a_connection_and_must_fit_the_limit() {
+    let mut fixture = Fixture::new(|config| config.entry_bytes_max = 4);
+    for (number, data) in [(1, "fits"), (2, "too large")] {
+        fixture.serve(number, Operation::Application, Response::Application(data.into()));
+    }
+    fixture.connect(PEER, CALLS_VERSION);
+    assert_eq!(
+        fixture.sent_replies(),
+        [Response::Application("fits".into()), Response::TooLarge { bytes: 9, bytes_max: 4 }]
+    );
+}
+
+#[test]
+fn burst_of_large_replies_leaves_half_of_the_send_buffer_free_and_every_caller_gets_a_result() {
+    let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+    let large = Response::Application(vec![0; 1000].into());
+    (1..=20).for_each(|number| fixture.serve(number, Operation::Application, large.clone()));
+    let mut replies = Vec::new();
+    for _ in 0..10 {
+        assert!(fixture.host.links.waiting_bytes(PEER, CoreId(0)) <= 5_100);
+        replies.extend(fixture.sent_replies());
+        fixture.calls.note_sent();
+        fixture.calls.end_turn(&mut fixture.host.call_view());
+    }
+    assert_eq!(replies, [vec![large; 14], vec![Response::Discarded; 6]].concat());
+    assert!(!fixture.calls.has_work());
+}
+
+#[test]
+fn abandoned_call_releases_its_share_of_the_limit() {
+    let mut fixture = Fixture::connected(|config| config.proposals_max = 1);
+    drop(fixture.call(PEER, "abandoned"));
+    fixture.pass(fixture.host.cx.config.heartbeat_interval);
+    assert!(is_awaited(&fixture.call(PEER, "next")));
+}
+
+#[test]
+fn shutdown_gives_the_last_forwarded_reply_time_to_leave() {
+    let mut fixture = Fixture::connected(|_| ());
+    fixture.serve(1, Operation::Propose(GroupId(1)), Response::ShuttingDown);
+    assert!(fixture.calls.is_forwarding(fixture.host.cx.now));
+    fixture.pass(fixture.host.cx.config.heartbeat_interval);
+    assert!(!fixture.calls.is_forwarding(fixture.host.cx.now));
+}
+
+#[test]
+fn failed_core_does_not_dial_to_send_a_reply() {
+    let mut fixture = Fixture::connected(|_| ());
+    fixture.receive_call(1, Operation::Application);
+    let ticket = fixture.calls.poll_call().unwrap().ticket;
+    let host = &mut fixture.host.parts;
+    host.cx.phase = Phase::Failed;
+    host.links.close_all_except_heartbeats(&mut host.cx.outputs);
+    fixture.calls.handle_served(&mut fixture.host.call_view(), ServedCall { ticket, response: Response::Dropped });
+    assert!(!fixture.host.links.knows(PEER, CoreId(0)));
+}

@@ -1,0 +1,252 @@
+//! The frames of a call and its reply (wire version 8). The payload of each frame is the application's data.
+
+use super::frame::FrameError;
+use crate::call::{CallId, Operation, Response};
+use crate::request::{
+    Applied, Limit, NotProposed, Overload, ProposeError, ReadAnswer, ReadError, ReadMode, Unavailable, Unknown,
+};
+use bytes::Bytes;
+use raftyard_raft::{GroupId, LogIndex, NodeId, Term};
+use std::time::Duration;
+
+/// The first wire version that has calls.
+pub(crate) const CALLS_VERSION: u8 = 8;
+
+/// The limits, in the order of their codes.
+const LIMITS: [Limit; 9] = [
+    Limit::Mailbox,
+    Limit::MailboxBytes,
+    Limit::Proposals,
+    Limit::LogMemory,
+    Limit::Reads,
+    Limit::Compactions,
+    Limit::Moves,
+    Limit::Surveys,
+    Limit::Uncommitted,
+];
+
+/// Returns the body of a call's frame.
+pub(crate) fn encode_call(id: CallId, operation: Operation) -> [[u8; 8]; 4] {
+    let code = match operation {
+        Operation::Application => 0,
+        Operation::Propose(_) => 1,
+        Operation::Read(_, ReadMode::Index) => 2,
+        Operation::Read(_, ReadMode::Lease) => 3,
+        Operation::Read(_, ReadMode::Follower) => 4,
+    };
+    [id.boot, id.number, code, operation.group().map_or(0, |group| group.0)].map(u64::to_le_bytes)
+}
+
+/// Decodes the body of a call's frame.
+pub(crate) fn read_call(body: &[u8]) -> Result<(CallId, Operation), FrameError> {
+    let [boot, number, code, group] = numbers(body)?;
+    let operation = match code {
+        0 => Operation::Application,
+        1 => Operation::Propose(GroupId(group)),
+        2 => Operation::Read(GroupId(group), ReadMode::Index),
+        3 => Operation::Read(GroupId(group), ReadMode::Lease),
+        4 => Operation::Read(GroupId(group), ReadMode::Follower),
+        _ => return Err(FrameError::Body("a call has an unknown operation")),
+    };
+    Ok((CallId { boot, number }, operation))
+}
+
+/// Returns the body of a reply's frame. The payload is [`Response::data`].
+pub(crate) fn encode_reply(id: CallId, response: &Response) -> [[u8; 8]; 5] {
+    let [code, first, second] = match *response {
+        Response::Unknown => [0, 0, 0],
+        Response::Application(_) => [1, 0, 0],
+        Response::Proposed(Ok(Applied { index, term, .. })) => [2, index.0, term.0],
+        Response::Read(Ok(ReadAnswer { index, .. })) => [3, index.0, 0],
+        Response::QueueFull { retry_after } => [10, nanos(retry_after), 0],
+        Response::NoReceiver => [11, 0, 0],
+        Response::ShuttingDown => [12, 0, 0],
+        Response::Dropped => [13, 0, 0],
+        Response::TooLarge { bytes, bytes_max } => [14, bytes as u64, bytes_max as u64],
+        Response::Discarded => [15, 0, 0],
+        Response::Proposed(Err(error)) => encode_propose_error(error),
+        Response::Read(Err(error)) => encode_read_error(error),
+    };
+    [id.boot, id.number, code, first, second].map(u64::to_le_bytes)
+}
+
+/// Decodes a reply's frame. A code from a later release is read as [`Response::Unknown`].
+pub(crate) fn read_reply(payload: &[u8], body: &[u8]) -> Result<(CallId, Response), FrameError> {
+    let [boot, number, code, first, second] = numbers(body)?;
+    let (index, response) = (LogIndex(first), Bytes::copy_from_slice(payload));
+    let response = match code {
+        1 => Response::Application(response),
+        2 => Response::Proposed(Ok(Applied { index, term: Term(second), response })),
+        3 => Response::Read(Ok(ReadAnswer { index, response })),
+        10 => Response::QueueFull { retry_after: Duration::from_nanos(first) },
+        11 => Response::NoReceiver,
+        12 => Response::ShuttingDown,
+        13 => Response::Dropped,
+        14 => Response::TooLarge { bytes: first as usize, bytes_max: second as usize },
+        15 => Response::Discarded,
+        _ => read_propose_error([code, first, second])
+            .map(|error| Response::Proposed(Err(error)))
+            .or_else(|| read_read_error([code, first, second]).map(|error| Response::Read(Err(error))))
+            .unwrap_or(Response::Unknown),
+    };
+    Ok((CallId { boot, number }, response))
+}
+
+fn encode_propose_error(error: ProposeError) -> [u64; 3] {
+    match error {
+        ProposeError::NotProposed(reason) => match reason {
+            NotProposed::NotLeader { leader } => [20, leader.map_or(0, |node| node.0), 0],
+            NotProposed::Overloaded(overload) => encode_overload(21, overload),
+            NotProposed::NoSuchGroup => [22, 0, 0],
+            NotProposed::TooLarge { bytes, bytes_max } => [23, bytes as u64, bytes_max as u64],
+            NotProposed::Transferring => [24, 0, 0],
+            NotProposed::Superseded => [25, 0, 0],
+            NotProposed::DiskFull => [26, 0, 0],
+            NotProposed::WalFailed => [27, 0, 0],
+            NotProposed::GroupFailed => [28, 0, 0],
+            NotProposed::ShuttingDown => [29, 0, 0],
+        },
+        ProposeError::Unknown(reason) => match reason {
+            Unknown::TimedOut => [40, 0, 0],
+            Unknown::Stopped => [41, 0, 0],
+            Unknown::WalFailed => [42, 0, 0],
+            Unknown::LeaderChanged => [43, 0, 0],
+            Unknown::GroupFailed => [44, 0, 0],
+            Unknown::GroupRemoved => [45, 0, 0],
+        },
+    }
+}
+
+fn read_propose_error([code, first, second]: [u64; 3]) -> Option<ProposeError> {
+    use ProposeError::{NotProposed as Rejected, Unknown as InDoubt};
+    Some(match code {
+        20 => Rejected(NotProposed::NotLeader { leader: read_node(first) }),
+        21 => Rejected(NotProposed::Overloaded(read_overload(first, second)?)),
+        22 => Rejected(NotProposed::NoSuchGroup),
+        23 => Rejected(NotProposed::TooLarge { bytes: first as usize, bytes_max: second as usize }),
+        24 => Rejected(NotProposed::Transferring),
+        25 => Rejected(NotProposed::Superseded),
+        26 => Rejected(NotProposed::DiskFull),
+        27 => Rejected(NotProposed::WalFailed),
+        28 => Rejected(NotProposed::GroupFailed),
+        29 => Rejected(NotProposed::ShuttingDown),
+        40 => InDoubt(Unknown::TimedOut),
+        41 => InDoubt(Unknown::Stopped),
+        42 => InDoubt(Unknown::WalFailed),
+        43 => InDoubt(Unknown::LeaderChanged),
+        44 => InDoubt(Unknown::GroupFailed),
+        45 => InDoubt(Unknown::GroupRemoved),
+        _ => return None,
+    })
+}
+
+fn encode_read_error(error: ReadError) -> [u64; 3] {
+    match error {
+        ReadError::NotLeader { leader } => [60, leader.map_or(0, |node| node.0), 0],
+        ReadError::NoCommitYet => [61, 0, 0],
+        ReadError::LeasesOff => [62, 0, 0],
+        ReadError::NoLease => [63, 0, 0],
+        ReadError::LeaderChanged => [64, 0, 0],
+        ReadError::TimedOut => [65, 0, 0],
+        ReadError::Unavailable(reason) => match reason {
+            Unavailable::Overloaded(overload) => encode_overload(70, overload),
+            Unavailable::NoSuchGroup => [71, 0, 0],
+            Unavailable::GroupFailed => [72, 0, 0],
+            Unavailable::WalFailed => [73, 0, 0],
+            Unavailable::Stopped => [74, 0, 0],
+        },
+    }
+}
+
+fn read_read_error([code, first, second]: [u64; 3]) -> Option<ReadError> {
+    Some(match code {
+        60 => ReadError::NotLeader { leader: read_node(first) },
+        61 => ReadError::NoCommitYet,
+        62 => ReadError::LeasesOff,
+        63 => ReadError::NoLease,
+        64 => ReadError::LeaderChanged,
+        65 => ReadError::TimedOut,
+        70 => Unavailable::Overloaded(read_overload(first, second)?).into(),
+        71 => Unavailable::NoSuchGroup.into(),
+        72 => Unavailable::GroupFailed.into(),
+        73 => Unavailable::WalFailed.into(),
+        74 => Unavailable::Stopped.into(),
+        _ => return None,
+    })
+}
+
+fn encode_overload(code: u64, Overload { limit, retry_after }: Overload) -> [u64; 3] {
+    let position = LIMITS.iter().position(|known| *known == limit).expect("every limit has a code");
+    [code, nanos(retry_after), position as u64]
+}
+
+fn read_overload(nanos: u64, limit: u64) -> Option<Overload> {
+    Some(Overload { limit: *LIMITS.get(usize::try_from(limit).ok()?)?, retry_after: Duration::from_nanos(nanos) })
+}
+
+fn read_node(id: u64) -> Option<NodeId> {
+    (id != 0).then_some(NodeId(id))
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// Later versions may append fields.
+fn numbers<const N: usize>(body: &[u8]) -> Result<[u64; N], FrameError> {
+    let numbers = body.as_chunks().0.first_chunk::<N>();
+    Ok(numbers.ok_or(FrameError::Body("a call or its reply is too short"))?.map(u64::from_le_bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ID: CallId = CallId { boot: 7, number: 9 };
+
+    fn body<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
+        numbers.into_iter().flat_map(u64::to_le_bytes).collect()
+    }
+
+    #[test]
+    fn operations_have_the_documented_codes() {
+        let read = |mode| Operation::Read(GroupId(5), mode);
+        let operations =
+            [Operation::Propose(GroupId(5)), read(ReadMode::Index), read(ReadMode::Lease), read(ReadMode::Follower)];
+        for (code, operation) in (1..).zip(operations) {
+            assert_eq!(encode_call(ID, operation).as_flattened(), body([7, 9, code, 5]));
+            assert_eq!(read_call(&body([7, 9, code, 5])), Ok((ID, operation)));
+        }
+        assert_eq!(encode_call(ID, Operation::Application).as_flattened(), body([7, 9, 0, 0]));
+        assert_eq!(read_call(&body([7, 9, 0, 0, 1])), Ok((ID, Operation::Application)));
+        assert!(read_call(&body([7, 9, 5, 5])).is_err() && read_call(&body([7, 9, 1])).is_err());
+    }
+
+    #[test]
+    fn every_known_reply_is_encoded_as_it_was_read() {
+        let mut known = Vec::new();
+        for code in 0..200 {
+            let (id, response) = read_reply(b"data", &body([7, 9, code, 3, 8])).expect("the body is complete");
+            let encoded = encode_reply(id, &response);
+            assert_eq!(read_reply(response.data(), encoded.as_flattened()), Ok((ID, response.clone())));
+            if response != Response::Unknown {
+                assert_eq!(u64::from_le_bytes(encoded[2]), code);
+                known.push(code);
+            }
+        }
+        let documented = [1..=3, 10..=15, 20..=29, 40..=45, 60..=65, 70..=74];
+        assert_eq!(known, documented.into_iter().flatten().collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn replies_keep_their_values() {
+        let read = |numbers| read_reply(b"data", &body(numbers)).expect("the body is complete").1;
+        let applied = Applied { index: LogIndex(3), term: Term(8), response: "data".into() };
+        assert_eq!(read([7, 9, 2, 3, 8]), Response::Proposed(Ok(applied)));
+        let overload = Overload { limit: Limit::Uncommitted, retry_after: Duration::from_nanos(3) };
+        let rejected = |reason| Response::Proposed(Err(ProposeError::NotProposed(reason)));
+        assert_eq!(read([7, 9, 21, 3, 8]), rejected(NotProposed::Overloaded(overload)));
+        assert_eq!(read([7, 9, 20, 0, 0]), rejected(NotProposed::NotLeader { leader: None }));
+        assert_eq!(read([7, 9, 21, 3, 9]), Response::Unknown);
+    }
+}
