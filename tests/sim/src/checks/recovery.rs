@@ -29,6 +29,9 @@ impl World {
         if let Some(node) = self.nodes.iter().find(|node| node.core.is_none() || !node.failed_groups.is_empty()) {
             return Err(format!("node {} is down or has a failed group", node.id));
         }
+        if let Some(node) = self.nodes.iter().find(|node| node.jobs.slow_until >= self.now) {
+            return Err(format!("an engine of node {} is still running a slow job", node.id));
+        }
         for group in self.operator.groups() {
             let Some((_, leader)) = self.leader(group) else { return Err(format!("group {group} has no leader")) };
             let configuration = leader.configuration();

@@ -1,6 +1,7 @@
 //! The threads on which engines run. Each job takes a random time, and the jobs of a lane run in order.
 
 use crate::world::{Event, World};
+use raftyard_raft::Instant;
 use raftyard_runtime::core::jobs::{Job, Lane};
 use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
@@ -12,6 +13,8 @@ pub(crate) struct Jobs {
     lanes: BTreeMap<Lane, VecDeque<(usize, Job)>>,
     /// While the engines are stalled: the lanes whose next job is overdue.
     stalled: Option<Vec<Lane>>,
+    /// When the last of the slow jobs completes. A job that starts late in the storm may outlast the aftermath.
+    pub(crate) slow_until: Instant,
 }
 
 impl Jobs {
@@ -52,10 +55,12 @@ impl World {
 
     fn start_job(&mut self, node: usize, lane: Lane) {
         let slow = self.in_storm && self.rng.chance(3);
+        let delay = if slow { self.rng.micros(10_000, 3_000_000) } else { self.rng.micros(1, 500) };
         if slow {
             self.coverage.record("engine took its time");
+            let jobs = &mut self.nodes[node].jobs;
+            jobs.slow_until = jobs.slow_until.max(self.now.after(delay));
         }
-        let delay = if slow { self.rng.micros(10_000, 3_000_000) } else { self.rng.micros(1, 500) };
         let incarnation = self.nodes[node].incarnation;
         self.after(delay, Event::Job { node, incarnation, lane });
     }
