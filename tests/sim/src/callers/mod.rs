@@ -8,6 +8,7 @@ pub(crate) mod conditional_changes;
 mod engine_stalls;
 mod exports;
 mod late_syncs;
+mod messages;
 mod sessions;
 pub(crate) mod shutdowns;
 mod stale_reads;
@@ -68,6 +69,11 @@ impl Callers {
             all.push(Box::<engine_stalls::Staller>::default());
         }
         Callers { conditional_changes: rng.chance(30), rng, all }
+    }
+
+    /// Adds applications that call each other.
+    pub(crate) fn add_messenger(&mut self) {
+        self.all.push(Box::<messages::Messenger>::default());
     }
 
     /// Describes a request that has no result yet.

@@ -3,6 +3,7 @@
 
 use raftyard_raft::{GroupId, Instant, Raft};
 use raftyard_runtime::Core;
+use raftyard_runtime::call::Calls;
 use raftyard_runtime::core::Counters;
 use raftyard_runtime::core::port::{Aggregate, CoreId, Input};
 use raftyard_runtime::cores::Cores;
@@ -63,12 +64,25 @@ impl NodeCores {
 
     /// Delivers the contents of a core's mailbox to the core.
     pub(crate) fn receive(&mut self, core: usize, now: Instant) {
+        while let Some(call) = self.cores[core].poll_call() {
+            self.mailboxes.serve(id(core), call);
+        }
         while let Some(aggregate) = self.mailboxes.mailbox(id(core)).aggregate() {
             self.cores[core].handle(now, Input::Aggregate(aggregate));
         }
         while let Some(request) = self.mailboxes.mailbox(id(core)).receive() {
             self.cores[core].handle(now, Input::Mail(request));
         }
+    }
+
+    /// The receiver of the calls to the node's application.
+    pub(crate) fn calls(&self) -> Calls {
+        self.mailboxes.calls()
+    }
+
+    /// Whether a request waits in the mailbox of one of the selected cores.
+    pub(crate) fn has_requests(&self, selects: impl Fn(usize) -> bool) -> bool {
+        (0..self.cores.len()).any(|core| selects(core) && !self.mailboxes.mailbox(id(core)).may_sleep())
     }
 
     /// Queues one core's aggregate for all its groups at another core.

@@ -1,10 +1,11 @@
 //! Simulated clients. Each client sends one request at a time to the node that it assumes is the leader, and records the results.
 
+use super::forwarding::Receiver;
 use crate::machine::{command, fingerprint, operation, query};
 use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Instant};
-use raftyard_runtime::request::{Applied, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode, Request};
+use raftyard_runtime::request::{Applied, NotProposed, ProposeError, ReadAnswer, ReadError, ReadMode};
 use raftyard_testkit::Rng;
 use raftyard_testkit::linearizability::{History, Op, OpId};
 use std::collections::BTreeMap;
@@ -19,8 +20,8 @@ const RESPONSE_TIMEOUTS: u32 = 3;
 /// A client's pending request.
 #[derive(Debug)]
 enum Expected {
-    Write { operation: u64, receiver: oneshot::Receiver<Result<Applied, ProposeError>> },
-    Read { mode: ReadMode, receiver: oneshot::Receiver<Result<ReadAnswer, ReadError>> },
+    Write { operation: u64, receiver: Receiver<Applied, ProposeError> },
+    Read { mode: ReadMode, receiver: Receiver<ReadAnswer, ReadError> },
 }
 
 /// The behaviour of a client.
@@ -60,6 +61,8 @@ pub(crate) struct Clients {
     /// The number of requests that each client has completed or abandoned.
     request_numbers: Vec<u64>,
     next_operation: u64,
+    /// Whether the clients send some of their requests through another node.
+    pub(crate) forward: bool,
 }
 
 impl Clients {
@@ -79,6 +82,7 @@ impl Clients {
             requests_paused: (GroupId(0), Instant(0)),
             request_numbers: vec![0; count],
             next_operation: 1,
+            forward: false,
         }
     }
 
@@ -144,11 +148,10 @@ impl World {
             // This may exceed the size that other nodes accept from their own clients.
             let large = self.nodes[node].options.entry_bytes_max as u64 - 1_096;
             let padding = if self.rng.chance(3) { large } else { self.rng.below(100) };
-            let (reply, receiver) = oneshot::channel();
             let data = command(operation, key, padding as usize);
             let id = self.clients.history.begin(now, client as u64, register, Op::Write(operation));
             self.log(|_| format!("client {client} writes {operation} to {register} at node {}", node + 1));
-            self.request(node, Request::Propose { group, data, reply });
+            let (node, receiver) = self.send_write(node, group, data);
             PendingRequest { id, group, node, at: self.now, expected: Expected::Write { operation, receiver } }
         } else {
             // Prefer lease reads during an ambush. A partitioned leader serves nothing else, and any other request would block
@@ -161,11 +164,10 @@ impl World {
             };
             let random_node = self.rng.index(self.nodes.len());
             let node = if mode == ReadMode::Follower { random_node } else { node };
-            let (reply, receiver) = oneshot::channel();
             let query = query(key);
             let id = self.clients.history.begin(now, client as u64, register, Op::Read(None));
             self.log(|_| format!("client {client} reads {register} at node {} by {mode:?}", node + 1));
-            self.request(node, Request::Read { group, mode, query, reply });
+            let (node, receiver) = self.send_read(node, group, mode, query);
             PendingRequest { id, group, node, at: self.now, expected: Expected::Read { mode, receiver } }
         };
         self.hash_event(&[client as u64, group.0, pending.node as u64]);
@@ -236,7 +238,7 @@ impl World {
         let now = self.now.0;
         let &PendingRequest { id, group, node, at, .. } = pending;
         match &pending.expected {
-            Expected::Write { operation, receiver } => match receiver.try_recv() {
+            Expected::Write { operation, receiver } => match receiver.try_recv(&mut self.coverage) {
                 Err(oneshot::TryRecvError::Empty) => return self.check_not_overdue(client, node, at),
                 Ok(Ok(applied)) => {
                     self.coverage.record("write acknowledged");
@@ -267,7 +269,7 @@ impl World {
                     self.clients.assumed_leaders.remove(&(client, group));
                 }
             },
-            Expected::Read { mode, receiver } => match receiver.try_recv() {
+            Expected::Read { mode, receiver } => match receiver.try_recv(&mut self.coverage) {
                 Err(oneshot::TryRecvError::Empty) => return self.check_not_overdue(client, node, at),
                 Ok(Ok(response)) => {
                     self.coverage.record(match mode {

@@ -63,6 +63,8 @@ pub(crate) struct World {
 
 /// The random stream that selects the optional features of a seed.
 const FEATURES_STREAM: u64 = 1;
+/// The random stream that selects whether a seed sends requests between nodes.
+const CALLS_STREAM: u64 = 2;
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
 impl World {
@@ -75,6 +77,11 @@ impl World {
         let mut world = World::with_shape(shape, rng, tracing)?;
         world.has_turnover = seed % 3 == 2 && world.shape.nodes > 1;
         world.callers = callers;
+        let mut calls = Rng::stream(seed, CALLS_STREAM);
+        world.clients.forward = calls.chance(30);
+        if calls.chance(15) {
+            world.callers.add_messenger();
+        }
         Ok(world)
     }
 

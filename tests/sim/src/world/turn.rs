@@ -83,6 +83,14 @@ impl World {
         for (core, output) in outputs {
             self.execute_output(node, core, output)?;
         }
+        // Serving a call, or replying to one, puts a request into a mailbox. On a real host, that wakes the core.
+        if self.nodes[node]
+            .core
+            .as_ref()
+            .is_some_and(|cores| cores.has_requests(|core| !core_pause.is_paused(core, self.now)))
+        {
+            self.turn_soon(node);
+        }
         self.collect_responses()?;
         self.collect_moves();
         self.collect_single()?;
