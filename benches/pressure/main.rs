@@ -6,6 +6,7 @@ mod cluster;
 mod comeback;
 mod engine;
 mod fairness;
+mod forwarding;
 mod load;
 mod neighbours;
 mod overload;
@@ -54,6 +55,8 @@ enum Benchmark {
     Snapshot(neighbours::Snapshot),
     /// Throughput of the example's storage engine, with and without replication
     Engine(engine::Options),
+    /// Latency of a write that a follower forwards, compared with a write on the leader
+    Forwarding(forwarding::Options),
 }
 
 fn main() -> ExitCode {
@@ -64,6 +67,7 @@ fn main() -> ExitCode {
         Benchmark::Blocking(blocking) => neighbours::blocking(&options, blocking),
         Benchmark::Snapshot(snapshot) => neighbours::snapshot(&options, snapshot),
         Benchmark::Engine(engine) => engine::run(&options, engine),
+        Benchmark::Forwarding(forwarding) => forwarding::run(&options, forwarding),
         Benchmark::Comeback(comeback) => comeback::run(&options, comeback),
     };
     match done {
