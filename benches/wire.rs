@@ -1,5 +1,5 @@
 //! Time to write and read a frame of appends.
-//! `cargo bench -p raftyard-benches --bench wire`
+//! `cargo bench -p raftyard-benches --features criterion --bench wire`
 #![allow(missing_docs, reason = "criterion's macros make public functions")]
 
 use bytes::Bytes;
