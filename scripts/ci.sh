@@ -34,34 +34,34 @@ run_ignored_tests() {
     ((status == 0)) && grep -q '^test result: ok\. [1-9]' <<<"$output"
 }
 
+# These checks have their own target directories, and none of them depends on timing.
+run_independent_checks() {
+    step bash scripts/lint.sh
+    # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
+    step bash scripts/bugs.sh 1,3,4,5,170,171 0..2000
+    RUSTFLAGS="--cfg raftyard_planted" step cargo run --release -p raftyard-sim --locked --target-dir target/planted -- \
+        sim --seeds 0..1500
+    step bash scripts/instructions.sh
+}
+
 step cargo fmt --all --check
-step bash scripts/lint.sh
 # The check for advisories is not included, because it downloads a database. Run it with `cargo deny check advisories`.
 if command -v cargo-deny >/dev/null; then
     step cargo deny --locked check licenses bans sources
 else
     skip cargo-deny
 fi
-step cargo clippy --workspace --all-targets --features raftyard-benches/rival --locked -- -D warnings
-step cargo test --workspace --locked
-# Check the metrics and the example files with the tools that read them.
-for tool in promtool systemd-analyze; do
-    if command -v "$tool" >/dev/null; then
-        step run_ignored_tests "serve::admin::external_tools::${tool/-/_}_"
-    else
-        skip "$tool"
-    fi
-done
-# Run the core's tests again, with engines instead of state machines that run on the core. Selecting the whole workspace
-# reuses the build above.
-RAFTYARD_TEST_ENGINES=1 step cargo test --workspace --locked --test core -- --skip driver::
-# Test the beacon against Python members, using the binary that the tests built.
-step bash scripts/beacon.sh python target/debug/raftyard
-# The simulator must find these planted bugs, and must pass without them. One build serves both runs.
-step bash scripts/bugs.sh 1,3,4,5 0..2000
-RUSTFLAGS="--cfg raftyard_planted" step cargo run --release -p raftyard-sim --locked --target-dir target/planted -- \
-    sim --seeds 0..1500
-step bash scripts/instructions.sh
+
+# Most steps leave a CPU idle for part of their time, so the independent checks run in the background. They have their own
+# process group, so that a failure in the foreground can stop them.
+mkdir -p target
+set -m
+run_independent_checks >target/independent-checks.log 2>&1 </dev/null &
+independent_checks=$!
+set +m
+trap 'kill -- "-$independent_checks" 2>/dev/null || true' EXIT
+
+step cargo clippy --workspace --all-targets --features raftyard-benches/rival,raftyard-benches/criterion --locked -- -D warnings
 RUSTDOCFLAGS="-D warnings" step cargo doc --workspace --no-deps --locked
 # The synchronous core, without the executor that drives it.
 step cargo check -p raftyard-runtime --no-default-features --locked
@@ -90,4 +90,27 @@ for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml 
         exit 1
     fi
 done
+step cargo test --workspace --locked --no-run
+
+# The tests run real clusters, so they get the CPUs to themselves.
+status=0
+wait "$independent_checks" || status=$?
+trap - EXIT
+cat target/independent-checks.log
+((status == 0)) || exit "$status"
+
+step cargo test --workspace --locked
+# Check the metrics and the example files with the tools that read them.
+for tool in promtool systemd-analyze; do
+    if command -v "$tool" >/dev/null; then
+        step run_ignored_tests "serve::admin::external_tools::${tool/-/_}_"
+    else
+        skip "$tool"
+    fi
+done
+# Run the core's tests again, with engines instead of state machines that run on the core. Selecting the whole workspace
+# reuses the build above.
+RAFTYARD_TEST_ENGINES=1 step cargo test --workspace --locked --test core -- --skip driver::
+# Test the beacon against Python members, using the binary that the tests built.
+step bash scripts/beacon.sh python target/debug/raftyard
 echo "== all passed"
