@@ -15,8 +15,8 @@ pub(crate) fn catch_panics<T>(schedule: impl FnOnce() -> T) -> std::thread::Resu
             }
             let text = info.payload_as_str().unwrap_or("a panic without a message");
             if !text.contains(INJECTED_PANIC) {
-                let place = info.location().map(ToString::to_string).unwrap_or_default();
-                LAST_PANIC.with(|last| *last.borrow_mut() = Some(format!("{text} ({place})")));
+                let location = info.location().map(ToString::to_string).unwrap_or_default();
+                LAST_PANIC.with(|last| *last.borrow_mut() = Some(format!("{text} ({location})")));
             }
         }));
     });

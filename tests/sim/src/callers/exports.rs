@@ -39,7 +39,7 @@ impl Caller for Exporter {
 
     fn collect(&mut self, world: &mut World) -> Result<(), String> {
         let Some(export) = &mut self.0 else { return Ok(()) };
-        let Exported { number, position, piece } = match poll(&export.receiver) {
+        let Exported { number, position, piece: chunk } = match poll(&export.receiver) {
             Polled::Pending => return Ok(()),
             Polled::Ready(Ok(exported)) => exported,
             // A move to another core interrupts an export, and `GroupHandle::export` then starts it again.
@@ -61,8 +61,8 @@ impl Caller for Exporter {
         if *export.position.get_or_insert(position) != position {
             return Err(context(format!("its first chunk was at {:?}", export.position)));
         }
-        if let Some(piece) = piece {
-            export.bytes.extend_from_slice(&piece);
+        if let Some(chunk) = chunk {
+            export.bytes.extend_from_slice(&chunk);
             export.receiver = request(world, node, group, number);
             return Ok(());
         }

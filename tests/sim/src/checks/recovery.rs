@@ -40,7 +40,7 @@ impl World {
                 return Err(format!("group {group} is led by a witness"));
             }
             let preferred = preferred_leaders(group, configuration).find(|node| !self.shape.is_witness(*node, group));
-            if self.shape.hands_back && preferred != leads {
+            if self.shape.rebalances_leaders && preferred != leads {
                 return Err(format!("group {group} is led by replica {}, not on node {preferred:?}", leader.replica()));
             }
             if configuration.is_joint() || leader.configuration_index() > leader.commit() {

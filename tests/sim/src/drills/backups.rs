@@ -52,10 +52,10 @@ impl Backup {
         drill.retry("an export is complete", TIMEOUT, |drill| {
             let (mut number, mut bytes) = (0, Vec::new());
             while let Some(Ok(exported)) = drill.call(node, |reply| Request::Export { group, number, reply })? {
-                let Some(piece) = exported.piece else {
+                let Some(chunk) = exported.piece else {
                     return Ok(Some(Backup { position: exported.position, bytes: bytes.into() }));
                 };
-                bytes.extend_from_slice(&piece);
+                bytes.extend_from_slice(&chunk);
                 number = exported.number;
             }
             Ok(None)

@@ -56,9 +56,9 @@ impl Drill {
             mailbox_bytes_max: 1 << 20,
             proposals_max: 64,
             uncommitted_bytes_max: 1 << 20,
-            restless: false,
+            stresses_restarts: false,
             log_bytes_max: None,
-            names: None,
+            discoverable: None,
             witness: None,
             scripted: true,
             ..Shape::random(&mut rng)

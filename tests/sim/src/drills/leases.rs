@@ -18,7 +18,7 @@ const STEP: Duration = Duration::from_millis(5);
 
 fn prepare(shape: &mut Shape, _: &mut Rng) {
     shape.leases = true;
-    shape.hands_back = false;
+    shape.rebalances_leaders = false;
 }
 
 fn deposed_leader(drill: &mut Drill) -> Result<(), String> {

@@ -14,7 +14,7 @@ pub(super) const ELECTION: Scenario = Scenario { name: "election priorities", pr
 const SAMPLE_INTERVAL: Duration = Duration::from_micros(50);
 
 fn prepare(shape: &mut Shape, rng: &mut Rng) {
-    shape.hands_back = false;
+    shape.rebalances_leaders = false;
     shape.priorities = vec![0, 1 + rng.below(100) as u8, 254];
     shape.priorities.rotate_left(rng.index(3));
 }

@@ -31,8 +31,8 @@ fn prepare(shape: &mut Shape, _: &mut Rng) {
     shape.options.cores = 1;
     shape.retained = Some((1 << 20, 1));
     shape.machines.durable = true;
-    shape.machines.piece_bytes = 4 << 10;
-    shape.machines.ballast_bytes = SNAPSHOT_BYTES;
+    shape.machines.chunk_bytes = 4 << 10;
+    shape.machines.padding_bytes = SNAPSHOT_BYTES;
 }
 
 fn rate(drill: &mut Drill) -> Result<(), String> {
@@ -104,7 +104,7 @@ fn prepare_receivers(shape: &mut Shape, rng: &mut Rng) {
     prepare(shape, rng);
     shape.spares = 1;
     shape.machines.engines = true;
-    shape.machines.ballast_bytes = [0, 3 * SNAPSHOT_BYTES][usize::from(rng.chance(30))];
+    shape.machines.padding_bytes = [0, 3 * SNAPSHOT_BYTES][usize::from(rng.chance(30))];
 }
 
 fn hung_receiver(drill: &mut Drill) -> Result<(), String> {

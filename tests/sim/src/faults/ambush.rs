@@ -105,7 +105,7 @@ impl World {
             Trap::Restart => {
                 for node in (0..self.nodes.len()).filter(|&node| node != leader && node != rival) {
                     if self.rng.chance(70) {
-                        self.restart_at_once(node);
+                        self.restart_quickly(node);
                     }
                 }
                 [30, 60, 90, 130, 180]
@@ -125,7 +125,7 @@ impl World {
                 let others: Vec<usize> = self.replicas(group).map(|(node, _)| node).collect();
                 for node in others.into_iter().filter(|&node| node != leader && node != rival) {
                     if self.corrupt_last_entries(node, group) {
-                        self.restart_at_once(node);
+                        self.restart_quickly(node);
                         break;
                     }
                 }

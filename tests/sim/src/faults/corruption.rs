@@ -55,8 +55,8 @@ impl World {
     fn may_corrupt(&self, node: usize) -> bool {
         let another = self.nodes.iter().enumerate().any(|(other, known)| other != node && known.corrupted);
         // If the log lost the record of a removal, it would need state machine data that has been deleted.
-        let gone = self.shape.machines.durable && self.nodes[node].deleted;
-        !another && !gone && !self.nodes[node].lost && self.can_lose(node)
+        let has_deleted_data = self.shape.machines.durable && self.nodes[node].deleted;
+        !another && !has_deleted_data && !self.nodes[node].lost && self.can_lose(node)
     }
 
     /// Corrupts the last batch with entries of a group on a node, if the group can survive the loss. Sometimes also corrupts the

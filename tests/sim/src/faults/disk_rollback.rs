@@ -82,16 +82,16 @@ impl World {
         if self.nodes[node].incarnation_unrecorded {
             return false;
         }
-        let met = &self.nodes[node].seen_by;
-        let knows = |other: usize| met.get(&other).is_some_and(|at| at.after(RECORDED_WITHIN) < self.now);
+        let seen_by = &self.nodes[node].seen_by;
+        let knows = |other: usize| seen_by.get(&other).is_some_and(|at| at.after(RECORDED_WITHIN) < self.now);
         (0..self.nodes.len()).all(|other| other == node || knows(other))
     }
 
     /// Handles a node that has learned that its disk is an older copy. The node records that and exits.
-    pub(crate) fn handle_outdated_disk(&mut self, node: usize, met: u64) {
+    pub(crate) fn handle_outdated_disk(&mut self, node: usize, seen_incarnation: u64) {
         self.coverage.record("old copy found out");
         // If this write fails, the peers notify the node again after its restart.
-        let _ = Incarnations::mark_outdated(&mut self.nodes[node].disk, met);
+        let _ = Incarnations::mark_outdated(&mut self.nodes[node].disk, seen_incarnation);
         self.crash(node, false);
     }
 }

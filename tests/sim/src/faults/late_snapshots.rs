@@ -6,7 +6,7 @@ use raftyard_raft::GroupId;
 
 impl World {
     /// If the frame announces a snapshot, sometimes delays the rest of it and makes the leader hand over in the meantime.
-    pub(crate) fn hold_snapshot_back(&mut self, connection: usize, side: usize, frame: &[u8]) {
+    pub(crate) fn delay_snapshot(&mut self, connection: usize, side: usize, frame: &[u8]) {
         let Some(begin) = snapshot_begin(frame).filter(|_| self.in_storm) else { return };
         if !self.rng.chance(25) {
             return;

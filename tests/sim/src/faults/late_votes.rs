@@ -7,7 +7,7 @@ use raftyard_raft::Body;
 
 impl World {
     /// During a race, sometimes delays a frame that grants a vote. Returns whether it did.
-    pub(crate) fn hold_vote_back(&mut self, connection: usize, side: usize, frame: &[u8]) -> bool {
+    pub(crate) fn delay_vote(&mut self, connection: usize, side: usize, frame: &[u8]) -> bool {
         if self.now >= self.net.chaotic_until || !grants_vote(frame) || !self.rng.chance(60) {
             return false;
         }

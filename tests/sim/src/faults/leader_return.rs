@@ -69,6 +69,6 @@ fn requests_coalescing_by_range(frame: &[u8], group: GroupId) -> bool {
         return false;
     }
     let frame = Frame::parse(frame, usize::MAX).ok().flatten();
-    let beat = frame.and_then(|(frame, _)| CoreHeartbeat::read(frame.body).ok()).unwrap_or_default();
-    beat.buckets.iter().any(|bucket| (bucket.first..=bucket.last).contains(&group))
+    let heartbeat = frame.and_then(|(frame, _)| CoreHeartbeat::read(frame.body).ok()).unwrap_or_default();
+    heartbeat.buckets.iter().any(|bucket| (bucket.first..=bucket.last).contains(&group))
 }

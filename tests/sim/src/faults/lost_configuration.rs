@@ -2,15 +2,15 @@
 //! entries without knowing the new members.
 
 use crate::faults::ambush::{Ambush, Trap};
-use crate::machine::Kind;
+use crate::machine::MachineProfile;
 use crate::world::{Event, World};
 use raftyard_raft::{LogIndex, Raft, Role};
 
 impl World {
     /// Called when a membership change at `index` has completed on `leader`. May schedule the loss of that entry on another node.
     pub(crate) fn lose_change_soon(&mut self, leader: usize, index: LogIndex) {
-        let Kind { durable, knows_members, .. } = self.shape.machines;
-        if !durable || knows_members || !self.in_storm || !self.rng.chance(60) {
+        let MachineProfile { durable, stores_members, .. } = self.shape.machines;
+        if !durable || stores_members || !self.in_storm || !self.rng.chance(60) {
             return;
         }
         let changed = |raft: &&Raft| raft.role() == Role::Leader && raft.configuration_index() == index;
@@ -27,7 +27,7 @@ impl World {
     pub(crate) fn lose_change(&mut self, Ambush { group, rival, .. }: Ambush) {
         if self.corrupt_last_configuration(rival, group) {
             self.coverage.record("change of members rotten");
-            self.restart_at_once(rival);
+            self.restart_quickly(rival);
         }
     }
 }

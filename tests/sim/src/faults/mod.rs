@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Crashes a process and restarts it within milliseconds.
-    pub(crate) fn restart_at_once(&mut self, node: usize) {
+    pub(crate) fn restart_quickly(&mut self, node: usize) {
         if !self.in_storm {
             return;
         }

@@ -33,11 +33,11 @@ const CONDITIONAL: &[u8] = b"expects ";
 
 /// The behaviour of all state machines in a world.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Kind {
+pub(crate) struct MachineProfile {
     /// State machines of replicated groups have their own disk.
     pub(crate) durable: bool,
     /// They also store the members there.
-    pub(crate) knows_members: bool,
+    pub(crate) stores_members: bool,
     /// Their writes become durable only with [`MachineHost::sync`].
     pub(crate) syncs_late: bool,
     /// `destroy` deletes their data. Otherwise the operator deletes it once the removal is durable.
@@ -45,9 +45,9 @@ pub(crate) struct Kind {
     /// They have a cost estimator.
     pub(crate) costly: bool,
     /// Size of each chunk of a snapshot.
-    pub(crate) piece_bytes: usize,
+    pub(crate) chunk_bytes: usize,
     /// Padding at the end of each snapshot.
-    pub(crate) ballast_bytes: usize,
+    pub(crate) padding_bytes: usize,
     /// They are engines, which run outside the cores.
     pub(crate) engines: bool,
 }
@@ -62,7 +62,7 @@ struct Stored {
 /// The part of a node's state machines that the simulator observes and controls.
 #[derive(Debug, Default)]
 pub(crate) struct MachineHost {
-    kind: Kind,
+    profile: MachineProfile,
     ledger: Ledger,
     /// Data that survives the node's process.
     stored: BTreeMap<GroupId, Stored>,
@@ -117,9 +117,9 @@ impl Machines {
     }
 
     /// The state machines of the node's next incarnation.
-    pub(crate) fn next_incarnation(&self, kind: Kind, ledger: Ledger) -> Machines {
+    pub(crate) fn next_incarnation(&self, profile: MachineProfile, ledger: Ledger) -> Machines {
         let stored = std::mem::take(&mut self.lock().stored);
-        Machines(Arc::new(Mutex::new(MachineHost { kind, ledger, stored, ..MachineHost::default() })))
+        Machines(Arc::new(Mutex::new(MachineHost { profile, ledger, stored, ..MachineHost::default() })))
     }
 
     /// A copy of their disk.
@@ -199,11 +199,11 @@ impl MachineHost {
     /// Whether the state machine of a group has its own disk. Those of single-replica groups have none, because the operator
     /// could not delete their data before the group is created again.
     fn has_disk(&self, group: GroupId) -> bool {
-        self.kind.durable && group.0 < FIRST_GROUP
+        self.profile.durable && group.0 < FIRST_GROUP
     }
 
     fn to_stored(&self, mut base: Base, state: State) -> Stored {
-        if !self.kind.knows_members {
+        if !self.profile.stores_members {
             (base.configuration, base.configuration_index) = (Arc::new(Configuration::joining()), LogIndex(0));
         }
         Stored { base, state }
@@ -223,11 +223,11 @@ impl Machine {
     /// Writes the state to the state machine's own disk, if it has one. One that syncs at once skips most writes.
     fn write(&self, index: LogIndex) {
         let mut host = self.machines.lock();
-        if host.has_disk(self.group) && (host.kind.syncs_late || index.0.is_multiple_of(3)) {
+        if host.has_disk(self.group) && (host.profile.syncs_late || index.0.is_multiple_of(3)) {
             let (configuration, configuration_index) = (Arc::new(self.members.0.clone()), self.members.1);
             let base = Base { position: self.position, configuration, configuration_index };
             let stored = host.to_stored(base, self.state(&host));
-            let disk = if host.kind.syncs_late { &mut host.unsynced } else { &mut host.stored };
+            let disk = if host.profile.syncs_late { &mut host.unsynced } else { &mut host.stored };
             disk.insert(self.group, stored);
         }
     }
@@ -240,8 +240,8 @@ impl Machine {
             return None;
         }
         host.snapshots_taken += 1;
-        let bytes = self.state(&host).encode(host.kind.ballast_bytes).into();
-        Some(Snapshot { bytes, piece_bytes: host.kind.piece_bytes })
+        let bytes = self.state(&host).encode(host.profile.padding_bytes).into();
+        Some(Snapshot { bytes, chunk_bytes: host.profile.chunk_bytes })
     }
 
     fn start_restore(&self) -> Restore {
@@ -325,7 +325,7 @@ impl StateMachine for Machine {
                 self.store.set(DIVERGENT_KEY, 1);
             }
             self.position = LogPosition { index: command.index, term: command.term };
-            if host.kind.costly {
+            if host.profile.costly {
                 host.turn_cost += COST;
             }
             // A single-replica group starts a new history each time it is created.
@@ -338,7 +338,7 @@ impl StateMachine for Machine {
     }
 
     fn cost_estimator(&self) -> Option<fn(&[u8]) -> Duration> {
-        self.machines.lock().kind.costly.then_some(|_| COST)
+        self.machines.lock().profile.costly.then_some(|_| COST)
     }
 
     fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) {
@@ -357,7 +357,7 @@ impl StateMachine for Machine {
         }
         host.destroyed.insert(self.group);
         host.covered.push("machine destroyed");
-        let deletes = host.kind.deletes;
+        let deletes = host.profile.deletes;
         drop(host);
         if deletes {
             self.machines.delete(self.group);
@@ -387,13 +387,13 @@ impl StateMachine for Machine {
 /// A snapshot that is being read.
 struct Snapshot {
     bytes: Bytes,
-    piece_bytes: usize,
+    chunk_bytes: usize,
 }
 
 impl SnapshotSource for Snapshot {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
         // The chunks are small, so that the sender's window fills up.
-        let len = self.bytes.len().min(bytes_max).min(self.piece_bytes);
+        let len = self.bytes.len().min(bytes_max).min(self.chunk_bytes);
         Ok((len > 0).then(|| self.bytes.split_to(len)))
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// Number of sessions that a group remembers. The limit is low, so that sessions expire.
 pub(crate) const SESSIONS_MAX: usize = 2;
-/// In the place of a key, this marks the end of the pairs. The length of the sessions, the sessions and the ballast follow.
+/// In the place of a key, this marks the end of the pairs. The length of the sessions, the sessions and the padding follow.
 const TRAILER: u64 = u64::MAX;
 
 /// The keys and values of a group.
@@ -48,20 +48,20 @@ impl Default for State {
 }
 
 impl State {
-    /// Encodes the state as pairs of numbers: zero and an applied operation, or a key plus one and its value. `ballast_bytes`
+    /// Encodes the state as pairs of numbers: zero and an applied operation, or a key plus one and its value. `padding_bytes`
     /// of zeroes make the snapshot larger.
-    pub(crate) fn encode(&self, ballast_bytes: usize) -> Vec<u8> {
+    pub(crate) fn encode(&self, padding_bytes: usize) -> Vec<u8> {
         let sessions = self.sessions.encode();
         let applied = self.applied.iter().map(|operation| (0, *operation));
         let values = self.store.values.iter().map(|(key, value)| (key + 1, *value));
-        let trailer = (!sessions.is_empty() || ballast_bytes > 0).then_some((TRAILER, sessions.len() as u64));
+        let trailer = (!sessions.is_empty() || padding_bytes > 0).then_some((TRAILER, sessions.len() as u64));
         let mut bytes = Vec::new();
         for (key, value) in applied.chain(values).chain(trailer) {
             bytes.extend_from_slice(&key.to_le_bytes());
             bytes.extend_from_slice(&value.to_le_bytes());
         }
         bytes.extend_from_slice(&sessions);
-        bytes.resize(bytes.len() + ballast_bytes, 0);
+        bytes.resize(bytes.len() + padding_bytes, 0);
         bytes
     }
 

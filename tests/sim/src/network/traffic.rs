@@ -60,7 +60,7 @@ impl World {
             self.turnover.note_frame(node, to, frame);
             self.watch_returning_leader(node, to, frame);
             self.move_with_snapshot(to, frame);
-            if (is_unreliable && self.hold_vote_back(connection, 1 - side, frame))
+            if (is_unreliable && self.delay_vote(connection, 1 - side, frame))
                 || self.move_before_replacement(connection, 1 - side, frame)
             {
                 // The frame is held back and delivered later.
@@ -69,7 +69,7 @@ impl World {
             } else {
                 self.send_frame(connection, 1 - side, frame)
             }
-            self.hold_snapshot_back(connection, 1 - side, frame);
+            self.delay_snapshot(connection, 1 - side, frame);
         }
         let delay = self.rng.micros(5, 300);
         self.after(delay, Event::Sent { connection, side, buffer });

@@ -102,7 +102,7 @@ pub(crate) struct SimNode {
     /// Bytes of snapshot chunks that it has sent.
     pub(crate) snapshot_bytes_sent: u64,
     clock: Clock,
-    names: Option<Arc<AtomicU64>>,
+    discoverable: Option<Arc<AtomicU64>>,
 }
 
 impl SimNode {
@@ -145,16 +145,19 @@ impl SimNode {
                 at_origin: 1 + rng.below(10_000_000_000),
                 drift_ppm: rng.below(2 * drift as u64 + 1) as i64 - drift,
             },
-            names: shape.names.clone(),
+            discoverable: shape.discoverable.clone(),
         }
     }
 
     /// Sets whether other nodes can look this node up.
     pub(crate) fn set_discoverable(&self, found: bool) {
-        if let Some(names) = &self.names {
+        if let Some(discoverable) = &self.discoverable {
             let bit = 1 << self.id.0;
-            let _ =
-                if found { names.fetch_or(bit, Ordering::Relaxed) } else { names.fetch_and(!bit, Ordering::Relaxed) };
+            let _ = if found {
+                discoverable.fetch_or(bit, Ordering::Relaxed)
+            } else {
+                discoverable.fetch_and(!bit, Ordering::Relaxed)
+            };
         }
     }
 

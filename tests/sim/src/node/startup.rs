@@ -55,7 +55,7 @@ pub(crate) enum StartError {
     #[error(transparent)]
     Manifest(#[from] ManifestError),
     #[error(transparent)]
-    Starts(#[from] StartsError),
+    Incarnations(#[from] StartsError),
     #[error(transparent)]
     Redistribute(#[from] RedistributeError),
     #[error("a state machine can't be opened: {0}")]
@@ -75,7 +75,7 @@ impl StartError {
             StartError::Manifest(error) | StartError::Redistribute(RedistributeError::Manifest(error)) => {
                 matches!(error, ManifestError::Io { .. })
             }
-            StartError::Starts(_)
+            StartError::Incarnations(_)
             | StartError::Redistribute(RedistributeError::Clear { .. } | RedistributeError::NoRoom { .. }) => true,
             _ => false,
         }
@@ -170,13 +170,13 @@ impl SimNode {
             }
             None => None,
         };
-        let starts = Incarnations::load(disk)?;
+        let incarnations = Incarnations::load(disk)?;
         let found = match found {
-            Some(manifest) if starts.outdated => Some(forget(disk, &manifest, &plan())?),
+            Some(manifest) if incarnations.outdated => Some(forget(disk, &manifest, &plan())?),
             found => found,
         };
         let boot = rng.next_u64();
-        let starts = starts.add_startup(disk, boot)?;
+        let incarnations = incarnations.add_startup(disk, boot)?;
         // Real cores open their logs concurrently, so use a random order to vary their progress at a crash.
         let mut order: Vec<u16> = (0..cores).collect();
         (1..order.len()).for_each(|position| order.swap(position, rng.below(position as u64 + 1) as usize));
@@ -203,7 +203,7 @@ impl SimNode {
                 Arc::new((move |group| machines.open(group)).with_options(options))
             };
             let core = CoreId(wal.config().wal.0);
-            let config = shape.core(&self.options, core, self.id, (self.store, boot, &starts));
+            let config = shape.core(&self.options, core, self.id, (self.store, boot, &incarnations));
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
             let open = Core::open(config, wal, recovered, factory, &mut load, self.local(now), rng.next_u64());
             let mut opened_core = open.map_err(|error| StartError::Core(error.to_string()))?;
@@ -294,7 +294,7 @@ impl World {
 
     /// Sometimes changes the node's options before it starts.
     fn choose_options(&mut self, node: usize) {
-        if !self.shape.restless {
+        if !self.shape.stresses_restarts {
             return;
         }
         let SimNode { options, running_cores, .. } = &mut self.nodes[node];
@@ -314,7 +314,7 @@ impl World {
         // Crash corrupt nodes more often. If a start detects corruption but crashes before recording it, the next start must
         // detect it too.
         let percent = if *corrupted { 50 } else { 30 };
-        if !(self.shape.restless || *corrupted) || !self.in_storm || !self.rng.chance(percent) {
+        if !(self.shape.stresses_restarts || *corrupted) || !self.in_storm || !self.rng.chance(percent) {
             return None;
         }
         // Changing the number of cores takes several times as many operations.

@@ -17,7 +17,7 @@ impl Shape {
         self.machines.costly = !self.machines.engines && rng.chance(15);
         self.machines.syncs_late = self.machines.durable && rng.chance(30);
         // A leader with a priority does not hand over to the preferred leader, which the final check would report.
-        if !self.hands_back && rng.chance(25) {
+        if !self.rebalances_leaders && rng.chance(25) {
             self.priorities = (0..self.node_count()).map(|_| rng.below(3) as u8).collect();
         }
         self.engine_stall_timeout = rng.chance(50).then(|| rng.micros(600_000, 1_500_000));

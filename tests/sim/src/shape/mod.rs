@@ -3,7 +3,7 @@
 pub(crate) mod features;
 
 use crate::checks::ledger::Ledger;
-use crate::machine::Kind;
+use crate::machine::MachineProfile;
 use crate::node::startup::Options;
 use crate::workload::single_replica::FIRST_GROUP;
 use raftyard_raft::{GroupId, NodeId, Settings};
@@ -49,19 +49,19 @@ pub(crate) struct Shape {
     pub(crate) options: Options,
     /// Whether nodes restart with different options, crash during startup, and host single-replica groups that move between cores
     /// often.
-    pub(crate) restless: bool,
+    pub(crate) stresses_restarts: bool,
     /// Whether a killed process's writes may reach the disk while the next process runs.
     pub(crate) late_writes: bool,
     /// Whether disks are copy-on-write, so that an overwrite needs free space.
     pub(crate) copies_on_write: bool,
     /// Whether leadership returns to the preferred leader. Some seeds disable this, because it can hide a leader's bugs.
-    pub(crate) hands_back: bool,
-    pub(crate) machines: Kind,
+    pub(crate) rebalances_leaders: bool,
+    pub(crate) machines: MachineProfile,
     /// Bytes of entries that a core keeps in memory.
     pub(crate) log_bytes_max: Option<usize>,
     /// If set, nodes start without a peer list and look up the nodes that their groups name. The mask has one bit for each node
     /// that is running and can be found.
-    pub(crate) names: Option<Arc<AtomicU64>>,
+    pub(crate) discoverable: Option<Arc<AtomicU64>>,
     /// The node that is a witness in every second group.
     pub(crate) witness: Option<NodeId>,
     /// The election priority of each node's replicas. Nodes beyond the end have none.
@@ -84,19 +84,19 @@ pub(crate) const DRIFT_MAX_PPM: u32 = 50_000;
 impl Shape {
     /// Picks random parameters for a cluster.
     pub(crate) fn random(rng: &mut Rng) -> Shape {
-        let restless = rng.chance(25);
+        let stresses_restarts = rng.chance(25);
         // In a single-node cluster, no peer can repair lost data and thereby hide a bug.
-        let alone = restless && rng.chance(60);
+        let is_single_node = stresses_restarts && rng.chance(60);
         let options = Options {
-            cores: if restless { 1 + rng.below(CORES_MAX) as u16 } else { 1 + rng.below(2) as u16 },
+            cores: if stresses_restarts { 1 + rng.below(CORES_MAX) as u16 } else { 1 + rng.below(2) as u16 },
             segment_bytes: 256 << 10,
             batch_bytes_max: 16 << 10,
             entry_bytes_max: 4 << 10,
             checkpoint_bytes: [64 << 10, 256 << 10, 1 << 20][rng.index(3)],
         };
         let mut shape = Shape {
-            nodes: [if rng.chance(25) { 5 } else { 3 }, 1][usize::from(alone)],
-            spares: if alone { 0 } else { 1 + rng.index(2) },
+            nodes: [if rng.chance(25) { 5 } else { 3 }, 1][usize::from(is_single_node)],
+            spares: if is_single_node { 0 } else { 1 + rng.index(2) },
             groups: 1 + rng.below(4),
             clients: 3 + rng.index(6),
             wal_depth: 1 + rng.index(3),
@@ -111,18 +111,18 @@ impl Shape {
             retention_budget: None,
             index_limit: None,
             options,
-            restless,
+            stresses_restarts,
             late_writes: rng.chance(30),
             copies_on_write: rng.chance(30),
-            hands_back: rng.chance(50),
-            machines: Kind {
+            rebalances_leaders: rng.chance(50),
+            machines: MachineProfile {
                 durable: rng.chance(30),
-                knows_members: rng.chance(50),
-                piece_bytes: if rng.chance(20) { 24 } else { 512 },
-                ..Kind::default()
+                stores_members: rng.chance(50),
+                chunk_bytes: if rng.chance(20) { 24 } else { 512 },
+                ..MachineProfile::default()
             },
             log_bytes_max: rng.chance(20).then(|| (24 << 10) + rng.below(64 << 10) as usize),
-            names: None,
+            discoverable: None,
             witness: None,
             priorities: Vec::new(),
             old_nodes: Vec::new(),
@@ -132,8 +132,8 @@ impl Shape {
             ledger: Ledger::default(),
         };
         shape.machines.engines = rng.chance(40);
-        shape.names = rng.chance(40).then(|| Arc::new(AtomicU64::new(u64::MAX)));
-        shape.witness = (!alone && rng.chance(25)).then(|| NodeId(1 + rng.below(shape.node_count() as u64)));
+        shape.discoverable = rng.chance(40).then(|| Arc::new(AtomicU64::new(u64::MAX)));
+        shape.witness = (!is_single_node && rng.chance(25)).then(|| NodeId(1 + rng.below(shape.node_count() as u64)));
         shape
     }
 
@@ -164,15 +164,13 @@ impl Shape {
         options: &Options,
         core: CoreId,
         node: NodeId,
-        (store, boot, starts): (StoreId, u64, &Incarnations),
+        (store, boot, incarnations): (StoreId, u64, &Incarnations),
     ) -> CoreConfig {
         let defaults = CoreConfig::default();
         let others = (1..=self.node_count() as u64).map(NodeId).filter(|id| *id != node);
-        let directory = Directory(
-            self.names
-                .clone()
-                .map(|names| Arc::new(move |node: NodeId| names.load(Ordering::Relaxed) & (1 << node.0) != 0) as _),
-        );
+        let directory = Directory(self.discoverable.clone().map(|discoverable| {
+            Arc::new(move |node: NodeId| discoverable.load(Ordering::Relaxed) & (1 << node.0) != 0) as _
+        }));
         let (retain_bytes, retain_entries) = self.retained.unwrap_or((defaults.retain_bytes, defaults.retain_entries));
         CoreConfig {
             proposals_max: self.proposals_max,
@@ -182,7 +180,7 @@ impl Shape {
             retain_entries,
             snapshots_max: 1 + usize::from(self.groups > 2),
             snapshot_timeout: Duration::from_secs(1),
-            leader_handovers_per_second: if self.hands_back { 100 } else { 0 },
+            leader_handovers_per_second: if self.rebalances_leaders { 100 } else { 0 },
             // A storm causes more faults per node than years of production would, so the pause must be short.
             handover_pause: Duration::from_secs(1),
             cluster: CLUSTER,
@@ -191,9 +189,9 @@ impl Shape {
             cores: options.cores,
             store,
             boot,
-            start: starts.last,
-            names: starts.names,
-            peers: if self.names.is_some() { Vec::new() } else { others.collect() },
+            start: incarnations.last,
+            names: incarnations.names,
+            peers: if self.discoverable.is_some() { Vec::new() } else { others.collect() },
             directory,
             raft: self.settings(),
             heartbeat_interval: Duration::from_millis(50),

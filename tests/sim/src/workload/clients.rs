@@ -204,10 +204,10 @@ impl World {
         if self.rng.chance(5) {
             return random_node;
         }
-        if let Some(&assumed_leaders) = self.clients.assumed_leaders.get(&(client, group))
+        if let Some(&assumed_leader) = self.clients.assumed_leaders.get(&(client, group))
             && (self.clients.behaviours[client].keeps_leader || self.rng.chance(80))
         {
-            return assumed_leaders;
+            return assumed_leader;
         }
         let leads = |raft: &raftyard_raft::Raft| raft.role() == raftyard_raft::Role::Leader;
         let leaders: Vec<usize> = self.replicas(group).filter(|(_, raft)| leads(raft)).map(|(node, _)| node).collect();

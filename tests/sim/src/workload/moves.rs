@@ -23,7 +23,7 @@ impl World {
     /// Moves a random group of a node to another core. Often crashes the node before the move completes.
     pub(crate) fn move_some_group(&mut self, node: usize) {
         let Some(group) = self.operator.any_group(&mut self.rng) else { return };
-        if self.shape.restless && self.rng.chance(30) {
+        if self.shape.stresses_restarts && self.rng.chance(30) {
             return self.move_repeatedly(node, group);
         }
         if self.move_group(node, group) && self.rng.chance(35) {

@@ -60,7 +60,7 @@ impl World {
         let is_unsafe = |(position, node): (usize, &SimNode)| {
             node.corrupted || node.lost && self.turnover.retired != Some(position)
         };
-        if self.turnover.added || self.shape.names.is_none() || self.nodes.iter().enumerate().any(is_unsafe) {
+        if self.turnover.added || self.shape.discoverable.is_none() || self.nodes.iter().enumerate().any(is_unsafe) {
             return Ok(());
         }
         self.coverage.record("node added");
@@ -72,7 +72,7 @@ impl World {
 
     /// Retires a node that is still a member of groups and may lead some. The operator replaces its replicas afterwards.
     fn retire(&mut self, node: usize) {
-        if self.turnover.retired.is_some() || !(self.nodes[node].lost || self.can_spare(node)) {
+        if self.turnover.retired.is_some() || !(self.nodes[node].lost || self.is_dispensable(node)) {
             return;
         }
         self.coverage.record("node retired");
@@ -86,7 +86,7 @@ impl World {
         }
     }
 
-    fn can_spare(&self, node: usize) -> bool {
+    fn is_dispensable(&self, node: usize) -> bool {
         self.nodes.iter().all(|node| !node.lost && !node.corrupted) && self.can_lose(node)
     }
 
@@ -127,7 +127,7 @@ impl World {
             return Ok(());
         } else if self.turnover.retired.is_some() {
             self.check_retirement(node)?;
-        } else if self.rng.chance(30) && copy_is_detectable && self.can_spare(node) {
+        } else if self.rng.chance(30) && copy_is_detectable && self.is_dispensable(node) {
             self.check_live_copy(node)?;
         } else {
             self.check_drain(node, group)?;

@@ -79,7 +79,7 @@ impl World {
             Event::ResumeCore { node, incarnation, core } if self.is_running(node, incarnation) => {
                 self.resume_core(node, core)
             }
-            Event::QuickRestart { node } => self.restart_at_once(node),
+            Event::QuickRestart { node } => self.restart_quickly(node),
             Event::NextMove { node, group, moves_left } => self.start_next_move(node, group, moves_left),
             Event::SingleReplicaAction => self.act_on_single_group()?,
             Event::FreeDisk { node } => self.free_disk(node),
@@ -159,7 +159,7 @@ impl World {
                 self.nodes[node].crash_after = Some(left - 1);
             } else if self.in_storm {
                 self.coverage.record("node ended at an operation");
-                self.restart_at_once(node);
+                self.restart_quickly(node);
             }
         }
     }

@@ -115,7 +115,7 @@ impl World {
         };
         world.log(|world| format!("{:?}", world.shape));
         world.define_groups();
-        if world.shape.restless {
+        if world.shape.stresses_restarts {
             world.plan_single_groups();
         }
         for node in 0..world.nodes.len() {

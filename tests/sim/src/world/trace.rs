@@ -53,7 +53,10 @@ impl World {
                 FrameKind::SnapshotAnswer => format!("{:?}", SnapshotAnswer::read(frame.body)),
                 FrameKind::Heartbeats => {
                     let parts = HeartbeatPart::read_all(NodeId(from as u64 + 1), frame.body).unwrap_or_default();
-                    parts.iter().map(|HeartbeatPart { beat, .. }| describe_heartbeat("a beat", beat)).collect()
+                    parts
+                        .iter()
+                        .map(|HeartbeatPart { beat: heartbeat, .. }| describe_heartbeat("a beat", heartbeat))
+                        .collect()
                 }
                 FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => {
                     describe_heartbeat(&format!("{kind:?}"), &CoreHeartbeat::read(frame.body).unwrap_or_default())
@@ -72,8 +75,8 @@ impl World {
     }
 }
 
-fn describe_heartbeat(label: &str, beat: &CoreHeartbeat) -> String {
-    let CoreHeartbeat { own, heard, taken, same, groups, buckets, .. } = beat;
+fn describe_heartbeat(label: &str, heartbeat: &CoreHeartbeat) -> String {
+    let CoreHeartbeat { own, heard, taken, same, groups, buckets, .. } = heartbeat;
     let group = |it: &CoalescedGroup| format!(", {}. group {} replica {}", it.number, it.group, it.replica);
     let bucket = |bucket: &Bucket| format!(", {}. groups {} to {}", bucket.number, bucket.first, bucket.last);
     let named = groups.iter().map(group).chain(buckets.iter().map(bucket)).collect::<String>();

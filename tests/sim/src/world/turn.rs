@@ -162,7 +162,7 @@ impl World {
             Output::Notice(Notice::Refused(reason)) => {
                 self.log(|_| format!("node {}: {reason}", node + 1));
                 // The node that dialled may have crashed since, and then it cannot be looked up.
-                let gone = self.shape.names.is_some() && reason.to_string().contains("is not among the peers");
+                let gone = self.shape.discoverable.is_some() && reason.to_string().contains("is not among the peers");
                 if !gone && !self.nodes.iter().any(|node| node.lost || node.corrupted) {
                     return Err(format!("node {} rejects a peer, or is rejected, without cause: {reason}", node + 1));
                 }
