@@ -28,13 +28,13 @@ fn invariants_hold_in_a_few_hundred_schedules() {
     println!("{coverage:?}");
     // The rarest classes need more schedules than this test runs.
     let rare = [
-        "start failed",
-        "turn by an old clock",
-        "no room on the disk",
-        "no room to write again",
+        "startup failed",
+        "turn with a stale clock",
+        "no space to allocate",
+        "no space to overwrite",
         "replica with amnesia",
-        "lost replica renewed",
-        "forgotten replica renewed",
+        "lost replica re-created",
+        "forgotten replica re-created",
         "lost member replaced",
     ];
     let missing: Vec<_> = coverage.missing().into_iter().filter(|class| !rare.contains(class)).collect();

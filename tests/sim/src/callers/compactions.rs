@@ -60,7 +60,7 @@ impl Caller for Compactor {
                 "node {node} group {group}: compact({index}) returned {result:?}; the base is {base:?}"
             ));
         }
-        world.coverage.record(if result.is_ok() { "compacted on request" } else { "compaction refused" });
+        world.coverage.record(if result.is_ok() { "compacted on request" } else { "compaction rejected" });
         Ok(())
     }
 

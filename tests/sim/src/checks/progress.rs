@@ -39,7 +39,7 @@ impl World {
             self.net.blocked.extend(others.flat_map(|other| [(absent, other), (other, absent)]));
         }
         self.write_to_all(absent)?;
-        self.coverage.record("minority away, and groups went on");
+        self.coverage.record("progress without a minority");
         self.log(|_| format!("node {} is back", absent + 1));
         self.unblock();
         if is_killed { self.start(absent) } else { Ok(()) }

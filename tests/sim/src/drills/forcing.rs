@@ -57,7 +57,7 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
 fn check_leader_rejects(drill: &mut Drill) -> Result<(), String> {
     let leader = drill.leader(GROUP)?;
     match drill.call(leader, |reply| Request::ForceMembership { group: GROUP, learners: Vec::new(), reply })? {
-        Some(Err(ForceError::Refused(_))) => drill.world.coverage.record("force refused"),
+        Some(Err(ForceError::Refused(_))) => drill.world.coverage.record("forced membership rejected"),
         other => return Err(format!("force_membership in a healthy group returned {other:?}")),
     }
     Ok(())

@@ -47,7 +47,7 @@ fn mixed_origins(drill: &mut Drill) -> Result<(), String> {
         }
     }
     if let Some(odd) = NODES.into_iter().find(|node| !serving.contains(node)) {
-        drill.world.coverage.record("odd replica stopped");
+        drill.world.coverage.record("mismatched replica stopped");
         drill.remove(odd, GROUP)?;
         drill.replace(GROUP, ReplicaId(odd as u64 + 1), member(odd, 4))?;
         drill.check_converged(GROUP, &NODES)?;

@@ -44,7 +44,7 @@ fn restart(drill: &mut Drill) -> Result<(), String> {
     }
     for (&node, good) in victims.iter().zip(good) {
         match drill.call(node, |reply| Request::Restart { group: GROUP, reply })? {
-            Some(Ok(())) => drill.world.coverage.record("rolled back replica refilled"),
+            Some(Ok(())) => drill.world.coverage.record("rolled back replica repaired"),
             Some(Err(RestartError::NotOpened)) => {
                 let is_needed = victims.len() > 1;
                 ensure(is_needed, || "restart() fails although the other replicas are a majority".to_owned())?;

@@ -146,7 +146,7 @@ impl World {
     /// Makes all nodes campaign at once, repeatedly, while the network delays or duplicates most messages. Some nodes restart
     /// during the race.
     pub(crate) fn race(&mut self, group: GroupId, wait: Duration) {
-        self.coverage.record("race for a leadership");
+        self.coverage.record("election race");
         self.net.unreliable_until = self.now.after(wait + Duration::from_millis(500));
         self.net.chaotic_until = self.net.unreliable_until;
         for round in 0..12 {

@@ -72,7 +72,7 @@ impl World {
     pub(crate) fn resume_core(&mut self, node: usize, core: usize) {
         if let Some(cores) = &mut self.nodes[node].core {
             if cores.cores[core].has_work() {
-                self.coverage.record("turn by an old clock");
+                self.coverage.record("turn with a stale clock");
             }
             cores.cores[core].end_turn();
             self.nodes[node].machines.lock().end_turn();

@@ -35,9 +35,9 @@ impl World {
         let Some(position) = self.rng.pick(&sealed) else { return };
         self.nodes[node].corrupted = true;
         let (end, class) = match self.rng.below(10) {
-            0..2 if position + 1 < sealed.len() => (position + 2, "several batches rotten"),
-            2 => (sealed.len(), "end of a log rotten"),
-            _ => (position + 1, "batch rotten"),
+            0..2 if position + 1 < sealed.len() => (position + 2, "several batches corrupted"),
+            2 => (sealed.len(), "log tail corrupted"),
+            _ => (position + 1, "batch corrupted"),
         };
         self.coverage.record(class);
         for batch in &batches[position..end] {
@@ -83,7 +83,7 @@ impl World {
         }
         self.nodes[node].corrupted = true;
         let many = is_proved(position + 1) && self.rng.chance(50);
-        self.coverage.record(if many { "several batches rotten" } else { "batch rotten" });
+        self.coverage.record(if many { "several batches corrupted" } else { "batch corrupted" });
         for batch in &batches[position..position + 1 + usize::from(many)] {
             let kind = self.rng.below(5);
             self.corrupt_batch(node, batch, kind);
@@ -132,10 +132,10 @@ impl World {
         }
         let before = std::mem::replace(&mut self.nodes[node].restricted, now);
         if now && !before {
-            self.coverage.record("replica limited");
+            self.coverage.record("replica restricted");
         }
         if before && !now {
-            self.coverage.record("limited replica whole again");
+            self.coverage.record("restricted replica repaired");
         }
         Ok(())
     }

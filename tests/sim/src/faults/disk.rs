@@ -86,9 +86,9 @@ impl World {
             let faults = self.nodes[node].disk.fault_counts();
             for (class, count) in [
                 ("write of a dead process landed", faults.late_writes),
-                ("no room on the disk", faults.full),
-                ("no room to write again", faults.full_rewrites),
-                ("write parted from its sync", faults.parted),
+                ("no space to allocate", faults.full),
+                ("no space to overwrite", faults.full_rewrites),
+                ("write separated from fsync", faults.parted),
             ] {
                 self.coverage.record_many(class, count);
             }

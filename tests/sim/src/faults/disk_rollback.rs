@@ -59,17 +59,17 @@ impl World {
         self.nodes[node].copy = Some(self.nodes[node].copied());
         (0..WRITES_AFTER_COPY).try_for_each(|_| self.write_to_all(self.nodes.len()))?;
         self.run(self.now.after(Duration::from_millis(500)))?;
-        let before = self.coverage.count("old copy found out");
+        let before = self.coverage.count("disk rollback detected");
         self.restore(node);
-        self.coverage.record("live copy put back");
+        self.coverage.record("live disk copy restored");
         self.wait_for("a copy of a running node is noticed", |world| {
-            world.coverage.count("old copy found out") > before
+            world.coverage.count("disk rollback detected") > before
         })
     }
 
     fn restore(&mut self, node: usize) {
         self.crash(node, true);
-        self.coverage.record("old copy put back");
+        self.coverage.record("disk rolled back");
         self.nodes[node].roll_back_disk();
         self.checks.rolled_back(node);
         // No other node has a replica of these groups, so their history is rolled back too.
@@ -89,7 +89,7 @@ impl World {
 
     /// Handles a node that has learned that its disk is an older copy. The node records that and exits.
     pub(crate) fn handle_outdated_disk(&mut self, node: usize, seen_incarnation: u64) {
-        self.coverage.record("old copy found out");
+        self.coverage.record("disk rollback detected");
         // If this write fails, the peers notify the node again after its restart.
         let _ = Incarnations::mark_outdated(&mut self.nodes[node].disk, seen_incarnation);
         self.crash(node, false);

@@ -42,7 +42,7 @@ impl World {
             self.returning_leader = None;
         } else if from == leader && to != rival && requests_coalescing_by_range(frame, group) {
             self.returning_leader = None;
-            self.coverage.record("rival at a return");
+            self.coverage.record("rival as a leader returns");
             self.log(|_| format!("node {} wants to lead group {group} while node {} returns", rival + 1, leader + 1));
             self.net.blocked.extend([(leader, rival), (rival, leader)]);
             self.after(Duration::ZERO, Event::Campaign { node: rival, group });

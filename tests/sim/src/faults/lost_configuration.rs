@@ -26,7 +26,7 @@ impl World {
     /// Corrupts the change on the rival. By now, later batches prove that its batch was durable.
     pub(crate) fn lose_change(&mut self, Ambush { group, rival, .. }: Ambush) {
         if self.corrupt_last_configuration(rival, group) {
-            self.coverage.record("change of members rotten");
+            self.coverage.record("membership entry corrupted");
             self.restart_quickly(rival);
         }
     }

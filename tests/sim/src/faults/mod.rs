@@ -216,7 +216,7 @@ impl World {
         let unreported: Vec<GroupId> = panicked.extract_if(.., runs).collect();
         self.nodes[node].machines.lock().panicked.extend(unreported);
         for group in panicked {
-            self.coverage.record("machine panicked");
+            self.coverage.record("state machine panicked");
             self.nodes[node].failed_groups.insert(group);
             self.log(|_| format!("node {}: the machine of group {group} panicked", node + 1));
             // The replica may restart with a lower commit index.

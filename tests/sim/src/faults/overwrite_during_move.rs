@@ -54,7 +54,7 @@ impl World {
         }
         held.messages_sent += 1;
         if held.messages_sent == COPY_MESSAGES {
-            self.coverage.record("entries replaced amid a move");
+            self.coverage.record("overwrite during a move");
             let HeldAppend { connection, side, bytes, .. } = self.held_append.take().expect("checked above");
             self.deliver_to_end(connection, side, |link| Input::Bytes { link, bytes: &bytes });
         }

@@ -171,7 +171,7 @@ impl MachineHost {
     /// Makes everything durable that was written. The runtime is not notified.
     pub(crate) fn sync(&mut self) {
         if !self.unsynced.is_empty() {
-            self.covered.push("machine synced late");
+            self.covered.push("state machine synced late");
         }
         self.stored.append(&mut self.unsynced);
     }
@@ -236,7 +236,7 @@ impl Machine {
         let mut host = self.machines.lock();
         if host.snapshots_to_reject > 0 {
             host.snapshots_to_reject -= 1;
-            host.covered.push("machine had no snapshot");
+            host.covered.push("snapshot unavailable");
             return None;
         }
         host.snapshots_taken += 1;
@@ -292,7 +292,7 @@ impl Drop for Machine {
             *host.open.entry(self.group).or_default() -= 1;
             let must_panic = !std::thread::panicking() && host.panics_on_drop.remove(&self.group);
             if must_panic {
-                host.covered.push("machine panicked at its end");
+                host.covered.push("state machine drop panicked");
             }
             must_panic
         };
@@ -356,7 +356,7 @@ impl StateMachine for Machine {
             host.violation = Some(format!("the machine of group {} is destroyed without a removal", self.group));
         }
         host.destroyed.insert(self.group);
-        host.covered.push("machine destroyed");
+        host.covered.push("state machine destroyed");
         let deletes = host.profile.deletes;
         drop(host);
         if deletes {
@@ -414,7 +414,7 @@ impl Restore {
         if host.has_disk(group) {
             let stored = host.to_stored(base.clone(), state.clone());
             host.stored.insert(group, stored);
-            host.covered.push("snapshot on a machine's own disk");
+            host.covered.push("snapshot stored by a state machine");
         }
         drop(host);
         Ok(machines.machine(group, state, Some(base)))

@@ -99,7 +99,7 @@ impl World {
             Delivery::Arrives => self.send_frame(connection, side, frame),
             Delivery::Lost => self.coverage.record("frame lost"),
             Delivery::Duplicated => {
-                self.coverage.record("frame doubled");
+                self.coverage.record("frame duplicated");
                 self.send_frame(connection, side, frame);
                 let latest = if self.rng.chance(30) { 1_500_000 } else { 200_000 };
                 let delay = self.rng.micros(0, latest);

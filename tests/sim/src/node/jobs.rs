@@ -57,7 +57,7 @@ impl World {
         let slow = self.in_storm && self.rng.chance(3);
         let delay = if slow { self.rng.micros(10_000, 3_000_000) } else { self.rng.micros(1, 500) };
         if slow {
-            self.coverage.record("engine took its time");
+            self.coverage.record("slow engine job");
             let jobs = &mut self.nodes[node].jobs;
             jobs.slow_until = jobs.slow_until.max(self.now.after(delay));
         }

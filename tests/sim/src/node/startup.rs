@@ -275,7 +275,7 @@ impl World {
                 if !(is_corrupt_copy || error.is_disk_error() && (self.in_storm || *corrupted)) {
                     return Err(format!("node {} does not start on an intact disk: {error}", node + 1));
                 }
-                self.coverage.record("start failed");
+                self.coverage.record("startup failed");
                 self.nodes[node].disk.kill(&mut || 1);
             }
         }
@@ -327,7 +327,7 @@ impl World {
     fn handle_startup_crash(&mut self, node: usize) {
         let SimNode { options, running_cores, .. } = &self.nodes[node];
         let changes = running_cores.is_some_and(|cores| cores != options.cores);
-        self.coverage.record(if changes { "change of cores cut short" } else { "start cut short" });
+        self.coverage.record(if changes { "core change interrupted" } else { "startup interrupted" });
         let power = self.rng.chance(50);
         let cores = options.cores;
         self.log(|_| format!("node {} ends while it starts with {cores} cores; power lost: {power}", node + 1));
@@ -347,8 +347,8 @@ impl World {
         let (options, incarnation, lost, is_intact) = (*options, *incarnation, *lost, !*corrupted);
         let core_change_interrupted = std::mem::take(core_change_interrupted);
         match running_cores.replace(options.cores) {
-            Some(cores) if cores != options.cores => self.coverage.record("another number of cores"),
-            Some(_) if core_change_interrupted => self.coverage.record("change of cores taken back"),
+            Some(cores) if cores != options.cores => self.coverage.record("core count changed"),
+            Some(_) if core_change_interrupted => self.coverage.record("core change reverted"),
             _ => {}
         }
         if (Options { cores: options.cores, ..*before }) != options {

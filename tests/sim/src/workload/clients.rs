@@ -186,7 +186,7 @@ impl World {
             return;
         }
         if let Some(pending) = self.clients.pending[client].take() {
-            self.coverage.record("client impatient");
+            self.coverage.record("client timed out");
             self.log(|_| format!("client {client} waits no longer for node {}", pending.node + 1));
             if matches!(pending.expected, Expected::Read { .. }) {
                 self.clients.history.rejected(self.now.0, pending.id);
@@ -251,7 +251,7 @@ impl World {
                     self.clients.history.written(now, id);
                 }
                 Ok(Err(ProposeError::NotProposed(reason))) => {
-                    self.coverage.record("write refused");
+                    self.coverage.record("write rejected");
                     self.log(|_| format!("client {client} did not write {operation}: {reason}"));
                     self.checks.rejected(*operation);
                     self.clients.history.rejected(now, id);

@@ -45,7 +45,7 @@ impl World {
         }
         let here = self.nodes[node].core.as_ref().is_some_and(|cores| cores.replica(group).is_some());
         if here && self.move_group(node, group) {
-            self.coverage.record("group moved on and on");
+            self.coverage.record("group moved repeatedly");
             if self.rng.chance(50) {
                 self.nodes[node].crash_after = Some(1 + self.rng.below(12));
             }
@@ -61,7 +61,7 @@ impl World {
             return;
         }
         if self.move_group(node, begin.group) {
-            self.coverage.record("group moved as its snapshot came");
+            self.coverage.record("move during a snapshot");
             // A restart reveals whether the new log is complete.
             if self.rng.chance(40) {
                 let wait = self.rng.micros(5_000, 60_000);
@@ -91,9 +91,9 @@ impl World {
         moves.retain(|Move { node, group, receiver }| {
             let class = match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return true,
-                Err(oneshot::TryRecvError::Disconnected) => "node ended amid a move",
+                Err(oneshot::TryRecvError::Disconnected) => "crash during a move",
                 Ok(Ok(())) => "group moved to another core",
-                Ok(Err(_)) => "move given up",
+                Ok(Err(_)) => "move aborted",
             };
             self.log(|_| format!("node {}: group {group}: {class}", node + 1));
             self.coverage.record(class);

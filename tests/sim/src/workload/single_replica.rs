@@ -97,7 +97,7 @@ impl World {
             self.coverage.record(if replica.0 > 1 {
                 "removed group created again"
             } else {
-                "group of one replica created"
+                "single-replica group created"
             });
             // The new replica starts a new history.
             self.checks.reset_group(group);
@@ -154,7 +154,7 @@ impl World {
                 Expected::Remove(receiver) => match receiver.try_recv() {
                     Err(oneshot::TryRecvError::Empty) => None,
                     Ok(Ok(())) => {
-                        self.coverage.record("group of one replica removed");
+                        self.coverage.record("single-replica group removed");
                         self.check_destroyed(node, group)?;
                         self.checks.removed(node, group, existed);
                         self.single.groups[position].removed = true;

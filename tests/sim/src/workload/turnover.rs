@@ -140,7 +140,7 @@ impl World {
         self.turnover.settled = true;
         self.crash(restarted, true);
         self.run(self.now.after(OBSERVATION))?;
-        self.coverage.record("retired node kept out");
+        self.coverage.record("retired node excluded");
         self.turnover
             .contacted_by
             .map_or(Ok(()), |node| Err(format!("node {} communicates with a node that it has retired", node + 1)))

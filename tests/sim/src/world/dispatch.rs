@@ -158,7 +158,7 @@ impl World {
             if left > 1 {
                 self.nodes[node].crash_after = Some(left - 1);
             } else if self.in_storm {
-                self.coverage.record("node ended at an operation");
+                self.coverage.record("crash at a disk operation");
                 self.restart_quickly(node);
             }
         }

@@ -166,7 +166,7 @@ impl World {
                 if !gone && !self.nodes.iter().any(|node| node.lost || node.corrupted) {
                     return Err(format!("node {} rejects a peer, or is rejected, without cause: {reason}", node + 1));
                 }
-                self.coverage.record("empty disk refused");
+                self.coverage.record("empty disk rejected");
             }
         }
         Ok(())

@@ -117,7 +117,7 @@ impl World {
                 }
                 Ok(Err(reason)) => {
                     self.log(|_| format!("members did not change at node {node}: {reason}"));
-                    self.coverage.record("change refused");
+                    self.coverage.record("change rejected");
                 }
                 Err(oneshot::TryRecvError::Disconnected) => {}
             },
@@ -157,7 +157,7 @@ impl World {
             Expected::Entries { group, first, receiver, .. } => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
                 Ok(Ok(entries)) => {
-                    self.coverage.record_many("entry read by a program", entries.len() as u64);
+                    self.coverage.record_many("entry read by a caller", entries.len() as u64);
                     let read = self.checks.read(*group, *first, &entries);
                     self.operator.violation = read.err().or(self.operator.violation.take());
                 }
@@ -170,7 +170,7 @@ impl World {
                         format!("node {node}: replica {replica} of group {group} was removed, but was created again");
                     self.operator.violation = Some(what);
                 }
-                Ok(Err(CreateGroupError::Removed { .. })) => self.coverage.record("removed replica refused"),
+                Ok(Err(CreateGroupError::Removed { .. })) => self.coverage.record("removed replica rejected"),
                 _ => {}
             },
         }
