@@ -248,7 +248,7 @@ fn trace(drills: bool, seed: u64, lines: usize) -> ExitCode {
         Ok(report) => {
             let skipped = report.trace_lines.len().saturating_sub(lines);
             report.trace_lines[skipped..].iter().for_each(|line| println!("{line}"));
-            println!("seed {seed}: every promise was kept; trace {:016x}", report.trace_hash);
+            println!("seed {seed}: no violations; trace {:016x}", report.trace_hash);
             ExitCode::SUCCESS
         }
         Err(violation) => {

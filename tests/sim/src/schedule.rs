@@ -112,7 +112,7 @@ impl World {
         self.run(self.now.after(AFTERMATH))?;
         self.may_lose_snapshot = false;
         self.wait_for_recovery(end)?;
-        self.log(|_| "everything came right".to_owned());
+        self.log(|_| "the cluster has recovered".to_owned());
         let leaders = self.leaders();
         let hosts: Vec<_> = leaders.iter().map(|(group, _)| self.leader(*group).map(|(node, _)| node)).collect();
         self.checks.take_restricted();

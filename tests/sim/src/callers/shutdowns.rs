@@ -44,7 +44,7 @@ impl Shutdown {
         }
         world.collect_responses()?;
         if let Some(request) = world.clients.waiting_at(node) {
-            return Err(format!("node {} has shut down without answering {request}", node + 1));
+            return Err(format!("node {} has shut down without responding to {request}", node + 1));
         }
         if world.shape.machines.engines && world.nodes[node].machines.lock().any_open() {
             return Err(format!("node {} has shut down with an open engine", node + 1));

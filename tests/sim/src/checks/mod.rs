@@ -151,7 +151,7 @@ impl Checks {
                 let what = last.map_or("nothing".to_owned(), |last| format!("its log up to {last}"));
                 return Err(format!(
                     "node {location} group {group}: replica {replica} had its log up to {durable_commit}, committed and durable; on a disk \
-                     that lost nothing a start finds {what} of it"
+                     that lost nothing, recovery finds {what}"
                 ));
             }
             // A node may lose a new, empty replica before any configuration contains its id. The node then chooses the same

@@ -29,7 +29,7 @@ impl World {
         let dispensable: Vec<usize> = (0..self.nodes.len()).filter(|&node| self.can_lose(node)).collect();
         let Some(absent) = self.rng.pick(&dispensable) else { return Ok(()) };
         let is_killed = self.rng.chance(50);
-        self.log(|_| format!("node {} {}", absent + 1, if is_killed { "dies" } else { "is cut off" }));
+        self.log(|_| format!("node {} {}", absent + 1, if is_killed { "is killed" } else { "is cut off" }));
         if is_killed {
             self.crash(absent, false);
             // Cancel the automatic restart, which belongs to the previous incarnation.

@@ -81,7 +81,7 @@ impl Backup {
         drill.create_with(node, |reply| Request::JoinToImport { joining, identity, reply })?;
         let configuration = Arc::new(members.clone());
         let base = Base { position: self.position, configuration, configuration_index: self.position.index };
-        drill.retry("an import ends", TIMEOUT, |drill| {
+        drill.retry("an import is complete", TIMEOUT, |drill| {
             let number = drill.rng.next_u64();
             for step in [ImportStep::Begin(base.clone()), ImportStep::Piece(self.bytes.clone()), ImportStep::End] {
                 match drill.call(node, |reply| Request::Import { group, number, step, reply })? {

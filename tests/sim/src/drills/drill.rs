@@ -165,7 +165,7 @@ impl Drill {
     ) -> Result<(), String> {
         self.retry("a replica is created", TIMEOUT, |drill| match drill.call(node, &request)? {
             Some(Ok(()) | Err(CreateGroupError::Exists(_))) => Ok(Some(())),
-            Some(Err(error)) => Err(format!("node {} creates no replica: {error}", node + 1)),
+            Some(Err(error)) => Err(format!("node {} fails to create a replica: {error}", node + 1)),
             None => Ok(None),
         })
     }
@@ -175,7 +175,7 @@ impl Drill {
         self.world.expect_removal(node, group);
         match self.call(node, |reply| Request::RemoveGroup { group, anyway: true, reply })? {
             Some(Ok(())) => self.world.check_destroyed(node, group),
-            other => Err(format!("node {} does not remove its replica: {other:?}", node + 1)),
+            other => Err(format!("node {} fails to remove its replica: {other:?}", node + 1)),
         }
     }
 

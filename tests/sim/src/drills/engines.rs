@@ -57,7 +57,7 @@ fn one_stalls(drill: &mut Drill) -> Result<(), String> {
     let to = CoreId(cores.core_of(GROUP).0 ^ 1);
     let moved = drill.send(victim, |reply| Request::MoveGroup { group: GROUP, to, reply });
     let end = drill.world.now.after(OBSERVATION);
-    drill.retry("the watch ends", TIMEOUT, |drill| {
+    drill.retry("the observation period ends", TIMEOUT, |drill| {
         let leads = drill.world.leader(GROUP).is_some_and(|(node, _)| node == victim);
         ensure(!leads, || format!("node {} got the leadership although its engine hangs", victim + 1))?;
         Ok((drill.world.now >= end).then_some(()))
@@ -82,7 +82,9 @@ fn all_stall(drill: &mut Drill) -> Result<(), String> {
     let before = term(drill);
     drill.advance(2 * OBSERVATION)?;
     // One election may have been in progress, or may be caused by a slow network.
-    ensure(term(drill).0 <= before.0 + 1, || format!("leadership circles: from term {before} to {}", term(drill)))?;
+    ensure(term(drill).0 <= before.0 + 1, || {
+        format!("leadership keeps rotating: from term {before} to {}", term(drill))
+    })?;
     drill.world.coverage.record("all engines stalled");
     recover(drill)
 }

@@ -53,7 +53,7 @@ fn lost_majority(drill: &mut Drill) -> Result<(), String> {
     Ok(())
 }
 
-/// A leader has a majority, so it must refuse.
+/// A leader has a majority, so it must reject the request.
 fn check_leader_rejects(drill: &mut Drill) -> Result<(), String> {
     let leader = drill.leader(GROUP)?;
     match drill.call(leader, |reply| Request::ForceMembership { group: GROUP, learners: Vec::new(), reply })? {

@@ -111,7 +111,7 @@ fn diverged(drill: &mut Drill) -> Result<(), String> {
     drill.write_under_faults(GROUP)?;
     drill.settle(GROUP, &NODES)?;
     let differing = verify(drill)?;
-    ensure(differing.is_empty(), || format!("verify names the equal replicas {differing:?}"))?;
+    ensure(differing.is_empty(), || format!("verify reports the equal replicas {differing:?} as different"))?;
 
     drill.allow_forks(GROUP);
     let victim = drill.rng.index(3);
@@ -120,7 +120,7 @@ fn diverged(drill: &mut Drill) -> Result<(), String> {
     drill.settle(GROUP, &NODES)?;
     let differing = verify(drill)?;
     let expected = ReplicaId(victim as u64 + 1);
-    ensure(differing == [expected], || format!("replica {expected} has diverged, but verify names {differing:?}"))?;
+    ensure(differing == [expected], || format!("replica {expected} has diverged, but verify reports {differing:?}"))?;
     drill.world.coverage.record("divergence detected");
     Ok(())
 }

@@ -6,7 +6,7 @@ use raftyard_raft::{Raft, Role};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
-/// The leader crashes, and the two survivors have equal logs. The survivor with the higher priority refuses the other's
+/// The leader crashes, and the two survivors have equal logs. The survivor with the higher priority rejects the other's
 /// pre-vote while it is a follower, so the other can become a candidate only after the preferred one has campaigned too.
 pub(super) const ELECTION: Scenario = Scenario { name: "election priorities", prepare, run: election };
 

@@ -35,7 +35,7 @@ fn notified(drill: &mut Drill) -> Result<(), String> {
 
     let asked_at = drill.world.now;
     let is_rejected = drill.read(node, GROUP)?.is_none() && drill.world.now.since(asked_at) < Duration::from_millis(50);
-    ensure(is_rejected, || "a removed replica does not reject a read at once".to_owned())?;
+    ensure(is_rejected, || "a removed replica does not reject a read immediately".to_owned())?;
     drill.world.expect_removal(node, GROUP);
     let removed = drill.call(node, |reply| Request::RemoveGroup { group: GROUP, anyway: false, reply })?;
     ensure(removed == Some(Ok(())), || format!("remove_group of a removed replica returned {removed:?}"))?;

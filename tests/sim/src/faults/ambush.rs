@@ -163,7 +163,7 @@ impl World {
 
     /// Blocks only the traffic to a node, so that it never learns of a new leader.
     fn block_incoming(&mut self, node: usize) {
-        self.log(|_| format!("node {} hears nobody", node + 1));
+        self.log(|_| format!("node {} receives no more traffic", node + 1));
         self.net.blocked.extend((0..self.nodes.len()).filter(|&other| other != node).map(|other| (other, node)));
     }
 }

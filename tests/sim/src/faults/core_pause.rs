@@ -44,7 +44,7 @@ impl World {
         let until = self.now.after(length);
         self.nodes[node].core_pause = CorePause { core, until, upcoming: None };
         self.coverage.record("core paused");
-        self.log(|_| format!("core {core} of node {} stands still for {length:?}", node + 1));
+        self.log(|_| format!("core {core} of node {} pauses for {length:?}", node + 1));
         let incarnation = self.nodes[node].incarnation;
         // The core finishes its turn before it reads the clock or handles new input.
         self.schedule(until, Event::ResumeCore { node, incarnation, core });

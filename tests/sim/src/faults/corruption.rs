@@ -94,7 +94,7 @@ impl World {
     fn corrupt_batch(&mut self, node: usize, batch: &BatchLocation, kind: u64) {
         let &BatchLocation { file, start, end, sequence, .. } = batch;
         let (at, other) = (self.rng.below((end - start) as u64) as usize, self.rng.next_u64());
-        self.log(|_| format!("node {}: batch {sequence} in {file} goes bad ({kind})", node + 1));
+        self.log(|_| format!("node {}: batch {sequence} in {file} is corrupted (kind {kind})", node + 1));
         if kind == 4 {
             self.coverage.record("sector unreadable");
             return self.nodes[node].disk.make_unreadable(file, (start + at) as u64, 1);

@@ -40,7 +40,7 @@ impl World {
         }
         let left = [0, 4 << 10, 100 << 10, 600 << 10][self.rng.index(4)];
         self.nodes[node].limit_free_space(Some(left));
-        self.log(|_| format!("the disk of node {} has room for {left} B more", node + 1));
+        self.log(|_| format!("the disk of node {} has {left} B of free space", node + 1));
         let wait = self.rng.micros(20_000, 2_000_000);
         self.after(wait, Event::FreeDisk { node });
         if self.rng.chance(30) {
@@ -51,7 +51,7 @@ impl World {
 
     pub(crate) fn free_disk(&mut self, node: usize) {
         if self.nodes[node].full {
-            self.log(|_| format!("the disk of node {} has room again", node + 1));
+            self.log(|_| format!("the disk of node {} has free space again", node + 1));
             self.nodes[node].limit_free_space(None);
         }
     }
@@ -60,7 +60,7 @@ impl World {
     pub(crate) fn fail_linked_sync(&mut self, node: usize) {
         let after = self.rng.below(30);
         self.nodes[node].disk.inject_fault(FaultTarget::LinkedSync, after, EIO);
-        self.log(|_| format!("node {}: a write will be parted from its sync", node + 1));
+        self.log(|_| format!("node {}: a write will be separated from its fsync", node + 1));
     }
 
     /// Schedules the in-flight writes of a killed process to land after random delays.

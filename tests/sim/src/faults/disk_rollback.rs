@@ -62,7 +62,7 @@ impl World {
         let before = self.coverage.count("disk rollback detected");
         self.restore(node);
         self.coverage.record("live disk copy restored");
-        self.wait_for("a copy of a running node is noticed", |world| {
+        self.wait_for("the rollback to a copy of a running node is detected", |world| {
             world.coverage.count("disk rollback detected") > before
         })
     }
@@ -74,7 +74,7 @@ impl World {
         self.checks.rolled_back(node);
         // No other node has a replica of these groups, so their history is rolled back too.
         self.single_groups_of(node).into_iter().for_each(|group| self.checks.reset_group(group));
-        self.log(|_| format!("node {} gets the old copy of its disk", node + 1));
+        self.log(|_| format!("node {} is restored from an older copy of its disk", node + 1));
     }
 
     /// Whether all other nodes have seen this incarnation of the node, so that each of them would detect an older one.

@@ -43,7 +43,7 @@ impl World {
         } else if from == leader && to != rival && requests_coalescing_by_range(frame, group) {
             self.returning_leader = None;
             self.coverage.record("rival as a leader returns");
-            self.log(|_| format!("node {} wants to lead group {group} while node {} returns", rival + 1, leader + 1));
+            self.log(|_| format!("node {} campaigns in group {group} while node {} returns", rival + 1, leader + 1));
             self.net.blocked.extend([(leader, rival), (rival, leader)]);
             self.after(Duration::ZERO, Event::Campaign { node: rival, group });
             let apart = Ambush { trap: Trap::Separate, rival: to, ..ambush };

@@ -16,7 +16,7 @@ impl World {
         // Stall the disk long enough for the acknowledgement to reach the leader.
         let pause = self.rng.micros(1_500, 4_000);
         self.nodes[node].stalled_until = self.now.after(pause + Duration::from_millis(1));
-        self.log(|_| format!("node {} ends before its disk has the snapshot", node + 1));
+        self.log(|_| format!("node {} crashes before the snapshot is durable", node + 1));
         let incarnation = self.nodes[node].incarnation;
         self.after(pause, Event::Kill { node, incarnation });
     }

@@ -57,7 +57,7 @@ impl World {
             660..760 => {
                 let longest = if self.rng.chance(30) { 3_000_000 } else { 900_000 };
                 self.net.unreliable_until = self.now.after(self.rng.micros(50_000, longest));
-                self.log(|_| "the network goes wild".to_owned());
+                self.log(|_| "the network becomes unreliable".to_owned());
             }
             760..790 => self.slow_down(node),
             790..815 => self.panic_soon(node),
@@ -109,7 +109,7 @@ impl World {
 
     /// Heals all partitions and slow links. The storm continues.
     pub(crate) fn heal_network(&mut self) {
-        self.log(|_| "the network is whole".to_owned());
+        self.log(|_| "the network is healed".to_owned());
         self.unblock();
     }
 
@@ -164,7 +164,7 @@ impl World {
         self.coverage.record("node paused");
         let length = self.rng.micros(20_000, 1_500_000);
         self.nodes[node].paused_until = self.now.after(length);
-        self.log(|_| format!("node {} stands still for {length:?}", node + 1));
+        self.log(|_| format!("node {} pauses for {length:?}", node + 1));
     }
 
     fn fail_disk(&mut self, node: usize) {
@@ -178,7 +178,7 @@ impl World {
         self.coverage.record(class);
         let after = self.rng.below(30);
         self.nodes[node].disk.inject_fault(target, after, errno);
-        self.log(|_| format!("node {}: {class}, soon", node + 1));
+        self.log(|_| format!("node {}: upcoming fault: {class}", node + 1));
     }
 
     fn slow_down(&mut self, node: usize) {
@@ -218,7 +218,7 @@ impl World {
         for group in panicked {
             self.coverage.record("state machine panicked");
             self.nodes[node].failed_groups.insert(group);
-            self.log(|_| format!("node {}: the machine of group {group} panicked", node + 1));
+            self.log(|_| format!("node {}: the state machine of group {group} panicked", node + 1));
             // The replica may restart with a lower commit index.
             self.checks.failed(node, group);
             if self.shape.scripted {

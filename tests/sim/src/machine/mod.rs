@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// The message of an injected state machine panic.
-pub(crate) const INJECTED_PANIC: &str = "the machine was told to panic";
+pub(crate) const INJECTED_PANIC: &str = "injected state machine panic";
 /// The estimated cost of each command and each query of a costly state machine.
 const COST: Duration = Duration::from_millis(6);
 /// The estimated cost after which a core postpones further work to its next turn.
@@ -138,7 +138,7 @@ impl Machines {
     pub(crate) fn open(&self, group: GroupId) -> Machine {
         let mut host = self.lock();
         if host.open.get(&group).is_some_and(|open| *open > 0) {
-            host.violation = Some(format!("a machine of group {group} is opened while another is open"));
+            host.violation = Some(format!("a state machine of group {group} is opened while another is open"));
         }
         // Without a disk, the state machine starts empty and the log is replayed.
         let (base, state) = host.stored.get(&group).cloned().map(|stored| (stored.base, stored.state)).unzip();
@@ -353,7 +353,7 @@ impl StateMachine for Machine {
     fn destroy(self: Box<Self>) -> io::Result<()> {
         let mut host = self.machines.lock();
         if !host.removing.contains(&self.group) {
-            host.violation = Some(format!("the machine of group {} is destroyed without a removal", self.group));
+            host.violation = Some(format!("the state machine of group {} is destroyed without a removal", self.group));
         }
         host.destroyed.insert(self.group);
         host.covered.push("state machine destroyed");

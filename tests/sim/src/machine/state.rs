@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 /// Number of sessions that a group remembers. The limit is low, so that sessions expire.
 pub(crate) const SESSIONS_MAX: usize = 2;
-/// In the place of a key, this marks the end of the pairs. The length of the sessions, the sessions and the padding follow.
+/// In place of a key, this marks the end of the pairs. The length of the sessions, the sessions and the padding follow.
 const TRAILER: u64 = u64::MAX;
 
 /// The keys and values of a group.

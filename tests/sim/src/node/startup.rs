@@ -95,7 +95,7 @@ impl Disk for CrashingDisk<'_> {
     }
 
     fn execute(&mut self, op: IoOp) -> IoResult {
-        let failed = Err(IoError { operation: "after the end", errno: EIO });
+        let failed = Err(IoError { operation: "I/O after the crash", errno: EIO });
         if self.left == 0 {
             return failed;
         }
@@ -268,12 +268,12 @@ impl World {
             Ok(Started::Running) => return self.started(node, &before),
             Ok(Started::Crashed) => self.handle_startup_crash(node),
             Err(error) => {
-                self.log(|_| format!("node {} does not start: {error}", node + 1));
+                self.log(|_| format!("node {} fails to start: {error}", node + 1));
                 // Unreadable data cannot be redistributed to other cores. A later start returns to the previous number of cores.
                 let SimNode { corrupted, running_cores, options, .. } = &self.nodes[node];
                 let is_corrupt_copy = *corrupted && *running_cores != Some(options.cores);
                 if !(is_corrupt_copy || error.is_disk_error() && (self.in_storm || *corrupted)) {
-                    return Err(format!("node {} does not start on an intact disk: {error}", node + 1));
+                    return Err(format!("node {} fails to start on an intact disk: {error}", node + 1));
                 }
                 self.coverage.record("startup failed");
                 self.nodes[node].disk.kill(&mut || 1);
@@ -330,7 +330,7 @@ impl World {
         self.coverage.record(if changes { "core change interrupted" } else { "startup interrupted" });
         let power = self.rng.chance(50);
         let cores = options.cores;
-        self.log(|_| format!("node {} ends while it starts with {cores} cores; power lost: {power}", node + 1));
+        self.log(|_| format!("node {} crashes during startup with {cores} cores; power lost: {power}", node + 1));
         let now = self.now;
         self.nodes[node].crash(now, power, &mut self.rng);
         self.nodes[node].disk.clear_faults();

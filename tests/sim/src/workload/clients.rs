@@ -187,7 +187,7 @@ impl World {
         }
         if let Some(pending) = self.clients.pending[client].take() {
             self.coverage.record("client timed out");
-            self.log(|_| format!("client {client} waits no longer for node {}", pending.node + 1));
+            self.log(|_| format!("client {client} abandons its request to node {}", pending.node + 1));
             if matches!(pending.expected, Expected::Read { .. }) {
                 self.clients.history.rejected(self.now.0, pending.id);
             }
@@ -265,7 +265,7 @@ impl World {
                 // If the mailbox was full or the node was down, the request was dropped together with its reply channel.
                 Err(oneshot::TryRecvError::Disconnected) | Ok(Err(ProposeError::Unknown(_))) => {
                     self.coverage.record("write unknown");
-                    self.log(|_| format!("client {client} does not know about {operation}"));
+                    self.log(|_| format!("client {client} does not know the outcome of write {operation}"));
                     self.clients.assumed_leaders.remove(&(client, group));
                 }
             },
@@ -279,7 +279,7 @@ impl World {
                     });
                     self.shape.ledger.lock().check_state(group, response.index, fingerprint(&response.response))?;
                     let value = operation(&response.response);
-                    self.log(|_| format!("client {client} found {value}, applied {}", response.index));
+                    self.log(|_| format!("client {client} read {value}, applied {}", response.index));
                     self.clients.history.read(now, id, (value != 0).then_some(value));
                 }
                 Err(oneshot::TryRecvError::Disconnected) | Ok(Err(_)) => {
@@ -301,7 +301,11 @@ impl World {
     /// Checks that a pending request is not overdue. A node that is running and not paused must resolve every request in time.
     fn check_not_overdue(&mut self, client: usize, node: usize, at: Instant) -> Result<bool, String> {
         if self.is_overdue(node, at) {
-            return Err(format!("client {client} waits at node {} since {} s", node + 1, at.0 as f64 / 1e9));
+            return Err(format!(
+                "client {client} has had no response from node {} since {} s",
+                node + 1,
+                at.0 as f64 / 1e9
+            ));
         }
         Ok(false)
     }

@@ -78,7 +78,7 @@ impl World {
             return false;
         }
         let to = (u64::from(cores.core_of(group).0) + 1 + self.rng.below(count - 1)) % count;
-        self.log(|_| format!("node {}: group {group} is to move to core {to}", node + 1));
+        self.log(|_| format!("node {}: group {group} is asked to move to core {to}", node + 1));
         let (reply, receiver) = oneshot::channel();
         self.request(node, Request::MoveGroup { group, to: CoreId(to as u16), reply });
         self.moves.0.push(Move { node, group, receiver });

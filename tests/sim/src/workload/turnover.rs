@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// How long handing over, or an election among draining nodes, may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Longer than leaders wait before they hand back, and than a refused node waits before it dials again.
+/// Longer than leaders wait before they rebalance, and than a rejected node waits before it dials again.
 const OBSERVATION: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Default)]
@@ -121,7 +121,7 @@ impl World {
     pub(crate) fn check_turnover(&mut self) -> Result<(), String> {
         let group = self.operator.any_group(&mut self.rng).expect("a storm has at least one group");
         let (node, _) = self.leader(group).expect("the cluster has recovered");
-        // Peers cannot detect the copy of a node that had no space to number its start.
+        // Peers cannot detect the copy of a node that had no space to record its incarnation.
         let copy_is_detectable = self.nodes[node].options.cores == 1 && !self.nodes[node].incarnation_unrecorded;
         if self.nodes.iter().any(|node| node.corrupted) {
             return Ok(());
@@ -163,7 +163,7 @@ impl World {
             self.transfer_to(group, leader, node);
         }
         self.run(self.now.after(Duration::from_millis(500)))?;
-        self.wait_for("a draining node passes a leadership on", is_drained)?;
+        self.wait_for("a draining node hands over a leadership that was transferred to it", is_drained)?;
         self.coverage.record("node drained");
         self.drain_all(true);
         if let Some((leader, _)) = self.leader(group) {

@@ -55,7 +55,7 @@ impl World {
                     let parts = HeartbeatPart::read_all(NodeId(from as u64 + 1), frame.body).unwrap_or_default();
                     parts
                         .iter()
-                        .map(|HeartbeatPart { beat: heartbeat, .. }| describe_heartbeat("a beat", heartbeat))
+                        .map(|HeartbeatPart { beat: heartbeat, .. }| describe_heartbeat("Heartbeat", heartbeat))
                         .collect()
                 }
                 FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => {
@@ -80,15 +80,15 @@ fn describe_heartbeat(label: &str, heartbeat: &CoreHeartbeat) -> String {
     let group = |it: &CoalescedGroup| format!(", {}. group {} replica {}", it.number, it.group, it.replica);
     let bucket = |bucket: &Bucket| format!(", {}. groups {} to {}", bucket.number, bucket.first, bucket.last);
     let named = groups.iter().map(group).chain(buckets.iter().map(bucket)).collect::<String>();
-    format!("{label} of {own} to {heard} that took {taken} and found {same} the same{named}; ")
+    format!("{label}: session {own}, peer session {heard}, last release {taken}, matched bucket {same}{named}; ")
 }
 
 fn describe(raft: &Raft) -> String {
     let role = match (raft.role(), raft.leader()) {
         (Role::Follower, Some(leader)) => format!("follows replica {}", leader.replica),
-        (Role::Follower, None) => "follows nobody".to_owned(),
-        (Role::PreCandidate, _) => "asks for pre-votes".to_owned(),
-        (Role::Candidate, _) => "asks for votes".to_owned(),
+        (Role::Follower, None) => "has no known leader".to_owned(),
+        (Role::PreCandidate, _) => "requests pre-votes".to_owned(),
+        (Role::Candidate, _) => "requests votes".to_owned(),
         (Role::Leader, _) => "LEADS".to_owned(),
     };
     let ids = |members: &mut dyn Iterator<Item = Member>| {

@@ -156,7 +156,9 @@ impl World {
                 }
             }
             Output::Notice(Notice::Outdated { met, .. }) => {
-                self.log(|_| format!("node {}: its disk is older than its start {met}", node + 1));
+                self.log(|_| {
+                    format!("node {}: its disk is older than incarnation {met}, which a peer has seen", node + 1)
+                });
                 self.handle_outdated_disk(node, met);
             }
             Output::Notice(Notice::Refused(reason)) => {

@@ -33,7 +33,7 @@ impl World {
         let first = GroupConfig { group, configuration, preferred_leader };
         let (next_replica, removed_replicas, imported) = (nodes as u64 + 1, Vec::new(), self.rng.chance(20));
         self.operator.groups.insert(group, GroupRecord { first, next_replica, hosts, removed_replicas, imported });
-        self.log(|_| format!("group {group} is founded"));
+        self.log(|_| format!("group {group} is bootstrapped"));
         // No replica has made a promise to a leader yet, so nothing prevents concurrent elections.
         if self.rng.chance(25) {
             self.race(group, Duration::from_millis(5));
@@ -112,7 +112,7 @@ impl World {
             .collect();
         if let Some(node) = self.rng.pick(&left) {
             let (reply, receiver) = oneshot::channel();
-            self.log(|_| format!("node {} is told to remove its replica of group {group}", node + 1));
+            self.log(|_| format!("node {} is asked to remove its replica of group {group}", node + 1));
             self.expect_removal(node, group);
             self.send_operator_request(
                 node,

@@ -88,13 +88,13 @@ impl World {
             Expected::Create(receiver) => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
                 Ok(Ok(())) => self.coverage.record("group created"),
-                Ok(Err(error)) => self.log(|_| format!("node {node} creates no replica: {error}")),
+                Ok(Err(error)) => self.log(|_| format!("node {node} fails to create a replica: {error}")),
                 Err(_) => {}
             },
             Expected::Import { group, receiver } => match receiver.try_recv() {
                 Err(oneshot::TryRecvError::Empty) => return false,
                 Ok(Ok(true)) => self.coverage.record("group imported"),
-                Ok(Err(error)) => self.log(|_| format!("node {node} takes no state: {error}")),
+                Ok(Err(error)) => self.log(|_| format!("node {node} rejects the import: {error}")),
                 // After the storm, complete a started import before it expires.
                 Ok(Ok(false)) if !self.in_storm => self.import_on(pending.node, *group, ImportStep::End),
                 Ok(Ok(false)) | Err(_) => {}
