@@ -54,9 +54,9 @@ fn run(options: &Options) -> Result<(), Failure> {
     let pool: Vec<u8> = (0..1 << 17).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
     let load = Load { options, pool: pool.into() };
     println!("{} entries of {} B in {} groups", options.entries, options.value_bytes, options.groups);
-    let (clean, abrupt) = load.ours()?;
+    let (clean, after_crash) = load.ours()?;
     print("raftyard, after a clean shutdown", clean);
-    print("raftyard, after a crash", abrupt);
+    print("raftyard, after a crash", after_crash);
     print("raft-engine 0.4", load.rival()?);
     Ok(())
 }
@@ -86,7 +86,7 @@ impl Load<'_> {
         log.create_groups(self.options.groups)?;
         self.write(&mut log, 0, self.options.entries)?;
         log.close()?;
-        let (mut clean, mut abrupt, mut written) = (Vec::new(), Vec::new(), self.options.entries);
+        let (mut clean, mut after_crash, mut written) = (Vec::new(), Vec::new(), self.options.entries);
         for round in 0..u64::from(self.options.times) {
             let (mut log, took) = self.open(dir.path(), written, true)?;
             clean.push(took);
@@ -96,10 +96,10 @@ impl Load<'_> {
             written += more;
             drop(log);
             let (log, took) = self.open(dir.path(), written, false)?;
-            abrupt.push(took);
+            after_crash.push(took);
             log.close()?;
         }
-        Ok((clean, abrupt))
+        Ok((clean, after_crash))
     }
 
     fn open(&self, dir: &Path, written: u64, clean: bool) -> Result<(Log, Duration), Failure> {

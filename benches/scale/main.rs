@@ -103,7 +103,7 @@ fn measure(groups: u64, options: &Options) -> Result<Figures, Failure> {
     let started = clock();
     let created: Vec<f64> = cluster.broadcast(&Request::Create(groups))?;
     let served = cluster.serving(started, groups as usize, TIMEOUT)?;
-    let rest = measure_idle(&mut cluster, options)?;
+    let (idle_cpu_percent, heartbeat_bytes_a_second) = measure_idle(&mut cluster, options)?;
     let full = cluster.usage()?;
     let grown = full.iter().zip(&empty).map(|(full, empty)| full.resident_bytes.saturating_sub(empty.resident_bytes));
 
@@ -120,8 +120,8 @@ fn measure(groups: u64, options: &Options) -> Result<Figures, Failure> {
         groups,
         create_seconds: highest(created),
         all_serve_seconds: highest(served) / 1e3,
-        idle_cpu_percent: rest.0,
-        heartbeat_bytes_a_second: rest.1,
+        idle_cpu_percent,
+        heartbeat_bytes_a_second,
         resident_bytes_a_replica: highest(grown.map(|bytes| bytes as f64)) / groups as f64,
         taken_over_p50_ms: quantile(&taken_over, 0.5),
         taken_over_p99_ms: quantile(&taken_over, 0.99),

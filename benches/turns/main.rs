@@ -22,7 +22,7 @@ use std::time::Duration;
 
 const NODES: u64 = 3;
 /// Number of heartbeats after which the timeouts of the last proposals have expired.
-const SETTLED_AFTER: u32 = 100;
+const HEARTBEATS_UNTIL_IDLE: u32 = 100;
 
 /// What a write costs the cores of three nodes, without system calls
 #[derive(Clone, Debug, Parser)]
@@ -97,57 +97,57 @@ impl Cluster {
 
     /// Runs one turn on every node, with the input that has arrived so far.
     fn turn(&mut self) {
-        for place in 0..self.nodes.len() {
+        for index in 0..self.nodes.len() {
             self.turns += 1;
             self.now = self.now.after(self.turn);
-            let node = &mut self.nodes[place];
+            let node = &mut self.nodes[index];
             for (id, result) in node.written.drain(..) {
                 node.core.handle(self.now, Input::IoDone { id, result });
             }
             for (link, buffer) in std::mem::take(&mut node.bytes) {
-                self.nodes[place].core.handle(self.now, Input::Bytes { link, bytes: &buffer });
-                if let Some(&(there, link)) = self.ends.get(&(place, link)) {
-                    self.nodes[there].core.handle(self.now, Input::Sent { link, buffer });
+                self.nodes[index].core.handle(self.now, Input::Bytes { link, bytes: &buffer });
+                if let Some(&(remote, link)) = self.ends.get(&(index, link)) {
+                    self.nodes[remote].core.handle(self.now, Input::Sent { link, buffer });
                 }
             }
-            let core = &mut self.nodes[place].core;
+            let core = &mut self.nodes[index].core;
             if core.next_deadline().is_some_and(|deadline| deadline <= self.now) {
                 core.handle(self.now, Input::Deadline);
             }
             core.end_turn();
-            while let Some(output) = self.nodes[place].core.poll_output() {
-                self.carry_out(place, output);
+            while let Some(output) = self.nodes[index].core.poll_output() {
+                self.execute_output(index, output);
             }
         }
     }
 
-    fn carry_out(&mut self, place: usize, output: Output) {
+    fn execute_output(&mut self, index: usize, output: Output) {
         match output {
             Output::Io { id, op: IoOp::Write { buffer, .. } } => {
                 self.batches += 1;
-                self.nodes[place].written.push((id, Ok(IoOutput::Buffer(buffer))));
+                self.nodes[index].written.push((id, Ok(IoOutput::Buffer(buffer))));
             }
-            Output::Io { id, op: IoOp::Zero { .. } } => self.nodes[place].written.push((id, Ok(IoOutput::Done))),
+            Output::Io { id, op: IoOp::Zero { .. } } => self.nodes[index].written.push((id, Ok(IoOutput::Done))),
             Output::Io { id, op } => {
-                let node = &mut self.nodes[place];
+                let node = &mut self.nodes[index];
                 node.disk.submit(id, op);
                 let result = node.disk.complete(id);
                 node.written.push((id, result));
             }
             Output::Dial { link, node: NodeId(node), .. } => {
                 self.accepted += 1;
-                let there = (node as usize - 1, LinkId::accepted(self.accepted));
-                self.ends.extend([((place, link), there), (there, (place, link))]);
-                self.nodes[there.0].core.handle(self.now, Input::LinkUp(there.1));
-                self.nodes[place].core.handle(self.now, Input::LinkUp(link));
+                let remote = (node as usize - 1, LinkId::accepted(self.accepted));
+                self.ends.extend([((index, link), remote), (remote, (index, link))]);
+                self.nodes[remote.0].core.handle(self.now, Input::LinkUp(remote.1));
+                self.nodes[index].core.handle(self.now, Input::LinkUp(link));
             }
             Output::Send { link, buffer } => {
-                let (there, link) = self.ends[&(place, link)];
-                self.nodes[there].bytes.push((link, buffer));
+                let (remote, link) = self.ends[&(index, link)];
+                self.nodes[remote].bytes.push((link, buffer));
             }
-            Output::Answer(answer) => answer.deliver(),
+            Output::Answer(response) => response.deliver(),
             Output::Aggregate { aggregate, .. } => {
-                self.nodes[place].core.handle(self.now, Input::Aggregate(aggregate));
+                self.nodes[index].core.handle(self.now, Input::Aggregate(aggregate));
             }
             Output::Close(_) | Output::ToCore { .. } | Output::Placed(_) | Output::Event(_) => {}
             Output::Job(_) => unreachable!("its machines run on their cores"),
@@ -175,7 +175,7 @@ impl Cluster {
     }
 
     /// Advances time by `heartbeats` heartbeat intervals, with one turn per node in each interval.
-    fn rest(&mut self, heartbeats: u32) {
+    fn run_idle(&mut self, heartbeats: u32) {
         self.turn = CoreConfig::default().heartbeat_interval / NODES as u32;
         (0..heartbeats).for_each(|_| self.turn());
     }
@@ -190,7 +190,7 @@ fn leader_of(group: u64) -> NodeId {
     NodeId(group % NODES + 1)
 }
 
-type Answer = oneshot::Receiver<Result<Applied, ProposeError>>;
+type ResponseReceiver = oneshot::Receiver<Result<Applied, ProposeError>>;
 
 /// Performs `writes` writes, each in a random group.
 ///
@@ -204,32 +204,32 @@ fn load(
     value: &Bytes,
     random: &mut Rng,
 ) -> Result<(), ProposeError> {
-    let mut under_way: Vec<Answer> = Vec::new();
-    let mut begun = 0;
-    let mut ended = 0;
-    while ended < writes {
-        while begun < writes && begun - ended < concurrency {
+    let mut in_flight: Vec<ResponseReceiver> = Vec::new();
+    let mut submitted = 0;
+    let mut completed = 0;
+    while completed < writes {
+        while submitted < writes && submitted - completed < concurrency {
             let group = random.below(groups) + 1;
-            let (reply, answer) = oneshot::channel();
+            let (reply, receiver) = oneshot::channel();
             let request = Request::Propose { group: GroupId(group), data: Bytes::copy_from_slice(value), reply };
             let node = &mut cluster.nodes[leader_of(group).0 as usize - 1];
             node.core.handle(cluster.now, Input::Mail(request));
-            under_way.push(answer);
-            begun += 1;
+            in_flight.push(receiver);
+            submitted += 1;
         }
         cluster.turn();
-        let mut refused = None;
-        under_way.retain(|answer| match answer.try_recv() {
+        let mut rejection = None;
+        in_flight.retain(|receiver| match receiver.try_recv() {
             Ok(outcome) => {
-                refused = refused.or(outcome.err());
-                ended += 1;
+                rejection = rejection.or(outcome.err());
+                completed += 1;
                 false
             }
             Err(oneshot::TryRecvError::Empty) => true,
             Err(oneshot::TryRecvError::Disconnected) => panic!("a reply was dropped without an answer"),
         });
-        if let Some(refused) = refused {
-            return Err(refused);
+        if let Some(rejection) = rejection {
+            return Err(rejection);
         }
     }
     Ok(())
@@ -254,14 +254,14 @@ fn run(options: &Options) -> Result<(), ProposeError> {
         let value = Bytes::from(vec![7; options.value_bytes as usize]);
         load(&mut cluster, groups, options.concurrency, options.writes / 10 + 1, &value, &mut random)?;
         (cluster.turns, cluster.batches) = (0, 0);
-        let began = std::time::Instant::now();
+        let started = std::time::Instant::now();
         measured_writes(|| load(&mut cluster, groups, options.concurrency, options.writes, &value, &mut random))?;
-        let took = began.elapsed().as_secs_f64() * 1e6;
+        let took = started.elapsed().as_secs_f64() * 1e6;
         let each = |count: f64| count / options.writes as f64;
         let (turns, batches) = (each(cluster.turns as f64), each(cluster.batches as f64));
         println!("{groups:>10}{:>14.2}{turns:>18.3}{batches:>20.3}", each(took));
         if options.heartbeats > 0 {
-            cluster.rest(SETTLED_AFTER);
+            cluster.run_idle(HEARTBEATS_UNTIL_IDLE);
             measured_heartbeats(&mut cluster, options.heartbeats);
         }
     }
@@ -276,6 +276,6 @@ fn measured_writes<T>(writes: impl FnOnce() -> T) -> T {
 
 #[inline(never)]
 fn measured_heartbeats(cluster: &mut Cluster, heartbeats: u32) {
-    cluster.rest(heartbeats);
+    cluster.run_idle(heartbeats);
     std::hint::black_box(cluster);
 }

@@ -121,8 +121,8 @@ impl Writer {
 
     /// The groups of the next entries.
     pub(crate) fn next_groups(&self, entries: usize) -> impl Iterator<Item = u64> {
-        let places = (self.position..self.next.len()).chain(0..self.position).take(entries);
-        places.map(|position| self.first_group + self.stride * position as u64)
+        let positions = (self.position..self.next.len()).chain(0..self.position).take(entries);
+        positions.map(|position| self.first_group + self.stride * position as u64)
     }
 
     /// Returns the number of groups of this writer.

@@ -90,7 +90,7 @@ fn print_legend(options: &Options) {
 struct Bench<'a> {
     options: &'a Options,
     payloads: Payloads,
-    floor: RawFile,
+    baseline_file: RawFile,
     bar: ProgressBar,
     interrupted: Arc<AtomicBool>,
 }
@@ -105,12 +105,12 @@ impl Bench<'_> {
             signal_hook::flag::register_conditional_default(signal, interrupted.clone())?;
             signal_hook::flag::register(signal, interrupted.clone())?;
         }
-        let floor =
+        let baseline_file =
             baseline::file(&options.dir).map_err(|error| format!("--dir {}: {error}", options.dir.display()))?;
         let bar = ProgressBar::new(steps);
         let style = ProgressStyle::with_template("{pos}/{len} [{bar:40}] {msg}, {eta} left");
         bar.set_style(style?.progress_chars("=> "));
-        Ok(Bench { options, payloads: Payloads::new(), floor, bar, interrupted })
+        Ok(Bench { options, payloads: Payloads::new(), baseline_file, bar, interrupted })
     }
 
     /// Runs one case once on every side.
@@ -119,7 +119,7 @@ impl Bench<'_> {
         self.bar.set_message(format!("round {}: {case}", round + 1));
         self.bar.tick();
         sample::wait_for_quiet(Duration::from_secs(self.options.patience.into()));
-        report.floor.push(baseline::run(&self.floor, BLOCK_BYTES, self.options)?);
+        report.floor.push(baseline::run(&self.baseline_file, BLOCK_BYTES, self.options)?);
         if round.is_multiple_of(2) {
             report.ours.push(self.side(ours::run, &case)?);
             report.rival.push(self.side(rival::run, &case)?);
@@ -132,7 +132,7 @@ impl Bench<'_> {
         }
         let batch_bytes = report.ours.last().map_or(0.0, |sample| sample.write_bytes) as usize;
         let batch_bytes = batch_bytes.next_multiple_of(BLOCK_BYTES).max(BLOCK_BYTES);
-        report.floor_of_batch.push(baseline::run(&self.floor, batch_bytes, self.options)?);
+        report.floor_of_batch.push(baseline::run(&self.baseline_file, batch_bytes, self.options)?);
         self.bar.inc(1);
         Ok(())
     }

@@ -12,7 +12,7 @@ const WIDTH: usize = 12;
 
 /// The performance targets for Raftyard's log.
 const OPS_BY_RIVAL_MIN: f64 = 2.0;
-const P50_BY_FLOOR_MAX: f64 = 1.15;
+const P50_BY_BASELINE_MAX: f64 = 1.15;
 const ENTRIES_PER_CPU_SECOND_BY_RIVAL_MIN: f64 = 2.0;
 
 #[derive(Debug, Serialize)]
@@ -154,8 +154,8 @@ impl CaseReport {
         let met = |met: bool| if met { "met" } else { "NOT MET" };
         match (self.case.entries, self.case.writers) {
             (1, 1) => {
-                let reached = met(r.p50_by_floor <= P50_BY_FLOOR_MAX);
-                writeln!(f, "target: p50 at most {P50_BY_FLOOR_MAX} x the device's: {reached}")
+                let reached = met(r.p50_by_floor <= P50_BY_BASELINE_MAX);
+                writeln!(f, "target: p50 at most {P50_BY_BASELINE_MAX} x the device's: {reached}")
             }
             (1, _) => {
                 let reached = met(r.ops_per_s >= OPS_BY_RIVAL_MIN && r.p99 < 1.0);

@@ -18,7 +18,7 @@ const FILLED_MIB: u64 = 1024;
 
 const WARMING: u8 = 0;
 const COUNTING: u8 = 1;
-const ENDED: u8 = 2;
+const STOPPED: u8 = 2;
 
 struct Entries;
 
@@ -46,7 +46,7 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
         phase.store(COUNTING, Ordering::SeqCst);
         std::thread::sleep(options.window());
         marks = Some((begin, Mark::now()));
-        phase.store(ENDED, Ordering::SeqCst);
+        phase.store(STOPPED, Ordering::SeqCst);
         threads.into_iter().try_for_each(|thread| {
             all.add(thread.join().map_err(|_| "a writer panicked")??)?;
             Ok::<(), Failure>(())

@@ -30,9 +30,9 @@ pub(crate) async fn measure(
     let until = from + duration;
     let clients: Vec<_> = (0..concurrency).map(|_| tokio::spawn(drive(leaders.clone(), from..until))).collect();
     sleep_until(from).await;
-    let (began, cpu_before) = (Instant::now(), cpu_seconds());
+    let (started, cpu_before) = (Instant::now(), cpu_seconds());
     sleep_until(until).await;
-    let cores_used = (cpu_seconds() - cpu_before) / began.elapsed().as_secs_f64();
+    let cores_used = (cpu_seconds() - cpu_before) / started.elapsed().as_secs_f64();
 
     let mut report = Report { acknowledged: 0, latencies: Vec::new(), duration, cores_used };
     for client in clients {
@@ -51,17 +51,17 @@ pub(crate) async fn measure(
 async fn drive(leaders: Arc<[Raft]>, window: Range<Instant>) -> Result<(usize, Vec<Duration>), Failure> {
     let (mut acknowledged, mut latencies) = (0, Vec::new());
     let mut random = fastrand::Rng::new();
-    let mut began = Instant::now();
-    while began < window.end {
+    let mut started = Instant::now();
+    while started < window.end {
         let mut value = vec![0; VALUE_BYTES];
         random.fill(&mut value);
         leaders[random.usize(..leaders.len())].client_write(Value(value.into())).await?;
         acknowledged += 1;
         let now = Instant::now();
         if window.contains(&now) {
-            latencies.push(now - began);
+            latencies.push(now - started);
         }
-        began = now;
+        started = now;
     }
     Ok((acknowledged, latencies))
 }
