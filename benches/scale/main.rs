@@ -79,7 +79,7 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<(), Failure> {
-    println!("three nodes of one core, durable, heartbeat 100 ms, election timeout 1 to 2 s; counter machines");
+    println!("three single-core nodes, durable, heartbeat 100 ms, election timeout 1 to 2 s; counter state machines");
     println!(
         "{:>8} {:>8} {:>9} {:>9} {:>10} {:>10} {:>10} {:>10} {:>9}",
         "groups", "create s", "serve s", "idle cpu", "bytes/s", "B/replica", "1 dead p50", "p99 ms", "all back"

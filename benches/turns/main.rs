@@ -24,26 +24,26 @@ const NODES: u64 = 3;
 /// Number of heartbeats after which the timeouts of the last proposals have expired.
 const HEARTBEATS_UNTIL_IDLE: u32 = 100;
 
-/// What a write costs the cores of three nodes, without system calls
+/// Measures the cost of a write in the cores of three nodes, without system calls
 #[derive(Clone, Debug, Parser)]
 #[command(name = "turns")]
 struct Options {
     /// Raft groups, each with a replica on all three nodes
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1,64,1000,10000", value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     groups: Vec<u64>,
-    /// Writes under way at any time
+    /// Number of writes in flight
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=4096))]
     concurrency: u64,
     /// Writes for each number of groups
     #[arg(long, value_name = "N", default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(1..))]
     writes: u64,
-    /// Bytes of a value
+    /// Size of each value
     #[arg(long, value_name = "BYTES", default_value_t = 128, value_parser = clap::value_parser!(u64).range(0..=65_536))]
     value_bytes: u64,
-    /// What a turn takes by the clock of the cores: the longer, the fewer writes between two beats
+    /// Simulated duration of a turn; longer turns mean fewer writes between two heartbeats
     #[arg(long, value_name = "US", default_value_t = 280, value_parser = clap::value_parser!(u64).range(1..=10_000))]
     turn_us: u64,
-    /// After the writes the groups rest for so many heartbeats
+    /// Number of heartbeat intervals for which the groups stay idle after the writes
     #[arg(long, value_name = "N", default_value_t = 0)]
     heartbeats: u32,
 }
@@ -82,7 +82,12 @@ impl Cluster {
             let mut load = |wal: &Wal, group| wal.load_snapshot(&mut disk, group);
             let machines = Arc::new(|_: GroupId| Count::default());
             let core = Core::open(config, wal, recovered, machines, &mut load, Instant(0), node);
-            Node { core: core.expect("nothing to open"), disk, bytes: Vec::new(), written: Vec::new() }
+            Node {
+                core: core.expect("an empty log has no groups that could fail to open"),
+                disk,
+                bytes: Vec::new(),
+                written: Vec::new(),
+            }
         });
         Cluster {
             now: Instant(0),
@@ -150,8 +155,8 @@ impl Cluster {
                 self.nodes[index].core.handle(self.now, Input::Aggregate(aggregate));
             }
             Output::Close(_) | Output::ToCore { .. } | Output::Placed(_) | Output::Event(_) => {}
-            Output::Job(_) => unreachable!("its machines run on their cores"),
-            Output::Notice(notice) => panic!("nothing goes wrong here: {notice}"),
+            Output::Job(_) => unreachable!("the state machines run on their cores"),
+            Output::Notice(notice) => panic!("unexpected notice: {notice}"),
         }
     }
 
@@ -226,7 +231,7 @@ fn load(
                 false
             }
             Err(oneshot::TryRecvError::Empty) => true,
-            Err(oneshot::TryRecvError::Disconnected) => panic!("a reply was dropped without an answer"),
+            Err(oneshot::TryRecvError::Disconnected) => panic!("a request was dropped without a response"),
         });
         if let Some(rejection) = rejection {
             return Err(rejection);
@@ -239,14 +244,14 @@ fn main() -> ExitCode {
     match run(&Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("turns: a write was refused, try a lower --concurrency or --value-bytes: {error}");
+            eprintln!("turns: a write was rejected; try a lower --concurrency or --value-bytes: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
 fn run(options: &Options) -> Result<(), ProposeError> {
-    println!("{:>10}{:>14}{:>18}{:>20}", "groups", "us a write", "turns a write", "batches a write");
+    println!("{:>10}{:>14}{:>18}{:>20}", "groups", "us per write", "turns per write", "batches per write");
     for &groups in &options.groups {
         let mut cluster = Cluster::open(Duration::from_micros(options.turn_us));
         cluster.create(groups);

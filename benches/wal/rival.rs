@@ -52,7 +52,7 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
             Ok::<(), Failure>(())
         })
     })?;
-    Ok(Sample::new(&all, marks.ok_or("the load ran")?, case.payload_bytes(), None))
+    Ok(Sample::new(&all, marks.ok_or("the load did not run")?, case.payload_bytes(), None))
 }
 
 /// Returns the default configuration, with prefilled, recycled files unless `--rival-unfilled` is set. That is the state of an
