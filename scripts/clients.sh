@@ -14,8 +14,8 @@ if [[ ${1:-} != --help ]]; then
         apt-get install -y -qq --no-install-recommends "${debian[@]}"
     fi
     for package in redis-py-5:redis==5.2.1 redis-py-8:redis==8.2.1 valkey-glide:valkey-glide-sync==2.6.0; do
-        place=$libraries/${package%:*}
-        [[ -d $place ]] || python3 -m pip install --quiet --no-compile --target "$place" "${package#*:}"
+        directory=$libraries/${package%:*}
+        [[ -d $directory ]] || python3 -m pip install --quiet --no-compile --target "$directory" "${package#*:}"
     done
     [[ -d $libraries/node_modules ]] || npm install --silent --ignore-scripts --prefix "$libraries" ioredis@6.2.0 redis@6.4.0
 fi

@@ -38,11 +38,11 @@ for ((round = 1; round <= rounds; round++)); do
     make_image "$IMAGE_MIB"
     rm -rf "$rig/ledger" "$rig/node-2" "$rig/node-3" "$rig/trigger"
     attach "$failing"
-    place=(--dirs "$mount/node,$rig/node-2,$rig/node-3" --ledger "$rig/ledger" --seed $((seed + round)))
+    arguments=(--dirs "$mount/node,$rig/node-2,$rig/node-3" --ledger "$rig/ledger" --seed $((seed + round)))
     status=0
-    workload_start "${place[@]}" error --trigger "$rig/trigger"
-    workload_end 180 || status=$?
-    while_failing="$(told)"
+    workload_start "${arguments[@]}" error --trigger "$rig/trigger"
+    workload_wait 180 || status=$?
+    while_failing="$(last_output_line)"
     line="$(grep -E "$LINE" "$rig/log" | head -n 1 | sed 's/.*ERROR //')" || true
     if [[ -z "$line" ]]; then
         status=1
@@ -51,7 +51,7 @@ for ((round = 1; round <= rounds; round++)); do
     rm -f "$rig/trigger"
     rig_detach
     attach "$failing"
-    verdict="$("$workload" "${place[@]}" verify 2>"$rig/log.verify")" || status=1
+    verdict="$("$workload" "${arguments[@]}" verify 2>"$rig/log.verify")" || status=1
     rig_detach
     echo "| $round | $failing | $while_failing | $line | $verdict |"
     if ((status == 0)); then good=$((good + 1)); fi

@@ -21,16 +21,16 @@ for ((round = 1; round <= rounds; round++)); do
     make_image "$IMAGE_MIB"
     rm -f "$rig/ledger"
     rig_attach_plain
-    place=(--dirs "$mount/node" --ledger "$rig/ledger" --seed $((seed + round)))
+    arguments=(--dirs "$mount/node" --ledger "$rig/ledger" --seed $((seed + round)))
     status=0
-    workload_start "${place[@]}" full --filler "$mount/filler"
-    workload_end 180 || status=$?
-    full="$(told)"
+    workload_start "${arguments[@]}" full --filler "$mount/filler"
+    workload_wait 180 || status=$?
+    full="$(last_output_line)"
     # A failed run leaves the filler behind, and the restart needs free space.
     rm -f "$mount/filler"
     rig_detach
     rig_attach_plain
-    verdict="$("$workload" "${place[@]}" verify 2>"$rig/log.verify")" || status=1
+    verdict="$("$workload" "${arguments[@]}" verify 2>"$rig/log.verify")" || status=1
     rig_detach
     echo "| $round | $full | $verdict |"
     if ((status == 0)); then good=$((good + 1)); fi

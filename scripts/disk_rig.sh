@@ -68,11 +68,11 @@ need() {
 rig_prepare() {
     cargo build --quiet --release --locked -p raftyard-disk
     workload="${CARGO_TARGET_DIR:-target}/release/raftyard-disk"
-    rig_make_place "$@"
+    rig_make_directory "$@"
 }
 
 # Creates the rig's directory, and checks that this host can attach an image. Takes the same arguments as rig_prepare.
-rig_make_place() {
+rig_make_directory() {
     mkdir -p "${CARGO_TARGET_DIR:-target}/tmp"
     rig="$(mktemp -d "$(realpath "${CARGO_TARGET_DIR:-target}/tmp")/$1.XXXXXX")"
     image="$rig/image"
@@ -81,7 +81,7 @@ rig_make_place() {
     # A socket's path must be short.
     socket_dir="$(mktemp -d)"
     ulimit -c 0
-    trap rig_end EXIT
+    trap rig_cleanup EXIT
     trap 'exit 130' INT TERM
     make_image 16
     case "$2" in
@@ -179,31 +179,31 @@ loop_is_free() {
 
 workload_pid=""
 
-# Starts the workload in the background, with its output in $rig/told: workload_start ARGUMENT..
+# Starts the workload in the background, with its output in $rig/output: workload_start ARGUMENT..
 workload_start() {
-    "$workload" "$@" >"$rig/told" 2>"$rig/log" &
+    "$workload" "$@" >"$rig/output" 2>"$rig/log" &
     workload_pid=$!
 }
 
-# Waits for the workload and returns its exit status. Kills it after the timeout. workload_end SECONDS
-workload_end() {
+# Waits for the workload and returns its exit status. Kills it after the timeout. workload_wait SECONDS
+workload_wait() {
     local pid="$workload_pid" step status=0
     for ((step = 0; step < $1 * 20; step++)); do
         kill -0 "$pid" 2>/dev/null || break
         sleep 0.05
     done
-    kill -KILL "$pid" 2>/dev/null && echo "FAIL: the workload did not end by itself in $1 s" >>"$rig/told"
+    kill -KILL "$pid" 2>/dev/null && echo "FAIL: the workload did not end by itself in $1 s" >>"$rig/output"
     wait "$pid" 2>/dev/null || status=$?
     workload_pid=""
     return "$status"
 }
 
 # Prints the last line of the workload's output.
-told() {
-    tail -n 1 "$rig/told"
+last_output_line() {
+    tail -n 1 "$rig/output"
 }
 
-rig_end() {
+rig_cleanup() {
     local status=$?
     trap - EXIT
     set +e

@@ -22,16 +22,16 @@ CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_LTO=thin CARGO_PROFILE_RELEASE_CODEGEN
 
 failed=0 out=target/instructions/callgrind.out
 printf '%-12s%8s%12s%12s%10s\n' "" groups committed counted change
-while read -r what groups expected; do
-    valgrind -q --tool=callgrind --toggle-collect="*measured_$what" --callgrind-out-file="$out" \
+while read -r operation groups expected; do
+    valgrind -q --tool=callgrind --toggle-collect="*measured_$operation" --callgrind-out-file="$out" \
         target/instructions/release/turns --groups "$groups" --writes "$times" --heartbeats "$times" >/dev/null
     counted=$(($(sed -n 's/^totals: //p' "$out") / times))
     change=$(awk "BEGIN { print ($counted / $expected - 1) * 100 }")
-    printf '%-12s%8d%12d%12d%+8.1f %%\n' "$what" "$groups" "$expected" "$counted" "$change"
-    away=$((counted > expected ? counted - expected : expected - counted))
+    printf '%-12s%8d%12d%12d%+8.1f %%\n' "$operation" "$groups" "$expected" "$counted" "$change"
+    difference=$((counted > expected ? counted - expected : expected - counted))
     if (($# > 0)); then
-        sed -i "s/^$what $groups .*/$what $groups $counted/" "$committed"
-    elif ((away * 100 > expected * margin_percent)); then
+        sed -i "s/^$operation $groups .*/$operation $groups $counted/" "$committed"
+    elif ((difference * 100 > expected * margin_percent)); then
         failed=1
     fi
 done < <(grep -v '^#' "$committed")

@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 source scripts/disk_rig.sh
 
 # Number of rounds before the test starts again with an empty image.
-readonly ROUNDS_A_DIRECTORY=10
+readonly ROUNDS_PER_IMAGE=10
 readonly CONTROL_ROUNDS=5
 # The size of the image, and the maximum delay from startup to the power loss.
 readonly IMAGE_MIB=512
@@ -36,11 +36,11 @@ lose() {
     sleep "$(seconds_of_ms "$after_ms")"
     rig_lose_power
     # The workload exits when its log fails or cannot be opened.
-    workload_end 20 || status=$?
+    workload_wait 20 || status=$?
     rig_detach
     # Status 1 is acceptable only if the power loss came before the node was serving. A higher status is a crash or a hang.
-    if ((status > 1)) || { ((status == 1)) && grep -q '^serving' "$rig/told"; }; then
-        verdict="$(told)"
+    if ((status > 1)) || { ((status == 1)) && grep -q '^serving' "$rig/output"; }; then
+        verdict="$(last_output_line)"
         kept=1
         return
     fi
@@ -58,7 +58,7 @@ count_acknowledged() {
     acknowledged_before=$now
 }
 
-fresh() {
+reset_image() {
     make_image "$IMAGE_MIB"
     : >"$rig/ledger"
     acknowledged_before=0
@@ -69,19 +69,19 @@ echo "| round | loss after ms | blocks of | how | acknowledged | verdict |"
 echo "|---|---|---|---|---|---|"
 total=0
 for ((round = 1; round <= rounds; round++)); do
-    (((round - 1) % ROUNDS_A_DIRECTORY)) || fresh
+    (((round - 1) % ROUNDS_PER_IMAGE)) || reset_image
     draw 2
     block=$((4 << (4 * drawn)))K
     draw 4
-    how=(--depth $((1 + drawn)))
+    flags=(--depth $((1 + drawn)))
     draw 2
-    if ((drawn)); then how+=(--linked-sync); fi
+    if ((drawn)); then flags+=(--linked-sync); fi
     draw "$LOSS_MS_MAX"
     after_ms=$drawn
-    lose "$round" "$after_ms" "${how[@]}"
+    lose "$round" "$after_ms" "${flags[@]}"
     count_acknowledged
     total=$((total + acknowledged))
-    echo "| $round | $after_ms | $block | ${how[*]} | $acknowledged | $verdict |"
+    echo "| $round | $after_ms | $block | ${flags[*]} | $acknowledged | $verdict |"
     if ((kept != 0)); then
         echo "FAIL: round $round of $rounds lost what was acknowledged; seed $seed"
         exit 1
@@ -94,7 +94,7 @@ fi
 
 lossy=0
 for ((round = 1; round <= CONTROL_ROUNDS; round++)); do
-    fresh
+    reset_image
     block=64K
     # Use large segments, because creating a segment flushes the disk, including all earlier writes.
     draw "$LOSS_MS_MAX"

@@ -25,11 +25,11 @@ if ((${#dry[@]} == 0)) && ! grep -q '^repository = ' Cargo.toml; then
 fi
 
 # Runs the README's example, which must print $1.
-says() {
-    local said
-    said=$(cargo run "${profile[@]}")
-    if [[ "$said" != "$1" ]]; then
-        echo "README's program said '$said'" >&2
+expect_output() {
+    local output
+    output=$(cargo run "${profile[@]}")
+    if [[ "$output" != "$1" ]]; then
+        echo "README's program said '$output'" >&2
         exit 1
     fi
 }
@@ -78,14 +78,14 @@ raftyard = { version = "*", default-features = false }
 
 [workspace]
 END
-says "1 so far"
+expect_output "1 so far"
 echo "the packages work: $(cd "$target/package" && echo *.crate)"
 
 # Install from a git URL, which contains only committed changes.
 cargo install "${debug[@]}" --locked --git "file://$clone" --root "$unpacked/installed" raftyard
 "$unpacked/installed/bin/raftyard" bench --duration 3s
 sed -i "s|version = \"\*\"|git = \"file://$clone\"|" Cargo.toml
-says "2 so far"
+expect_output "2 so far"
 echo "the repository works"
 
 # cargo publishes each crate after its dependencies.

@@ -20,17 +20,17 @@ target/release/scale --groups "$groups" --dir "$out" --json "$out/scale.json"
 work=$(mktemp -d -p "$out")
 trap 'rm -rf "$work"' EXIT
 for round in $(seq "$rounds"); do
-    for many in 1 10000; do
-        target/release/raftyard bench --groups "$many" --concurrency 64 --value-bytes 128 --duration 5s --seed "$round" \
-            --data-dir "$work/data" --json "$work/$many-$round.json" >"$work/log" 2>&1 || { cat "$work/log" >&2; exit 1; }
+    for count in 1 10000; do
+        target/release/raftyard bench --groups "$count" --concurrency 64 --value-bytes 128 --duration 5s --seed "$round" \
+            --data-dir "$work/data" --json "$work/$count-$round.json" >"$work/log" 2>&1 || { cat "$work/log" >&2; exit 1; }
     done
 done
 
 printf '\ndurable, 64 clients, 128 B, medians of %s rounds\n%8s %10s %8s %8s %14s\n' "$rounds" groups ops/s 'p50 us' 'p99 us' 'write p50 us'
-for many in 1 10000; do
-    files=("$work/$many-"*.json)
-    ops[many]=$(scripts/median.sh throughput_ops_per_s 1 "${files[@]}")
-    printf '%8d %10.0f %8.0f %8.0f %14.0f\n' "$many" "${ops[$many]}" "$(scripts/median.sh p50 1 "${files[@]}")" \
+for count in 1 10000; do
+    files=("$work/$count-"*.json)
+    ops[count]=$(scripts/median.sh throughput_ops_per_s 1 "${files[@]}")
+    printf '%8d %10.0f %8.0f %8.0f %14.0f\n' "$count" "${ops[$count]}" "$(scripts/median.sh p50 1 "${files[@]}")" \
         "$(scripts/median.sh p99 1 "${files[@]}")" "$(scripts/median.sh p50 2 "${files[@]}")"
 done
 awk -v one="${ops[1]}" -v many="${ops[10000]}" 'BEGIN {printf "10,000 groups do %.0f %% of what one does\n", many / one * 100}'

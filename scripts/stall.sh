@@ -16,7 +16,7 @@ readonly IMAGE_MIB=1024
 rig_arguments "scripts/stall.sh [ROUNDS] [SEED]" 3 "$@"
 need nbdkit:nbdkit nbdfuse:libnbd-bin fusermount3:fuse3 mkfs.ext4:e2fsprogs losetup:mount
 [[ -c /dev/fuse ]] || skip "there is no /dev/fuse"
-rig_make_place stall rig_attach_nbdkit
+rig_make_directory stall rig_attach_nbdkit
 
 export RAFTYARD_STALL_GROUPS="${RAFTYARD_STALL_GROUPS:-300}" RAFTYARD_STALL_WATCHED_MS="${RAFTYARD_STALL_WATCHED_MS:-5000}"
 export RAFTYARD_STALL_ROUNDS="$rounds" RAFTYARD_STALL_SEED="$seed"
@@ -26,8 +26,8 @@ run() {
         --exact --nocapture --include-ignored "crashes::$1"
 }
 
-for place in "1 0" "2 0" "2 1"; do
-    read -r cores core <<<"$place"
+for layout in "1 0" "2 0" "2 1"; do
+    read -r cores core <<<"$layout"
     make_image "$IMAGE_MIB"
     rig_attach_nbdkit file "$image"
     mkdir "$mount/log"
