@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 
 kills="${1:-200}" seed="${2:-1}"
 if ! [[ "$kills" =~ ^[1-9][0-9]*$ && "$seed" =~ ^[0-9]+$ ]]; then
-    echo "usage: scripts/churn.sh [KILLS [SEED]]; both are numbers, not '$kills' and '$seed'" >&2
+    echo "usage: scripts/churn.sh [KILLS [SEED]]; both must be numbers, not '$kills' and '$seed'" >&2
     exit 2
 fi
 RAFTYARD_CHURN_KILLS="$kills" RAFTYARD_CHURN_SEED="$seed" exec cargo test --locked -p raftyard-node --test integration -- \

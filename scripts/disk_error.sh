@@ -29,7 +29,7 @@ attach() {
     fi
 }
 
-echo "| round | failing | while it fails | what the node said | everything after the next start |"
+echo "| round | failing | during the failure | logged error | verification after restart |"
 echo "|---|---|---|---|---|"
 good=0
 for ((round = 1; round <= rounds; round++)); do
@@ -46,7 +46,7 @@ for ((round = 1; round <= rounds; round++)); do
     line="$(grep -E "$LINE" "$rig/log" | head -n 1 | sed 's/.*ERROR //')" || true
     if [[ -z "$line" ]]; then
         status=1
-        line="FAIL: not this: $(grep 'log failed' "$rig/log" | head -n 1 | sed 's/.*ERROR //')"
+        line="FAIL: unexpected log line: $(grep 'log failed' "$rig/log" | head -n 1 | sed 's/.*ERROR //')"
     fi
     rm -f "$rig/trigger"
     rig_detach
@@ -56,8 +56,8 @@ for ((round = 1; round <= rounds; round++)); do
     echo "| $round | $failing | $while_failing | $line | $verdict |"
     if ((status == 0)); then good=$((good + 1)); fi
 done
-echo "disk error: $good of $rounds rounds kept every promise; seed $seed"
+echo "disk error: $good of $rounds rounds passed; seed $seed"
 if ((good < rounds)); then
-    echo "FAIL: $((rounds - good)) of $rounds rounds did not"
+    echo "FAIL: $((rounds - good)) of $rounds rounds failed"
     exit 1
 fi

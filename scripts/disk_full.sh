@@ -14,7 +14,7 @@ rig_arguments "scripts/disk_full.sh [ROUNDS] [SEED]" 20 "$@"
 need mkfs.ext4:e2fsprogs losetup:mount
 rig_prepare disk-full rig_attach_plain
 
-echo "| round | full, and room again | everything after the next start |"
+echo "| round | while full and after freeing space | verification after restart |"
 echo "|---|---|---|"
 good=0
 for ((round = 1; round <= rounds; round++)); do
@@ -35,8 +35,8 @@ for ((round = 1; round <= rounds; round++)); do
     echo "| $round | $full | $verdict |"
     if ((status == 0)); then good=$((good + 1)); fi
 done
-echo "disk full: $good of $rounds rounds kept every promise; seed $seed"
+echo "disk full: $good of $rounds rounds passed; seed $seed"
 if ((good < rounds)); then
-    echo "FAIL: $((rounds - good)) of $rounds rounds did not"
+    echo "FAIL: $((rounds - good)) of $rounds rounds failed"
     exit 1
 fi

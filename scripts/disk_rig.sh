@@ -105,7 +105,7 @@ wait_until() {
         if "$@"; then return 0; fi
         sleep 0.01
     done
-    echo "the rig: waited 10 s for: $*" >&2
+    echo "disk rig: timed out after 10 s waiting for: $*" >&2
     return 1
 }
 
@@ -192,7 +192,7 @@ workload_wait() {
         kill -0 "$pid" 2>/dev/null || break
         sleep 0.05
     done
-    kill -KILL "$pid" 2>/dev/null && echo "FAIL: the workload did not end by itself in $1 s" >>"$rig/output"
+    kill -KILL "$pid" 2>/dev/null && echo "FAIL: the workload did not exit within $1 s" >>"$rig/output"
     wait "$pid" 2>/dev/null || status=$?
     workload_pid=""
     return "$status"
@@ -213,7 +213,7 @@ rig_cleanup() {
     fi
     rig_detach
     if ((status == 1)); then
-        echo "what is left of it is in $rig"
+        echo "the files of the failed run are in $rig"
     else
         rm -rf "$rig"
     fi

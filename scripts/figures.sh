@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 rounds="${1:-5}"
 seconds="${2:-3}"
 if ! [[ "$rounds" =~ ^[1-9][0-9]*$ && "$seconds" =~ ^[1-9][0-9]*$ ]]; then
-    echo "usage: scripts/figures.sh [ROUNDS] [SECONDS]; both are numbers from 1 on" >&2
+    echo "usage: scripts/figures.sh [ROUNDS] [SECONDS]; both must be positive integers" >&2
     exit 2
 fi
 cargo build --release --locked

@@ -12,7 +12,7 @@ if [[ "${1:---update}" != --update ]]; then
     exit 2
 fi
 if ! command -v valgrind >/dev/null; then
-    echo "valgrind counts the instructions: install it" >&2
+    echo "valgrind is required to count instructions; install it" >&2
     exit 2
 fi
 
@@ -36,6 +36,6 @@ while read -r operation groups expected; do
     fi
 done < <(grep -v '^#' "$committed")
 if ((failed)); then
-    echo "more than $margin_percent % away: find out why, and if it is meant, run scripts/instructions.sh --update" >&2
+    echo "a count changed by more than $margin_percent %; if that is intended, run scripts/instructions.sh --update" >&2
 fi
 exit "$failed"

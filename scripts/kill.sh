@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 
 rounds="${1:-200}" seed="${2:-1}"
 if ! [[ "$rounds" =~ ^[1-9][0-9]*$ && "$seed" =~ ^[0-9]+$ ]]; then
-    echo "usage: scripts/kill.sh [ROUNDS [SEED]]; both are numbers, not '$rounds' and '$seed'" >&2
+    echo "usage: scripts/kill.sh [ROUNDS [SEED]]; both must be numbers, not '$rounds' and '$seed'" >&2
     exit 2
 fi
 RAFTYARD_KILL_ROUNDS="$rounds" RAFTYARD_KILL_SEED="$seed" exec cargo test --locked -p raftyard-node --test integration -- \

@@ -65,7 +65,7 @@ reset_image() {
 }
 
 block=64K
-echo "| round | loss after ms | blocks of | how | acknowledged | verdict |"
+echo "| round | loss after ms | block size | flags | acknowledged | verdict |"
 echo "|---|---|---|---|---|---|"
 total=0
 for ((round = 1; round <= rounds; round++)); do
@@ -83,12 +83,12 @@ for ((round = 1; round <= rounds; round++)); do
     total=$((total + acknowledged))
     echo "| $round | $after_ms | $block | ${flags[*]} | $acknowledged | $verdict |"
     if ((kept != 0)); then
-        echo "FAIL: round $round of $rounds lost what was acknowledged; seed $seed"
+        echo "FAIL: round $round of $rounds lost acknowledged writes; seed $seed"
         exit 1
     fi
 done
 if ((total == 0)); then
-    echo "FAIL: nothing was acknowledged in $rounds rounds: nothing is proved"
+    echo "FAIL: no write was acknowledged in $rounds rounds, so the test is inconclusive"
     exit 1
 fi
 
@@ -107,7 +107,7 @@ for ((round = 1; round <= CONTROL_ROUNDS; round++)); do
     if ((${lost:-0} > 0)); then lossy=$((lossy + 1)); fi
 done
 if ((lossy == 0)); then
-    echo "FAIL: the control, with durability off, lost nothing: the rig proves nothing"
+    echo "FAIL: the control run without durability lost no writes, so the rig cannot detect a loss"
     exit 1
 fi
 echo "power loss: $rounds of $rounds rounds kept all $total acknowledged values;" \

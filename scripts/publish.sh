@@ -20,7 +20,7 @@ for option in "$@"; do
 done
 
 if ((${#dry[@]} == 0)) && ! grep -q '^repository = ' Cargo.toml; then
-    echo "say where the repository is public first: 'repository' under [workspace.package], inherited by each crate" >&2
+    echo "set 'repository' under [workspace.package] to the public URL first, and inherit it in each crate" >&2
     exit 2
 fi
 
@@ -29,7 +29,7 @@ expect_output() {
     local output
     output=$(cargo run "${profile[@]}")
     if [[ "$output" != "$1" ]]; then
-        echo "README's program said '$output'" >&2
+        echo "the README's example printed '$output' instead of '$1'" >&2
         exit 1
     fi
 }

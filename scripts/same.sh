@@ -25,4 +25,4 @@ for build in old new; do
     [[ -s $dir/$build ]] || { echo "${!build} printed no counts for seeds $seeds"; exit 1; }
 done
 compare "the counts of seeds $seeds"
-echo "seeds $seeds: the same"
+echo "seeds $seeds: identical"

@@ -11,7 +11,7 @@ groups="${1:-100,10000,100000}"
 rounds="${2:-3}"
 out="${3:-target}"
 if ! [[ "$groups" =~ ^[1-9][0-9]*(,[1-9][0-9]*)*$ && "$rounds" =~ ^[1-9][0-9]*$ && -d "$out" ]]; then
-    echo "usage: scripts/scale.sh [GROUPS,..] [ROUNDS] [DIRECTORY]; the directory exists, on a disk" >&2
+    echo "usage: scripts/scale.sh [GROUPS,..] [ROUNDS] [DIRECTORY]; the directory must exist and be on a disk" >&2
     exit 2
 fi
 cargo build --release --locked -p raftyard -p raftyard-benches --bin raftyard --bin scale
@@ -33,4 +33,4 @@ for count in 1 10000; do
     printf '%8d %10.0f %8.0f %8.0f %14.0f\n' "$count" "${ops[$count]}" "$(scripts/median.sh p50 1 "${files[@]}")" \
         "$(scripts/median.sh p99 1 "${files[@]}")" "$(scripts/median.sh p50 2 "${files[@]}")"
 done
-awk -v one="${ops[1]}" -v many="${ops[10000]}" 'BEGIN {printf "10,000 groups do %.0f %% of what one does\n", many / one * 100}'
+awk -v one="${ops[1]}" -v many="${ops[10000]}" 'BEGIN {printf "10,000 groups reach %.0f %% of the throughput of one group\n", many / one * 100}'
