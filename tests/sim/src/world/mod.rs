@@ -64,7 +64,7 @@ pub(crate) struct World {
 /// The random stream that selects the optional features of a seed.
 const FEATURES_STREAM: u64 = 1;
 /// The random stream that selects whether a seed sends requests between nodes.
-const CALLS_STREAM: u64 = 2;
+const CALLS_STREAM: u64 = 3;
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
 impl World {
