@@ -108,6 +108,12 @@ for tool in promtool systemd-analyze; do
         skip "$tool"
     fi
 done
+# Compare the server's replies with those of Redis. Other versions of Redis word some errors differently.
+if [[ $(redis-server --version 2>/dev/null) == *" v=7.0."* ]]; then
+    step run_ignored_tests serve::commands::replies::a_real_redis_
+else
+    skip redis-7.0
+fi
 # Run the core's tests again, with engines instead of state machines that run on the core. Selecting the whole workspace
 # reuses the build above.
 RAFTYARD_TEST_ENGINES=1 step cargo test --workspace --locked --test core -- --skip driver::
