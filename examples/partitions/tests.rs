@@ -1,9 +1,10 @@
 //! Checks that the engine follows the engine contract.
 
 use super::{Partition, open_store};
-use raftyard::machine::Engine;
+use raftyard::entries::{LogIndex, LogPosition, Term};
+use raftyard::machine::{ApplyThreads, Base, Command, Engine};
 use raftyard::testing::TestCluster;
-use raftyard::{ApplyThreads, Base, Bytes, Command, Configuration, GroupId, LogIndex, LogPosition, NodeId, Term};
+use raftyard::{Bytes, Configuration, GroupId, NodeId};
 use raftyard_testkit::eventually;
 use std::io;
 use std::sync::Arc;
