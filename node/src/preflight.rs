@@ -118,6 +118,16 @@ impl DataDirLock {
     }
 }
 
+impl Drop for DataDirLock {
+    fn drop(&mut self) {
+        // Closing a file releases its lock only if no copy of the descriptor remains. Between `fork` and `exec`, a child process
+        // of the application holds copies, which would make an immediate restart of the node fail.
+        for file in &self.files {
+            let _ = rustix::fs::flock(file, FlockOperation::Unlock);
+        }
+    }
+}
+
 /// Checks the limits that the kernel sets for this process.
 pub(crate) fn check_system(cores: u16) -> Result<(), PreflightError> {
     raise_memlock_limit(cores)?;
@@ -232,7 +242,17 @@ fn lock(path: &Path) -> Result<DataDirLock, PreflightError> {
 
 #[cfg(test)]
 mod tests {
-    use super::{create_dir_durably, hanging_kernel};
+    use super::{create_dir_durably, hanging_kernel, lock_data_dir};
+
+    #[test]
+    fn lock_is_released_even_if_a_child_process_still_has_its_descriptor() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let lock = lock_data_dir(directory.path()).expect("the directory is not locked");
+        let _inherited = lock.files[0].try_clone().expect("a descriptor is available");
+        assert!(lock_data_dir(directory.path()).is_err());
+        drop(lock);
+        lock_data_dir(directory.path()).expect("the lock was released");
+    }
 
     #[test]
     fn a_hanging_kernel_is_recognised_in_a_vendor_version_string() {
