@@ -11,11 +11,13 @@ use raftyard_testkit::Rng;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+type Receiver = oneshot::Receiver<Result<Bytes, CallError>>;
+
 #[derive(Default)]
 pub(super) struct Messenger {
     /// All calls. A call's data is its index in this list.
     calls: Vec<Record>,
-    pending: Vec<(usize, Instant, oneshot::Receiver<Result<Bytes, CallError>>)>,
+    pending: Vec<(usize, Instant, Receiver)>,
     /// The receiver of each node that has one, with the node's incarnation.
     receivers: BTreeMap<usize, (u64, Calls)>,
     /// The calls that were received and have no reply yet, with the receiving node.
