@@ -9,18 +9,21 @@ use crate::errors::{OpenError, StartError};
 use crate::machine::StateMachineFactory;
 use crate::settings::{NodeConfig, NodeOptions};
 use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
-use raftyard_runtime::driver::memory::Network;
+use raftyard_runtime::driver::memory::{Network, NodeSettings};
 use raftyard_storage::incarnations::Incarnations;
 use raftyard_storage::wal::StoreId;
+use std::collections::BTreeMap;
+use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::panic::{AssertUnwindSafe, RefUnwindSafe, UnwindSafe};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// A cluster of in-memory nodes, together with their disks and their network.
 ///
-/// Each node has one core. To keep tests fast, the election timeout is 200 to 400 ms and the heartbeat interval is 40
-/// ms. A command can be at most 64 KiB.
+/// Each node has one core. [`new`](TestCluster::new) uses short timeouts and small limits, and
+/// [`with_settings`](TestCluster::with_settings) uses the settings of your program.
 ///
 /// # Examples
 ///
@@ -47,17 +50,60 @@ use std::time::Duration;
 /// assert_eq!(applied.ok_or("no nodes")?.response, "hello");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Debug)]
 pub struct TestCluster {
     nodes: u64,
+    configure: Box<dyn Fn(NodeBuilder) -> NodeBuilder + Send + Sync + RefUnwindSafe + UnwindSafe>,
     simulation: Simulation,
 }
 
 impl TestCluster {
     /// Creates a cluster with the node ids 1 to `nodes`. No node runs until you [open](TestCluster::open) it.
+    ///
+    /// To keep tests fast, the election timeout is 200 to 400 ms and the heartbeat interval is 40 ms. A command can be at most
+    /// 64 KiB.
     #[must_use]
     pub fn new(nodes: u64) -> TestCluster {
-        TestCluster { nodes, simulation: Simulation::default() }
+        TestCluster::with_settings(nodes, |builder| {
+            builder
+                .election_timeout_min(Duration::from_millis(200))
+                .election_timeout_max(Duration::from_millis(400))
+                .heartbeat_interval(Duration::from_millis(40))
+                .segment_bytes(1 << 20)
+                .entry_bytes_max(64 << 10)
+        })
+    }
+
+    /// Creates a cluster whose nodes have the defaults of a real node, changed by `configure`. Pass the function that
+    /// configures your program's nodes, so that the test runs with the same limits and timeouts.
+    ///
+    /// `configure` receives the result of [`Node::builder`] each time that a node is opened. The cluster then adds its nodes
+    /// to the peers. [`builder`](TestCluster::builder) lists the settings that have no effect in memory.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use raftyard::testing::TestCluster;
+    /// use raftyard::{NodeBuilder, NodeId};
+    ///
+    /// fn production_settings(builder: NodeBuilder) -> NodeBuilder {
+    ///     builder.leases(true).retain_entries(1000)
+    /// }
+    ///
+    /// let cluster = TestCluster::with_settings(3, production_settings);
+    /// assert_eq!(cluster.builder(NodeId(1)).config().entry_bytes_max, 8 << 20);
+    /// ```
+    #[must_use]
+    pub fn with_settings(
+        nodes: u64,
+        configure: impl Fn(NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
+    ) -> TestCluster {
+        // Programs may use a cluster inside `catch_unwind`.
+        let configure = AssertUnwindSafe(configure);
+        TestCluster {
+            nodes,
+            configure: Box::new(move |builder| (*configure)(builder)),
+            simulation: Simulation::default(),
+        }
     }
 
     /// Starts a node. If the node has run before, it recovers its groups from its simulated disk.
@@ -92,10 +138,9 @@ impl TestCluster {
     ///
     /// An in-memory node has one core, and no files or sockets. It ignores these settings:
     ///
-    /// - `cores`, `pin`, `busy_poll`, `mailbox_max` and `mailbox_bytes_max`
+    /// - `cores`, `pin` and `busy_poll`
     /// - `listen`, the addresses in `peers`, `resolver`, `tls`, `connect_timeout` and `wal_dirs`
-    /// - `retain_bytes_per_core`, `wal_index_bytes_max` and `trace`
-    /// - `engine_stall_timeout`, `engine_open_timeout` and `engine_close_timeout`
+    /// - `engine_open_timeout` and `engine_close_timeout`
     ///
     /// # Panics
     /// Panics if the node is not part of the cluster. Opening the node panics if it is already running.
@@ -117,14 +162,9 @@ impl TestCluster {
         assert!((1..=self.nodes).contains(&node.0), "the cluster has nodes 1 to {}", self.nodes);
         // The directory and the address are never used, but they must pass validation.
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
-        Node::builder(node, "in-memory")
+        (self.configure)(Node::builder(node, "in-memory"))
             .listen(address)
             .peers((1..=self.nodes).map(|peer| (NodeId(peer), address)))
-            .election_timeout_min(Duration::from_millis(200))
-            .election_timeout_max(Duration::from_millis(400))
-            .heartbeat_interval(Duration::from_millis(40))
-            .segment_bytes(1 << 20)
-            .entry_bytes_max(64 << 10)
             .simulated(self.simulation.clone())
     }
 
@@ -190,6 +230,33 @@ impl TestCluster {
     pub fn cut_off(&self, node: NodeId, cut_off: bool) {
         self.simulation.network.cut_off(node, cut_off);
     }
+
+    /// Partitions two nodes from each other if `is_cut` is true, and reconnects them if `is_cut` is false. Both nodes can still
+    /// reach all other nodes. This is independent of [`cut_off`](TestCluster::cut_off).
+    pub fn cut_link(&self, one: NodeId, other: NodeId, is_cut: bool) {
+        self.simulation.network.cut_link(one, other, is_cut);
+    }
+
+    /// Replaces the disk of a stopped node with an empty disk. This does not delete the files of your engines.
+    ///
+    /// As in a real cluster, the nodes that knew the old disk reject the node when you open it again. Replace its replicas
+    /// with replicas on a node that has another id.
+    ///
+    /// # Panics
+    /// Panics if the node is running.
+    pub fn erase_disk(&self, node: NodeId) {
+        self.simulation.network.erase_disk(node);
+        *self.simulation.erasures().entry(node).or_default() += 1;
+    }
+}
+
+impl fmt::Debug for TestCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TestCluster")
+            .field("nodes", &self.nodes)
+            .field("simulation", &self.simulation)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The simulated disks and network that the nodes of a [`TestCluster`] share.
@@ -198,6 +265,8 @@ pub(crate) struct Simulation {
     network: Network,
     /// The number of startups of all nodes, which gives each startup a unique id.
     startups: Arc<AtomicU64>,
+    /// How often the disk of each node was erased, which gives each disk a unique id.
+    erasures: Arc<Mutex<BTreeMap<NodeId, u64>>>,
 }
 
 impl Simulation {
@@ -211,10 +280,17 @@ impl Simulation {
         crate::shutdown::wait_for_background_shutdowns();
         let config = NodeConfig { cores: 1, ..config.clone() };
         let (node, boot) = (config.node, self.startups.fetch_add(1, Ordering::Relaxed) + 1);
-        let core =
-            config.core(options.shared(), CoreId(0), StoreId(u128::from(node.0)), boot, &Incarnations::default());
+        let store = StoreId(u128::from(*self.erasures().entry(node).or_default()) << 64 | u128::from(node.0));
+        let core = config.core(options.shared(), CoreId(0), store, boot, &Incarnations::default());
+        let mut settings = NodeSettings::default();
+        settings.options = options.driver(&config);
+        (settings.mailbox_max, settings.mailbox_bytes_max) = (config.mailbox_max, config.mailbox_bytes_max);
         let wal = move |initialised| config.wal(CoreId(0), initialised);
-        let (core, router) = self.network.start(core, wal, machines).map_err(StartError::Core)?;
+        let (core, router) = self.network.start_with(core, settings, wal, machines).map_err(StartError::Core)?;
         Ok(Node::in_memory(node, core, router))
+    }
+
+    fn erasures(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {
+        self.erasures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

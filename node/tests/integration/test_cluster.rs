@@ -1,5 +1,6 @@
 //! Tests of `TestCluster`, the in-memory cluster with which applications test their state machines.
 
+use raftyard::errors::{CreateGroupError, Limit, NotHandled, NotProposed, ProposeError};
 use raftyard::testing::TestCluster;
 use raftyard::{
     ApplyThreads, Bytes, Command, Commands, Engine, GroupId, Node, NodeId, ReadMode, Responses, Session, Sessions,
@@ -162,4 +163,57 @@ fn isolated_engine_serves_stale_reads() {
 #[test]
 fn engine_survives_simulated_power_failures() {
     check_exactly_once(|cluster, node| cluster.open(node, ApplyThreads::new(2, |_| Ok(Counter::new()))));
+}
+
+#[test]
+fn cut_link_separates_only_its_two_nodes() {
+    let cluster = TestCluster::new(3);
+    let nodes = [1, 2, 3].map(|id| cluster.open(NodeId(id), |_| Counter::new()));
+    // No application receives calls, so this error shows that a call has arrived.
+    let reaches =
+        |from: usize, to| nodes[from - 1].call(NodeId(to), "").wait() == Err(NotHandled::NoReceiver(NodeId(to)).into());
+    wait_until("a connection", || reaches(1, 2));
+    cluster.cut_link(NodeId(2), NodeId(1), true);
+    wait_until("the other connections", || reaches(1, 3) && reaches(3, 2));
+    assert!(!reaches(1, 2) && !reaches(2, 1));
+    cluster.cut_link(NodeId(1), NodeId(2), false);
+    wait_until("a new connection", || reaches(1, 2));
+}
+
+#[test]
+fn node_with_an_erased_disk_has_no_groups_and_is_rejected_by_its_peers() {
+    let cluster = TestCluster::new(2);
+    let mut nodes = [1, 2].map(|id| Some(cluster.open(NodeId(id), |_| Counter::new())));
+    for node in nodes.iter().flatten() {
+        node.create_group(cluster.group_of_all(GROUP)).wait().expect("the group is created");
+    }
+    write(&nodes, &"x".into());
+    cluster.lose_power(nodes[1].take().expect("the node is running"));
+    cluster.erase_disk(NodeId(2));
+
+    let erased = cluster.open(NodeId(2), |_| Counter::new());
+    assert_eq!(erased.statuses().wait().map(|statuses| statuses.len()), Ok(0));
+    let mut groups = (2..).map(GroupId);
+    wait_until("a rejection by node 1", || {
+        let config = cluster.group_of_all(groups.next().expect("there are enough ids"));
+        matches!(erased.create_group(config).wait(), Err(CreateGroupError::Forgetful { .. }))
+    });
+}
+
+#[test]
+fn real_settings_allow_the_largest_command_and_limit_the_mailbox() {
+    let cluster = TestCluster::with_settings(1, |builder| builder.cores(4).mailbox_max(1));
+    let node = cluster.open(NodeId(1), |_| Counter::new());
+    node.create_group(cluster.group_of_all(GROUP)).wait().expect("the group is created");
+    let group = node.group(GROUP);
+    eventually("a leader", || group.propose("x").wait().ok());
+    assert_eq!(group.propose(vec![1; 8 << 20]).wait().map(|applied| applied.response), Ok("2".into()));
+    let overload = eventually("a full mailbox", || {
+        let burst: Vec<_> = (0..100).map(|_| group.propose("x")).collect();
+        burst.into_iter().find_map(|proposal| match proposal.wait() {
+            Err(ProposeError::NotProposed(NotProposed::Overloaded(overload))) => Some(overload),
+            _ => None,
+        })
+    });
+    assert_eq!(overload.limit, Limit::Mailbox);
 }

@@ -1,7 +1,7 @@
 //! In-memory cores, for programs that test their state machines without io_uring, sockets or files. The core, its log
 //! and its wire format are the production code. Only the driver that executes their outputs differs.
 
-use super::{CoreRunning, clock};
+use super::{CoreOptions, CoreRunning, clock};
 use crate::core::port::{CoreId, Input, LinkId, Notice, Output};
 use crate::core::{Core, CoreConfig, OpenError};
 use crate::cores::Cores;
@@ -33,9 +33,29 @@ struct State {
     running: BTreeMap<NodeId, Arc<Inbox>>,
     /// The nodes that are partitioned from all other nodes.
     cut_off: BTreeSet<NodeId>,
+    /// The pairs of nodes that cannot reach each other, with the lower id first.
+    cut_links: BTreeSet<(NodeId, NodeId)>,
     /// The other end of each connection.
     ends: BTreeMap<(NodeId, LinkId), (NodeId, LinkId)>,
     accepted: u64,
+}
+
+/// The settings of an in-memory node that its [`CoreConfig`] does not contain.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct NodeSettings {
+    /// The core's options. Those for sockets and threads have no effect.
+    pub options: CoreOptions,
+    /// Maximum number of requests in the mailbox.
+    pub mailbox_max: usize,
+    /// Maximum size in bytes of the requests in the mailbox.
+    pub mailbox_bytes_max: usize,
+}
+
+impl Default for NodeSettings {
+    fn default() -> NodeSettings {
+        NodeSettings { options: CoreOptions::default(), mailbox_max: 1 << 14, mailbox_bytes_max: 64 << 20 }
+    }
 }
 
 /// The network events that a core receives from other nodes.
@@ -97,6 +117,23 @@ impl Network {
         wal: impl FnOnce(bool) -> WalConfig + Send + 'static,
         machines: Arc<dyn StateMachineFactory>,
     ) -> Result<(CoreRunning, Arc<Cores>), OpenError> {
+        self.start_with(config, NodeSettings::default(), wal, machines)
+    }
+
+    /// Like [`start`](Network::start), with additional settings.
+    ///
+    /// # Errors
+    /// Fails if the groups in the log cannot be opened with these state machines.
+    ///
+    /// # Panics
+    /// Panics if the node is already running, or if a thread cannot be started.
+    pub fn start_with(
+        &self,
+        config: CoreConfig,
+        settings: NodeSettings,
+        wal: impl FnOnce(bool) -> WalConfig + Send + 'static,
+        machines: Arc<dyn StateMachineFactory>,
+    ) -> Result<(CoreRunning, Arc<Cores>), OpenError> {
         let node = config.node;
         let (inbox, network) = (Arc::new(Inbox::default()), self.clone());
         let disk = {
@@ -112,7 +149,7 @@ impl Network {
             let (log, recovered) = Wal::open(&mut disk, wal(initialised), seed).expect("a disk in memory can be read");
             let mut load = |wal: &Wal, group| wal.load_snapshot(&mut disk, group);
             let shared = Arc::clone(&machines);
-            let core = match Core::open(config, log, recovered, shared, &mut load, clock::now(), seed) {
+            let mut core = match Core::open(config, log, recovered, shared, &mut load, clock::now(), seed) {
                 Ok(core) => core,
                 Err(error) => {
                     network.end(node, disk);
@@ -120,8 +157,10 @@ impl Network {
                     return Ok(());
                 }
             };
+            settings.options.apply_to(&mut core);
             let notifier = Arc::clone(&inbox);
-            let mailbox = Arc::new(Mailbox::new(1 << 14, 64 << 20, move || notifier.wake()));
+            let mailbox =
+                Arc::new(Mailbox::new(settings.mailbox_max, settings.mailbox_bytes_max, move || notifier.wake()));
             let cores = Arc::new(Cores::new(vec![Arc::clone(&mailbox)]));
             drop(report.send(Ok((Arc::clone(&mailbox), Arc::clone(&cores)))));
             let mut runner = Runner { node, core, disk, inbox, mailbox, cores, network, machines, ends: Vec::new() };
@@ -139,10 +178,31 @@ impl Network {
         let mut state = self.lock();
         if cut_off {
             state.cut_off.insert(node);
-            state.hang_up(node);
+            state.disconnect(|one, _| one == node);
         } else {
             state.cut_off.remove(&node);
         }
+    }
+
+    /// Partitions two nodes from each other in both directions, or heals the partition.
+    pub fn cut_link(&self, one: NodeId, other: NodeId, is_cut: bool) {
+        let (mut state, link) = (self.lock(), (one.min(other), one.max(other)));
+        if is_cut {
+            state.cut_links.insert(link);
+            state.disconnect(|one, other| (one, other) == link);
+        } else {
+            state.cut_links.remove(&link);
+        }
+    }
+
+    /// Replaces a node's disk with an empty disk.
+    ///
+    /// # Panics
+    /// Panics if the node is running.
+    pub fn erase_disk(&self, node: NodeId) {
+        let mut state = self.lock();
+        assert!(!state.running.contains_key(&node), "stop node {node} before you erase its disk");
+        state.disks.remove(&node);
     }
 
     /// Stops a node immediately, as in a power failure. Its disk keeps only the data that was fsynced.
@@ -160,21 +220,27 @@ impl Network {
     fn end(&self, node: NodeId, disk: SimDisk) {
         let mut state = self.lock();
         state.running.remove(&node);
-        state.hang_up(node);
+        state.disconnect(|one, _| one == node);
         state.disks.insert(node, disk);
     }
 }
 
 impl State {
-    /// Closes all connections of a node.
-    fn hang_up(&mut self, node: NodeId) {
-        let ends: Vec<_> = self.ends.extract_if(.., |(from, _), (to, _)| *from == node || *to == node).collect();
+    fn connects(&self, from: NodeId, to: NodeId) -> bool {
+        let is_cut = self.cut_off.contains(&from) || self.cut_off.contains(&to);
+        self.running.contains_key(&to) && !is_cut && !self.cut_links.contains(&(from.min(to), from.max(to)))
+    }
+
+    /// Closes the connections whose two nodes match `selects` in either order.
+    fn disconnect(&mut self, selects: impl Fn(NodeId, NodeId) -> bool) {
+        let ends: Vec<_> =
+            self.ends.extract_if(.., |&(from, _), &mut (to, _)| selects(from, to) || selects(to, from)).collect();
         for ((of, link), _) in ends {
-            self.tell(of, Event::Down(link));
+            self.notify(of, Event::Down(link));
         }
     }
 
-    fn tell(&self, node: NodeId, event: Event) {
+    fn notify(&self, node: NodeId, event: Event) {
         if let Some(inbox) = self.running.get(&node) {
             inbox.push(event);
         }
@@ -256,7 +322,7 @@ impl Runner {
             Output::Send { link, buffer } => {
                 let state = self.network.lock();
                 if let Some(&(node, other)) = state.ends.get(&(self.node, link)) {
-                    state.tell(node, Event::Bytes(other, buffer.clone()));
+                    state.notify(node, Event::Bytes(other, buffer.clone()));
                 }
                 drop(state);
                 self.core.handle(clock::now(), Input::Sent { link, buffer });
@@ -265,7 +331,7 @@ impl Runner {
                 let mut state = self.network.lock();
                 if let Some((node, other)) = state.ends.remove(&(self.node, link)) {
                     state.ends.remove(&(node, other));
-                    state.tell(node, Event::Down(other));
+                    state.notify(node, Event::Down(other));
                 }
             }
             Output::Answer(answer @ Answer::Shutdown(_)) => self.ends.push(answer),
@@ -286,9 +352,7 @@ impl Runner {
 
     fn dial(&mut self, link: LinkId, node: NodeId) {
         let mut state = self.network.lock();
-        let reaches =
-            state.running.contains_key(&node) && ![self.node, node].iter().any(|of| state.cut_off.contains(of));
-        if !reaches {
+        if !state.connects(self.node, node) {
             drop(state);
             return self.core.handle(clock::now(), Input::LinkDown(link));
         }
@@ -296,8 +360,8 @@ impl Runner {
         let (here, there) = ((self.node, link), (node, LinkId::accepted(state.accepted)));
         state.ends.insert(here, there);
         state.ends.insert(there, here);
-        state.tell(node, Event::Up(there.1));
-        state.tell(self.node, Event::Up(link));
+        state.notify(node, Event::Up(there.1));
+        state.notify(self.node, Event::Up(link));
     }
 
     fn end(self) {

@@ -128,6 +128,24 @@ pub struct CoreOptions {
     pub tls: Option<tls::NodeTls>,
 }
 
+impl CoreOptions {
+    /// Applies the options that concern the core itself, and not its driver.
+    fn apply_to(&self, core: &mut crate::Core) {
+        if let Some(timeout) = self.engine_stall_timeout {
+            core.set_engine_stall_timeout(timeout);
+        }
+        if let Some(bytes) = self.retain_bytes_per_core {
+            core.set_retention_budget(bytes);
+        }
+        if let Some(bytes) = self.wal_index_bytes_max {
+            core.set_index_limit(bytes);
+        }
+        if let Some(trace) = &self.trace {
+            core.trace_with(trace.clone(), clock::now);
+        }
+    }
+}
+
 /// A core that is opening its log.
 #[derive(Debug)]
 pub struct CoreStarting {

@@ -57,7 +57,7 @@ pub(super) fn run(
     let machines = Arc::clone(&start.machines);
     let _threads = machines.apply_threads().map(ApplyThreads::begin_use);
     #[cfg(feature = "tls")]
-    let tls = options.tls.map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
+    let tls = options.tls.clone().map(|certificates| Box::new(Tls::new(certificates, start.config.cluster)));
     // The caller may have abandoned the startup. Sending a report then fails, here or below, and the thread exits.
     let opened = read(start).and_then(|read| {
         let reported = report.send(Ok(Stage::Read(read.wal.places())));
@@ -87,18 +87,7 @@ pub(super) fn run(
     }
     // The node has written its manifest, which records the loss.
     opened.core.note_damage();
-    if let Some(timeout) = options.engine_stall_timeout {
-        opened.core.set_engine_stall_timeout(timeout);
-    }
-    if let Some(bytes) = options.retain_bytes_per_core {
-        opened.core.set_retention_budget(bytes);
-    }
-    if let Some(bytes) = options.wal_index_bytes_max {
-        opened.core.set_index_limit(bytes);
-    }
-    if let Some(trace) = options.trace {
-        opened.core.trace_with(trace, clock::now);
-    }
+    options.apply_to(&mut opened.core);
     #[cfg(feature = "tls")]
     let opened = Opened { tls, ..opened };
     serve(opened, Polling::new(options.busy_poll), cores, report)
