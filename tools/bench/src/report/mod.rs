@@ -212,6 +212,8 @@ mod tests {
     /// A one-second run of 2,000 operations that take 4 ms each.
     pub(super) fn sample() -> Report {
         let (mut load, mut history) = load::tests::run(None, |_, _, _| (Answer::Done(LogIndex(1)), 500));
+        // The load has measured this host, whose steal time would add a warning to the report.
+        load.usage = crate::usage::Usage::default();
         load.usage.process = Duration::from_millis(40);
         history.errors.insert("not_leader", 3);
         history.unknown = 1;
