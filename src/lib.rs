@@ -93,7 +93,7 @@ pub use raftyard_node::{
 #[doc(inline)]
 pub use raftyard_node::{
     backup, baseline, calls, cores, entries, errors, files, health, machine, offline, requests, sessions, settings,
-    status, testing,
+    status, store, testing,
 };
 
 // Earlier releases exported every name from the root. Those paths keep working, but are not documented here.

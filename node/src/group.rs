@@ -162,6 +162,30 @@ impl GroupHandle {
         send_request(self.cores.mailbox_of(self.group), request)
     }
 
+    /// Waits until this node's state reflects every command that any node acknowledged before this call.
+    ///
+    /// You can then read your storage on any thread, concurrently with later commands, and the read is linearizable. The barrier
+    /// has the same modes and errors as [`read`](GroupHandle::read), but it does not call the state machine or wait for other
+    /// reads. The result contains the applied index and an empty response.
+    ///
+    /// The replica may be removed, or may install a snapshot, while you read. Use a storage snapshot or a read transaction, and
+    /// check in it that the group's position is still stored.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use raftyard::*;
+    /// # use raftyard_testkit::doc_examples as example;
+    /// # let (_cluster, node) = example::leader();
+    /// # let group = node.group(GroupId(1));
+    /// let applied = group.propose("increment").wait()?;
+    /// assert!(group.read_barrier(ReadMode::Follower).wait()?.index >= applied.index);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn read_barrier(&self, mode: ReadMode) -> Read {
+        send_request(self.cores.mailbox_of(self.group), |reply| Request::ReadBarrier { group: self.group, mode, reply })
+    }
+
     /// Reads from this node's replica with bounded staleness. The replica may have any role.
     ///
     /// The response reflects every command that was acknowledged more than `staleness_max` before this call. It may

@@ -17,6 +17,7 @@ pub mod requests;
 pub mod sessions;
 pub mod settings;
 pub mod status;
+pub mod store;
 pub mod testing;
 
 mod builder;

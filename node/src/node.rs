@@ -8,11 +8,11 @@ use crate::group::GroupHandle;
 use crate::options::NodeOptions;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
-use crate::requests::{CreateGroup, MoveGroup, RemoveGroup};
+use crate::requests::{CloseGroup, CreateGroup, MoveGroup, RemoveGroup};
 use crate::shutdown::{self, StoppingNode};
 use crate::startup::{self, OpenError, Started};
 use crate::statuses::Statuses;
-use raftyard_raft::{GroupId, NodeId, ReplicaId};
+use raftyard_raft::{GroupId, LogPosition, NodeId, ReplicaId};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, Resolver};
@@ -133,6 +133,21 @@ impl Node {
         Node { cores: vec![core], router, node, lock: None, close_timeout: None }
     }
 
+    /// Returns a node that sends requests to `router` but owns no threads, so dropping it stops nothing. It has no address. The
+    /// simulator and the background tasks of `raftyard-cluster` use it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn from_mailboxes(node: NodeId, router: Arc<Cores>) -> Node {
+        Node { cores: Vec::new(), router, node, lock: None, close_timeout: None }
+    }
+
+    /// Returns a node that sends requests to this node, as [`from_mailboxes`](Node::from_mailboxes) does.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn detached(&self) -> Node {
+        Node::from_mailboxes(self.node, Arc::clone(&self.router))
+    }
+
     pub(crate) const fn router(&self) -> &Arc<Cores> {
         &self.router
     }
@@ -152,7 +167,7 @@ impl Node {
     /// Returns the number of cores.
     #[must_use]
     pub fn cores(&self) -> u16 {
-        u16::try_from(self.cores.len()).expect("checked when the node was opened")
+        self.router.count()
     }
 
     /// Creates this node's replica of a new group. Call this on every member's node with the same configuration. The
@@ -192,11 +207,11 @@ impl Node {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn create_groups(&self, configs: Vec<GroupConfig>) -> CreateGroups {
-        let mut by_core = vec![Vec::new(); self.cores.len()];
+        let mut by_core = vec![Vec::new(); self.cores().into()];
         for config in configs {
             by_core[usize::from(self.router.core_of(config.group).0)].push(config);
         }
-        CreateGroups::send(self.cores.iter().map(|core| &*core.mailbox).zip(by_core))
+        CreateGroups::send(self.mailboxes().zip(by_core))
     }
 
     /// Creates this node's replica of a group that already exists on other nodes. The result resolves when the creation
@@ -267,6 +282,32 @@ impl Node {
     /// node.
     pub fn remove_group_anyway(&self, group: GroupId) -> RemoveGroup {
         send_request(self.router.mailbox_of(group), |reply| Request::RemoveGroup { group, anyway: true, reply })
+    }
+
+    /// Creates this node's replica of a new group over data that already exists. The group's log starts after `position`.
+    ///
+    /// Call this on every initial member, with the same arguments. Each member must have **the same data**, which Raftyard cannot
+    /// check. The data must be fsynced, and the state machine must report exactly `position` when it opens. Both the index and the
+    /// term must be above zero. Members that you add later receive the data as a snapshot.
+    ///
+    /// # Errors
+    /// Returns the errors of [`create_group`](Node::create_group). If the state machine reports another position, or is in
+    /// memory, the error is [`CreateGroupError::Machine`](crate::errors::CreateGroupError::Machine), and nothing is changed.
+    pub fn adopt_group(&self, config: GroupConfig, position: LogPosition) -> CreateGroup {
+        let mailbox = self.router.mailbox_of(config.group);
+        send_request(mailbox, |reply| Request::AdoptGroup { config: Box::new(config), position, reply })
+    }
+
+    /// Stops this node's replica of a group without deleting it, for example because the disk with its data has failed.
+    ///
+    /// A leader first hands over its leadership. The state machine is dropped, which for an engine happens after its current call
+    /// and may be later than the result. The replica then appears as failed, until [`GroupHandle::restart`] or the node's next
+    /// start opens it again.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist on this node, or if the node is repairing the replica's log.
+    pub fn close_group(&self, group: GroupId) -> CloseGroup {
+        send_request(self.router.mailbox_of(group), |reply| Request::CloseGroup { group, reply })
     }
 
     /// Returns the core that hosts a group on this node. If this node has no replica of the group, returns the core
@@ -386,7 +427,7 @@ impl Node {
     /// The limit takes effect immediately, including for transfers in progress, and lasts until the node stops. The
     /// default is 100 MiB per second per core.
     pub fn limit_snapshots(&self, bytes_per_second: u64) {
-        let bytes_per_second = bytes_per_second.div_ceil(self.cores.len() as u64).max(1);
+        let bytes_per_second = bytes_per_second.div_ceil(self.cores().into()).max(1);
         self.notify_cores(|| Request::LimitSnapshots { bytes_per_second });
     }
 
@@ -459,7 +500,7 @@ impl Node {
     }
 
     pub(crate) fn mailboxes(&self) -> impl Iterator<Item = &Mailbox> {
-        self.cores.iter().map(|core| &*core.mailbox)
+        (0..self.cores()).map(|core| self.router.mailbox(CoreId(core)))
     }
 
     /// Shuts the node down, and blocks until all cores have stopped.

@@ -6,7 +6,8 @@ use crate::core::jobs::Job;
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
 use crate::mailbox::Mailbox;
 use crate::request::Request;
-use crate::threads::Threads;
+use crate::store::{SharedStore, Store, StoreEngines};
+use crate::threads::{Task, Threads};
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, NodeId, Term};
 use std::fmt;
@@ -270,6 +271,12 @@ pub trait EngineSink: Send {
     /// Return an error if the chunk cannot be stored.
     fn write(&mut self, piece: &[u8]) -> io::Result<()>;
 
+    /// The message that accompanies the acknowledgement of the chunks written so far.
+    #[doc(hidden)]
+    fn reply(&self) -> Bytes {
+        Bytes::new()
+    }
+
     /// Called after the last chunk. Returns the new engine, which replaces the old engine. The old engine is then
     /// dropped.
     ///
@@ -312,7 +319,9 @@ where
 /// The thread pool that runs a node's engines. `NodeBuilder::open_engines` creates it for you.
 pub struct ApplyThreads {
     engines: Arc<dyn EngineFactory>,
-    threads: Threads,
+    /// The store that all engines share, if there is one.
+    store: Option<Arc<SharedStore>>,
+    threads: Threads<Submitted>,
     /// The number of cores that may submit jobs.
     users: AtomicUsize,
     /// The number of completed jobs that opened or destroyed an engine.
@@ -362,12 +371,20 @@ impl ApplyThreads {
     pub fn new(threads: usize, engines: impl EngineFactory + 'static) -> ApplyThreads {
         ApplyThreads {
             engines: Arc::new(engines),
+            store: None,
             threads: Threads::new(threads),
             users: AtomicUsize::new(0),
             lifecycle_jobs: AtomicU64::new(0),
             #[cfg(feature = "executor")]
             cores: None,
         }
+    }
+
+    /// Creates a pool like [`new`](ApplyThreads::new), for a store that holds all groups. `NodeBuilder::open_store` calls this
+    /// for you. With 0 threads, each batch has only one group.
+    pub fn with_store(threads: usize, store: Arc<dyn Store>) -> ApplyThreads {
+        let store = Arc::new(SharedStore::new(store));
+        ApplyThreads { store: Some(Arc::clone(&store)), ..ApplyThreads::new(threads, StoreEngines(store)) }
     }
 
     /// Runs each engine on its group's core, using glommio instead of a thread pool. This is intended for
@@ -419,17 +436,42 @@ impl ApplyThreads {
         &self.engines
     }
 
+    pub(crate) fn store(&self) -> Option<Arc<SharedStore>> {
+        self.store.clone()
+    }
+
     /// Runs a core's job, and posts the result to the core's mailbox.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only the driver has jobs done"))]
     pub(crate) fn run(&self, job: Job, mailbox: &Arc<Mailbox>) {
-        let (lane, mailbox) = (job.lane(), Arc::clone(mailbox));
-        // If the core has stopped, the result is no longer needed.
-        self.threads.run(lane, Box::new(move || drop(mailbox.post(Request::Done(job.run())))));
+        self.threads.run(job.lane(), Submitted { job, mailbox: Arc::clone(mailbox) });
     }
 
     /// Drops the queued jobs of engines whose core has already stopped, and waits for the jobs that are running.
     pub(crate) fn stop(&self) {
         self.threads.stop();
+    }
+}
+
+/// A job, and the mailbox of the core that waits for its result. If that core has stopped, the result is dropped.
+struct Submitted {
+    job: Job,
+    mailbox: Arc<Mailbox>,
+}
+
+impl Task for Submitted {
+    fn run(self) {
+        drop(self.mailbox.post(Request::Done(self.job.run())));
+    }
+
+    fn batch_bytes(&self) -> Option<usize> {
+        self.job.batch_bytes()
+    }
+
+    fn run_batch(batch: Vec<Submitted>) {
+        let (jobs, mailboxes): (Vec<_>, Vec<_>) = batch.into_iter().map(|task| (task.job, task.mailbox)).unzip();
+        for (done, mailbox) in Job::run_batch(jobs).into_iter().zip(mailboxes) {
+            drop(mailbox.post(Request::Done(done)));
+        }
     }
 }
 

@@ -450,6 +450,18 @@ pub trait SnapshotSource {
     /// # Errors
     /// Return an error if the snapshot cannot be read.
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>>;
+
+    /// Called with the receiver's [reply](crate::store::StoreSink::reply), before the first chunk is read. Only the snapshots
+    /// that a [`Store`](crate::store::Store) sends to another node get this call.
+    fn on_accepted(&mut self, reply: &[u8]) {
+        let _ = reply;
+    }
+
+    /// The size of the first chunk, if that chunk is a header which the receiver must accept before more is read.
+    #[doc(hidden)]
+    fn header_bytes(&self) -> usize {
+        0
+    }
 }
 
 /// Builds a state machine from the chunks of a snapshot.
@@ -694,6 +706,10 @@ impl Responses {
     /// Pads the list with empty responses, or truncates it, so that it has `count` responses.
     pub(crate) fn fill_up(&mut self, count: usize) {
         self.responses.resize(count, Bytes::new());
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.responses.len()
     }
 
     pub(crate) fn clear(&mut self) {

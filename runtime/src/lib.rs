@@ -20,6 +20,7 @@ mod pace;
 pub mod request;
 mod retry;
 pub mod session;
+pub mod store;
 pub mod subscription;
 mod threads;
 pub mod trace;

@@ -416,6 +416,31 @@ pub enum Request {
     Call(Box<OutgoingCall>),
     /// The result of a call that this core received.
     Served(Box<ServedCall>),
+    /// Wait until a linearizable read of this node's state is safe. The reply has an empty response.
+    ReadBarrier {
+        /// The group.
+        group: GroupId,
+        /// The required guarantee.
+        mode: ReadMode,
+        /// Receives the reply.
+        reply: Reply<Result<ReadAnswer, ReadError>>,
+    },
+    /// Create this node's replica of a new group, whose state machine already has the initial data.
+    AdoptGroup {
+        /// The group.
+        config: Box<GroupConfig>,
+        /// The position that the state machine must report as durable.
+        position: LogPosition,
+        /// Receives the reply when the creation is durable.
+        reply: Reply<Result<(), CreateGroupError>>,
+    },
+    /// Stop this node's replica and close its state machine, without deleting anything.
+    CloseGroup {
+        /// The group.
+        group: GroupId,
+        /// Receives the reply.
+        reply: Reply<Result<(), Unavailable>>,
+    },
 }
 
 impl Request {
@@ -490,6 +515,8 @@ pub enum Answer {
     Shutdown(Reply<()>),
     /// The reply to [`Request::Call`].
     Call(Box<CompletedCall>),
+    /// The reply to [`Request::CloseGroup`].
+    CloseGroup(Reply<Result<(), Unavailable>>, Result<(), Unavailable>),
 }
 
 impl Answer {
@@ -523,6 +550,7 @@ impl Answer {
             Answer::StatusQuery(reply, result) => drop(reply.send(result)),
             Answer::Shutdown(reply) => drop(reply.send(())),
             Answer::Call(call) => call.deliver(),
+            Answer::CloseGroup(reply, result) => drop(reply.send(result)),
         }
     }
 }

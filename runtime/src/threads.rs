@@ -1,5 +1,8 @@
 //! A thread pool for jobs that may block. The jobs of one lane run in order, one at a time, and lanes are served
 //! round-robin.
+//!
+//! Some jobs can run together with the jobs of other lanes, as one batch. Only one batch runs at a time, so the next batch grows
+//! while the store is busy.
 
 use crate::core::jobs::Lane;
 use rustc_hash::FxHashMap;
@@ -7,36 +10,55 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-type Work = Box<dyn FnOnce() + Send>;
+/// No further job is added to a batch that has reached this size.
+const BATCH_BYTES_MAX: usize = 4 << 20;
+
+/// A job of the pool. It must not panic.
+pub(crate) trait Task: Send + Sized + 'static {
+    fn run(self);
+
+    /// The size of the job, if it can be part of a batch.
+    fn batch_bytes(&self) -> Option<usize> {
+        None
+    }
+
+    fn run_batch(batch: Vec<Self>) {
+        batch.into_iter().for_each(Task::run);
+    }
+}
 
 /// A fixed number of threads. After the pool is dropped, the threads finish the queued jobs and exit.
-pub(crate) struct Threads {
-    queue: Arc<Queue>,
+pub(crate) struct Threads<T> {
+    queue: Arc<Queue<T>>,
     count: usize,
 }
 
-#[derive(Default)]
-struct Queue {
-    state: Mutex<State>,
+struct Queue<T> {
+    state: Mutex<State<T>>,
     /// Signalled when a job is queued or the pool is dropped.
     news: Condvar,
     /// Signalled when no job is queued or running.
     idle: Condvar,
 }
 
-#[derive(Default)]
-struct State {
+struct State<T> {
     /// The queued jobs of each lane. A lane has an entry while it waits for a thread or runs on a thread.
-    lanes: FxHashMap<Lane, VecDeque<Work>>,
-    /// The lanes that wait for a thread.
-    ready: VecDeque<Lane>,
+    lanes: FxHashMap<Lane, VecDeque<T>>,
+    /// The lanes that wait for a thread. `None` stands for the next batch.
+    ready: VecDeque<Option<Lane>>,
+    /// The lanes that wait for the next batch.
+    batchable: VecDeque<Lane>,
+    /// Whether a batch is running, or is listed in `ready`.
+    has_batch: bool,
     ended: bool,
 }
 
-impl Threads {
+impl<T: Task> Threads<T> {
     /// Starts the threads. If no thread can be started, jobs run on the caller's thread, as they do when `count` is 0.
-    pub(crate) fn new(count: usize) -> Threads {
-        let queue = Arc::new(Queue::default());
+    pub(crate) fn new(count: usize) -> Threads<T> {
+        let (lanes, ready, batchable) = Default::default();
+        let state = Mutex::new(State { lanes, ready, batchable, has_batch: false, ended: false });
+        let queue = Arc::new(Queue { state, news: Condvar::new(), idle: Condvar::new() });
         let started = (0..count).take_while(|number| {
             let queue = Arc::clone(&queue);
             let thread = std::thread::Builder::new().name(format!("raftyard-apply-{number}"));
@@ -49,19 +71,21 @@ impl Threads {
         Threads { queue, count: started }
     }
 
-    /// Runs `work` after all earlier jobs of its lane.
-    pub(crate) fn run(&self, lane: Lane, work: Work) {
+    /// Runs `task` after all earlier jobs of its lane.
+    pub(crate) fn run(&self, lane: Lane, task: T) {
         if self.count == 0 {
-            return work();
+            return task.run();
         }
         let mut state = self.queue.lock();
         if let Some(waiting) = state.lanes.get_mut(&lane) {
-            return waiting.push_back(work);
+            return waiting.push_back(task);
         }
-        state.lanes.insert(lane, VecDeque::from([work]));
-        state.ready.push_back(lane);
+        state.lanes.insert(lane, VecDeque::from([task]));
+        let needs_thread = state.schedule(lane);
         drop(state);
-        self.queue.news.notify_one();
+        if needs_thread {
+            self.queue.news.notify_one();
+        }
     }
 
     /// Drops the jobs that have not started, and waits for the running jobs to finish.
@@ -75,50 +99,105 @@ impl Threads {
     }
 }
 
-impl Drop for Threads {
+impl<T> Drop for Threads<T> {
     fn drop(&mut self) {
         self.queue.lock().ended = true;
         self.queue.news.notify_all();
     }
 }
 
-impl Queue {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl<T> Queue<T> {
+    fn lock(&self) -> MutexGuard<'_, State<T>> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
+impl<T: Task> Queue<T> {
     /// The main loop of a worker thread.
     fn serve(&self) {
         let mut state = self.lock();
         loop {
-            let Some(lane) = state.ready.pop_front() else {
+            let Some(next) = state.ready.pop_front() else {
                 if state.ended {
                     return;
                 }
                 state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let work = state.lanes.get_mut(&lane).and_then(VecDeque::pop_front);
-            drop(state);
-            if let Some(work) = work {
-                work();
-            }
-            state = self.lock();
-            if state.lanes.get(&lane).is_some_and(|waiting| !waiting.is_empty()) {
-                // Requeue the lane after the other lanes. This thread continues immediately, so no other thread needs
-                // to be woken.
-                state.ready.push_back(lane);
+            let mut scheduled = 0;
+            if let Some(lane) = next {
+                let task = state.pop(lane);
+                drop(state);
+                task.into_iter().for_each(T::run);
+                state = self.lock();
+                scheduled += usize::from(state.schedule(lane));
             } else {
-                state.lanes.remove(&lane);
-                if state.lanes.is_empty() {
-                    self.idle.notify_all();
-                }
+                let (lanes, batch) = state.take_batch();
+                drop(state);
+                T::run_batch(batch);
+                state = self.lock();
+                scheduled += lanes.into_iter().filter(|lane| state.schedule(*lane)).count();
+                state.has_batch = false;
+                scheduled += usize::from(state.schedule_batch());
+            }
+            // This thread continues immediately, so one of the scheduled jobs needs no other thread.
+            if scheduled > 1 {
+                self.news.notify_all();
+            }
+            if state.lanes.is_empty() {
+                self.idle.notify_all();
             }
         }
     }
 }
 
-impl fmt::Debug for Threads {
+impl<T: Task> State<T> {
+    fn pop(&mut self, lane: Lane) -> Option<T> {
+        self.lanes.get_mut(&lane)?.pop_front()
+    }
+
+    /// Queues a lane behind the other lanes, or removes it if it has no jobs. Returns whether `ready` has grown.
+    fn schedule(&mut self, lane: Lane) -> bool {
+        match self.lanes.get(&lane).and_then(VecDeque::front).map(T::batch_bytes) {
+            None => {
+                self.lanes.remove(&lane);
+                false
+            }
+            Some(None) => {
+                self.ready.push_back(Some(lane));
+                true
+            }
+            Some(Some(_)) => {
+                self.batchable.push_back(lane);
+                self.schedule_batch()
+            }
+        }
+    }
+
+    fn schedule_batch(&mut self) -> bool {
+        let is_due = !self.has_batch && !self.batchable.is_empty();
+        if is_due {
+            self.has_batch = true;
+            self.ready.push_back(None);
+        }
+        is_due
+    }
+
+    fn take_batch(&mut self) -> (Vec<Lane>, Vec<T>) {
+        let (mut lanes, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < BATCH_BYTES_MAX
+            && let Some(lane) = self.batchable.pop_front()
+        {
+            let task = self.pop(lane);
+            bytes += task.as_ref().and_then(T::batch_bytes).unwrap_or(0);
+            lanes.push(lane);
+            batch.extend(task);
+        }
+        (lanes, batch)
+    }
+}
+
+impl<T> fmt::Debug for Threads<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Threads").field("count", &self.count).finish_non_exhaustive()
     }
@@ -130,9 +209,57 @@ mod tests {
     use raftyard_raft::GroupId;
     use std::sync::mpsc;
 
+    type Work = Box<dyn FnOnce() + Send>;
+
+    impl Task for Work {
+        fn run(self) {
+            self();
+        }
+    }
+
+    /// Reports the batch that it has run in, and then waits for permission to finish.
+    struct Part {
+        number: u64,
+        bytes: usize,
+        batches: mpsc::Sender<Vec<u64>>,
+        may_finish: flume::Receiver<()>,
+    }
+
+    impl Task for Part {
+        fn run(self) {
+            unreachable!("every part belongs to a batch");
+        }
+
+        fn batch_bytes(&self) -> Option<usize> {
+            Some(self.bytes)
+        }
+
+        fn run_batch(batch: Vec<Part>) {
+            batch[0].batches.send(batch.iter().map(|part| part.number).collect()).expect("the test is waiting");
+            let _ = batch[0].may_finish.recv();
+        }
+    }
+
+    #[test]
+    fn jobs_that_arrive_during_a_batch_form_bounded_batches_with_one_job_per_lane() {
+        let threads = Threads::new(3);
+        let ((batches, started), (finish, may_finish)) = (mpsc::channel(), flume::unbounded());
+        let submit = |lane, number, bytes| {
+            let (batches, may_finish) = (batches.clone(), may_finish.clone());
+            threads.run(Lane::of(GroupId(lane)), Part { number, bytes, batches, may_finish });
+        };
+        submit(1, 10, 1);
+        assert_eq!(started.recv(), Ok(vec![10]));
+        for (lane, number, bytes) in [(2, 20, 1), (2, 21, 1), (3, 30, BATCH_BYTES_MAX), (4, 40, 1), (1, 11, 1)] {
+            submit(lane, number, bytes);
+        }
+        drop(finish);
+        assert_eq!(started.iter().take(2).collect::<Vec<_>>(), [vec![20, 30], vec![40, 11, 21]]);
+    }
+
     #[test]
     fn lanes_keep_their_order_and_do_not_block_each_other() {
-        let threads = Threads::new(2);
+        let threads = Threads::<Work>::new(2);
         let (say, hear) = mpsc::channel();
         let (release, blocked) = mpsc::channel::<()>();
         threads.run(Lane::of(GroupId(1)), Box::new(move || blocked.recv().expect("it is released")));
@@ -154,7 +281,7 @@ mod tests {
 
     #[test]
     fn stop_waits_for_running_jobs_and_drops_queued_jobs() {
-        let threads = Threads::new(1);
+        let threads = Threads::<Work>::new(1);
         let (say, hear) = mpsc::channel();
         let (begin, began) = mpsc::channel();
         let (release, blocked) = mpsc::channel::<()>();
@@ -179,7 +306,7 @@ mod tests {
 
     #[test]
     fn queued_jobs_complete_after_the_pool_is_dropped() {
-        let threads = Threads::new(1);
+        let threads = Threads::<Work>::new(1);
         let (say, hear) = mpsc::channel();
         for number in 0..10 {
             let say = say.clone();

@@ -16,6 +16,8 @@ impl Request {
             | Request::RemoveGroup { group, .. }
             | Request::Read { group, .. }
             | Request::ReadStale { group, .. }
+            | Request::ReadBarrier { group, .. }
+            | Request::CloseGroup { group, .. }
             | Request::Entries { group, .. }
             | Request::Follow { group, .. }
             | Request::FirstIndex { group, .. }
@@ -36,6 +38,7 @@ impl Request {
             | Request::StatusQueryOf { group, .. }
             | Request::Status { group, .. } => Some(*group),
             Request::CreateGroup { config, .. } => Some(config.group),
+            Request::AdoptGroup { config, .. } => Some(config.group),
             Request::JoinGroup { joining, .. } | Request::JoinToImport { joining, .. } => Some(joining.group),
             Request::Call(call) => call.operation.group(),
             Request::CreateGroups { .. }
@@ -68,12 +71,13 @@ impl Request {
         Some(match self {
             Request::Propose { reply, .. } => Answer::Propose(reply, Err(ProposeError::NotProposed(why.into()))),
             Request::CreateGroup { reply, .. }
+            | Request::AdoptGroup { reply, .. }
             | Request::CheckMembers { reply, .. }
             | Request::JoinGroup { reply, .. }
             | Request::JoinToImport { reply, .. } => Answer::CreateGroup(reply, Err(creation())),
             Request::CreateGroups { reply, .. } => Answer::CreateGroups(reply, Err(creation())),
             Request::RemoveGroup { reply, .. } => Answer::RemoveGroup(reply, Err(why.into())),
-            Request::Read { reply, .. } | Request::ReadStale { reply, .. } => {
+            Request::Read { reply, .. } | Request::ReadStale { reply, .. } | Request::ReadBarrier { reply, .. } => {
                 Answer::Read(reply, Err(ReadError::Unavailable(why)))
             }
             Request::Entries { reply, .. } | Request::Follow { reply, .. } => Answer::Entries(reply, Err(why.into())),
@@ -88,6 +92,7 @@ impl Request {
             Request::Compact { reply, .. } => Answer::Compact(reply, Err(why.into())),
             Request::Export { reply, .. } => Answer::Export(reply, Err(why.into())),
             Request::Import { reply, .. } => Answer::Import(reply, Err(why.into())),
+            Request::CloseGroup { reply, .. } => Answer::CloseGroup(reply, Err(why)),
             Request::Restart { reply, .. } => Answer::Restart(reply, Err(why.into())),
             Request::MoveGroup { reply, .. } => Answer::MoveGroup(reply, Err(why.into())),
             Request::Status { reply, .. } => Answer::Status(reply, Err(why)),

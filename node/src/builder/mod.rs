@@ -5,6 +5,7 @@ use crate::machine::{ApplyThreads, EngineFactory, StateMachineFactory};
 use crate::options::NodeOptions;
 use crate::settings::GroupOptions;
 use crate::startup::OpenError;
+use crate::store::Store;
 use crate::testing::Simulation;
 use crate::{GroupId, Node, NodeId, StateMachine};
 use std::fmt;
@@ -118,6 +119,16 @@ impl NodeBuilder {
     /// ```
     pub fn open_engines(self, engines: impl EngineFactory + 'static) -> Result<Node, OpenError> {
         let threads = ApplyThreads::new(self.apply_threads, engines);
+        self.open(threads)
+    }
+
+    /// Starts the node like [`open_engines`](NodeBuilder::open_engines), but with one [`Store`] that holds the data of all
+    /// groups. This is the recommended way to connect a storage engine. See the [`store`](crate::store) module for an example.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`open_engines`](NodeBuilder::open_engines).
+    pub fn open_store(self, store: Arc<impl Store>) -> Result<Node, OpenError> {
+        let threads = ApplyThreads::with_store(self.apply_threads, store);
         self.open(threads)
     }
 

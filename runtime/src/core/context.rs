@@ -65,7 +65,7 @@ impl Context {
     pub(super) fn new(config: CoreConfig, machines: Arc<dyn StateMachineFactory>, seed: u64, now: Instant) -> Context {
         Context {
             settings: Arc::new(config.raft.clone()),
-            jobs: Jobs::new(config.core),
+            jobs: Jobs::new(config.core, machines.apply_threads().and_then(|threads| threads.store())),
             config,
             machines,
             seed,

@@ -3,8 +3,10 @@
 
 use super::ids::{CoreId, Slot};
 use super::machine::checksum::Progress;
-use super::machine::engine::{EngineCell, EngineResult};
+use super::machine::engine::{EngineCell, EngineResult, EngineWork};
+use super::machine::store::{StoreWork, apply_together};
 use super::machine::{MachineFailed, OpenedMachine};
+use crate::store::SharedStore;
 use raftyard_raft::{Base, GroupId};
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
@@ -12,6 +14,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::fmt;
 use std::rc::Rc;
+use std::sync::Arc;
 
 /// The queue for all jobs that involve one group's engine, including its snapshots. The jobs of a lane run in order, one at a
 /// time.
@@ -29,7 +32,13 @@ impl Lane {
 pub struct Job {
     lane: Lane,
     core: CoreId,
-    work: Box<dyn FnOnce() -> Done + Send>,
+    work: Work,
+}
+
+enum Work {
+    Call(Box<dyn FnOnce() -> Done + Send>),
+    /// Entries for a store, which may apply them together with the entries of other groups.
+    Store(Slot, Box<StoreWork>),
 }
 
 impl Job {
@@ -48,7 +57,34 @@ impl Job {
     /// Runs the job. It never panics.
     #[must_use]
     pub fn run(self) -> Done {
-        (self.work)()
+        match self.work {
+            Work::Call(call) => call(),
+            Work::Store(..) => Job::run_batch(vec![self]).pop().expect("each job has a result"),
+        }
+    }
+
+    /// The size of the job's entries, if the job can be part of a [batch](Job::run_batch).
+    #[must_use]
+    pub fn batch_bytes(&self) -> Option<usize> {
+        match &self.work {
+            Work::Call(_) => None,
+            Work::Store(_, work) => Some(work.bytes()),
+        }
+    }
+
+    /// Runs jobs of different lanes of one node together, and returns their results in the same order.
+    ///
+    /// # Panics
+    /// Panics if a job has no [`batch_bytes`](Job::batch_bytes).
+    #[must_use]
+    pub fn run_batch(jobs: Vec<Job>) -> Vec<Done> {
+        let parts = jobs.into_iter().map(|job| match job.work {
+            Work::Store(slot, work) => (slot, *work),
+            Work::Call(_) => panic!("the job cannot be part of a batch"),
+        });
+        let (slots, works): (Vec<_>, Vec<_>) = parts.unzip();
+        let results = slots.into_iter().zip(apply_together(works));
+        results.map(|(slot, (engine, result))| Done(Box::new(Outcome::Applied { slot, engine, result }))).collect()
     }
 }
 
@@ -96,6 +132,7 @@ pub(super) struct Jobs(Rc<RefCell<Queue>>);
 
 struct Queue {
     core: CoreId,
+    store: Option<Arc<SharedStore>>,
     /// The lanes whose engines were opened on another core.
     elsewhere: FxHashMap<Lane, CoreId>,
     waiting: VecDeque<Job>,
@@ -104,9 +141,9 @@ struct Queue {
 }
 
 impl Jobs {
-    pub(super) fn new(core: CoreId) -> Jobs {
+    pub(super) fn new(core: CoreId, store: Option<Arc<SharedStore>>) -> Jobs {
         let (elsewhere, waiting) = (FxHashMap::default(), VecDeque::new());
-        Jobs(Rc::new(RefCell::new(Queue { core, elsewhere, waiting, count: 0 })))
+        Jobs(Rc::new(RefCell::new(Queue { core, store, elsewhere, waiting, count: 0 })))
     }
 
     /// The core on which the engine of this lane was opened, or would be.
@@ -129,10 +166,33 @@ impl Jobs {
     }
 
     pub(super) fn give(&self, lane: Lane, work: impl FnOnce() -> Outcome + Send + 'static) {
+        self.push(lane, Work::Call(Box::new(move || Done(Box::new(work())))));
+    }
+
+    /// Submits work to the engine in `cell`.
+    pub(super) fn feed(&self, lane: Lane, slot: Slot, cell: EngineCell, work: EngineWork) {
+        let store = self.0.borrow().store.clone();
+        match store {
+            Some(store) if !work.entries.is_empty() => {
+                self.push(lane, Work::Store(slot, Box::new(StoreWork { store, group: lane.0, cell, work })));
+            }
+            store => self.give(lane, move || {
+                let result = cell.call(|engine| work.feed_to(engine, store.as_deref()));
+                Outcome::Applied { slot, engine: cell, result }
+            }),
+        }
+    }
+
+    /// Whether the engines are the groups of one store.
+    pub(super) fn has_store(&self) -> bool {
+        self.0.borrow().store.is_some()
+    }
+
+    fn push(&self, lane: Lane, work: Work) {
         let core = self.core_of(lane);
         let mut queue = self.0.borrow_mut();
         queue.count += 1;
-        queue.waiting.push_back(Job { lane, core, work: Box::new(move || Done(Box::new(work()))) });
+        queue.waiting.push_back(Job { lane, core, work });
     }
 
     /// The next job for the driver.

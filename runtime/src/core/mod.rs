@@ -24,7 +24,7 @@ mod leadership;
 mod lifecycle;
 mod liveness;
 mod log;
-mod machine;
+pub(crate) mod machine;
 mod operations;
 mod permits;
 mod placement;

@@ -29,7 +29,15 @@ pub(super) struct Requests<'a> {
 }
 
 impl Requests<'_> {
-    pub(super) fn handle_read(&mut self, now: Instant, group: GroupId, mode: ReadMode, query: Bytes, reply: ReadReply) {
+    /// Handles a linearizable read, or a barrier if there is no query.
+    pub(super) fn handle_read(
+        &mut self,
+        now: Instant,
+        group: GroupId,
+        mode: ReadMode,
+        query: Option<Bytes>,
+        reply: ReadReply,
+    ) {
         self.handle_read_with(now, group, query, reply, |replica| begin_read(replica.raft_mut(), now, mode));
     }
 
@@ -42,7 +50,7 @@ impl Requests<'_> {
         query: Bytes,
         reply: ReadReply,
     ) {
-        self.handle_read_with(now, group, query, reply, |replica| {
+        self.handle_read_with(now, group, Some(query), reply, |replica| {
             let (raft, reads) = replica.raft_and_reads();
             reads.freshness.get_or_insert_default().begin_read(raft, now, staleness_max)
         });
@@ -52,7 +60,7 @@ impl Requests<'_> {
         &mut self,
         now: Instant,
         group: GroupId,
-        query: Bytes,
+        query: Option<Bytes>,
         reply: ReadReply,
         begin: impl FnOnce(&mut SyncedReplica<'_>) -> Result<Wait, raftyard_raft::ReadError>,
     ) {

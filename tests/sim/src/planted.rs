@@ -260,6 +260,42 @@ registry! {
     CallServedTwice: simulator,
     /// A call whose connection closes after it was sent is reported as not handled.
     LostCallNotHandled: simulator,
+    /// The positions that a store has applied count as durable without a sync.
+    UnsyncedCompacted: simulator,
+    /// Split trap 1: a node that is not a member of the child keeps the child's data when it replays a split.
+    ForeignChildKept: simulator,
+    /// Split trap 2: a partition is split during a joint configuration.
+    SplitWhileJoint: simulator,
+    /// Split trap 3: a node that has joined the child, and then applies the split, removes that replica.
+    JoinedChildRecreated: simulator,
+    /// Split trap 4: the child's snapshot is installed while the local parent still covers its range.
+    OverlapAccepted: simulator,
+    /// Split trap 5: a parent that skips a split by installing a snapshot keeps the data that it no longer owns.
+    SkippedSplitKeepsData: simulator,
+    /// Split trap 6: the child's creation is recorded before the store has synced the split.
+    ChildBeforeSync: simulator,
+    /// Split trap 7: a read is served without checking the partition's range.
+    RangeNotChecked: simulator,
+    /// Split trap 8: the child starts without the parent's client sessions.
+    SessionsNotCopied: simulator,
+    /// Split trap 9: no replica campaigns for the child before an election timeout.
+    ChildWaitsForTimeout: simulator,
+    /// Merge trap 1: a merge continues after the target's members have changed.
+    MergeAcrossChange: simulator,
+    /// Merge trap 2: a frozen partition serves requests.
+    FrozenServes: simulator,
+    /// Merge trap 3: a merge commits before every replica of the source is durably frozen.
+    FreezeNotConfirmed: simulator,
+    /// Merge trap 4: the source is unfrozen although the target may still commit the merge.
+    UnfreezeOnTimeout: simulator,
+    /// Merge trap 5: removing the source deletes the keys that the target has absorbed.
+    SourceNotPinned: simulator,
+    /// Merge trap 6: a snapshot that spans a merge leaves the source in place.
+    SnapshotKeepsSource: simulator,
+    /// Merge trap 7: a split or a freeze ignores the generation of its descriptor.
+    GenerationIgnored: simulator,
+    /// Merge trap 8: a new leader does not resume a merge.
+    MergeNotResumed: simulator,
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ impl DurabilityChecks {
             let Some((_, slot)) = self.due.pop_front_if(|(since, _)| now.since(*since) >= interval) else { break };
             self.listed.remove(&slot);
             if replicas[slot].runs() {
-                ask_engine(replicas, slot);
+                ask_engine(cx, replicas, slot);
                 replicas.poll_again(cx, links, slot);
             }
         }
@@ -58,7 +58,7 @@ impl DurabilityChecks {
         if wal.is_full() && cx.has_engines() {
             for _ in 0..replicas.count().min(RECHECKED_MAX) {
                 self.cursor = (self.cursor + 1) % replicas.count();
-                if replicas[self.cursor].runs() && ask_engine(replicas, self.cursor) {
+                if replicas[self.cursor].runs() && ask_engine(cx, replicas, self.cursor) {
                     replicas.poll_again(cx, links, self.cursor);
                 }
             }
@@ -66,11 +66,12 @@ impl DurabilityChecks {
     }
 }
 
-/// Asks an idle engine that has applied more than it last reported as durable. Returns whether it was asked.
-fn ask_engine(replicas: &mut ReplicaTable, slot: Slot) -> bool {
+/// Asks an engine that has applied more than it last reported as durable. Returns whether it was asked. A busy engine reports
+/// its position anyway, but a store syncs only when it is asked.
+fn ask_engine(cx: &Context, replicas: &mut ReplicaTable, slot: Slot) -> bool {
     let Some(engine) = &mut replicas[slot].engine else { return false };
     let is_unsynced = engine.durable.as_ref().is_some_and(|durable| durable.position.index < engine.applied);
-    let asks = is_unsynced && engine.is_idle();
+    let asks = is_unsynced && (engine.is_idle() || cx.jobs.has_store());
     if asks {
         engine.ask();
     }

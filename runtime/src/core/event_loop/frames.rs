@@ -114,6 +114,7 @@ impl Core {
                     now,
                     from.node,
                     &SnapshotAnswer::read(frame.body)?,
+                    frame.payload,
                 );
                 Ok(())
             }

@@ -12,10 +12,11 @@ use crate::core::log::handles::{RestoreLog, WalReader};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineMismatch, check_matches_log, open_machine_with};
 use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
-use crate::core::operations::failure::fail_replica;
+use crate::core::operations::engines::close_engine;
+use crate::core::operations::failure::{close_replica, fail_replica};
 use crate::outcome::RestartError;
 use crate::request::{Unavailable, Unknown};
-use raftyard_raft::Instant;
+use raftyard_raft::{GroupId, Instant};
 use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup};
 use std::time::Duration;
 
@@ -24,6 +25,22 @@ impl Core {
     pub(super) fn fail_group(&mut self, slot: Slot, failed: MachineFailed) {
         fail_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.messages(), slot, failed);
         self.clean_up_failed();
+    }
+
+    /// Stops a replica and closes its state machine. A replica that has already failed stays as it is.
+    pub(super) fn close_group(&mut self, group: GroupId) -> Result<(), Unavailable> {
+        self.host.cx.check_running()?;
+        let slot = *self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+        if self.host.replicas[slot].runs() {
+            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.messages(), slot);
+            self.clean_up_failed();
+            close_engine(&self.host.cx, &self.host.replicas, slot);
+        } else if !matches!(self.host.replicas[slot].state, ReplicaState::Failed(_)) {
+            // The core is reopening the replica after a data loss.
+            return Err(Unavailable::GroupFailed);
+        }
+        self.host.replicas[slot].discard_machine();
+        Ok(())
     }
 
     /// Handles an engine failure. If the group is paused for a move to another core, the move is aborted.

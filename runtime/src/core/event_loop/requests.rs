@@ -42,6 +42,13 @@ impl Core {
             Request::CreateGroup { config, reply } => {
                 self.lifecycle.handle_create_group(&mut self.host.creation_view(), &config, Requester::Single(reply))
             }
+            Request::AdoptGroup { config, position, reply } => {
+                self.lifecycle.handle_adopt(&mut self.host.creation_view(), &config, position, Requester::Single(reply))
+            }
+            Request::CloseGroup { group, reply } => {
+                let result = self.close_group(group);
+                self.host.cx.answer(Answer::CloseGroup(reply, result));
+            }
             Request::CheckMembers { config, reply } => {
                 let checked = self.lifecycle.check_members(&self.host.cx, &self.host.links, &config);
                 self.host.cx.answer(Answer::CreateGroup(reply, checked));
@@ -55,7 +62,10 @@ impl Core {
             Request::JoinToImport { joining, identity, reply } => self.handle_join_to_import(joining, identity, reply),
             Request::RemoveGroup { group, anyway, reply } => self.handle_remove(group, anyway, reply),
             Request::Read { group, mode, query, reply } => {
-                self.host.requests().handle_read(now, group, mode, query, reply)
+                self.host.requests().handle_read(now, group, mode, Some(query), reply)
+            }
+            Request::ReadBarrier { group, mode, reply } => {
+                self.host.requests().handle_read(now, group, mode, None, reply)
             }
             Request::ReadStale { group, staleness_max, query, reply } => {
                 self.host.requests().handle_stale_read(now, group, staleness_max, query, reply);

@@ -220,7 +220,7 @@ mod tests {
         let slot = host.lead_group(1, &[1, 2], &[]);
         host.append_proposal(Instant(u64::MAX), slot, Bytes::from_static(b"x"), oneshot::channel().0);
         host.update(slot, |held, _| {
-            held.reads.push(Wait::Applied(LogIndex(9)), Bytes::new(), Instant(u64::MAX), oneshot::channel().0);
+            held.reads.push(Wait::Applied(LogIndex(9)), Some(Bytes::new()), Instant(u64::MAX), oneshot::channel().0);
         });
         slot
     }

@@ -24,7 +24,8 @@ pub(in crate::core) enum Wait {
 #[derive(Debug)]
 struct WaitingRead {
     wait: Wait,
-    query: Bytes,
+    /// `None` for a barrier, which involves no call to the state machine.
+    query: Option<Bytes>,
     expires: Instant,
     reply: ReadReply,
 }
@@ -56,12 +57,12 @@ impl Reads {
         self.waiting.first().map(|read| read.expires)
     }
 
-    pub(in crate::core) fn push(&mut self, wait: Wait, query: Bytes, expires: Instant, reply: ReadReply) {
+    pub(in crate::core) fn push(&mut self, wait: Wait, query: Option<Bytes>, expires: Instant, reply: ReadReply) {
         self.waiting.push(WaitingRead { wait, query, expires, reply });
     }
 
     pub(super) fn queries(&self) -> impl Iterator<Item = &Bytes> {
-        self.waiting.iter().map(|read| &read.query)
+        self.waiting.iter().filter_map(|read| read.query.as_ref())
     }
 
     /// Serves the reads that are confirmed and whose index is applied, and fails the reads that can no longer be confirmed. The
@@ -89,10 +90,11 @@ impl Reads {
                 (Wait::Applied(_), Some(_)) => Err(Unavailable::GroupFailed.into()),
                 (Wait::Applied(_), None) => {
                     let answered = catch_unwind(AssertUnwindSafe(|| {
+                        let Some(query) = &read.query else { return Bytes::new() };
                         if machine.cost_estimator().is_some() {
-                            *budget = budget.saturating_sub(machine.estimate_cost(&read.query));
+                            *budget = budget.saturating_sub(machine.estimate_cost(query));
                         }
-                        machine.read(&read.query)
+                        machine.read(query)
                     }));
                     answered.map(|response| ReadAnswer { index: raft.applied(), response }).map_err(|panic| {
                         panicked = Some(panic);
@@ -112,6 +114,18 @@ impl Reads {
         panicked.map_or(Ok(()), Err)
     }
 
+    /// Resolves the confirmed barriers whose index an engine has finished applying.
+    pub(super) fn pass_barriers(&mut self, raft: &Raft, applied: LogIndex, answers: &mut impl Extend<Answer>) {
+        let passed = self.waiting.extract_if(.., |read| {
+            read.query.is_none() && matches!(state(raft, &mut read.wait), ReadState::Ready(index) if index <= applied)
+        });
+        let answer = ReadAnswer { index: applied, response: Bytes::new() };
+        answers.extend(passed.map(|read| Answer::Read(read.reply, Ok(answer.clone()))));
+        if self.waiting.is_empty() {
+            self.waiting = Vec::new();
+        }
+    }
+
     /// Removes and returns the reads that the engine can serve once it has applied the submitted entries, each as its query,
     /// deadline and reply. Fails the reads that can no longer be confirmed.
     pub(super) fn take_ready(
@@ -121,13 +135,13 @@ impl Reads {
     ) -> Vec<(Bytes, Instant, ReadReply)> {
         let ended = self.waiting.extract_if(.., |read| match state(raft, &mut read.wait) {
             ReadState::Waiting => false,
-            ReadState::Ready(index) => index <= raft.applied(),
+            ReadState::Ready(index) => index <= raft.applied() && read.query.is_some(),
             ReadState::Lost => true,
         });
         let mut ready = Vec::new();
         for WaitingRead { wait, query, expires, reply } in ended {
             match wait {
-                Wait::Applied(_) => ready.push((query, expires, reply)),
+                Wait::Applied(_) => ready.push((query.unwrap_or_default(), expires, reply)),
                 Wait::Ticket(_) => answers.extend([Answer::Read(reply, Err(ReadError::LeaderChanged))]),
             }
         }
@@ -180,7 +194,7 @@ mod tests {
 
     fn wait(reads: &mut Reads, wait: Wait, expires: u64) -> Waits {
         let (reply, answer) = oneshot::channel();
-        reads.push(wait, Bytes::new(), Instant(expires), reply);
+        reads.push(wait, Some(Bytes::new()), Instant(expires), reply);
         answer
     }
 

@@ -26,8 +26,8 @@ use crate::outcome::RemoveError;
 use crate::request::{Answer, BulkCreationReply, CreateGroupError, NotCreated, Reply, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{
-    Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, Instant, LogIndex, Member, NodeId, Paged,
-    Raft, ReplicaId, RestoreError, Restored,
+    Base, Configuration, ConfigurationEntry, DiskLoss, EntryKind, GroupId, Instant, LogIndex, LogPosition, Member,
+    NodeId, Paged, Raft, ReplicaId, RestoreError, Restored, Term,
 };
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup, StateChange, Wal};
 use std::collections::VecDeque;
@@ -67,6 +67,8 @@ pub(in crate::core) struct NewReplica {
     pub(in crate::core) identity: u64,
     /// Whether this node is the preferred leader, in which case the replica campaigns immediately.
     pub(in crate::core) preferred: bool,
+    /// The position of the data that the state machine must already have. Zero unless the group is adopted.
+    position: LogPosition,
 }
 
 impl BulkCreation {
@@ -95,6 +97,23 @@ fn check_empty(opened: OpenedMachine, group: GroupId) -> Result<OpenedMachine, C
         _ if opened.preloaded => Err(CreateGroupError::Machine { group, error: RestoreError::NotEmpty }),
         // The state machine is on disk, and empty.
         _ => Ok(OpenedMachine { holds: None, ..opened }),
+    }
+}
+
+/// Checks that the state machine of an adopted group is at `position`. The replica then starts like any replica whose state
+/// machine is ahead of its log.
+fn check_adoptable(
+    opened: OpenedMachine,
+    group: GroupId,
+    position: LogPosition,
+) -> Result<OpenedMachine, CreateGroupError> {
+    match &opened.holds {
+        Some(holds) if holds.position == position && holds.is_valid(Term::MAX) && position.term > Term(0) => Ok(opened),
+        holds => {
+            let applied = holds.as_ref().map_or(LogIndex(0), |holds| holds.position.index);
+            let error = RestoreError::AppliedOutsideLog { applied, base: position.index, last: position.index };
+            Err(CreateGroupError::Machine { group, error })
+        }
     }
 }
 
@@ -204,6 +223,17 @@ impl Lifecycle {
         config: &GroupConfig,
         requester: Requester,
     ) {
+        self.handle_adopt(view, config, LogPosition::default(), requester);
+    }
+
+    /// Creates an initial member of a group whose log starts after `position`.
+    pub(in crate::core) fn handle_adopt(
+        &mut self,
+        view: &mut CreationView<'_>,
+        config: &GroupConfig,
+        position: LogPosition,
+        requester: Requester,
+    ) {
         let (group, node) = (config.group, view.cx.config.node);
         let configuration = config.configuration.clone();
         let configuration = match config.preferred_leader {
@@ -213,13 +243,13 @@ impl Lifecycle {
         let preferred = preferred_leaders(group, &configuration).next() == Some(node);
         let replica = configuration.member_on(node).map(|member| member.replica).unwrap_or_default();
         let checked = self.check_members(view.cx, view.links, config);
-        let identity = GroupIdentity::created(&configuration).stored(false);
+        let identity = GroupIdentity::imported(&configuration, position, 0).stored(false);
         self.handle_creation(
             view.cx,
             view.replicas,
             view.wal,
             checked,
-            NewReplica { group, replica, configuration, identity, preferred },
+            NewReplica { group, replica, configuration, identity, preferred, position },
             requester,
         );
     }
@@ -234,7 +264,8 @@ impl Lifecycle {
     ) {
         let checked = self.check_joining(group, replica);
         let (configuration, identity) = (Configuration::joining(), identity.stored(identity.is_known()));
-        let new_replica = NewReplica { group, replica, configuration, identity, preferred: false };
+        let new_replica =
+            NewReplica { group, replica, configuration, identity, preferred: false, position: LogPosition::default() };
         self.handle_creation(view.cx, view.replicas, view.wal, checked, new_replica, Requester::Single(reply));
     }
 
@@ -296,13 +327,16 @@ impl Lifecycle {
         requester: Requester,
         opened: Result<OpenedMachine, String>,
     ) {
-        let NewReplica { group, replica, configuration, identity, preferred } = new_replica;
+        let NewReplica { group, replica, configuration, identity, preferred, position } = new_replica;
         let opened = opened.map_err(|reason| {
             tracing::error!(%group, %reason, "the state machine of a new group cannot be opened");
             cx.report(Event::GroupNotCreated { group, reason });
             CreateGroupError::MachinePanicked { group }
         });
-        match opened.and_then(|opened| check_empty(opened, group)) {
+        let is_adopted = position != LogPosition::default();
+        let check =
+            |opened| if is_adopted { check_adoptable(opened, group, position) } else { check_empty(opened, group) };
+        match opened.and_then(check) {
             Ok(machine) => {
                 let replaces = None;
                 let creation =

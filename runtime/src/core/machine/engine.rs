@@ -4,6 +4,7 @@ use super::feed::feed;
 use super::{Contained, MachineFailed, contain};
 use crate::engine::Engine;
 use crate::group::{Responses, SnapshotSource};
+use crate::store::SharedStore;
 use bytes::Bytes;
 use raftyard_raft::{Base, Entry, LogIndex, NodeId, Term};
 use std::sync::atomic::AtomicU64;
@@ -60,22 +61,41 @@ pub(in crate::core) struct EngineWork {
     /// The applied index after these entries.
     pub(in crate::core) applied: LogIndex,
     pub(in crate::core) makes_snapshot: bool,
+    /// Whether a store must sync before it reports the durable position.
+    pub(in crate::core) syncs: bool,
 }
 
 impl EngineWork {
-    pub(in crate::core) fn feed_to(self, engine: &mut Contained<dyn Engine>) -> Result<EngineResult, MachineFailed> {
-        let EngineWork { leader, entries, queries, applied, makes_snapshot } = self;
-        let mut responses = Responses::default();
+    pub(in crate::core) fn feed_to(
+        self,
+        engine: &mut Contained<dyn Engine>,
+        store: Option<&SharedStore>,
+    ) -> Result<EngineResult, MachineFailed> {
+        self.finish(engine, store, None)
+    }
+
+    /// Does the work. `responses` is set if a store has already applied the entries.
+    pub(super) fn finish(
+        self,
+        engine: &mut Contained<dyn Engine>,
+        store: Option<&SharedStore>,
+        responses: Option<Responses>,
+    ) -> Result<EngineResult, MachineFailed> {
+        let EngineWork { leader, entries, queries, applied, makes_snapshot, syncs } = self;
+        let (is_applied, mut responses) = (responses.is_some(), responses.unwrap_or_default());
         let taken = AtomicU64::new(entries.first().map_or(0, |entry| entry.index.0));
         let called = contain(|| {
             if let Some((leader, term)) = leader {
                 engine.on_leader_change(leader, term);
             }
-            if !entries.is_empty() {
+            if !entries.is_empty() && !is_applied {
                 feed(&mut **engine, (&entries[..], &[][..]), &mut responses, &taken)?;
             }
             let answers = queries.iter().map(|query| engine.read(query)).collect::<Result<_, _>>()?;
             let snapshot = if makes_snapshot { Some(engine.snapshot()?.map(Contained::new)) } else { None };
+            if let Some(store) = store.filter(|_| syncs) {
+                store.sync()?;
+            }
             Ok((answers, snapshot, engine.durable()?))
         });
         match called {

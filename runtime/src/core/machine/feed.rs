@@ -63,7 +63,7 @@ pub(in crate::core) fn feed(
     Ok(())
 }
 
-pub(in crate::core) fn configuration_of(entry: &Entry) -> Option<ConfigurationEntry> {
+pub(crate) fn configuration_of(entry: &Entry) -> Option<ConfigurationEntry> {
     let held = (entry.kind == EntryKind::Configuration).then(|| ConfigurationEntry::decode(&entry.data));
     held.map(|held| held.expect("the protocol takes no entry that it can't read"))
 }

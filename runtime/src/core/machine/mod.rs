@@ -4,8 +4,9 @@
 pub(super) mod checksum;
 pub(super) mod engine;
 pub(super) mod envelope;
-pub(super) mod feed;
+pub(crate) mod feed;
 pub(super) mod opening;
+pub(super) mod store;
 pub(super) mod witness;
 
 use crate::group::{Commands, GroupOptions, Responses, StateMachine, StateMachineFactory};

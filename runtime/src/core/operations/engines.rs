@@ -14,7 +14,7 @@ pub(in crate::core) fn resume_engine(cx: &mut Context, replicas: &mut Replicas, 
 }
 
 /// Closes the engine of a replica, if it has one.
-fn close_engine(cx: &Context, replicas: &ReplicaTable, slot: Slot) {
+pub(in crate::core) fn close_engine(cx: &Context, replicas: &ReplicaTable, slot: Slot) {
     if let Some(engine) = &replicas[slot].engine {
         cx.jobs.close_engine(replicas[slot].raft.group(), engine.cell.clone());
     }

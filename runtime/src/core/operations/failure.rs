@@ -1,4 +1,4 @@
-//! Stops a replica whose state machine has failed.
+//! Stops a replica whose state machine has failed, or that the application closes.
 
 use crate::core::context::Context;
 use crate::core::group::FailingEntry;
@@ -9,7 +9,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
 use crate::core::transport::handles::MessageSender;
 use crate::request::Unknown;
-use raftyard_raft::ReplicaId;
+use raftyard_raft::{LogIndex, ReplicaId};
 
 /// Stops a replica whose state machine failed, and returns whether it was running. The other components of the core drop
 /// their state for it in [`Core::clean_up_failed`](crate::core::Core::clean_up_failed).
@@ -30,7 +30,36 @@ pub(in crate::core) fn fail_replica(
     replicas.failing.insert(group, FailingEntry { index, times, witnesses: 0 });
     tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
     replicas[slot].notify_fatal(&failed.reason, &cx.jobs);
-    replicas.stop(cx, links, slot, ReplicaState::Failed(failed.reason), Unknown::GroupFailed);
+    stop_and_resign(cx, replicas, links, slot, failed.reason);
+    true
+}
+
+/// Stops a running replica at the application's request. Its status is that of a failed replica.
+pub(in crate::core) fn close_replica(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    links: &mut MessageSender<'_>,
+    slot: Slot,
+) {
+    let group = replicas[slot].raft.group();
+    replicas.failing.insert(group, FailingEntry { index: LogIndex(0), times: 1, witnesses: 0 });
+    stop_and_resign(
+        cx,
+        replicas,
+        links,
+        slot,
+        "the replica was closed with close_group; restart the group to reopen it".to_owned(),
+    );
+}
+
+fn stop_and_resign(
+    cx: &mut Context,
+    replicas: &mut Replicas,
+    links: &mut MessageSender<'_>,
+    slot: Slot,
+    reason: String,
+) {
+    replicas.stop(cx, links, slot, ReplicaState::Failed(reason), Unknown::GroupFailed);
     // Transfer leadership immediately to the most up-to-date voter. If that fails, the others elect a leader after an
     // election timeout.
     let lagging: Vec<ReplicaId> = replicas.lagging.replicas(slot).collect();
@@ -39,5 +68,4 @@ pub(in crate::core) fn fail_replica(
         links.send(outgoing.node, *identity, &outgoing.message);
     }
     replicas.failed.push(slot);
-    true
 }

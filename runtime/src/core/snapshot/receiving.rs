@@ -328,8 +328,12 @@ impl Snapshots {
     }
 
     fn fail_receiving(&mut self, view: &mut SnapshotView<'_>, index: usize) {
+        self.abort_receiving(view, index, TransferState::Failed);
+    }
+
+    fn abort_receiving(&mut self, view: &mut SnapshotView<'_>, index: usize, said: TransferState) {
         let Incoming { sender, begin, .. } = self.end_receiving(view.cx, view.replicas, &mut view.wal, index);
-        self.send_final_response(view.cx, &mut view.links, sender, begin, TransferState::Failed);
+        self.send_final_response(view.cx, &mut view.links, sender, begin, said);
     }
 
     /// Drops a partially received snapshot. The state machine and its log are unchanged.
@@ -354,7 +358,12 @@ impl Snapshots {
         let incoming = &self.receiving.incoming[index];
         let (sender, group) = (incoming.sender, incoming.begin.group);
         let answer = SnapshotAnswer { transfer: incoming.begin.transfer, said };
-        send_snapshot_answer(cx, links, &mut self.imports, sender, group, &answer);
+        if sender.node == cx.config.node {
+            return self.imports.answer(cx, group, said);
+        }
+        let mut body = Vec::new();
+        answer.write(&mut body);
+        links.send_report(sender.node, group, &incoming.sink.reply(), &body);
     }
 }
 
@@ -403,7 +412,7 @@ pub(super) fn send_snapshot_report(
 ) {
     let mut body = Vec::new();
     answer.write(&mut body);
-    links.send_report(node, group, &body);
+    links.send_report(node, group, &[], &body);
 }
 
 /// Whether a replica has everything that is in a snapshot up to `position`.

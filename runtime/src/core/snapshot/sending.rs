@@ -89,6 +89,8 @@ struct Outgoing {
     /// it waits for another permit, and restart from scratch.
     permit: Option<Permit>,
     source: Contained<dyn SnapshotSource>,
+    /// The size of the snapshot's header, until the peer has accepted it.
+    header_bytes: Option<u64>,
     share: Share,
     /// Bytes that were read from the state machine and are not sent yet.
     rest: Bytes,
@@ -121,6 +123,7 @@ impl Outgoing {
             begin,
             link: Some(link),
             permit,
+            header_bytes: Some(source.header_bytes() as u64).filter(|bytes| *bytes > 0),
             source,
             share: Share::new(now),
             rest: Bytes::new(),
@@ -242,6 +245,7 @@ impl Snapshots {
         now: Instant,
         node: NodeId,
         answer: &SnapshotAnswer,
+        reply: &[u8],
     ) {
         let Sending { requests, outgoing, .. } = &mut self.sending;
         let request = requests.iter().position(|own| (own.transfer, own.receiver.node) == (answer.transfer, node));
@@ -261,6 +265,9 @@ impl Snapshots {
                 } else if bytes > out.taken {
                     (out.taken, out.progress_at, out.patience) = (bytes, now, 0);
                     out.trim();
+                    if out.header_bytes.take_if(|header| *header <= bytes).is_some() {
+                        out.source.on_accepted(reply);
+                    }
                 } else if out.ended && out.reminders < REMINDERS_MAX {
                     // The peer is still installing the snapshot.
                     (out.progress_at, out.patience, out.reminders) = (now, 1, out.reminders + 1);

@@ -8,6 +8,7 @@ use crate::core::machine::engine::EngineCell;
 use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::engine::EngineSink;
 use crate::group::{SnapshotSink, SnapshotSource};
+use crate::store::Declined;
 use bytes::Bytes;
 use raftyard_raft::{Base, GroupId};
 use std::collections::VecDeque;
@@ -26,12 +27,16 @@ pub(super) struct EngineSource {
     lane: Lane,
     jobs: Jobs,
     state: Arc<Mutex<Reading>>,
+    /// The size of the source's header, until the header has been returned. No data is read ahead until then.
+    header_bytes: usize,
 }
 
 struct Reading {
     /// `None` while a job is reading from it.
     source: Option<Contained<dyn SnapshotSource + Send>>,
     ready: VecDeque<Bytes>,
+    /// The receiver's reply to the header, until the source has been notified.
+    reply: Option<Vec<u8>>,
     ended: bool,
     failed: Option<io::Error>,
 }
@@ -42,14 +47,21 @@ impl EngineSource {
         group: GroupId,
         jobs: &Jobs,
     ) -> EngineSource {
-        let reading = Reading { source: Some(source), ready: VecDeque::new(), ended: false, failed: None };
-        EngineSource { lane: Lane::of(group), jobs: jobs.clone(), state: Arc::new(Mutex::new(reading)) }
+        let header_bytes = source.header_bytes();
+        let reading = Reading { source: Some(source), ready: VecDeque::new(), reply: None, ended: false, failed: None };
+        EngineSource { lane: Lane::of(group), jobs: jobs.clone(), state: Arc::new(Mutex::new(reading)), header_bytes }
     }
 
     /// Reads ahead, and then returns the source to `state`.
-    fn read(state: &Mutex<Reading>, mut source: Contained<dyn SnapshotSource + Send>, bytes_max: usize) {
-        for _ in 0..CHUNKS_AHEAD {
-            let next = contain(|| source.next(bytes_max));
+    fn read(state: &Mutex<Reading>, mut source: Contained<dyn SnapshotSource + Send>, bytes_max: usize, chunks: usize) {
+        let mut reply = lock(state).reply.take();
+        for _ in 0..chunks {
+            let next = contain(|| {
+                if let Some(reply) = reply.take() {
+                    source.on_accepted(&reply);
+                }
+                source.next(bytes_max)
+            });
             let mut reading = lock(state);
             match next {
                 Ok(Some(chunk)) if chunk.is_empty() => break,
@@ -80,18 +92,29 @@ impl SnapshotSource for EngineSource {
                 return Ok(None);
             }
         }
+        if chunk.is_some() && std::mem::take(&mut self.header_bytes) > 0 {
+            return Ok(chunk);
+        }
         if reading.ready.len() < CHUNKS_AHEAD / 2
             && !reading.ended
             && reading.failed.is_none()
             && let Some(source) = reading.source.take()
         {
-            let state = Arc::clone(&self.state);
+            let (state, chunks) = (Arc::clone(&self.state), if self.header_bytes > 0 { 1 } else { CHUNKS_AHEAD });
             self.jobs.give(self.lane, move || {
-                EngineSource::read(&state, source, bytes_max);
+                EngineSource::read(&state, source, bytes_max, chunks);
                 Outcome::Woken
             });
         }
         Ok(Some(chunk.unwrap_or_default()))
+    }
+
+    fn on_accepted(&mut self, reply: &[u8]) {
+        lock(&self.state).reply = Some(reply.to_vec());
+    }
+
+    fn header_bytes(&self) -> usize {
+        self.header_bytes
     }
 }
 
@@ -132,16 +155,23 @@ impl Sink {
         }
     }
 
-    /// Whether the engine has reported that it does not restore snapshots.
-    pub(in crate::core) fn is_refused(&self) -> bool {
-        matches!(self, Sink::OfEngine(writer) if lock(&writer.state).refused)
+    /// Whether the engine has declined the snapshot, and how.
+    pub(in crate::core) fn declined(&self) -> Option<Declined> {
+        let Sink::OfEngine(writer) = self else { return None };
+        lock(&writer.state).declined
+    }
+
+    /// The message for the sender that accompanies an acknowledgement.
+    pub(super) fn reply(&self) -> Bytes {
+        let Sink::OfEngine(writer) = self else { return Bytes::new() };
+        lock(&writer.state).reply.clone()
     }
 
     /// Whether the engine has yet to open the sink or to write a chunk.
     pub(super) fn is_busy(&self) -> bool {
         let Sink::OfEngine(writer) = self else { return false };
         let writing = lock(&writer.state);
-        writing.failed.is_none() && !writing.refused && (writing.busy || writing.sink.is_none())
+        writing.failed.is_none() && writing.declined.is_none() && (writing.busy || writing.sink.is_none())
     }
 
     /// How many of the `given` bytes have been written.
@@ -171,8 +201,8 @@ struct Writing {
     /// Whether a job is queued or running to write the chunks in `waiting`.
     busy: bool,
     written: u64,
-    /// Whether the engine does not restore snapshots.
-    refused: bool,
+    reply: Bytes,
+    declined: Option<Declined>,
     failed: Option<String>,
 }
 
@@ -185,7 +215,7 @@ impl EngineWriter {
             let mut writing = lock(&writing);
             match sink {
                 Ok(Some(sink)) => writing.sink = Some(sink),
-                Ok(None) => writing.refused = true,
+                Ok(None) => writing.declined = Some(Declined::Rejected),
                 Err(failed) => writing.failed = Some(failed.reason),
             }
             Outcome::Woken
@@ -241,11 +271,15 @@ impl Writing {
                 return;
             };
             drop(writing);
-            let written = contain(|| sink.write(&piece));
+            let written = contain(|| match sink.write(&piece) {
+                Ok(()) => Ok(Ok(sink.reply())),
+                Err(error) => error.downcast::<Declined>().map(Err),
+            });
             let mut writing = lock(state);
             match written {
-                Ok(()) => {
-                    writing.sink = Some(sink);
+                Ok(Err(declined)) => writing.declined = Some(declined),
+                Ok(Ok(reply)) => {
+                    (writing.sink, writing.reply) = (Some(sink), reply);
                     writing.written += piece.len() as u64;
                 }
                 Err(failed) => writing.failed = Some(failed.reason),

@@ -179,10 +179,10 @@ impl SnapshotControl<'_> {
         MessageSender(self.0)
     }
 
-    /// Sends an encoded `SnapshotAnswer` to the core that hosts a group. The frame may be dropped.
+    /// Sends an encoded `SnapshotAnswer`, and a store's reply to the header, to the core that hosts a group. The frame may be dropped.
     #[inline]
-    pub(in crate::core) fn send_report(&mut self, node: NodeId, group: GroupId, body: &[u8]) {
-        self.0.send_frame(node, group, FrameKind::SnapshotAnswer, body);
+    pub(in crate::core) fn send_report(&mut self, node: NodeId, group: GroupId, reply: &[u8], body: &[u8]) {
+        self.0.send_with_payload(node, group, FrameKind::SnapshotAnswer, reply, body);
     }
 
     #[inline]

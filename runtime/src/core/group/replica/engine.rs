@@ -117,11 +117,7 @@ impl HostedEngine {
 
     fn give(&mut self, slot: Slot, lane: Lane, jobs: &Jobs, work: EngineWork) {
         self.busy += 1;
-        let cell = self.cell.clone();
-        jobs.give(lane, move || {
-            let result = cell.call(|engine| work.feed_to(engine));
-            Outcome::Applied { slot, engine: cell, result }
-        });
+        jobs.feed(lane, slot, self.cell.clone(), work);
     }
 
     pub(super) const fn reads(&self) -> usize {
@@ -147,7 +143,7 @@ impl HostedEngine {
         self.awaited = 0;
     }
 
-    /// Requests a fresh report of the engine's durable position.
+    /// Requests a fresh report of the engine's durable position. A store syncs first.
     pub(in crate::core) const fn ask(&mut self) {
         self.asks = true;
     }
@@ -203,6 +199,9 @@ impl Replica {
             control.take_if(|control| control.is_empty());
         }
         reads.note_age(raft);
+        if reads.len() > 0 {
+            reads.pass_barriers(raft, engine.applied, answers);
+        }
         if engine.busy >= JOBS_IN_FLIGHT_MAX || engine.quiesced.is_some() {
             // A leader change that was not submitted is detected again by the next call.
             return;
@@ -234,17 +233,18 @@ impl Replica {
             engine.takeover = Some((engine.jobs_given() + 1, now));
         }
         let (lane, applied) = (Lane::of(raft.group()), raft.applied());
-        if !entries.is_empty() && (makes_snapshot || !queries.is_empty()) {
-            // The entries get a separate job, so that their results do not wait for a slow read or snapshot.
+        let syncs = asks && jobs.has_store();
+        if !entries.is_empty() && (makes_snapshot || syncs || !queries.is_empty()) {
+            // The entries get a separate job, so that their results do not wait for a slow read, snapshot or fsync.
             let (leader, entries) = (leader.take(), std::mem::take(&mut entries));
             engine.give(
                 slot,
                 lane,
                 jobs,
-                EngineWork { leader, entries, queries: Vec::new(), applied, makes_snapshot: false },
+                EngineWork { leader, entries, queries: Vec::new(), applied, makes_snapshot: false, syncs: false },
             );
         }
-        engine.give(slot, lane, jobs, EngineWork { leader, entries, queries, applied, makes_snapshot });
+        engine.give(slot, lane, jobs, EngineWork { leader, entries, queries, applied, makes_snapshot, syncs });
     }
 
     /// Notifies the state machine or the engine that its group has failed.

@@ -8,6 +8,7 @@ use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::saving::{CHUNK_BYTES_MAX, TURN_BYTES_MAX, chunk_bytes_max};
 use crate::core::snapshot::sending::WINDOW_CHUNKS;
 use crate::core::snapshot::views::{ReceivingView, SnapshotView};
+use crate::store::Declined;
 use crate::wire::{SnapshotChunk, SnapshotEnd, TransferId, TransferState};
 use bytes::Bytes;
 use raftyard_raft::Instant;
@@ -119,9 +120,12 @@ impl Snapshots {
         self.receiving.budget.distribute(view.cx, shares);
         let mut index = 0;
         while let Some(incoming) = self.receiving.incoming.get_mut(index) {
-            if incoming.sink.is_refused() {
-                tracing::warn!(group = %incoming.begin.group, "this replica needs a snapshot, but its engine's `restore` method returned None");
-                self.fail_receiving(view, index);
+            if let Some(declined) = incoming.sink.declined() {
+                if declined == Declined::Rejected {
+                    tracing::warn!(group = %incoming.begin.group, "this replica needs a snapshot, but its engine's `restore` method returned None, or its store rejected the offer");
+                }
+                let said = if declined == Declined::Later { TransferState::Busy } else { TransferState::Failed };
+                self.abort_receiving(view, index, said);
                 continue;
             }
             match incoming.taken() {

@@ -74,6 +74,9 @@ pub(super) fn send_chunks(
     let chunk_bytes_max = chunk_bytes_max(cx);
     let Some(link) = out.link else { return Ok(()) };
     while !out.ended && out.sent < out.taken + WINDOW_CHUNKS * chunk_bytes_max as u64 {
+        if out.header_bytes.is_some_and(|header| out.sent >= header) {
+            break;
+        }
         if out.rest.is_empty() {
             match contain(|| out.source.next(chunk_bytes_max))? {
                 None => {

@@ -35,7 +35,13 @@ fn send(snapshots: &mut Snapshots, host: &mut TestHost) -> (Vec<TransferId>, u64
 
 fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, said: TransferState) {
     let now = host.cx.now;
-    snapshots.handle_snapshot_answer(&mut host.snapshot_view(), now, NodeId(2), &SnapshotAnswer { transfer, said });
+    snapshots.handle_snapshot_answer(
+        &mut host.snapshot_view(),
+        now,
+        NodeId(2),
+        &SnapshotAnswer { transfer, said },
+        &[],
+    );
 }
 
 #[test]

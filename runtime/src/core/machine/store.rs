@@ -1,0 +1,43 @@
+//! Applies the entries of several groups to their shared store in one call.
+
+use super::engine::{EngineCell, EngineResult, EngineWork};
+use super::{MachineFailed, contain};
+use crate::store::SharedStore;
+use raftyard_raft::{Entry, GroupId};
+use std::sync::Arc;
+
+/// The input of a job that has entries for a store.
+pub(in crate::core) struct StoreWork {
+    pub(in crate::core) store: Arc<SharedStore>,
+    pub(in crate::core) group: GroupId,
+    pub(in crate::core) cell: EngineCell,
+    pub(in crate::core) work: EngineWork,
+}
+
+impl StoreWork {
+    pub(in crate::core) fn bytes(&self) -> usize {
+        self.work.entries.iter().map(Entry::cost).sum()
+    }
+}
+
+/// Applies all entries, and then does the rest of each group's work. If the store fails, every group fails.
+pub(in crate::core) fn apply_together(parts: Vec<StoreWork>) -> Vec<(EngineCell, Result<EngineResult, MachineFailed>)> {
+    let Some(first) = parts.first() else { return Vec::new() };
+    // An engine is closed after an earlier job has failed. That job's entries may be missing, so later entries must be skipped.
+    let entries = parts.iter().map(|part| {
+        let is_open = part.cell.open().is_some();
+        (part.group, if is_open { &part.work.entries[..] } else { &[] })
+    });
+    let mut applied = contain(|| first.store.apply(entries.collect())).map(Vec::into_iter);
+    let finish = |StoreWork { store, cell, work, .. }| {
+        let responses = match &mut applied {
+            Ok(responses) => Ok(responses.next().expect("each group has its responses")),
+            Err(failed) => {
+                Err(MachineFailed { reason: failed.reason.clone(), at: work.entries.first().map(|entry| entry.index) })
+            }
+        };
+        let result = cell.call(|engine| work.finish(engine, Some(&store), Some(responses?)));
+        (cell, result)
+    };
+    parts.into_iter().map(finish).collect()
+}
