@@ -291,7 +291,7 @@ impl Node {
     /// term must be above zero. Members that you add later receive the data as a snapshot.
     ///
     /// # Errors
-    /// Returns the errors of [`create_group`](Node::create_group). If the state machine reports another position, or is in
+    /// Returns the errors of [`create_group`](Node::create_group). If the state machine reports another position or other members, or is in
     /// memory, the error is [`CreateGroupError::Machine`](crate::errors::CreateGroupError::Machine), and nothing is changed.
     pub fn adopt_group(&self, config: GroupConfig, position: LogPosition) -> CreateGroup {
         let mailbox = self.router.mailbox_of(config.group);
@@ -300,12 +300,12 @@ impl Node {
 
     /// Stops this node's replica of a group without deleting it, for example because the disk with its data has failed.
     ///
-    /// A leader first hands over its leadership. The state machine is dropped, which for an engine happens after its current call
+    /// Pending requests fail, and a leader asks another voter to take over. The state machine is dropped, which for an engine happens after its current call
     /// and may be later than the result. The replica then appears as failed, until [`GroupHandle::restart`] or the node's next
     /// start opens it again.
     ///
     /// # Errors
-    /// Returns an error if the group does not exist on this node, or if the node is repairing the replica's log.
+    /// Returns an error if the group does not exist on this node, or if the replica is being restarted or repaired.
     pub fn close_group(&self, group: GroupId) -> CloseGroup {
         send_request(self.router.mailbox_of(group), |reply| Request::CloseGroup { group, reply })
     }

@@ -29,6 +29,12 @@ pub struct CoreHealth {
     pub snapshots_failed: u64,
     /// The number of snapshots installed.
     pub snapshots_installed: u64,
+    /// The time from accepting a proposal to applying it. If a group applies several proposals together, only the oldest one is
+    /// counted.
+    pub proposal_latency: WriteLatency,
+    /// The time from passing committed entries to an engine or a store until it has applied them, including the wait for an apply
+    /// thread. A `StateMachine` applies within its core's turn, and is not measured.
+    pub apply_latency: WriteLatency,
 }
 
 /// The number of groups in each state, based on the state of this node's replica. Each group is counted once.
@@ -216,7 +222,8 @@ impl WriteLatency {
     ];
 
     pub(crate) fn record(&mut self, duration: Duration) {
-        self.counts[Self::BOUNDS_MICROS.partition_point(|&bound| Duration::from_micros(bound) < duration)] += 1;
+        let nanos = duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos().into());
+        self.counts[Self::BOUNDS_MICROS.partition_point(|&bound| bound * 1000 < nanos)] += 1;
         self.sum += duration;
     }
 }

@@ -123,7 +123,7 @@ impl NodeBuilder {
     }
 
     /// Starts the node like [`open_engines`](NodeBuilder::open_engines), but with one [`Store`] that holds the data of all
-    /// groups. This is the recommended way to connect a storage engine. See the [`store`](crate::store) module for an example.
+    /// groups. This is the recommended way to connect a storage engine. `docs/library/stores.md` has an example.
     ///
     /// # Errors
     /// Returns the same errors as [`open_engines`](NodeBuilder::open_engines).

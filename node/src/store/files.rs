@@ -12,14 +12,21 @@ use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::Xxh3;
 
 /// Identifies the content of a file by its length (`u64`) and its XXH3-128 checksum.
 type FileId = [u8; 24];
 
 const ID_BYTES: usize = size_of::<FileId>();
+/// After this long, a transfer starts no further checksum, because its sender is waiting for the reply.
+const HASHING_TIME_MAX: Duration = Duration::from_secs(1);
+/// The cached ids are forgotten when there are more than this.
+const IDS_MAX: usize = 1 << 16;
 /// The prefix of the directories that [`Staging`] creates.
 const PREFIX: &str = "incoming-";
 
@@ -91,6 +98,8 @@ impl SnapshotSource for FileSource {
 pub struct Staging {
     root: PathBuf,
     next: AtomicU64,
+    /// The ids of the files that earlier transfers have read, by their device, inode, length and modification time.
+    ids: Mutex<BTreeMap<[u64; 5], FileId>>,
 }
 
 impl Staging {
@@ -108,14 +117,15 @@ impl Staging {
                 fs::remove_dir_all(entry.path())?;
             }
         }
-        Ok(Staging { root, next: AtomicU64::new(0) })
+        Ok(Staging { root, next: AtomicU64::new(0), ids: Mutex::default() })
     }
 
     /// Starts to receive the files of a [`FileSource`].
     ///
     /// `reusable` lists local files that never change, such as the tables of an LSM tree. The sender skips every file that has the
-    /// same length and checksum as one of them, whatever its name. This call reads the files to compute their checksums. It ignores
-    /// files that cannot be hard-linked, and all files after the first 1,365.
+    /// same length and checksum as one of them, whatever its name. This call computes checksums for up to a second, and
+    /// remembers them for later transfers. It ignores the files that it has had no time for, the files that cannot be hard-linked,
+    /// and all files after the first 1,365.
     ///
     /// # Errors
     /// Returns an error if the transfer's directory cannot be created, or if a file cannot be read.
@@ -123,15 +133,31 @@ impl Staging {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let directory = TemporaryDirectory(self.root.join(format!("{PREFIX}{number}")));
         fs::create_dir_all(directory.files())?;
-        let mut links = BTreeMap::new();
+        let (mut links, start) = (BTreeMap::new(), Instant::now());
         for (number, path) in reusable.into_iter().take(Snapshot::HEADER_BYTES_MAX / ID_BYTES).enumerate() {
             // The link keeps the content, even if the store deletes the file during the transfer.
             let link = directory.0.join(number.to_string());
             if fs::hard_link(path, &link).is_ok() {
-                links.insert(identify(&mut File::open(&link)?)?, link);
+                links.extend(self.id_of(&link, start.elapsed() < HASHING_TIME_MAX)?.map(|id| (id, link)));
             }
         }
         Ok(FileSink { directory, links, head: Vec::new(), current: None })
+    }
+
+    fn id_of(&self, path: &Path, may_read: bool) -> io::Result<Option<FileId>> {
+        let (mut file, ids) = (File::open(path)?, || self.ids.lock().unwrap_or_else(PoisonError::into_inner));
+        let status = file.metadata()?;
+        let key = [status.dev(), status.ino(), status.len(), status.mtime() as u64, status.mtime_nsec() as u64];
+        let known = ids().get(&key).copied();
+        if known.is_some() || !may_read {
+            return Ok(known);
+        }
+        let (id, mut ids) = (identify(&mut file)?, ids());
+        if ids.len() >= IDS_MAX {
+            ids.clear();
+        }
+        ids.insert(key, id);
+        Ok(Some(id))
     }
 }
 

@@ -8,6 +8,7 @@ use super::port::Output;
 use super::tracer::Tracer;
 use crate::event::Event;
 use crate::group::StateMachineFactory;
+use crate::health::WriteLatency;
 use crate::log_throttle::LogThrottle;
 use crate::pace::{Smoothed, retry_after};
 use crate::request::{Answer, Limit, Overload, Unavailable};
@@ -32,6 +33,13 @@ pub(super) enum Phase {
     Failed,
 }
 
+/// The histograms that a core's health reports.
+#[derive(Default)]
+pub(super) struct Latencies {
+    pub(super) proposals: WriteLatency,
+    pub(super) applies: WriteLatency,
+}
+
 /// A core's configuration, its clock reading, its counters, and its outputs.
 pub(super) struct Context {
     pub(super) config: CoreConfig,
@@ -49,6 +57,7 @@ pub(super) struct Context {
     pub(super) behind: bool,
     /// The smoothed latency from accepting a proposal to responding to it.
     pub(super) response_time: Smoothed,
+    pub(super) latencies: Box<Latencies>,
     pub(super) counters: Counters,
     /// Recent reasons for closing connections, used to suppress repeated log messages.
     pub(super) close_reasons: LogThrottle,
@@ -74,6 +83,7 @@ impl Context {
             now,
             behind: false,
             response_time: Smoothed::default(),
+            latencies: Box::default(),
             counters: Counters::default(),
             close_reasons: LogThrottle::default(),
             refusals: LogThrottle::default(),
@@ -119,7 +129,9 @@ impl Context {
     /// Records the latency of completed proposals. `expires` is the deadline of the oldest of them.
     pub(super) fn note_response_time(&mut self, expires: Instant) {
         let taken = Instant(expires.0.saturating_sub(self.config.proposal_timeout.as_nanos() as u64));
-        self.response_time.add(self.now.since(taken));
+        let latency = self.now.since(taken);
+        self.response_time.add(latency);
+        self.latencies.proposals.record(latency);
     }
 
     pub(super) fn is_multiplexer(&self) -> bool {

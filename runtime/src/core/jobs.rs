@@ -5,9 +5,9 @@ use super::ids::{CoreId, Slot};
 use super::machine::checksum::Progress;
 use super::machine::engine::{EngineCell, EngineResult, EngineWork};
 use super::machine::store::{StoreWork, apply_together};
-use super::machine::{MachineFailed, OpenedMachine};
+use super::machine::{MachineFailed, OpenedMachine, contain};
 use crate::store::SharedStore;
-use raftyard_raft::{Base, GroupId};
+use raftyard_raft::{Base, GroupId, Instant, LogIndex};
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
 use std::cell::RefCell;
@@ -176,11 +176,31 @@ impl Jobs {
             Some(store) if !work.entries.is_empty() => {
                 self.push(lane, Work::Store(slot, Box::new(StoreWork { store, group: lane.0, cell, work })));
             }
-            store => self.give(lane, move || {
-                let result = cell.call(|engine| work.feed_to(engine, store.as_deref()));
+            _ => self.give(lane, move || {
+                let result = cell.call(|engine| work.finish(engine, None));
                 Outcome::Applied { slot, engine: cell, result }
             }),
         }
+    }
+
+    /// Submits a job that syncs the store, and reports the durable position of a group that has applied up to `applied`.
+    pub(super) fn sync(&self, lane: Lane, slot: Slot, cell: EngineCell, applied: LogIndex, now: Instant) {
+        let store = self.0.borrow().store.clone();
+        let work = EngineWork {
+            leader: None,
+            entries: Vec::new(),
+            queries: Vec::new(),
+            applied,
+            makes_snapshot: false,
+            submitted_at: now,
+        };
+        self.give(lane, move || {
+            let result = cell.call(|engine| {
+                contain(|| store.map_or(Ok(()), |store| store.sync_for(lane.0)))?;
+                work.finish(engine, None)
+            });
+            Outcome::Applied { slot, engine: cell, result }
+        });
     }
 
     /// Whether the engines are the groups of one store.

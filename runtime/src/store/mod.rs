@@ -49,13 +49,13 @@ pub trait Store: Send + Sync + 'static {
     /// how the commands are divided into batches.
     ///
     /// # Errors
-    /// Return an error if the storage has failed. This stops **every** replica in the batch. Report an invalid command in its
+    /// Return an error if the storage has failed. This stops **every** replica in the batch, unlike [`GroupBatch::fail`]. Report an invalid command in its
     /// response instead.
     fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()>;
 
     /// Fsyncs everything that was written before this call started.
     ///
-    /// Raftyard calls this when a log is due for compaction, when a replica opens, and after a snapshot or a deletion. Writes
+    /// Raftyard calls this when a log is due for compaction, when a replica opens with data that may be unsynced, and after a snapshot or a deletion. Writes
     /// that your program makes outside of Raftyard's calls must be fsynced by your program.
     ///
     /// # Errors
@@ -114,7 +114,7 @@ pub struct GroupBatch<'a> {
     group: GroupId,
     /// Never empty. Only the last entry may be a configuration.
     entries: &'a [Entry],
-    responses: &'a mut Responses,
+    result: &'a mut io::Result<Responses>,
 }
 
 impl<'a> GroupBatch<'a> {
@@ -138,7 +138,15 @@ impl<'a> GroupBatch<'a> {
 
     /// Adds the response to the next command. A command without a response gets an empty response.
     pub fn respond(&mut self, response: Bytes) {
-        self.responses.push(response);
+        if let Ok(responses) = self.result {
+            responses.push(response);
+        }
+    }
+
+    /// Stops only this group's replica, for an error that does not affect the other groups. The store must leave the group's data
+    /// and its position consistent with each other, for example by writing neither.
+    pub fn fail(&mut self, error: io::Error) {
+        *self.result = Err(error);
     }
 
     /// Returns the membership change that follows the commands, if there is one. Its index is that of

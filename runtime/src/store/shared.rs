@@ -12,6 +12,9 @@ use rustc_hash::FxHashMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+/// Maximum number of apply threads that compactions may occupy: one that syncs, and one that waits for the next sync.
+const COMPACTIONS_MAX: usize = 2;
+
 /// A store, and the progress of its fsyncs.
 pub(crate) struct SharedStore {
     pub(super) store: Arc<dyn Store>,
@@ -32,8 +35,20 @@ struct Progress {
     /// Whether no write has finished since the last sync started. This is false at first, because a killed process may have left
     /// unsynced writes behind.
     is_clean: bool,
-    /// Whether a batch is being applied. Its writes may already be visible.
-    is_applying: bool,
+    /// The number of writes in progress, which may already be visible.
+    writes: usize,
+    /// The number of threads that sync for a compaction, or wait to do so.
+    compactions: usize,
+}
+
+/// Marks a write as in progress. A write that fails or panics may still have taken effect.
+pub(super) struct Writing<'a>(&'a Mutex<Progress>);
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        let mut progress = lock(self.0);
+        (progress.writes, progress.is_clean) = (progress.writes - 1, false);
+    }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -54,49 +69,74 @@ impl SharedStore {
 
     /// Applies the entries of several groups, and returns the responses of each. A membership change ends a group's part of a
     /// batch, so the entries after it go into another batch.
-    pub(crate) fn apply(&self, mut remaining: Vec<(GroupId, &[Entry])>) -> io::Result<Vec<Responses>> {
-        let mut responses: Vec<Responses> = remaining.iter().map(|_| Responses::default()).collect();
+    pub(crate) fn apply(&self, mut remaining: Vec<(GroupId, &[Entry])>) -> io::Result<Vec<io::Result<Responses>>> {
+        let mut results: Vec<io::Result<Responses>> = remaining.iter().map(|_| Ok(Responses::default())).collect();
         let _applying = lock(&self.applying);
         while remaining.iter().any(|(_, entries)| !entries.is_empty()) {
             let (mut batch, mut counts) = (Vec::with_capacity(remaining.len()), Vec::with_capacity(remaining.len()));
-            for ((group, rest), responses) in remaining.iter_mut().zip(&mut responses) {
+            for ((group, rest), result) in remaining.iter_mut().zip(&mut results) {
                 let change = rest.iter().position(|entry| entry.kind == EntryKind::Configuration);
                 let entries;
                 (entries, *rest) = rest.split_at(change.map_or(rest.len(), |index| index + 1));
                 let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command).count();
-                if commands > 0 || change.is_some() {
-                    counts.push(responses.len() + commands);
-                    batch.push(GroupBatch { group: *group, entries, responses });
+                if let Some(responded) =
+                    result.as_ref().ok().map(Responses::len).filter(|_| commands > 0 || change.is_some())
+                {
+                    counts.push(responded + commands);
+                    batch.push(GroupBatch { group: *group, entries, result });
                 }
             }
             if !batch.is_empty() {
                 self.apply_batch(&mut batch)?;
             }
-            batch.into_iter().zip(counts).for_each(|(part, count)| part.responses.fill_up(count));
+            for (part, count) in batch.into_iter().zip(counts) {
+                part.result.iter_mut().for_each(|responses| responses.fill_up(count));
+            }
         }
-        Ok(responses)
+        Ok(results)
     }
 
     fn apply_batch(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
-        // If the store fails or panics, the flag stays set until the next batch, so that no sync is skipped.
-        lock(&self.progress).is_applying = true;
+        let _writing = self.begin_write();
         self.store.apply(batch)?;
-        let mut progress = lock(&self.progress);
-        (progress.is_applying, progress.is_clean) = (false, false);
-        let Progress { durable, unsynced, .. } = &mut *progress;
+        let Progress { durable, unsynced, .. } = &mut *lock(&self.progress);
         let positions = if planted(Bug::UnsyncedCompacted) { durable } else { unsynced };
-        positions.extend(batch.iter().map(|part| (part.group, part.position())));
+        positions.extend(batch.iter().filter(|part| part.result.is_ok()).map(|part| (part.group, part.position())));
         Ok(())
     }
 
+    pub(super) fn begin_write(&self) -> Writing<'_> {
+        lock(&self.progress).writes += 1;
+        Writing(&self.progress)
+    }
+
+    /// Syncs so that a group's log can be compacted. Many logs become due together, and one sync serves all of them. If the sync is
+    /// skipped because others are waiting, the core asks again later.
+    pub(crate) fn sync_for(&self, group: GroupId) -> io::Result<()> {
+        let mut progress = lock(&self.progress);
+        if progress.compactions >= COMPACTIONS_MAX {
+            return Ok(());
+        }
+        progress.compactions += 1;
+        drop(progress);
+        let failure = lock(&self.syncing);
+        let is_needed = failure.is_some() || lock(&self.progress).unsynced.contains_key(&group);
+        let result = if is_needed { self.sync_with(failure) } else { Ok(()) };
+        lock(&self.progress).compactions -= 1;
+        result
+    }
+
     /// Makes everything durable that the store has written so far.
-    pub(crate) fn sync(&self) -> io::Result<()> {
-        let mut failure = lock(&self.syncing);
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.sync_with(lock(&self.syncing))
+    }
+
+    fn sync_with(&self, mut failure: MutexGuard<'_, Option<String>>) -> io::Result<()> {
         if let Some(error) = &*failure {
             return Err(io::Error::other(format!("an fsync of the store has failed, so restart the node: {error}")));
         }
         let mut progress = lock(&self.progress);
-        if std::mem::replace(&mut progress.is_clean, true) && !progress.is_applying {
+        if std::mem::replace(&mut progress.is_clean, true) && progress.writes == 0 {
             return Ok(());
         }
         let covered = std::mem::take(&mut progress.unsynced);
@@ -107,12 +147,6 @@ impl SharedStore {
         result?;
         lock(&self.progress).durable.extend(covered);
         Ok(())
-    }
-
-    /// Syncs a write that was not part of a batch.
-    pub(super) fn sync_write(&self) -> io::Result<()> {
-        lock(&self.progress).is_clean = false;
-        self.sync()
     }
 
     /// Returns the engine of a group whose data is durable up to `base`. No earlier position of the group may await a sync.
@@ -172,10 +206,14 @@ impl Engine for StoreEngine {
     }
 
     fn destroy(self: Box<Self>) -> io::Result<()> {
-        self.shared.store.destroy(self.group)?;
-        self.shared.sync_write()?;
+        let writing = self.shared.begin_write();
+        // The group may be created again, and must not inherit a position.
+        lock(&self.shared.progress).unsynced.remove(&self.group);
+        let destroyed = self.shared.store.destroy(self.group);
+        drop(writing);
+        let synced = self.shared.sync();
         lock(&self.shared.progress).durable.remove(&self.group);
-        Ok(())
+        destroyed.and(synced)
     }
 
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {

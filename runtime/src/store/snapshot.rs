@@ -177,8 +177,10 @@ impl EngineSink for OfferedSink {
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
+        let writing = self.shared.begin_write();
         self.sink.ok_or_else(invalid_stream)?.finish(base)?;
-        self.shared.sync_write()?;
+        drop(writing);
+        self.shared.sync()?;
         Ok(self.shared.engine(self.group, base.clone()))
     }
 }

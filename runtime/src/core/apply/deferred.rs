@@ -129,7 +129,7 @@ fn refresh_durable(
     let (applied, mark) = (replica.raft.applied(), PendingWork::of(replica).with_next_job());
     let engine = replica.engine.as_mut()?;
     engine.durable.as_ref().filter(|durable| durable.position.index < index && index <= applied)?;
-    engine.ask();
+    engine.ask_to_sync();
     replicas.poll_again(cx, links, slot);
     Some(mark)
 }

@@ -73,7 +73,7 @@ fn ask_engine(cx: &Context, replicas: &mut ReplicaTable, slot: Slot) -> bool {
     let is_unsynced = engine.durable.as_ref().is_some_and(|durable| durable.position.index < engine.applied);
     let asks = is_unsynced && (engine.is_idle() || cx.jobs.has_store());
     if asks {
-        engine.ask();
+        engine.ask_to_sync();
     }
     asks
 }

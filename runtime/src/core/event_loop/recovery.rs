@@ -27,18 +27,19 @@ impl Core {
         self.clean_up_failed();
     }
 
-    /// Stops a replica and closes its state machine. A replica that has already failed stays as it is.
+    /// Stops a replica and closes its state machine. A replica that has already failed keeps its reason.
     pub(super) fn close_group(&mut self, group: GroupId) -> Result<(), Unavailable> {
         self.host.cx.check_running()?;
         let slot = *self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
         if self.host.replicas[slot].runs() {
             close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.messages(), slot);
             self.clean_up_failed();
-            close_engine(&self.host.cx, &self.host.replicas, slot);
-        } else if !matches!(self.host.replicas[slot].state, ReplicaState::Failed(_)) {
-            // The core is reopening the replica after a data loss.
+        } else if !matches!(self.host.replicas[slot].state, ReplicaState::Failed(_))
+            || self.lifecycle.is_restarting(slot)
+        {
             return Err(Unavailable::GroupFailed);
         }
+        close_engine(&self.host.cx, &self.host.replicas, slot);
         self.host.replicas[slot].discard_machine();
         Ok(())
     }

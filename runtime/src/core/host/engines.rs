@@ -9,6 +9,9 @@ use crate::core::operations::events::{report_changes, report_members};
 impl Host {
     pub(in crate::core) fn handle_engine_result(&mut self, slot: Slot, result: EngineResult) {
         let (now, applied) = (self.cx.now, self.replicas[slot].applied_index());
+        if !result.entries.is_empty() {
+            self.cx.latencies.applies.record(now.since(result.submitted_at));
+        }
         let answered = if self.replicas[slot].runs() && self.cx.phase != Phase::Failed {
             self.replicas
                 .update(&mut self.cx, &self.links, slot, |replica, cx| {

@@ -103,11 +103,20 @@ fn check_empty(opened: OpenedMachine, group: GroupId) -> Result<OpenedMachine, C
 /// Checks that the state machine of an adopted group is at `position`. The replica then starts like any replica whose state
 /// machine is ahead of its log.
 fn check_adoptable(
-    opened: OpenedMachine,
+    mut opened: OpenedMachine,
     group: GroupId,
     position: LogPosition,
+    members: &Configuration,
 ) -> Result<OpenedMachine, CreateGroupError> {
+    if let (Machine::None, Some(holds)) = (&opened.machine, &mut opened.holds) {
+        // A witness has no data.
+        holds.position = position;
+    }
     match &opened.holds {
+        // The members that a state machine has stored would take precedence over those of the new group.
+        Some(holds) if holds.position == position && *holds.configuration != *members => {
+            Err(CreateGroupError::Machine { group, error: RestoreError::OtherHistory })
+        }
         Some(holds) if holds.position == position && holds.is_valid(Term::MAX) && position.term > Term(0) => Ok(opened),
         holds => {
             let applied = holds.as_ref().map_or(LogIndex(0), |holds| holds.position.index);
@@ -334,8 +343,13 @@ impl Lifecycle {
             CreateGroupError::MachinePanicked { group }
         });
         let is_adopted = position != LogPosition::default();
-        let check =
-            |opened| if is_adopted { check_adoptable(opened, group, position) } else { check_empty(opened, group) };
+        let check = |opened| {
+            if is_adopted {
+                check_adoptable(opened, group, position, &configuration)
+            } else {
+                check_empty(opened, group)
+            }
+        };
         match opened.and_then(check) {
             Ok(machine) => {
                 let replaces = None;

@@ -94,6 +94,10 @@ impl Lifecycle {
         };
     }
 
+    pub(in crate::core) fn is_restarting(&self, slot: Slot) -> bool {
+        self.failures.restarting.contains_key(&slot)
+    }
+
     /// Notes that the core is restarting a replica automatically.
     pub(in crate::core) fn expect_restart(&mut self, slot: Slot) {
         self.failures.restarting.insert(slot, None);

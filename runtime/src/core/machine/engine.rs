@@ -4,9 +4,8 @@ use super::feed::feed;
 use super::{Contained, MachineFailed, contain};
 use crate::engine::Engine;
 use crate::group::{Responses, SnapshotSource};
-use crate::store::SharedStore;
 use bytes::Bytes;
-use raftyard_raft::{Base, Entry, LogIndex, NodeId, Term};
+use raftyard_raft::{Base, Entry, Instant, LogIndex, NodeId, Term};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
@@ -61,27 +60,17 @@ pub(in crate::core) struct EngineWork {
     /// The applied index after these entries.
     pub(in crate::core) applied: LogIndex,
     pub(in crate::core) makes_snapshot: bool,
-    /// Whether a store must sync before it reports the durable position.
-    pub(in crate::core) syncs: bool,
+    pub(in crate::core) submitted_at: Instant,
 }
 
 impl EngineWork {
-    pub(in crate::core) fn feed_to(
-        self,
-        engine: &mut Contained<dyn Engine>,
-        store: Option<&SharedStore>,
-    ) -> Result<EngineResult, MachineFailed> {
-        self.finish(engine, store, None)
-    }
-
     /// Does the work. `responses` is set if a store has already applied the entries.
-    pub(super) fn finish(
+    pub(in crate::core) fn finish(
         self,
         engine: &mut Contained<dyn Engine>,
-        store: Option<&SharedStore>,
         responses: Option<Responses>,
     ) -> Result<EngineResult, MachineFailed> {
-        let EngineWork { leader, entries, queries, applied, makes_snapshot, syncs } = self;
+        let EngineWork { leader, entries, queries, applied, makes_snapshot, submitted_at } = self;
         let (is_applied, mut responses) = (responses.is_some(), responses.unwrap_or_default());
         let taken = AtomicU64::new(entries.first().map_or(0, |entry| entry.index.0));
         let called = contain(|| {
@@ -93,14 +82,11 @@ impl EngineWork {
             }
             let answers = queries.iter().map(|query| engine.read(query)).collect::<Result<_, _>>()?;
             let snapshot = if makes_snapshot { Some(engine.snapshot()?.map(Contained::new)) } else { None };
-            if let Some(store) = store.filter(|_| syncs) {
-                store.sync()?;
-            }
             Ok((answers, snapshot, engine.durable()?))
         });
         match called {
             Ok((answers, snapshot, durable)) => {
-                Ok(EngineResult { entries, responses, answers, applied, durable, snapshot })
+                Ok(EngineResult { entries, responses, answers, applied, durable, snapshot, submitted_at })
             }
             Err(failed) if entries.is_empty() => Err(failed),
             Err(failed) => Err(MachineFailed { at: Some(LogIndex(taken.into_inner())), ..failed }),
@@ -115,5 +101,6 @@ pub(in crate::core) struct EngineResult {
     pub(in crate::core) answers: Vec<Bytes>,
     pub(in crate::core) applied: LogIndex,
     pub(in crate::core) durable: Option<Base>,
+    pub(in crate::core) submitted_at: Instant,
     pub(in crate::core) snapshot: Option<Option<Contained<dyn SnapshotSource + Send>>>,
 }

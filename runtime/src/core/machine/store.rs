@@ -29,14 +29,14 @@ pub(in crate::core) fn apply_together(parts: Vec<StoreWork>) -> Vec<(EngineCell,
         (part.group, if is_open { &part.work.entries[..] } else { &[] })
     });
     let mut applied = contain(|| first.store.apply(entries.collect())).map(Vec::into_iter);
-    let finish = |StoreWork { store, cell, work, .. }| {
+    let finish = |StoreWork { cell, work, .. }| {
         let responses = match &mut applied {
-            Ok(responses) => Ok(responses.next().expect("each group has its responses")),
-            Err(failed) => {
-                Err(MachineFailed { reason: failed.reason.clone(), at: work.entries.first().map(|entry| entry.index) })
-            }
+            Ok(results) => results.next().expect("each group has a result").map_err(|error| error.to_string()),
+            Err(failed) => Err(failed.reason.clone()),
         };
-        let result = cell.call(|engine| work.finish(engine, Some(&store), Some(responses?)));
+        let responses =
+            responses.map_err(|reason| MachineFailed { reason, at: work.entries.first().map(|entry| entry.index) });
+        let result = cell.call(|engine| work.finish(engine, Some(responses?)));
         (cell, result)
     };
     parts.into_iter().map(finish).collect()

@@ -241,7 +241,7 @@ impl Snapshots {
             Ok(Some(durable)) if index > durable.position.index => {
                 if let Some(engine) = &mut view.replicas[slot].engine {
                     // The engine's durable position may have advanced. Refresh it for the next request.
-                    engine.ask();
+                    engine.ask_to_sync();
                     view.replicas.poll_again(view.cx, &view.links, slot);
                 }
                 Err(CompactError::NotDurable { index, durable: durable.position.index })

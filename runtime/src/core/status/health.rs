@@ -29,6 +29,8 @@ impl HealthCount {
             snapshots_sent: view.cx.counters.snapshots_sent,
             snapshots_failed: view.cx.counters.snapshots_failed,
             snapshots_installed: view.cx.counters.snapshots_installed,
+            proposal_latency: view.cx.latencies.proposals,
+            apply_latency: view.cx.latencies.applies,
         });
         let mut up = view.links.up();
         // The connections to a hung or partitioned node stay open for a long time, so require a recent heartbeat too.

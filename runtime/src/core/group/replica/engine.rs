@@ -51,6 +51,8 @@ pub(in crate::core) struct HostedEngine {
     takeover_took: Duration,
     /// Whether to query the engine's durable position even if there is nothing to apply.
     asks: bool,
+    /// Whether a compaction waits for the durable position to advance.
+    needs_sync: bool,
 }
 
 /// The state of a snapshot that was requested from an engine.
@@ -82,6 +84,7 @@ impl HostedEngine {
             takeover: None,
             takeover_took: Duration::ZERO,
             asks: false,
+            needs_sync: false,
         }
     }
 
@@ -143,9 +146,14 @@ impl HostedEngine {
         self.awaited = 0;
     }
 
-    /// Requests a fresh report of the engine's durable position. A store syncs first.
+    /// Requests a fresh report of the engine's durable position.
     pub(in crate::core) const fn ask(&mut self) {
         self.asks = true;
+    }
+
+    /// Like [`ask`](Self::ask), but a store syncs first. The report is the result of the next job.
+    pub(in crate::core) const fn ask_to_sync(&mut self) {
+        (self.asks, self.needs_sync) = (true, true);
     }
 
     /// Cancels the snapshot request, and returns the snapshot if it was already produced.
@@ -206,6 +214,10 @@ impl Replica {
             // A leader change that was not submitted is detected again by the next call.
             return;
         }
+        if std::mem::take(&mut engine.needs_sync) && jobs.has_store() {
+            (engine.busy, engine.asks) = (engine.busy + 1, false);
+            jobs.sync(Lane::of(raft.group()), slot, engine.cell.clone(), raft.applied(), now);
+        }
         let mut leader = (engine.leader != self.notified_leader).then_some(self.notified_leader);
         let (left, right) = raft.poll_committed(bytes_max).unwrap_or_default();
         let mut entries = [left, right].concat();
@@ -233,18 +245,22 @@ impl Replica {
             engine.takeover = Some((engine.jobs_given() + 1, now));
         }
         let (lane, applied) = (Lane::of(raft.group()), raft.applied());
-        let syncs = asks && jobs.has_store();
-        if !entries.is_empty() && (makes_snapshot || syncs || !queries.is_empty()) {
-            // The entries get a separate job, so that their results do not wait for a slow read, snapshot or fsync.
+        if !entries.is_empty() && (makes_snapshot || !queries.is_empty()) {
+            // The entries get a separate job, so that their results do not wait for a slow read or snapshot.
             let (leader, entries) = (leader.take(), std::mem::take(&mut entries));
             engine.give(
                 slot,
                 lane,
                 jobs,
-                EngineWork { leader, entries, queries: Vec::new(), applied, makes_snapshot: false, syncs: false },
+                EngineWork { leader, entries, queries: Vec::new(), applied, makes_snapshot: false, submitted_at: now },
             );
         }
-        engine.give(slot, lane, jobs, EngineWork { leader, entries, queries, applied, makes_snapshot, syncs });
+        engine.give(
+            slot,
+            lane,
+            jobs,
+            EngineWork { leader, entries, queries, applied, makes_snapshot, submitted_at: now },
+        );
     }
 
     /// Notifies the state machine or the engine that its group has failed.
@@ -278,7 +294,7 @@ impl Replica {
         result: EngineResult,
         answers: &mut impl Extend<Answer>,
     ) -> Option<Instant> {
-        let EngineResult { entries, mut responses, answers: read, applied, durable, snapshot } = result;
+        let EngineResult { entries, mut responses, answers: read, applied, durable, snapshot, .. } = result;
         let oldest = complete(&mut self.pending, &mut self.control, (&entries[..], &[][..]), &mut responses, answers);
         let engine = self.engine.as_mut()?;
         engine.busy -= 1;
