@@ -12,6 +12,8 @@ pub mod errors;
 pub mod files;
 pub mod health;
 pub mod machine;
+#[cfg(feature = "metrics")]
+pub mod metrics;
 pub mod offline;
 pub mod requests;
 pub mod sessions;

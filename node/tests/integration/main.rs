@@ -26,6 +26,8 @@ mod leadership;
 mod limits;
 mod log_reads;
 mod membership;
+#[cfg(feature = "metrics")]
+mod metrics;
 mod moves;
 mod options;
 mod reads;
@@ -35,6 +37,7 @@ mod sessions;
 mod shutdown;
 mod snapshots;
 mod startup_errors;
+mod store;
 mod support;
 #[cfg(feature = "executor")]
 mod tasks;

@@ -1,0 +1,261 @@
+//! One store for all groups: batches, syncs, snapshot offers, barriers, adoption and closing.
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use raftyard::entries::{LogIndex, LogPosition, Term};
+use raftyard::errors::{CreateGroupError, Unavailable};
+use raftyard::machine::{Base, SnapshotSource};
+use raftyard::requests::MemberChange;
+use raftyard::status::RoleName;
+use raftyard::store::{GroupBatch, Offer, Snapshot, Store, StoreSink};
+use raftyard::testing::TestCluster;
+use raftyard::{Bytes, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId};
+use raftyard_testkit::{eventually, wait_until};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::time::Duration;
+
+const GROUP: GroupId = GroupId(1);
+
+/// Appends each command to its group's data, and records the calls.
+#[derive(Default)]
+struct Recorder {
+    state: Arc<Mutex<State>>,
+    /// `apply` blocks while a test holds the write lock.
+    gate: RwLock<()>,
+}
+
+#[derive(Default)]
+struct State {
+    groups: BTreeMap<GroupId, (LogPosition, Vec<u8>)>,
+    /// The number of groups in each batch that has started.
+    batches: Vec<usize>,
+    syncs: usize,
+    fails_sync: bool,
+    defers: bool,
+    headers: Vec<Vec<u8>>,
+    /// The receiver's reply, for each snapshot whose data was read.
+    replies: Vec<Vec<u8>>,
+}
+
+impl Recorder {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap()
+    }
+
+    fn data(&self) -> Vec<u8> {
+        self.state().groups.get(&GROUP).map(|(_, data)| data.clone()).unwrap_or_default()
+    }
+}
+
+impl Store for Recorder {
+    fn open(&self, group: GroupId) -> io::Result<LogPosition> {
+        Ok(self.state().groups.get(&group).map(|(position, _)| *position).unwrap_or_default())
+    }
+
+    fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+        self.state().batches.push(batch.len());
+        drop(self.gate.read());
+        if batch.iter().flat_map(GroupBatch::commands).any(|command| command.data == "fail") {
+            return Err(io::Error::other("the disk has failed"));
+        }
+        let mut state = self.state();
+        for part in batch {
+            let (position, data) = state.groups.entry(part.group()).or_default();
+            for command in part.commands() {
+                data.extend_from_slice(command.data);
+                part.respond(data.clone().into());
+            }
+            *position = part.position();
+        }
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let mut state = self.state();
+        state.syncs += 1;
+        if std::mem::take(&mut state.fails_sync) { Err(io::Error::other("fsync has failed")) } else { Ok(()) }
+    }
+
+    fn snapshot(&self, _: GroupId) -> io::Result<Option<Snapshot>> {
+        let source = Source { state: Arc::clone(&self.state), data: Some(self.data().into()), reply: Vec::new() };
+        Ok(Some(Snapshot::new(source).with_header("header")))
+    }
+
+    fn offer(&self, group: GroupId, header: &[u8]) -> io::Result<Offer> {
+        let mut state = self.state();
+        state.headers.push(header.to_vec());
+        let sink = Sink { state: Arc::clone(&self.state), group, data: Vec::new() };
+        Ok(if state.defers { Offer::Later } else { Offer::Accept(Box::new(sink)) })
+    }
+
+    fn destroy(&self, group: GroupId) -> io::Result<()> {
+        self.state().groups.remove(&group);
+        Ok(())
+    }
+}
+
+struct Source {
+    state: Arc<Mutex<State>>,
+    data: Option<Bytes>,
+    reply: Vec<u8>,
+}
+
+impl SnapshotSource for Source {
+    fn on_accepted(&mut self, reply: &[u8]) {
+        self.reply = reply.to_vec();
+    }
+
+    fn next(&mut self, _: usize) -> io::Result<Option<Bytes>> {
+        Ok(self.data.take().inspect(|_| self.state.lock().unwrap().replies.push(self.reply.clone())))
+    }
+}
+
+struct Sink {
+    state: Arc<Mutex<State>>,
+    group: GroupId,
+    data: Vec<u8>,
+}
+
+impl StoreSink for Sink {
+    fn reply(&self) -> Bytes {
+        "reply".into()
+    }
+
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.data.extend_from_slice(chunk);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, base: &Base) -> io::Result<()> {
+        self.state.lock().unwrap().groups.insert(self.group, (base.position, self.data));
+        Ok(())
+    }
+}
+
+fn open(cluster: &TestCluster, id: u64) -> (Node, Arc<Recorder>) {
+    let store = Arc::new(Recorder::default());
+    (cluster.builder(NodeId(id)).retain_entries(10).open_store(Arc::clone(&store)).unwrap(), store)
+}
+
+fn alone(group: GroupId) -> GroupConfig {
+    let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }]).unwrap();
+    GroupConfig { group, configuration, preferred_leader: None }
+}
+
+fn create(node: &Node, group: GroupId) {
+    node.create_group(alone(group)).wait().unwrap();
+    eventually("a write", || node.group(group).propose("a").wait().ok());
+}
+
+#[test]
+fn commands_of_many_groups_share_a_batch_and_a_failed_batch_stops_all_of_them() {
+    let (node, store) = open(&TestCluster::new(1), 1);
+    (1..=20).for_each(|group| create(&node, GroupId(group)));
+    for last in ["b", "fail"] {
+        let (gate, before) = (store.gate.write().unwrap(), store.state().batches.len());
+        let first = node.group(GROUP).propose("b");
+        wait_until("the first batch has started", || store.state().batches.len() > before);
+        let others: Vec<_> =
+            (2..=20).map(|group| node.group(GroupId(group)).propose(if group == 20 { last } else { "b" })).collect();
+        for group in (2..=20).map(|group| node.group(GroupId(group))) {
+            wait_until("the command is committed", || {
+                group.status().wait().is_ok_and(|status| status.commit_index > status.applied_index)
+            });
+        }
+        // The core submits a job at the end of the turn in which its command is committed.
+        node.group(GROUP).status().wait().unwrap();
+        drop(gate);
+        first.wait().unwrap();
+        assert!(
+            others
+                .into_iter()
+                .all(|other| other.wait().ok().map(|applied| applied.response) == (last == "b").then(|| "ab".into()))
+        );
+        assert_eq!(store.state().batches[before..], [1, 19]);
+    }
+    assert_eq!(node.unhealthy_groups().wait().unwrap().len(), 19);
+    assert_eq!(store.state().syncs, 0, "short logs need no sync");
+}
+
+#[test]
+fn a_long_log_is_compacted_after_a_sync_and_a_failed_sync_is_never_repeated() {
+    let (node, store) = open(&TestCluster::new(1), 1);
+    create(&node, GROUP);
+    let group = node.group(GROUP);
+    wait_until("the log is compacted", || {
+        group.propose("").wait().is_ok() && group.first_index().wait().unwrap() > LogIndex(1)
+    });
+    assert!(store.state().syncs > 0);
+    store.state().fails_sync = true;
+    wait_until("the replica fails", || group.propose("").wait().is_err());
+    let syncs = store.state().syncs;
+    assert!(group.restart().wait().is_err());
+    assert!(group.status().wait().unwrap().failure.unwrap().reason.contains("restart the node"));
+    assert_eq!(store.state().syncs, syncs);
+}
+
+#[test]
+fn an_adopted_group_sends_its_data_only_after_the_receiver_has_accepted_the_header() {
+    let cluster = TestCluster::new(2);
+    let [(node_1, store_1), (node_2, store_2)] = [1, 2].map(|id| open(&cluster, id));
+    let position = LogPosition { index: LogIndex(70), term: Term(3) };
+    store_1.state().groups.insert(GROUP, (position, b"old".to_vec()));
+    let wrong = node_1.adopt_group(alone(GROUP), LogPosition { term: Term(4), ..position }).wait();
+    assert!(matches!(wrong, Err(CreateGroupError::Machine { .. })), "{wrong:?}");
+    node_1.adopt_group(alone(GROUP), position).wait().unwrap();
+    let applied = eventually("a write", || node_1.group(GROUP).propose("new").wait().ok());
+    assert!(applied.response == "oldnew" && applied.index > position.index && applied.term > position.term);
+
+    store_2.state().defers = true;
+    node_2.join_group(GROUP, ReplicaId(2)).wait().unwrap();
+    let learner = MemberChange::AddLearner(Member { replica: ReplicaId(2), node: NodeId(2) });
+    node_1.group(GROUP).change_membership(vec![learner], "").wait().unwrap();
+    wait_until("the snapshot is offered twice", || store_2.state().headers.len() >= 2);
+    assert_eq!(store_2.state().headers[0], b"header");
+    assert!(store_1.state().replies.is_empty(), "no data is read for a deferred offer");
+    store_2.state().defers = false;
+    eventually("a barrier on the learner", || node_2.group(GROUP).read_barrier(ReadMode::Follower).wait().ok());
+    assert_eq!((store_2.data(), store_1.state().replies.pop()), (b"oldnew".to_vec(), Some(b"reply".to_vec())));
+    assert!(store_2.state().syncs > 0, "the snapshot is synced");
+}
+
+#[test]
+fn a_barrier_waits_until_the_store_has_applied_the_committed_commands() {
+    let (node, store) = open(&TestCluster::new(1), 1);
+    create(&node, GROUP);
+    let (gate, before) = (store.gate.write().unwrap(), store.state().batches.len());
+    drop(node.group(GROUP).propose("b"));
+    wait_until("the batch has started", || store.state().batches.len() > before);
+    let barrier = node.group(GROUP).read_barrier(ReadMode::Index).wait_timeout(Duration::from_millis(100)).unwrap_err();
+    drop(gate);
+    barrier.wait().unwrap();
+    assert_eq!(store.data(), b"ab");
+}
+
+#[test]
+fn a_closed_group_keeps_its_data_and_can_be_restarted() {
+    let (node, store) = open(&TestCluster::new(1), 1);
+    assert_eq!(node.close_group(GROUP).wait(), Err(Unavailable::NoSuchGroup));
+    create(&node, GROUP);
+    let group = node.group(GROUP);
+    for _ in 0..2 {
+        node.close_group(GROUP).wait().unwrap();
+    }
+    assert_eq!(group.status().wait().unwrap().role, RoleName::Failed);
+    assert!(group.propose("lost").wait().is_err());
+    group.restart().wait().unwrap();
+    assert_eq!(eventually("a write", || group.propose("b").wait().ok()).response, "ab");
+    assert_eq!(store.data(), b"ab");
+}
+
+#[test]
+fn a_group_of_a_store_can_be_exported_and_imported() {
+    let (node, store) = open(&TestCluster::new(1), 1);
+    create(&node, GROUP);
+    let directory = tempfile::tempdir().unwrap();
+    node.group(GROUP).export(directory.path().join("export")).wait().unwrap();
+    node.import_group(alone(GroupId(2)), directory.path().join("export")).wait().unwrap();
+    assert_eq!(eventually("a write", || node.group(GroupId(2)).propose("b").wait().ok()).response, "ab");
+    assert_eq!(store.state().headers, [b"header"]);
+}
