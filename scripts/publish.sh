@@ -40,7 +40,7 @@ export CARGO_TARGET_DIR="$target" CARGO_INCREMENTAL=0
 rm -rf "$target/package" "$target/unpacked"
 # The published crates, each after its dependencies.
 packages=()
-for crate in raftyard-{raft,storage,runtime,node,beacon,terminal,ctl,server,bench} raftyard; do
+for crate in raftyard-{raft,storage,runtime,node,cluster,beacon,terminal,ctl,server,bench} raftyard; do
     packages+=(--package "$crate")
 done
 # Uncommitted changes can be tested, but are never published.

@@ -35,6 +35,10 @@ struct Monitoring;
 #[doc = include_str!("../docs/library/nodes.md")]
 struct Nodes;
 
+#[cfg(feature = "cluster")]
+#[doc = include_str!("../docs/library/partitions.md")]
+struct Partitions;
+
 #[doc = include_str!("../docs/library/proposals.md")]
 struct Proposals;
 
@@ -52,6 +56,9 @@ struct Snapshots;
 
 #[doc = include_str!("../docs/library/state-machines.md")]
 struct StateMachines;
+
+#[doc = include_str!("../docs/library/stores.md")]
+struct Stores;
 
 #[doc = include_str!("../docs/library/testing.md")]
 struct Testing;

@@ -82,9 +82,15 @@ mod guide;
 #[cfg(feature = "beacon")]
 #[doc(inline)]
 pub use raftyard_beacon as beacon;
+#[cfg(feature = "cluster")]
+#[doc(inline)]
+pub use raftyard_cluster as cluster;
 #[cfg(feature = "executor")]
 #[doc(no_inline)]
 pub use raftyard_node::glommio;
+#[cfg(feature = "metrics")]
+#[doc(inline)]
+pub use raftyard_node::metrics;
 #[doc(inline)]
 pub use raftyard_node::{
     Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeBuilder, NodeId, Pending,

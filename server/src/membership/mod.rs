@@ -26,7 +26,6 @@ mod rollback_guard;
 mod simulation;
 mod startup;
 mod status;
-mod steps;
 pub(super) mod topology;
 mod trust;
 mod view;

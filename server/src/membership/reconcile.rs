@@ -1,4 +1,4 @@
-//! Moves groups to the nodes that the topology assigns to them, one [step](super::steps) at a time.
+//! Moves groups to the nodes that the topology assigns to them, one [step](steps) at a time.
 //!
 //! A new member sees itself in the leader's report and creates its replica. A removed member sees that it is gone and
 //! deletes its replica. No node waits for a reply or remembers a step, because the next step follows from the group's
@@ -7,11 +7,12 @@
 use super::Phase;
 use super::cluster_state::ClusterState;
 use super::protocol::Lead;
-use super::steps::{Group, Step};
 use super::topology::{Id, Topology};
+use raftyard_cluster::steps::{self, Group, Step};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::{GroupId, Member, Node, NodeId, ReplicaId};
+use std::collections::BTreeMap;
 
 const LOG_TARGET: &str = "raftyard::serve::membership::reconcile";
 
@@ -59,13 +60,9 @@ pub(super) fn plan(cluster_state: &ClusterState) -> Vec<(GroupId, Action)> {
     actions
 }
 
-/// Whether the committed configuration proves that a replica is not a member and never will be. A configuration from
-/// before the replica was added has a lower highest id, so a stale report cannot cause a wrong deletion.
 fn is_removed(lead: &Lead, node: Id, replica: u64, wanted: &[Id]) -> bool {
-    match lead.replica_on(node) {
-        Some(member) => member > replica,
-        None => lead.highest >= replica && !wanted.contains(&node),
-    }
+    let member = lead.replica_on(node).map(ReplicaId);
+    steps::is_removed(ReplicaId(replica), member, ReplicaId(lead.highest), wanted.contains(&node))
 }
 
 fn move_led_groups(cluster_state: &ClusterState, topology: &Topology) -> Vec<(GroupId, Action)> {
@@ -74,36 +71,39 @@ fn move_led_groups(cluster_state: &ClusterState, topology: &Topology) -> Vec<(Gr
             .report(*id)
             .is_some_and(|report| report.phase == Phase::Serving && report.epoch() == topology.epoch)
     };
-    let agreeing: Vec<Id> = topology.nodes.keys().copied().filter(agrees).collect();
+    let agreeing: Vec<NodeId> = topology.nodes.keys().copied().filter(agrees).map(NodeId).collect();
+    let leads = &cluster_state.own.leads;
+    let wanted_of =
+        |lead: &Lead| (lead.group_index, topology.placement[lead.group_index].iter().copied().map(NodeId).collect());
+    let wanted: BTreeMap<usize, Vec<NodeId>> = leads.iter().map(wanted_of).collect();
     let group_of = |lead: &Lead| {
         let status = &cluster_state.local[&lead.group_index];
         Group {
             status,
-            wanted: &topology.placement[lead.group_index],
+            wanted: &wanted[&lead.group_index],
             agreeing: &agreeing,
             committed: cluster_state.recently_committed(lead.group_index, status),
             may_share: !lead.has_one_voter() || cluster_state.marks.is_recorded(topology, cluster_state.own.node),
         }
     };
-    let leads = &cluster_state.own.leads;
     let filling = leads.iter().filter(|lead| group_of(lead).has_learner_catching_up()).count();
     let mut room = (FILLS_MAX + leads.len() / GROUPS_PER_FILL).saturating_sub(filling);
     let mut actions = Vec::new();
     for lead in leads.iter().filter(|lead| lead.committed) {
         // A leader that has missed an epoch would undo the moves of the previous leader.
-        if lead.voters().filter(|id| agreeing.contains(id)).count() * 2 <= lead.voters().count() {
+        if lead.voters().filter(|id| agreeing.contains(&NodeId(*id))).count() * 2 <= lead.voters().count() {
             continue;
         }
         let group = group_of(lead);
         let index = group.status.configuration_index;
         let action = match group.next_step(room > 0) {
             None => continue,
-            Some(Step::Transfer(to)) => Action::Transfer(NodeId(to)),
+            Some(Step::Transfer(to)) => Action::Transfer(to),
             Some(Step::Change(changes)) => Action::Change(index, changes),
-            Some(Step::Add(id)) => {
+            Some(Step::Add(node)) => {
                 room -= 1;
                 let replica = ReplicaId(lead.highest.saturating_add(1).max(topology.first_replica()));
-                Action::Change(index, vec![MemberChange::AddLearner(Member { replica, node: NodeId(id) })])
+                Action::Change(index, vec![MemberChange::AddLearner(Member { replica, node })])
             }
         };
         actions.push((group.status.group, action));

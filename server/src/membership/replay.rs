@@ -86,12 +86,11 @@ mod tests {
     use super::super::cluster_state::ClusterState;
     use super::super::data_dir::Record;
     use super::super::protocol::Identity;
-    use super::super::steps::tests::status;
     use super::super::topology::Topology;
     use crate::slots::Slots;
-    use raftyard_node::NodeId;
-    use raftyard_node::entries::LogIndex;
+    use raftyard_node::entries::{LogIndex, Term};
     use raftyard_node::status::{GroupStatus, RoleName};
+    use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
 
     /// Whether a follower has caught up after polls that saw these applied and last indexes. The follower knows of no
     /// later commit.
@@ -108,7 +107,16 @@ mod tests {
                     commit_index: LogIndex(applied),
                     applied_index: LogIndex(applied),
                     last_index: LogIndex(last),
-                    ..status(&[1], &[], 0)
+                    replica: ReplicaId(1),
+                    term: Term(1),
+                    preferred_leader: Some(NodeId(1)),
+                    configuration: Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }])
+                        .expect("one member")
+                        .into(),
+                    configuration_index: LogIndex(1),
+                    durable_index: LogIndex(1),
+                    peers: Vec::new(),
+                    failure: None,
                 }],
                 std::time::Instant::now(),
             );

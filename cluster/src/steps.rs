@@ -1,40 +1,46 @@
-//! Chooses a leader's next membership change. Pure.
+//! Chooses a leader's next membership change towards a group's wanted nodes. This module performs no I/O. A
+//! [`Cluster`](crate::Cluster) uses it automatically, and your own placement service can use it too.
 //!
 //! A step must never make a group less tolerant of failures, unless the operator has lowered the number of replicas.
 //! New replicas therefore catch up as learners, and a single joint change then exchanges the old voters for the new
 //! ones. Adding a voter and removing another afterwards would not do: in between, three voters would be four, and the
 //! group would depend on the new node although the old majority is intact.
 
-use super::topology::Id;
-use raftyard_node::Member;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::GroupStatus;
+use raftyard_node::{Member, NodeId, ReplicaId};
 
+/// An action of a group's leader.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub enum Step {
     /// Add a learner on this node.
-    Add(Id),
+    Add(NodeId),
+    /// Change the members, if the configuration is still the one that the step was chosen for.
     Change(Vec<MemberChange>),
-    Transfer(Id),
+    /// Transfer the leadership to this node.
+    Transfer(NodeId),
 }
 
 /// A group as its leader sees it. Its configuration is committed and not joint.
-pub(super) struct Group<'a> {
-    pub(super) status: &'a GroupStatus,
-    /// The nodes that the topology assigns to the group, the preferred leader first.
-    pub(super) wanted: &'a [Id],
-    /// The nodes that serve and have the same topology as the leader.
-    pub(super) agreeing: &'a [Id],
+#[derive(Clone, Copy, Debug)]
+pub struct Group<'a> {
+    /// The leader's status.
+    pub status: &'a GroupStatus,
+    /// The nodes that should host the group, the preferred leader first. The list must not be empty.
+    pub wanted: &'a [NodeId],
+    /// The nodes that are running, and that know of the group's wanted nodes.
+    pub agreeing: &'a [NodeId],
     /// The commit index of a moment ago. A learner that has reached it has caught up.
-    pub(super) committed: LogIndex,
-    /// Whether other nodes may get a replica or a vote. See [`rollback_guard`](super::rollback_guard).
-    pub(super) may_share: bool,
+    pub committed: LogIndex,
+    /// Whether other nodes may get a replica or a vote.
+    pub may_share: bool,
 }
 
 impl Group<'_> {
     /// Returns the next step towards the wanted nodes. `may_add` is false while too many learners are catching up.
-    pub(super) fn next_step(&self, may_add: bool) -> Option<Step> {
+    #[must_use]
+    pub fn next_step(&self, may_add: bool) -> Option<Step> {
         self.remove_stale_learners()
             .or_else(|| self.add_learner().filter(|_| may_add && self.may_share))
             .or_else(|| self.prefer(self.voter_on(self.wanted[0])?))
@@ -42,9 +48,10 @@ impl Group<'_> {
     }
 
     /// Returns whether a learner on a running node is still receiving the group's data.
-    pub(super) fn has_learner_catching_up(&self) -> bool {
+    #[must_use]
+    pub fn has_learner_catching_up(&self) -> bool {
         let mut learners = self.status.configuration.learners();
-        learners.any(|learner| self.agreeing.contains(&learner.node.0) && !self.is_ready(&learner))
+        learners.any(|learner| self.agreeing.contains(&learner.node) && !self.is_ready(&learner))
     }
 
     fn remove_stale_learners(&self) -> Option<Step> {
@@ -57,7 +64,7 @@ impl Group<'_> {
     }
 
     fn add_learner(&self) -> Option<Step> {
-        let is_missing = |id: &Id| self.status.configuration.members().iter().all(|member| member.node.0 != *id);
+        let is_missing = |id: &NodeId| self.status.configuration.members().iter().all(|member| member.node != *id);
         self.wanted.iter().copied().find(|id| is_missing(id) && self.agreeing.contains(id)).map(Step::Add)
     }
 
@@ -106,7 +113,7 @@ impl Group<'_> {
     fn hand_over(&self, ready: &[Member], surplus: &[Member]) -> Option<Step> {
         if let Some(successor) = self.wanted.iter().find_map(|id| self.voter_on(*id)) {
             // The library would return the leadership to the preferred leader.
-            return self.prefer(successor).or(Some(Step::Transfer(successor.node.0)));
+            return self.prefer(successor).or(Some(Step::Transfer(successor.node)));
         }
         // None of the current voters should stay, so a learner must be promoted first. If the leader is the only voter,
         // there is no other voter to remove in exchange.
@@ -118,12 +125,12 @@ impl Group<'_> {
         self.status.configuration.voters().count()
     }
 
-    fn voter_on(&self, node: Id) -> Option<Member> {
-        self.status.configuration.voters().find(|voter| voter.node.0 == node)
+    fn voter_on(&self, node: NodeId) -> Option<Member> {
+        self.status.configuration.voters().find(|voter| voter.node == node)
     }
 
     fn is_wanted(&self, member: &Member) -> bool {
-        self.wanted.contains(&member.node.0)
+        self.wanted.contains(&member.node)
     }
 
     /// The leader is not among its own peers, and counts as healthy.
@@ -136,8 +143,17 @@ impl Group<'_> {
         let needed = self.committed.max(self.status.configuration_index);
         let has_log = self.status.configuration.is_voter(member.replica)
             || self.status.peers.iter().any(|peer| peer.replica == member.replica && peer.match_index >= needed);
-        has_log && self.is_healthy(member) && self.agreeing.contains(&member.node.0)
+        has_log && self.is_healthy(member) && self.agreeing.contains(&member.node)
     }
+}
+
+/// Returns whether a committed configuration proves that a node's `replica` is not a member and never will be.
+///
+/// `member` is the configuration's replica on that node, and `highest` is its highest replica id. A configuration from before the
+/// replica was added has a lower highest id, so an outdated configuration cannot cause a wrong deletion.
+#[must_use]
+pub fn is_removed(replica: ReplicaId, member: Option<ReplicaId>, highest: ReplicaId, is_wanted: bool) -> bool {
+    member.map_or(highest >= replica && !is_wanted, |member| member > replica)
 }
 
 fn remove(member: Member) -> MemberChange {
@@ -152,18 +168,20 @@ fn exchange(promoted: &[Member], removed: &[Member]) -> Option<Step> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
     use raftyard_node::entries::Term;
     use raftyard_node::status::{PeerStatus, RoleName};
-    use raftyard_node::{Configuration, GroupId, NodeId, ReplicaId};
+    use raftyard_node::{Configuration, GroupId};
+
+    type Id = u64;
 
     fn members(ids: &[Id]) -> Vec<Member> {
         ids.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect()
     }
 
     /// A group that node 1 leads. All members have the whole log.
-    pub(in super::super) fn status(voters: &[Id], learners: &[Id], down: Id) -> GroupStatus {
+    fn status(voters: &[Id], learners: &[Id], down: Id) -> GroupStatus {
         let configuration = Configuration::with_learners(members(voters), members(learners)).expect("distinct");
         let index = LogIndex(1);
         let peer = |&Member { replica, node }: &Member| PeerStatus {
@@ -193,7 +211,8 @@ pub(super) mod tests {
     }
 
     fn step_of(status: &GroupStatus, down: Id, wanted: &[Id]) -> Option<Step> {
-        let agreeing: Vec<Id> = (1..=9).filter(|id| *id != down).collect();
+        let agreeing: Vec<NodeId> = (1..=9).filter(|id| *id != down).map(NodeId).collect();
+        let wanted = &wanted.iter().copied().map(NodeId).collect::<Vec<_>>();
         Group { status, wanted, agreeing: &agreeing, committed: LogIndex(1), may_share: true }.next_step(true)
     }
 
@@ -208,7 +227,7 @@ pub(super) mod tests {
     #[test]
     fn a_voter_is_exchanged_for_a_learner_in_one_change() {
         for down in [0, 3] {
-            assert_eq!(step(&[1, 2, 3], &[], down, &[1, 2, 4]), Some(Step::Add(4)));
+            assert_eq!(step(&[1, 2, 3], &[], down, &[1, 2, 4]), Some(Step::Add(NodeId(4))));
             assert_eq!(step(&[1, 2, 3], &[4], down, &[1, 2, 4]), change(&[4], &[3]));
         }
     }

@@ -1,0 +1,257 @@
+//! The catalog: the replicated list of nodes and partitions. This module performs no I/O.
+//!
+//! A partition's log decides its range and its members, and the catalog only records what the partitions report. The catalog
+//! decides where partitions should be, and which of them should be merged.
+
+mod bootstrap;
+mod nodes;
+
+pub(crate) use bootstrap::bootstrap;
+pub use nodes::NodeState;
+pub(crate) use nodes::{NodeChange, NodeRecord};
+
+use crate::codec::encode;
+use crate::error::Rejection;
+use crate::partition::Members;
+use crate::range::Descriptor;
+use crate::range_map::{RangeMap, Versioned};
+use raftyard_node::entries::{LogIndex, LogPosition};
+use raftyard_node::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The group that replicates the catalog.
+pub(crate) const CATALOG: GroupId = GroupId(1);
+
+/// Everything in the catalog except its partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Head {
+    /// Grows with each change to the head or to an entry.
+    pub(crate) version: u64,
+    /// The version at the last change of the nodes, until the placement has been reviewed for that change.
+    pub(crate) unreviewed: Option<u64>,
+    /// The lowest group id that has not been allocated.
+    pub(crate) next_group: u64,
+    pub(crate) replicas: usize,
+    pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
+    /// The ids that are never used again.
+    pub(crate) removed: BTreeSet<NodeId>,
+    /// The members of the catalog's group.
+    pub(crate) members: Members,
+    /// The nodes that should host the catalog, its preferred leader first.
+    pub(crate) wanted: Vec<NodeId>,
+}
+
+/// A partition.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub(crate) descriptor: Descriptor,
+    pub(crate) members: Members,
+    /// The nodes that should host the partition, its preferred leader first.
+    pub(crate) wanted: Vec<NodeId>,
+    /// `None` until the current range has been measured.
+    pub(crate) usage: Option<Usage>,
+    /// The right neighbour, if this partition should absorb it. That neighbour then has the same `wanted` nodes.
+    pub(crate) absorbs: Option<GroupId>,
+    /// The catalog's version at the last change. No two entries have the same version.
+    pub(crate) version: u64,
+}
+
+/// The size and the load of a partition, as its leader has last reported them. Small changes are not reported.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The size that the store has measured.
+    pub bytes: u64,
+    /// The number of commands and queries per second.
+    pub load: u64,
+}
+
+/// What a replica knows about its partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    pub(crate) descriptor: Descriptor,
+    pub(crate) members: Members,
+    pub(crate) usage: Option<Usage>,
+}
+
+/// Every command is harmless to repeat.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    Report(Vec<Report>),
+    Assign(Vec<(GroupId, Vec<NodeId>)>),
+    /// Reserves this many group ids, and returns the first.
+    Allocate(u32),
+    Merge(Descriptor, Descriptor),
+    Node(NodeChange),
+    /// The placement has been reviewed for the change at this version.
+    Reviewed(u64),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Catalog {
+    pub(crate) position: LogPosition,
+    pub(crate) head: Head,
+    pub(crate) entries: RangeMap<Entry>,
+    by_version: BTreeMap<u64, GroupId>,
+}
+
+impl Versioned for Entry {
+    fn descriptor(&self) -> &Descriptor {
+        &self.descriptor
+    }
+
+    fn version(&self) -> (u64, LogIndex) {
+        (self.descriptor.generation, self.members.index)
+    }
+}
+
+impl Entry {
+    /// The entry of a new partition, which should stay where it is.
+    fn new(descriptor: Descriptor, members: Members) -> Entry {
+        let mut wanted: Vec<NodeId> = members.configuration.voters().map(|voter| voter.node).collect();
+        wanted.sort_by_key(|node| Some(*node) != members.configuration.preferred_leader());
+        Entry { descriptor, members, wanted, usage: None, absorbs: None, version: 0 }
+    }
+}
+
+impl Catalog {
+    pub(crate) fn new(position: LogPosition, head: Head, entries: Vec<Entry>) -> Catalog {
+        let by_version = entries.iter().map(|entry| (entry.version, entry.descriptor.group)).collect();
+        Catalog { position, head, entries: RangeMap::restore(entries), by_version }
+    }
+
+    /// Applies a command, and adds the groups whose entries have changed to `changed`. Returns the catalog's version, or the
+    /// first id of an allocation.
+    pub(crate) fn apply(&mut self, command: Command, changed: &mut BTreeSet<GroupId>) -> Result<u64, Rejection> {
+        match command {
+            Command::Report(reports) => reports.into_iter().for_each(|report| self.report(report, changed)),
+            Command::Assign(assignments) => {
+                assignments.into_iter().for_each(|(group, nodes)| self.assign(group, nodes, changed))
+            }
+            Command::Allocate(count) => {
+                self.head.next_group += u64::from(count);
+                return Ok(self.head.next_group - u64::from(count));
+            }
+            Command::Merge(left, right) => self.request_merge(&left, &right, changed)?,
+            Command::Node(change) => {
+                self.head.change_nodes(change, &self.entries)?;
+                self.head.version += 1;
+                self.head.unreviewed = Some(self.head.version);
+            }
+            Command::Reviewed(version) => {
+                self.head.unreviewed.take_if(|unreviewed| *unreviewed == version);
+                self.head.version += 1;
+            }
+        }
+        Ok(self.head.version)
+    }
+
+    pub(crate) fn set_members(&mut self, members: Members) {
+        self.head.members = members;
+        self.head.version += 1;
+    }
+
+    /// Returns about `bytes_max` of the entries that have changed after `version`, and the version up to which the list is
+    /// complete. A deleted entry needs no record, because the entries that took its keys prove that it is gone.
+    pub(crate) fn changes_after(&self, version: u64, bytes_max: usize) -> (Vec<Entry>, u64) {
+        let (mut entries, mut bytes) = (Vec::<Entry>::new(), 0);
+        for entry in
+            self.by_version.range(version.saturating_add(1)..).filter_map(|(_, group)| self.entries.get(*group))
+        {
+            bytes += encode(entry).len();
+            if let Some(last) = entries.last().map(|last| last.version).filter(|_| bytes > bytes_max) {
+                return (entries, last);
+            }
+            entries.push(entry.clone());
+        }
+        (entries, self.head.version)
+    }
+
+    /// Whether a partition is the target or the source of a requested merge.
+    pub(crate) fn is_merging(entries: &RangeMap<Entry>, entry: &Entry) -> bool {
+        entry.absorbs.is_some() || Catalog::target_of(entries, &entry.descriptor).is_some()
+    }
+
+    fn target_of<'a>(entries: &'a RangeMap<Entry>, source: &Descriptor) -> Option<&'a Entry> {
+        entries.before(&source.range.start).filter(|left| left.absorbs == Some(source.group))
+    }
+
+    fn report(&mut self, Report { descriptor, members, usage }: Report, changed: &mut BTreeSet<GroupId>) {
+        let Some(known) = self.entries.get(descriptor.group).cloned() else {
+            return self.put(Entry { usage, ..Entry::new(descriptor, members) }, changed);
+        };
+        let mut entry = Entry { descriptor, members, usage: usage.or(known.usage), ..known.clone() };
+        if entry.version() < known.version() {
+            return;
+        }
+        if entry.descriptor.range != known.descriptor.range || entry.descriptor.next != known.descriptor.next {
+            // A split or a merge ends the merges that were requested for the old range.
+            (entry.usage, entry.absorbs) = (usage, None);
+            if let Some(target) = Catalog::target_of(&self.entries, &known.descriptor).cloned() {
+                self.put(Entry { absorbs: None, ..target }, changed);
+            }
+        }
+        self.put(entry, changed);
+    }
+
+    fn assign(&mut self, group: GroupId, wanted: Vec<NodeId>, changed: &mut BTreeSet<GroupId>) {
+        if wanted.is_empty() || !wanted.iter().all(|node| self.head.is_staying(*node)) {
+            return;
+        }
+        if group == CATALOG {
+            self.head.wanted = wanted;
+            self.head.version += 1;
+        } else if let Some(entry) = self.entries.get(group).cloned()
+            && Catalog::target_of(&self.entries, &entry.descriptor).is_none()
+        {
+            self.put_with_source(Entry { wanted, ..entry }, changed);
+        }
+    }
+
+    fn request_merge(
+        &mut self,
+        left: &Descriptor,
+        right: &Descriptor,
+        changed: &mut BTreeSet<GroupId>,
+    ) -> Result<(), Rejection> {
+        if self.entries.get(left.group).is_some_and(|target| target.absorbs == Some(right.group)) {
+            return Ok(());
+        }
+        let check = |descriptor: &Descriptor| match self.entries.get(descriptor.group) {
+            Some(entry) if entry.descriptor != *descriptor => Err(Rejection::Stale(descriptor.group)),
+            Some(entry) if Catalog::is_merging(&self.entries, entry) => Err(Rejection::Conflict(descriptor.group)),
+            Some(entry) => Ok(entry.clone()),
+            None => Err(Rejection::Stale(descriptor.group)),
+        };
+        let (target, _) = (check(left)?, check(right)?);
+        if left.next != Some(right.group) {
+            return Err(Rejection::NotAdjacent);
+        }
+        self.put_with_source(Entry { absorbs: Some(right.group), ..target }, changed);
+        Ok(())
+    }
+
+    /// Stores an entry, and moves the partition that it should absorb to the same nodes.
+    fn put_with_source(&mut self, entry: Entry, changed: &mut BTreeSet<GroupId>) {
+        if let Some(source) = entry.absorbs.and_then(|source| self.entries.get(source)).cloned() {
+            self.put(Entry { wanted: entry.wanted.clone(), ..source }, changed);
+        }
+        self.put(entry, changed);
+    }
+
+    fn put(&mut self, entry: Entry, changed: &mut BTreeSet<GroupId>) {
+        let (group, version) = (entry.descriptor.group, self.head.version + 1);
+        if self.entries.get(group) == Some(&entry) {
+            return;
+        }
+        let Some(replaced) = self.entries.insert(Entry { version, ..entry }) else { return };
+        for old in replaced {
+            self.by_version.remove(&old.version);
+            changed.insert(old.descriptor.group);
+        }
+        self.by_version.insert(version, group);
+        self.head.version = version;
+        changed.insert(group);
+    }
+}

@@ -1,0 +1,108 @@
+//! The nodes in the catalog, and the rules for changing them.
+
+use super::{Entry, Head};
+use crate::config::{NODES_MAX, NodeSpec, check_replicas, check_zone};
+use crate::error::Rejection;
+use crate::partition::Members;
+use crate::range_map::RangeMap;
+use raftyard_node::NodeId;
+use serde::{Deserialize, Serialize};
+
+/// What the operator has decided about a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum NodeState {
+    /// The node gets its share of the replicas and the leaders.
+    Active,
+    /// The node leads no partitions, and hosts only the replicas that no other node can take.
+    Drained,
+    /// The node is removed as soon as it hosts no replica.
+    Leaving,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NodeRecord {
+    pub(crate) spec: NodeSpec,
+    pub(crate) state: NodeState,
+    /// Whether the node has been silent for `down_after`. It is then treated as drained.
+    pub(crate) is_down: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum NodeChange {
+    Add(NodeSpec),
+    SetState(NodeId, NodeState),
+    SetDown(NodeId, bool),
+    /// Completes the removal of a leaving node, if it hosts nothing.
+    Retire(NodeId),
+    SetReplicas(usize),
+}
+
+impl NodeRecord {
+    pub(super) const fn new(spec: NodeSpec) -> NodeRecord {
+        NodeRecord { spec, state: NodeState::Active, is_down: false }
+    }
+}
+
+impl Head {
+    pub(crate) fn is_staying(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
+    }
+
+    /// Whether no group has a member on this node. A gap between the entries is a partition that has not been reported yet.
+    pub(crate) fn is_unused(&self, node: NodeId, entries: &RangeMap<Entry>) -> bool {
+        let uses = |members: &Members, wanted: &[NodeId]| {
+            members.configuration.member_on(node).is_some() || wanted.contains(&node)
+        };
+        !uses(&self.members, &self.wanted)
+            && entries.values().all(|entry| !uses(&entry.members, &entry.wanted))
+            && entries.is_complete()
+    }
+
+    pub(super) fn change_nodes(&mut self, change: NodeChange, entries: &RangeMap<Entry>) -> Result<(), Rejection> {
+        match change {
+            NodeChange::Add(spec) => self.add(spec)?,
+            NodeChange::SetState(node, NodeState::Leaving) if self.removed.contains(&node) => {}
+            NodeChange::SetState(node, state) => {
+                let others = || self.nodes.values().filter(|other| other.spec.id != node);
+                let nodes = others().filter(|other| other.state != NodeState::Leaving).count();
+                if !self.nodes.contains_key(&node) {
+                    return Err(Rejection::UnknownNode(node));
+                } else if state == NodeState::Leaving && nodes < self.replicas {
+                    return Err(Rejection::TooFewNodes { nodes, replicas: self.replicas });
+                } else if state != NodeState::Active && others().all(|other| other.state != NodeState::Active) {
+                    return Err(Rejection::NoActiveNode);
+                }
+                self.nodes.entry(node).and_modify(|node| node.state = state);
+            }
+            NodeChange::SetDown(node, is_down) => {
+                self.nodes.entry(node).and_modify(|node| node.is_down = is_down);
+            }
+            NodeChange::Retire(node) => {
+                if !self.is_staying(node) && self.is_unused(node, entries) && self.nodes.remove(&node).is_some() {
+                    self.removed.insert(node);
+                }
+            }
+            NodeChange::SetReplicas(replicas) => {
+                check_replicas(replicas).map_err(Rejection::Invalid)?;
+                self.replicas = replicas;
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, spec: NodeSpec) -> Result<(), Rejection> {
+        check_zone(&spec.zone).map_err(Rejection::Invalid)?;
+        if self.nodes.get(&spec.id).is_some_and(|node| node.spec == spec && node.state != NodeState::Leaving) {
+            return Ok(());
+        } else if spec.id.0 == 0 || self.nodes.contains_key(&spec.id) || self.removed.contains(&spec.id) {
+            return Err(Rejection::NodeExists(spec.id));
+        } else if let Some(other) = self.nodes.values().find(|other| other.spec.address == spec.address) {
+            return Err(Rejection::AddressInUse(other.spec.id));
+        } else if self.nodes.len() >= NODES_MAX {
+            return Err(Rejection::Invalid(format!("a cluster can have at most {NODES_MAX} nodes")));
+        }
+        self.nodes.insert(spec.id, NodeRecord::new(spec));
+        Ok(())
+    }
+}

@@ -1,0 +1,403 @@
+//! A node of a cluster that places, routes, splits and merges its partitions automatically.
+
+use crate::catalog::{Catalog, Command, Entry, Head, NodeChange, NodeState, Usage, bootstrap};
+use crate::config::{ClusterConfig, NodeSpec};
+use crate::controller::{Addresses, ClusterLink, Controller, View};
+use crate::environment::{BoxFuture, Environment, Operation};
+use crate::error::{OpenError, OperationError, Rejection, RequestError};
+use crate::local::Local;
+use crate::partition::Record;
+use crate::partitioned_node::PartitionedNode;
+use crate::range::Descriptor;
+use crate::router::{Router, check_merge, check_split};
+use crate::store::PartitionStore;
+use bytes::Bytes;
+use raftyard_node::cores::CoreId;
+use raftyard_node::errors::CoreLost;
+use raftyard_node::settings::Resolver;
+use raftyard_node::store::Store;
+use raftyard_node::{Configuration, Node, NodeBuilder, NodeId};
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, PoisonError, RwLock};
+
+/// This node's part of a cluster. Any node accepts any request, and every method can be called from any thread.
+///
+/// The cluster creates and removes replicas, restarts those that have failed or were closed, replaces those of dead nodes, and
+/// balances replicas and leaders by zone, size and load. It splits and merges partitions as [`ClusterConfig`] specifies.
+///
+/// The cluster owns all groups of its node, and uses [`Node::calls`] for its own messages. Do not create groups or receive calls on
+/// that node.
+pub struct Cluster {
+    link: Arc<ClusterLink>,
+    partitions: PartitionedNode,
+}
+
+/// The nodes and the partitions of a cluster, according to its catalog.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ClusterStatus {
+    /// The number of replicas that each partition should have.
+    pub replicas: usize,
+    /// The nodes, in the order of their ids.
+    pub nodes: Vec<NodeStatus>,
+    /// The partitions, in the order of their keys. The list may lag behind a split or a merge for a moment.
+    pub partitions: Vec<PartitionStatus>,
+    /// Whether the placement reflects the current nodes, the partitions cover all keys, every group is on its wanted nodes, and no merge is pending.
+    pub is_settled: bool,
+}
+
+/// A node of a cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeStatus {
+    /// The node's id, address and zone.
+    pub spec: NodeSpec,
+    /// What the operator has decided about the node.
+    pub state: NodeState,
+    /// Whether the node has contacted the catalog's leader recently.
+    pub is_alive: bool,
+    /// Whether the node has been silent for `down_after`, so that its replicas are being replaced.
+    pub is_down: bool,
+}
+
+/// A partition of a cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PartitionStatus {
+    /// The partition's group, range and generation.
+    pub descriptor: Descriptor,
+    /// The partition's members.
+    pub members: Arc<Configuration>,
+    /// The nodes that the partition is on or is moving to, its preferred leader first.
+    pub wanted: Vec<NodeId>,
+    /// The size and the load, or `None` if the current range has not been measured yet.
+    pub usage: Option<Usage>,
+    /// Whether the partition is about to absorb its right neighbour.
+    pub is_merging: bool,
+}
+
+impl Cluster {
+    /// Starts a node. On its first start, a node that is among the `initial_nodes` bootstraps the cluster, and any other node joins
+    /// it. The call does not wait for other nodes.
+    ///
+    /// The builder needs a listening address but no peers, because the cluster knows their addresses. If the builder has a
+    /// resolver, the addresses from that resolver take precedence.
+    ///
+    /// # Errors
+    /// Returns an error if a setting is invalid, if the store fails or belongs to another node, or if the node does not start.
+    pub fn open(builder: NodeBuilder, config: ClusterConfig, store: impl PartitionStore) -> Result<Cluster, OpenError> {
+        builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
+        let (own, entry_bytes_max) = (builder.config().node, builder.config().entry_bytes_max);
+        let prepared = PreparedCluster::new(own, entry_bytes_max, config, store)?;
+        let resolver =
+            NodeAddresses { preferred: builder.options().resolver.clone(), known: Arc::clone(&prepared.addresses) };
+        let node = builder.resolver(Arc::new(resolver)).open_store(Arc::clone(&prepared.local))?;
+        let mut link = None;
+        let partitions = PartitionedNode::start(node, |node, environment| {
+            let (created, controller) = prepared.link(node, environment);
+            (Arc::clone(&link.insert(created).router), controller)
+        })?;
+        Ok(Cluster { link: link.expect("the controller was created"), partitions })
+    }
+
+    /// Returns the underlying node, for its health, its events and the status of its replicas.
+    #[must_use]
+    pub const fn node(&self) -> &Node {
+        self.partitions.node()
+    }
+
+    /// Applies a command at most once. See [`PartitionedNode::propose`].
+    pub fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
+        self.partitions.propose(key, command)
+    }
+
+    /// Applies a command exactly once, even if its leader fails. See [`PartitionedNode::propose_exactly_once`].
+    pub fn propose_exactly_once(
+        &self,
+        key: impl Into<Bytes>,
+        command: impl Into<Bytes>,
+    ) -> Operation<Result<Bytes, RequestError>> {
+        self.partitions.propose_exactly_once(key, command)
+    }
+
+    /// Performs a linearizable read. See [`PartitionedNode::read`].
+    pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
+        self.partitions.read(key, query)
+    }
+
+    /// Returns the partition that has `key`, as far as this node knows. See [`PartitionedNode::route`].
+    #[must_use]
+    pub fn route(&self, key: &[u8]) -> Option<Descriptor> {
+        self.partitions.route(key)
+    }
+
+    /// Returns the partitions whose data is on this node, in the order of their keys.
+    #[must_use]
+    pub fn local_partitions(&self) -> Vec<Descriptor> {
+        self.partitions.local_partitions()
+    }
+
+    /// Splits a partition at `key`, and returns both parts. No data is copied.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the key is outside the range, the descriptor is outdated, or the partition is being merged.
+    pub fn split(
+        &self,
+        partition: &Descriptor,
+        key: impl Into<Bytes>,
+    ) -> Operation<Result<(Descriptor, Descriptor), OperationError>> {
+        let (link, partition, key) = (Arc::clone(&self.link), partition.clone(), key.into());
+        Operation::new(async move {
+            check_split(&link.router.local, &partition, &key)?;
+            let is_merging = |view: &View| {
+                view.entries.get(partition.group).is_some_and(|entry| Catalog::is_merging(&view.entries, entry))
+            };
+            if is_merging(&link.view()) {
+                return Err(Rejection::Conflict(partition.group).into());
+            }
+            link.split(&partition, &key).await
+        })
+    }
+
+    /// Merges a partition with its right neighbour, and returns the result. The cluster first moves the right partition to the nodes
+    /// of the left one. The merge continues if this node fails, and waits for replicas that are down until they return or are
+    /// replaced.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the partitions are not adjacent, a descriptor is outdated, or another merge involves one of them.
+    /// Returns [`OperationError::InProgress`] if the merge takes longer than `request_timeout`.
+    pub fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>> {
+        let (link, left, right) = (Arc::clone(&self.link), left.clone(), right.clone());
+        Operation::new(async move {
+            let (local, timeout) = (&link.router.local, link.router.config.request_timeout);
+            check_merge(local, &left, &right)?;
+            // The catalog learns of a split a moment after its caller does.
+            let is_listed = |view: &View, descriptor: &Descriptor| {
+                let entry = view.entries.get(descriptor.group);
+                entry.is_some_and(|entry| entry.descriptor.generation >= descriptor.generation)
+                    || view.entries.supersedes(descriptor)
+            };
+            let listed =
+                link.wait_for(timeout, |view| (is_listed(view, &left) && is_listed(view, &right)).then_some(())).await;
+            listed.ok_or_else(|| RequestError::Unavailable("the catalog does not list both partitions".to_owned()))?;
+            let version = link.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
+            let outcome = |view: &View| {
+                let target = view.entries.get(left.group).filter(|_| view.version >= version);
+                if target.is_some_and(|target| target.absorbs == Some(right.group)) || view.version < version {
+                    return None;
+                }
+                match (view.entries.get(right.group), target) {
+                    (None, Some(target)) => Some(Ok(target.descriptor.clone())),
+                    (None, None) => Some(Ok(left.merge(&right))),
+                    // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
+                    (Some(_), _) => view.entries.is_complete().then_some(Err(Rejection::Conflict(right.group).into())),
+                }
+            };
+            link.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))
+        })
+    }
+
+    /// Adds a node, which then receives its share of the partitions. Start it before or after this call, with an empty directory and
+    /// an empty store.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the id was used before, or if another node has the address.
+    pub fn add_node(&self, node: NodeSpec) -> Operation<Result<(), OperationError>> {
+        self.change_nodes(NodeChange::Add(node))
+    }
+
+    /// Starts to move all replicas away from a node, which may be dead. The node disappears from the [`status`](Cluster::status) when
+    /// that is done, and its id can never be used again. To replace a node, add the new node and then remove the old one.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if fewer nodes than replicas would remain.
+    pub fn remove_node(&self, node: NodeId) -> Operation<Result<(), OperationError>> {
+        self.change_nodes(NodeChange::SetState(node, NodeState::Leaving))
+    }
+
+    /// Starts to move leaders and replicas away from a node, without removing it. It keeps the replicas that no other node can take.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if no active node would remain.
+    pub fn drain_node(&self, node: NodeId) -> Operation<Result<(), OperationError>> {
+        self.change_nodes(NodeChange::SetState(node, NodeState::Drained))
+    }
+
+    /// Undoes [`drain_node`](Cluster::drain_node), or a [`remove_node`](Cluster::remove_node) that has not completed.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the node is not part of the cluster.
+    pub fn activate_node(&self, node: NodeId) -> Operation<Result<(), OperationError>> {
+        self.change_nodes(NodeChange::SetState(node, NodeState::Active))
+    }
+
+    /// Changes the number of replicas of each partition. A cluster with fewer nodes keeps one replica on each node.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] unless the number is from 1 to 16.
+    pub fn set_replicas(&self, replicas: usize) -> Operation<Result<(), OperationError>> {
+        self.change_nodes(NodeChange::SetReplicas(replicas))
+    }
+
+    /// Returns the state of the catalog. It includes every change that has completed before this call.
+    ///
+    /// # Errors
+    /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`.
+    pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
+        let link = Arc::clone(&self.link);
+        Operation::new(async move {
+            let (asked_at, timeout) = (link.router.environment.now(), link.router.config.request_timeout);
+            let status = link.wait_for(timeout, |view| {
+                Some(status_of(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?))
+            });
+            let problem = "the catalog has no leader, or this node has not been added to the cluster";
+            status.await.ok_or_else(|| RequestError::Unavailable(problem.to_owned()))
+        })
+    }
+
+    /// Stops the background work, and returns the node. Use this to pass the node to `TestCluster::lose_power`.
+    #[must_use]
+    pub fn into_node(self) -> Node {
+        self.partitions.into_node()
+    }
+
+    /// Stops this node. See [`PartitionedNode::shutdown`].
+    ///
+    /// # Errors
+    /// Returns the errors of [`Node::shutdown`].
+    pub fn shutdown(self) -> Result<(), CoreLost> {
+        self.partitions.shutdown()
+    }
+
+    fn change_nodes(&self, change: NodeChange) -> Operation<Result<(), OperationError>> {
+        let link = Arc::clone(&self.link);
+        Operation::new(async move {
+            link.command(&Command::Node(change), link.router.config.request_timeout).await.map(drop)
+        })
+    }
+}
+
+impl fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cluster").field("node", &self.node().id()).finish_non_exhaustive()
+    }
+}
+
+fn status_of(view: &View, head: &Head) -> ClusterStatus {
+    let is_placed = |members: &Configuration, wanted: &[NodeId]| {
+        let voters = members.voters().filter(|voter| wanted.contains(&voter.node)).count();
+        voters == wanted.len() && members.members().len() == voters && wanted.iter().all(|node| head.is_staying(*node))
+    };
+    let is_settled = head.unreviewed.is_none()
+        && view.entries.is_complete()
+        && is_placed(&head.members.configuration, &head.wanted)
+        && view
+            .entries
+            .values()
+            .all(|entry| entry.absorbs.is_none() && is_placed(&entry.members.configuration, &entry.wanted));
+    let nodes = head.nodes.values().map(|node| NodeStatus {
+        spec: node.spec.clone(),
+        state: node.state,
+        is_alive: view.alive.contains(&node.spec.id),
+        is_down: node.is_down,
+    });
+    let partitions = view.entries.values().map(|entry| PartitionStatus {
+        descriptor: entry.descriptor.clone(),
+        members: Arc::clone(&entry.members.configuration),
+        wanted: entry.wanted.clone(),
+        usage: entry.usage,
+        is_merging: entry.absorbs.is_some(),
+    });
+    ClusterStatus { replicas: head.replicas, nodes: nodes.collect(), partitions: partitions.collect(), is_settled }
+}
+
+/// A cluster's store, before its node has started.
+pub struct PreparedCluster {
+    local: Arc<Local>,
+    config: ClusterConfig,
+    entry_bytes_max: usize,
+    addresses: Addresses,
+    seen_head: Option<Head>,
+}
+
+impl PreparedCluster {
+    /// Reads the store, and bootstraps it if it is new.
+    pub fn new(
+        own: NodeId,
+        entry_bytes_max: usize,
+        config: ClusterConfig,
+        store: impl PartitionStore,
+    ) -> Result<PreparedCluster, OpenError> {
+        config.validate()?;
+        let (local, seen_head) = Local::load(own, true, Box::new(store))?;
+        local.write(|transaction| {
+            if transaction.is_store_new() && config.initial_nodes.iter().any(|node| node.id == own) {
+                let catalog = bootstrap(&config);
+                let is_member = |entry: &&Entry| entry.members.configuration.member_on(own).is_some();
+                for Entry { descriptor, members, .. } in catalog.entries.values().filter(is_member) {
+                    transaction.create(Record::new(
+                        descriptor.clone(),
+                        members.clone(),
+                        config.partitions.sessions_max,
+                    ));
+                }
+                transaction.store_seen_head(&catalog.head);
+                let hosts_catalog = catalog.head.wanted.contains(&own);
+                transaction.replace_catalog(hosts_catalog.then_some(catalog));
+            }
+            Ok(())
+        })?;
+        local.sync()?;
+        let seen = seen_head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
+        let addresses = config.initial_nodes.iter().chain(seen).map(|node| (node.id, node.address)).collect();
+        // The list is needed only once, and may be long.
+        let config = ClusterConfig { initial_splits: Vec::new(), ..config };
+        Ok(PreparedCluster { local, config, entry_bytes_max, addresses: Arc::new(RwLock::new(addresses)), seen_head })
+    }
+
+    /// The store that the node's cores must use.
+    #[must_use]
+    pub fn store(&self) -> Arc<dyn Store> {
+        Arc::clone(&self.local) as Arc<dyn Store>
+    }
+
+    /// Returns the cluster, and the future of its background work.
+    #[must_use]
+    pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
+        let (link, controller) = self.link(node.detached(), environment);
+        let partitions = PartitionedNode::without_thread(node, Arc::clone(&link.router));
+        (Cluster { link, partitions }, controller)
+    }
+
+    fn link(self, node: Node, environment: Arc<dyn Environment>) -> (Arc<ClusterLink>, BoxFuture<()>) {
+        let PreparedCluster { local, config, entry_bytes_max, addresses, seen_head } = self;
+        let router = Arc::new(Router::new(node, local, environment, config.partitions.clone()));
+        let link = Arc::new(ClusterLink::new(Arc::clone(&router), config, entry_bytes_max, addresses, seen_head));
+        (Arc::clone(&link), Controller::new(router, Some(link)).run())
+    }
+}
+
+impl fmt::Debug for PreparedCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PreparedCluster").field("node", &self.local.own).finish_non_exhaustive()
+    }
+}
+
+/// Resolves the nodes that the catalog lists.
+struct NodeAddresses {
+    preferred: Option<Arc<dyn Resolver>>,
+    known: Addresses,
+}
+
+impl Resolver for NodeAddresses {
+    fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
+        self.addresses(node, core).first().copied()
+    }
+
+    fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
+        let preferred =
+            self.preferred.as_ref().map(|resolver| resolver.addresses(node, core)).filter(|found| !found.is_empty());
+        preferred.unwrap_or_else(|| self.known.read().unwrap_or_else(PoisonError::into_inner).addresses(node, core))
+    }
+}

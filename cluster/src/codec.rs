@@ -1,0 +1,33 @@
+//! The encoding of commands, records and calls: a version byte, followed by the value in postcard's format.
+//!
+//! These bytes are stored and are exchanged between releases. Add enum variants only at the end, and never change a struct without
+//! a new version.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::io;
+
+const VERSION: u8 = 1;
+
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    let mut bytes = Vec::with_capacity(256);
+    bytes.push(VERSION);
+    postcard::to_extend(value, bytes).expect("all values have a known length").into()
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    let problem = match bytes.split_first() {
+        Some((&VERSION, rest)) => match postcard::from_bytes(rest) {
+            Ok(value) => return Ok(value),
+            Err(error) => error.to_string(),
+        },
+        _ => "the format version is unknown".to_owned(),
+    };
+    Err(corrupt(&problem))
+}
+
+pub(crate) fn corrupt(problem: &str) -> io::Error {
+    let text = format!("the partition metadata is corrupt, or a newer release has written it: {problem}");
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}

@@ -1,0 +1,70 @@
+//! The calls between the controllers of two nodes.
+
+use super::Controller;
+use crate::catalog::{Entry, Head};
+use crate::codec::{decode, encode};
+use crate::partition::Attempt;
+use futures_util::stream::{self, StreamExt};
+use raftyard_node::NodeId;
+use raftyard_node::calls::Call;
+use serde::{Deserialize, Serialize};
+use std::net::SocketAddr;
+
+/// Maximum number of calls that are served concurrently.
+const CALLS_MAX: usize = 256;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum Message {
+    /// The reply is a `bool`.
+    Confirm(Attempt, Confirmation),
+    /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a [`PollReply`].
+    Poll { version: u64, cores: u16 },
+}
+
+/// A stage of a merge that every member of the target must reach.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Confirmation {
+    /// The node has applied the start of the merge, and has the source.
+    Prepared,
+    /// The node has also applied the freeze, and has fsynced both.
+    Frozen,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum PollReply {
+    Changes(Box<Changes>),
+    /// The leader may have been added after the sender has last seen the nodes, so its address is included.
+    NotLeader(Option<(NodeId, SocketAddr)>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Changes {
+    /// `None` if nothing has changed.
+    pub(super) head: Option<Head>,
+    pub(super) entries: Vec<Entry>,
+    /// The version up to which `entries` is complete. If it is below the head's version, more changes follow.
+    pub(super) version: u64,
+    /// The nodes that have polled recently.
+    pub(super) alive: Vec<NodeId>,
+}
+
+impl Controller {
+    pub(super) async fn serve_calls(&self) {
+        let calls = stream::unfold(self.router.node.calls(), async |calls| Some((calls.next().await?, calls)));
+        calls.for_each_concurrent(CALLS_MAX, |call| self.serve(call)).await;
+    }
+
+    /// A call that this release does not understand is dropped, which its sender sees as an error.
+    async fn serve(&self, call: Call) {
+        match (decode(call.data()), &self.cluster) {
+            (Ok(Message::Confirm(attempt, confirmation)), _) => {
+                call.reply(encode(&self.confirm(attempt, confirmation).await))
+            }
+            (Ok(Message::Poll { version, cores }), Some(cluster)) => {
+                let reply = cluster.serve_poll(call.sender(), version, cores).await;
+                call.reply(encode(&reply));
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The background work of a node. The controller looks at a group only when something about it has changed, and again while work
+//! is pending, so idle partitions cost nothing.
+//!
+//! It stores nothing. Each step follows from the replicated state and is safe to repeat, so any node may fail at any point.
+
+mod calls;
+mod coordinator;
+mod leading;
+mod merging;
+mod planning;
+mod replicas;
+mod view;
+
+pub(crate) use view::{Addresses, ClusterLink, View};
+
+use crate::environment::BoxFuture;
+use crate::router::Router;
+use futures_util::future::{FutureExt, join, join3};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use raftyard_node::GroupId;
+use raftyard_node::entries::LogIndex;
+use raftyard_node::status::Event;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// Maximum number of groups that are looked at concurrently.
+const VISITS_MAX: usize = 256;
+/// Maximum number of groups with pending work that are looked at again per poll interval.
+const RETRIES_MAX: usize = 1024;
+
+pub(crate) struct Controller {
+    router: Arc<Router>,
+    /// `None` on a `PartitionedNode`.
+    cluster: Option<Arc<ClusterLink>>,
+}
+
+/// What the controller remembers about a group between two visits, while work is pending.
+#[derive(Clone, Copy, Debug, Default)]
+struct Visit {
+    /// When the work started.
+    since: Duration,
+    /// The commit index at the previous visit.
+    committed: Option<LogIndex>,
+    /// Whether a learner is catching up, so that the group counts towards the limit on moves.
+    is_filling: bool,
+    /// The number of restarts of a failed replica, and the earliest time of the next one.
+    restarts: u32,
+    restart_at: Duration,
+}
+
+/// Whether a group needs another visit even if nothing changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Done,
+    Pending,
+}
+
+/// The groups that are being visited, or wait for a visit.
+#[derive(Default)]
+struct Schedule {
+    /// Groups that have changed. The highest id goes first, because the child of a split has a new id and writers wait for it.
+    changed: BTreeSet<GroupId>,
+    /// Groups that have changed during their current visit.
+    changed_again: BTreeSet<GroupId>,
+    visiting: BTreeSet<GroupId>,
+    pending: BTreeMap<GroupId, Visit>,
+    /// The pending group that was retried last.
+    cursor: GroupId,
+}
+
+impl Controller {
+    pub(crate) const fn new(router: Arc<Router>, cluster: Option<Arc<ClusterLink>>) -> Controller {
+        Controller { router, cluster }
+    }
+
+    /// Returns the future that does all the work. It runs until it is dropped.
+    pub(crate) fn run(self) -> BoxFuture<()> {
+        Box::pin(async move {
+            let cluster = async {
+                if let Some(cluster) = &self.cluster {
+                    join3(cluster.follow_catalog(), cluster.send_reports(), cluster.coordinate()).await;
+                }
+            };
+            join(join3(self.visit_groups(), self.watch_failures(), self.serve_calls()), cluster).await;
+        })
+    }
+
+    async fn visit_groups(&self) {
+        let (environment, interval) = (&self.router.environment, self.router.config.poll_interval);
+        let (mut schedule, mut visits, mut timer) =
+            (Schedule::default(), FuturesUnordered::new(), None::<BoxFuture<()>>);
+        let step = |context: &mut Context<'_>| {
+            while let Poll::Ready(Some((group, visit))) = visits.poll_next_unpin(context) {
+                schedule.finish(group, visit);
+            }
+            if !schedule.pending.is_empty()
+                && timer.get_or_insert_with(|| environment.sleep(interval)).poll_unpin(context).is_ready()
+            {
+                timer = None;
+                schedule.retry();
+                // These groups hold up all other moves, so they do not wait for their turn.
+                self.cluster.iter().for_each(|cluster| schedule.changed.extend(&cluster.view().filling));
+                context.waker().wake_by_ref();
+            }
+            let mut woken = self.router.local.activities().take_woken(context.waker());
+            while let Some(group) = woken.pop_first() {
+                schedule.changed.insert(group);
+            }
+            while let Some((group, visit)) = schedule.start() {
+                let mut visit = visit.unwrap_or_else(|| Visit { since: environment.now(), ..Visit::default() });
+                visits.push(
+                    async move { (group, (self.visit(group, &mut visit).await == Work::Pending).then_some(visit)) },
+                );
+                context.waker().wake_by_ref();
+            }
+            Poll::<()>::Pending
+        };
+        poll_fn(step).await;
+    }
+
+    /// Wakes all groups at startup, and later those that fail.
+    async fn watch_failures(&self) {
+        let Router { node, local, environment, config, .. } = &*self.router;
+        let (mut events, mut may_have_missed) = (node.events(), true);
+        let stored: Vec<GroupId> = local.table().values().map(|hosted| hosted.record.group()).collect();
+        stored.into_iter().chain([crate::catalog::CATALOG]).for_each(|group| local.activities().wake(group));
+        loop {
+            while std::mem::take(&mut may_have_missed) {
+                match node.unhealthy_groups().await {
+                    Ok(statuses) => statuses
+                        .iter()
+                        .filter(|status| status.failure.is_some())
+                        .for_each(|status| local.activities().wake(status.group)),
+                    Err(_) => may_have_missed = true,
+                }
+                environment.sleep(config.poll_interval).await;
+            }
+            match events.next().await {
+                Some(Event::GroupFailed { group, .. } | Event::GroupRemoved { group, .. }) => {
+                    local.activities().wake(group)
+                }
+                Some(Event::Missed { .. }) => may_have_missed = true,
+                Some(_) => {}
+                None => return,
+            }
+        }
+    }
+
+    fn waited(&self, visit: &Visit) -> Duration {
+        self.router.environment.now().saturating_sub(visit.since)
+    }
+}
+
+impl Schedule {
+    fn start(&mut self) -> Option<(GroupId, Option<Visit>)> {
+        while self.visiting.len() < VISITS_MAX {
+            let group = self.changed.pop_last()?;
+            if self.visiting.insert(group) {
+                return Some((group, self.pending.remove(&group)));
+            }
+            self.changed_again.insert(group);
+        }
+        None
+    }
+
+    fn finish(&mut self, group: GroupId, pending: Option<Visit>) {
+        self.visiting.remove(&group);
+        self.pending.extend(pending.map(|visit| (group, visit)));
+        if self.changed_again.remove(&group) {
+            self.changed.insert(group);
+        }
+    }
+
+    fn retry(&mut self) {
+        let (after, before) = (self.pending.range(self.cursor..), self.pending.range(..self.cursor));
+        for (group, _) in after.chain(before).take(RETRIES_MAX) {
+            self.changed.insert(*group);
+            self.cursor = *group;
+        }
+    }
+}

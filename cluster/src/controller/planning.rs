@@ -1,0 +1,101 @@
+//! Decides where the partitions should be, and which of them should be merged. This module performs no I/O.
+
+use crate::catalog::{CATALOG, Catalog, Command, Entry, Head, NodeChange, NodeState};
+use crate::config::ClusterConfig;
+use crate::placement::{Assignment, Host, spread};
+use raftyard_node::{GroupId, NodeId};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A partition that is about to be split has this much weight for its size or its load, in addition to the weight of 1 that an
+/// empty partition has.
+const WEIGHT_STEPS: u64 = 8;
+/// Nodes may differ by this much weight beyond the weight of a partition, so that a small change in size causes no move.
+const TOLERANCE: u32 = 1;
+/// Maximum number of automatic merges in progress.
+const MERGES_MAX: usize = 16;
+
+/// The generation of each partition, and when it was first seen.
+pub(super) type Ages = BTreeMap<GroupId, (u64, Duration)>;
+
+pub(super) struct Plan {
+    pub(super) assignments: Vec<(GroupId, Vec<NodeId>)>,
+    pub(super) commands: Vec<Command>,
+    /// Whether some partitions only wait for `merge_after`.
+    pub(super) has_waiting_merges: bool,
+}
+
+pub(super) fn plan(
+    catalog: &Catalog,
+    config: &ClusterConfig,
+    cores: &BTreeMap<NodeId, u16>,
+    now: Duration,
+    ages: &mut Ages,
+) -> Plan {
+    let head = &catalog.head;
+    let unused = head.nodes.keys().filter(|node| !head.is_staying(**node) && head.is_unused(**node, &catalog.entries));
+    let commands = unused.map(|node| Command::Node(NodeChange::Retire(*node))).collect();
+    let mut plan = Plan { assignments: place(catalog, config, cores), commands, has_waiting_merges: false };
+    if config.merge_bytes > 0 {
+        choose_merges(catalog, config, now, ages, &mut plan);
+    }
+    plan
+}
+
+fn place(catalog: &Catalog, config: &ClusterConfig, cores: &BTreeMap<NodeId, u16>) -> Vec<(GroupId, Vec<NodeId>)> {
+    let head = &catalog.head;
+    let staying = head.nodes.iter().filter(|(node, _)| head.is_staying(**node));
+    let hosts = staying.map(|(id, node)| {
+        let is_drained = node.state == NodeState::Drained || node.is_down;
+        (*id, Host { zone: node.spec.zone.clone(), cores: cores.get(id).copied().unwrap_or(1), is_drained })
+    });
+    let hosts: BTreeMap<NodeId, Host> = hosts.collect();
+    let steps = |value: u64, limit: u64| (value.saturating_mul(WEIGHT_STEPS) / limit).min(2 * WEIGHT_STEPS) as u32;
+    let assignment = |entry: &Entry| {
+        let usage = entry.usage.unwrap_or_default();
+        let leader_weight = 1 + steps(usage.load, config.split_load);
+        let weight = leader_weight + steps(usage.bytes, config.split_bytes);
+        Assignment { group: entry.descriptor.group, nodes: entry.wanted.clone(), weight, leader_weight }
+    };
+    let mut partitions: Vec<Assignment> = catalog.entries.values().map(assignment).collect();
+    spread(&mut partitions, &hosts, head.replicas, TOLERANCE);
+    let mut own = [Assignment::new(CATALOG, head.wanted.clone())];
+    spread(&mut own, &hosts, Head::catalog_replicas(head.replicas), TOLERANCE);
+    let before = std::iter::once(&head.wanted).chain(catalog.entries.values().map(|entry| &entry.wanted));
+    let changed = own.into_iter().chain(partitions).zip(before).filter(|(after, before)| after.nodes != **before);
+    changed.map(|(after, _)| (after.group, after.nodes)).collect()
+}
+
+fn choose_merges(catalog: &Catalog, config: &ClusterConfig, now: Duration, ages: &mut Ages, plan: &mut Plan) {
+    let entries = &catalog.entries;
+    let age = |entry: &Entry| {
+        let (group, generation) = (entry.descriptor.group, entry.descriptor.generation);
+        (group, ages.get(&group).copied().filter(|(known, _)| *known == generation).unwrap_or((generation, now)))
+    };
+    *ages = entries.values().map(age).collect();
+    let mut capacity = MERGES_MAX.saturating_sub(entries.values().filter(|entry| entry.absorbs.is_some()).count());
+    let mut pairs = entries.values().zip(entries.values().skip(1));
+    while capacity > 0
+        && let Some((left, right)) = pairs.next()
+    {
+        let is_small = left.usage.zip(right.usage).is_some_and(|(left, right)| {
+            left.bytes.saturating_add(right.bytes) < config.merge_bytes
+                && left.load.saturating_add(right.load) <= config.split_load / 4
+        });
+        let is_down = |node: &NodeId| catalog.head.nodes.get(node).is_none_or(|node| node.is_down);
+        if !is_small
+            || left.wanted.iter().any(is_down)
+            || [left, right].iter().any(|entry| Catalog::is_merging(entries, entry))
+        {
+            continue;
+        }
+        if [left, right].iter().any(|entry| now.saturating_sub(ages[&entry.descriptor.group].1) < config.merge_after) {
+            plan.has_waiting_merges = true;
+        } else if left.descriptor.next == Some(right.descriptor.group) {
+            plan.commands.push(Command::Merge(left.descriptor.clone(), right.descriptor.clone()));
+            capacity -= 1;
+            // The right partition cannot also be the left one of the next pair.
+            pairs.next();
+        }
+    }
+}

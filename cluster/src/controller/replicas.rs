@@ -1,0 +1,222 @@
+//! Creates, restarts and removes this node's replicas.
+
+use super::view::Placement;
+use super::{Controller, Visit, Work};
+use crate::catalog::CATALOG;
+use crate::partition::{INITIAL_POSITION, Members, Phase};
+use raftyard_node::entries::{LogIndex, LogPosition};
+use raftyard_node::errors::{CreateGroupError, RemoveError, Unavailable};
+use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_node::{Configuration, GroupConfig, GroupId, ReadMode, ReplicaId};
+use raftyard_raft::planted::{Bug, planted};
+use std::time::Duration;
+
+/// The number of poll intervals for which a node waits to apply a split itself, before it joins the child with an empty replica.
+const JOIN_AFTER: u32 = 8;
+/// The number of poll intervals after which an empty replica that the catalog does not list is removed.
+const UNLISTED_AFTER: u32 = 40;
+/// How long the parent's leader campaigns for the child. After that, the election timeouts take over.
+const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause between two restarts doubles at most this many times.
+const RESTART_BACKOFF_MAX: u32 = 6;
+
+impl Controller {
+    /// Takes the next step for one group.
+    pub(super) async fn visit(&self, group: GroupId, visit: &mut Visit) -> Work {
+        visit.is_filling = false;
+        let work = self.take_step(group, visit).await;
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| !visit.is_filling) {
+            cluster.view().filling.remove(&group);
+        }
+        // A replica that fails again soon after its restart must keep its backoff.
+        let may_fail_again = visit.restarts > 0 && self.router.environment.now() < visit.restart_at;
+        if may_fail_again { Work::Pending } else { work }
+    }
+
+    async fn take_step(&self, group: GroupId, visit: &mut Visit) -> Work {
+        let (node, local) = (&self.router.node, &self.router.local);
+        let hosted = local.hosted(group);
+        if hosted.as_ref().is_some_and(|hosted| hosted.is_detached || hosted.record.phase == Phase::Merged) {
+            return self.remove(group).await;
+        }
+        let status = match node.group(group).status().await {
+            Ok(status) => Some(status),
+            Err(Unavailable::NoSuchGroup) => None,
+            Err(_) => return Work::Pending,
+        };
+        let state = local.state_of(group);
+        let stored_replica = state.as_ref().and_then(|(_, members)| members.configuration.member_on(local.own));
+        let replica = status.as_ref().map(|status| status.replica).or(stored_replica.map(|member| member.replica));
+        let placement = self.cluster.as_ref().map_or(Placement::Unknown, |cluster| cluster.placement(group));
+        let (mut is_obsolete, is_expected) = match &placement {
+            _ if hosted.is_some_and(|hosted| local.routes().is_merged_away(&hosted.record.descriptor)) => (true, false),
+            Placement::Listed { members, wanted } => {
+                let (replica, is_wanted) =
+                    (replica.or(state.as_ref().map(|_| ReplicaId(0))), wanted.contains(&local.own));
+                let is_removed = replica.is_some_and(|replica| is_removed(members, replica, local.own, is_wanted));
+                (is_removed, is_wanted || members.configuration.member_on(local.own).is_some())
+            }
+            Placement::Unlisted => (false, false),
+            Placement::Unknown => (false, true),
+        };
+        // Nothing proves the removal of an empty replica if its group was merged away, or if it is a replacement that was never added.
+        if !is_obsolete && !is_expected && state.is_none() && status.is_some() {
+            is_obsolete = self.waited(visit) >= self.router.config.poll_interval * UNLISTED_AFTER
+                && self.cluster.as_ref().is_some_and(|cluster| cluster.is_current());
+            if !is_obsolete {
+                return Work::Pending;
+            }
+        }
+        let work = match (status, state) {
+            _ if is_obsolete && !local.may_drop_children(group) => return Work::Pending,
+            _ if is_obsolete => return self.remove(group).await,
+            (None, Some(state)) => self.adopt(group, state).await,
+            (None, None) => self.join(group, &placement, visit).await,
+            (Some(status), _) if status.role == RoleName::Failed => self.restart(group, visit).await,
+            (Some(status), Some(_)) if !local.activities().get(group).has_data => self.reopen_with_data(&status).await,
+            (Some(status), Some(_)) => self.lead(&status, &placement, visit).await,
+            // The replica waits for a snapshot.
+            (Some(_), None) => Work::Done,
+        };
+        // The partition must be in the catalog even if it has no leader, because other members may have to join it.
+        let is_reported =
+            self.cluster.as_ref().is_none_or(|cluster| cluster.report_if_newer(group, self.waited(visit)));
+        if is_reported { work } else { Work::Pending }
+    }
+
+    /// Creates an initial replica over the data that a split or the bootstrap has stored.
+    async fn adopt(&self, group: GroupId, (position, members): (LogPosition, Members)) -> Work {
+        if position != INITIAL_POSITION {
+            // The log has lost this replica. The node replaces it when the group's leader contacts it.
+            return Work::Pending;
+        }
+        let (node, local) = (&self.router.node, &self.router.local);
+        let is_preferred =
+            members.configuration.preferred_leader() == Some(local.own) && !planted(Bug::ChildWaitsForTimeout);
+        let led_parent = local.activities().get(group).parent.filter(|_| is_preferred);
+        led_parent.into_iter().for_each(|parent| self.announce_commit(parent));
+        let config =
+            GroupConfig { group, configuration: Configuration::clone(&members.configuration), preferred_leader: None };
+        match node.adopt_group(config, position).await {
+            Ok(()) => {}
+            Err(CreateGroupError::Removed { .. }) => return self.remove(group).await,
+            Err(error) => {
+                tracing::debug!(%group, %error, "cannot create the replica of a partition yet");
+                return Work::Pending;
+            }
+        }
+        local.activities().note_adopted(group);
+        if let Some(parent) = led_parent {
+            self.campaign(parent, group).await;
+        }
+        Work::Pending
+    }
+
+    /// The preferred leader campaigns when it is created, but the other members may not have applied the split by then.
+    async fn campaign(&self, parent: GroupId, child: GroupId) {
+        let (handle, mut backoff) = (self.router.node.group(child), self.router.backoff(CAMPAIGN_TIMEOUT));
+        while backoff.pause().await {
+            match handle.status().await {
+                Ok(status) if status.leader.is_none() && status.term <= INITIAL_POSITION.term => {
+                    self.announce_commit(parent);
+                    let _ = handle.campaign().await;
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// Followers learn of a commit with the next message, which may be two heartbeat intervals away. A barrier sends one now.
+    fn announce_commit(&self, group: GroupId) {
+        drop(self.router.node.group(group).read_barrier(ReadMode::Index));
+    }
+
+    /// Creates an empty replica if the catalog lists this node as a member.
+    async fn join(&self, group: GroupId, placement: &Placement, visit: &Visit) -> Work {
+        let local = &self.router.local;
+        let member = match placement {
+            Placement::Listed { members, .. } => members.configuration.member_on(local.own),
+            Placement::Unlisted | Placement::Unknown => None,
+        };
+        let Some(member) = member else {
+            // The node may be creating a replacement. It opens the store before the replica exists, and reports nothing afterwards.
+            let may_be_created = local.activities().is_known(group)
+                && self.waited(visit) < self.router.config.poll_interval * UNLISTED_AFTER;
+            return if may_be_created { Work::Pending } else { Work::Done };
+        };
+        let range = local.routes().descriptor(group).map(|descriptor| descriptor.range.clone());
+        let may_split_here = range.is_some_and(|range| local.table().overlapping(&range).next().is_some());
+        if !may_split_here || self.waited(visit) >= self.router.config.poll_interval * JOIN_AFTER {
+            let result = self.router.node.join_group(group, member.replica).await;
+            tracing::debug!(%group, replica = %member.replica, ?result, "joining a group");
+        }
+        Work::Pending
+    }
+
+    /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it keeps its term
+    /// and its vote.
+    async fn reopen_with_data(&self, status: &GroupStatus) -> Work {
+        let (node, group) = (&self.router.node, status.group);
+        if planted(Bug::JoinedChildRecreated) {
+            return self.remove(group).await;
+        }
+        if status.last_index == LogIndex(0) && node.close_group(group).await.is_ok() {
+            let _ = node.group(group).restart().await;
+        }
+        Work::Pending
+    }
+
+    async fn restart(&self, group: GroupId, visit: &mut Visit) -> Work {
+        let (router, now) = (&self.router, self.router.environment.now());
+        if self.cluster.is_none() {
+            return Work::Done;
+        }
+        if now < visit.restart_at {
+            return Work::Pending;
+        }
+        visit.restart_at = now + router.config.poll_interval * (2 << visit.restarts.min(RESTART_BACKOFF_MAX));
+        visit.restarts += 1;
+        let lacks_source = router.local.activities().get(group).lacks_source;
+        if lacks_source && self.has_been_overtaken(group) {
+            // Without its data, the replica discards its log and receives a snapshot from after the merge.
+            self.forget(group).await;
+        }
+        let result = router.node.group(group).restart().await;
+        tracing::info!(%group, ?result, "restarting a failed replica");
+        Work::Pending
+    }
+
+    /// Whether another replica of a partition has a newer range than this node's replica.
+    fn has_been_overtaken(&self, group: GroupId) -> bool {
+        let Some(hosted) = self.router.local.hosted(group) else { return false };
+        let own = &hosted.record.descriptor;
+        self.router.local.routes().descriptor(group).is_some_and(|known| known.generation > own.generation)
+    }
+
+    /// Removes a replica and its data, as soon as no merge can need them.
+    async fn remove(&self, group: GroupId) -> Work {
+        if !self.router.local.table().is_pinned(group) {
+            match self.router.node.remove_group_anyway(group).await {
+                Ok(()) | Err(RemoveError::Unavailable(Unavailable::NoSuchGroup)) => self.forget(group).await,
+                Err(error) => tracing::debug!(%group, %error, "cannot remove a replica yet"),
+            }
+        }
+        // The next visit checks the result. The node may also have been added to the group again.
+        Work::Pending
+    }
+
+    async fn forget(&self, group: GroupId) {
+        if self.router.local.state_of(group).is_some()
+            && let Err(error) = self.router.unblock(move |local| local.forget(group)).await
+        {
+            let what = if group == CATALOG { "the catalog" } else { "a partition" };
+            tracing::warn!(%group, %error, "cannot delete the data of {what}");
+        }
+    }
+}
+
+fn is_removed(members: &Members, replica: ReplicaId, own: raftyard_node::NodeId, is_wanted: bool) -> bool {
+    let configuration = &members.configuration;
+    let member = configuration.member_on(own).map(|member| member.replica);
+    crate::steps::is_removed(replica, member, configuration.highest_replica(), is_wanted)
+}

@@ -1,0 +1,133 @@
+//! Time and threads. All other code reaches them through [`Environment`], so that the simulator can run it deterministically.
+
+use futures_lite::future::block_on;
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant, SystemTime};
+
+/// A future that any executor can run.
+pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// The services of the host.
+pub trait Environment: Send + Sync {
+    /// A monotonic clock.
+    fn now(&self) -> Duration;
+
+    /// The time of day in microseconds. Safety does not depend on it.
+    fn timestamp(&self) -> u64;
+
+    /// A number that no other process of the cluster has used.
+    fn nonce(&self) -> u64;
+
+    /// Resolves after `duration`.
+    fn sleep(&self, duration: Duration) -> BoxFuture<()>;
+
+    /// Runs work that may block. The future resolves when the work has finished.
+    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()>;
+}
+
+/// The environment of a real process.
+pub(crate) struct Host {
+    started: Instant,
+    /// Each piece of blocking work holds a clone, so that a shutdown can wait until the store is no longer in use.
+    in_use: flume::WeakSender<()>,
+}
+
+impl Host {
+    pub(crate) fn new(in_use: &flume::Sender<()>) -> Host {
+        Host { started: Instant::now(), in_use: in_use.downgrade() }
+    }
+}
+
+impl Environment for Host {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    fn timestamp(&self) -> u64 {
+        SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros() as u64)
+    }
+
+    fn nonce(&self) -> u64 {
+        RandomState::new().hash_one(self.timestamp())
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        Box::pin(futures_timer::Delay::new(duration))
+    }
+
+    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        let in_use = self.in_use.upgrade();
+        Box::pin(blocking::unblock(move || {
+            // A panic of the store must not stop the background work. The caller sees that the work has no result.
+            drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)));
+            drop(in_use);
+        }))
+    }
+}
+
+/// A request or an operation. Await it on any executor, or call [`wait`](Operation::wait). It starts when it is first polled.
+#[must_use = "an operation does nothing until it is awaited or waited for"]
+pub struct Operation<T>(BoxFuture<T>);
+
+impl<T> Operation<T> {
+    pub(crate) fn new(future: impl Future<Output = T> + Send + 'static) -> Operation<T> {
+        Operation(Box::pin(future))
+    }
+
+    /// Blocks this thread until the result is available. Do not call this on an async executor.
+    pub fn wait(self) -> T {
+        block_on(self.0)
+    }
+}
+
+impl<T> Future for Operation<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<T> {
+        self.0.as_mut().poll(context)
+    }
+}
+
+impl<T> fmt::Debug for Operation<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Operation")
+    }
+}
+
+/// Pauses that grow from a fraction of a write's latency, until a deadline.
+pub(crate) struct Backoff<'a> {
+    environment: &'a dyn Environment,
+    pause: Duration,
+    deadline: Duration,
+}
+
+impl<'a> Backoff<'a> {
+    const PAUSE_MIN: Duration = Duration::from_micros(200);
+    const PAUSE_MAX: Duration = Duration::from_millis(50);
+
+    pub(crate) fn new(environment: &'a dyn Environment, timeout: Duration) -> Backoff<'a> {
+        Backoff { environment, pause: Backoff::PAUSE_MIN, deadline: environment.now() + timeout }
+    }
+
+    pub(crate) fn remaining(&self) -> Duration {
+        self.deadline.saturating_sub(self.environment.now())
+    }
+
+    /// Waits before the next attempt. Returns false if the deadline has passed.
+    pub(crate) async fn pause(&mut self) -> bool {
+        self.pause_at_least(Duration::ZERO).await
+    }
+
+    pub(crate) async fn pause_at_least(&mut self, minimum: Duration) -> bool {
+        let remaining = self.remaining();
+        if remaining.is_zero() {
+            return false;
+        }
+        self.environment.sleep(self.pause.max(minimum).min(remaining)).await;
+        self.pause = (self.pause * 5 / 4).min(Backoff::PAUSE_MAX);
+        true
+    }
+}

@@ -1,0 +1,105 @@
+//! The errors of requests and operations.
+
+use raftyard_node::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+use std::io;
+
+/// Why a node could not be opened.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum OpenError {
+    /// A setting is invalid.
+    #[error("{0}")]
+    Config(String),
+    /// The store returned an error, or contains invalid records.
+    #[error("cannot open the partitions: {0}")]
+    Store(#[from] io::Error),
+    /// The node did not start.
+    #[error(transparent)]
+    Node(#[from] raftyard_node::errors::OpenError),
+}
+
+/// Why a command or a query has no response.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RequestError {
+    /// No leader accepted the request in time. It has had no effect, so you can repeat it. The text describes the last attempt.
+    #[error("the request was not handled within request_timeout; the last attempt failed: {0}")]
+    Unavailable(String),
+    /// The command may have been applied, or may be applied later.
+    #[error("the outcome of the command is unknown: {0}")]
+    Unknown(String),
+    /// The request cannot succeed, for example because it is too large or this node has stopped. It has had no effect.
+    #[error("the request was rejected: {0}")]
+    Failed(String),
+}
+
+/// Why a split, a merge or a change to the cluster has not completed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum OperationError {
+    /// The operation was not performed, and no range or node has changed.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    /// The operation could not be submitted, or its outcome is unknown.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    /// The operation has started, and continues without its caller.
+    #[error("the operation has not completed within request_timeout, and continues in the background")]
+    InProgress,
+}
+
+/// Why an operation was rejected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Rejection {
+    /// The split key is not in the partition, or is its first key.
+    #[error("the split key must be in the partition's range, and after its first key")]
+    KeyOutsideRange,
+    /// The split key is too long.
+    #[error("a split key can have at most {0} bytes; use a prefix of the key")]
+    KeyTooLong(usize),
+    /// The second partition does not start where the first one ends.
+    #[error("only a partition and its right neighbour can be merged")]
+    NotAdjacent,
+    /// The descriptor of this partition is outdated.
+    #[error("partition {0} has changed since its descriptor was read; get the current descriptor and try again")]
+    Stale(GroupId),
+    /// This partition takes part in a merge or a membership change.
+    #[error("partition {0} is being merged or is changing its members; try again when that has finished")]
+    Conflict(GroupId),
+    /// The two partitions are not on the same nodes.
+    #[error("both partitions must have their replicas on the same nodes, including this node; move the replicas first")]
+    NotColocated,
+    /// The id for a new partition is invalid or in use.
+    #[error("group id {0} is reserved or in use; choose an id above 1 that the cluster has never used")]
+    GroupExists(GroupId),
+    /// The merge was aborted. Both partitions serve, and the right one has a new generation.
+    #[error("the merge was aborted because a replica did not respond or the members changed; try again")]
+    Aborted,
+    /// The node is not part of the cluster.
+    #[error("node {0} is not part of the cluster")]
+    UnknownNode(NodeId),
+    /// The node id is zero, is in use, or was used before.
+    #[error("node id {0} is invalid or has been used; choose an id above 0 that the cluster has never used")]
+    NodeExists(NodeId),
+    /// Another node has this address.
+    #[error("node {0} has the same address; remove that node first, or use another address")]
+    AddressInUse(NodeId),
+    /// Too few nodes would remain.
+    #[error(
+        "{nodes} nodes cannot hold {replicas} replicas of each partition; add a node first, or lower the number of replicas"
+    )]
+    TooFewNodes {
+        /// The number of nodes that would remain.
+        nodes: usize,
+        /// The number of replicas of each partition.
+        replicas: usize,
+    },
+    /// No node would be left to lead.
+    #[error("no active node would be left to lead the partitions; add a node first")]
+    NoActiveNode,
+    /// A value is beyond its limit.
+    #[error("{0}")]
+    Invalid(String),
+}

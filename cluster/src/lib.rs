@@ -1,0 +1,72 @@
+//! Range partitions for storage engines.
+//!
+//! You implement [`PartitionStore`] for your database. Raftyard divides its keys into partitions, replicates each partition as a
+//! Raft group, and splits and merges partitions without copying data.
+//!
+//! | Type | Use it if |
+//! |---|---|
+//! | [`Cluster`] | Raftyard should place, route, split, merge and repair the partitions. |
+//! | [`PartitionedNode`] | You have your own placement service, and need only splits and merges. |
+//!
+//! `docs/library/partitions.md` is the guide, and `docs/internals/partitions.md` explains why the protocols are safe.
+//!
+//! # Examples
+//!
+//! ```
+//! use raftyard_cluster::testing::MemoryStore;
+//! use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
+//! use raftyard_node::{NodeId, testing::TestCluster};
+//!
+//! let config = ClusterConfig::new([NodeSpec::new(NodeId(1), "127.0.0.1:7000".parse()?)]);
+//! let cluster = Cluster::open(TestCluster::new(1).builder(NodeId(1)), config, MemoryStore::default())?;
+//! cluster.propose("pear", "green").wait()?;
+//!
+//! let partition = cluster.route(b"pear").ok_or("no partition")?;
+//! let (left, right) = cluster.split(&partition, "m").wait()?;
+//! assert!(right.range().contains(b"pear") && !left.range().contains(b"pear"));
+//! assert_eq!(cluster.read("pear", "").wait()?, "green");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+#![forbid(unsafe_code)]
+
+pub mod placement;
+pub mod steps;
+pub mod testing;
+
+mod catalog;
+mod cluster;
+mod codec;
+mod config;
+mod controller;
+mod environment;
+mod error;
+mod local;
+mod partition;
+mod partitioned_node;
+mod range;
+mod range_map;
+mod router;
+mod routes;
+mod store;
+
+pub use catalog::{NodeState, Usage};
+pub use cluster::{Cluster, ClusterStatus, NodeStatus, PartitionStatus};
+pub use config::{ClusterConfig, NodeSpec, PartitionConfig};
+pub use environment::Operation;
+pub use error::{OpenError, OperationError, Rejection, RequestError};
+pub use partitioned_node::PartitionedNode;
+pub use range::{Descriptor, KeyRange};
+pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+
+/// The parts that the simulator needs to run a cluster without threads. They are not part of the supported API.
+#[doc(hidden)]
+pub mod simulation {
+    pub use crate::cluster::PreparedCluster;
+    pub use crate::environment::{BoxFuture, Environment};
+    pub use crate::local::{StoredPartition, stored_partitions};
+}
+
+/// Locks a mutex whose data stays valid if a thread panics.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

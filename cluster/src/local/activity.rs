@@ -1,0 +1,129 @@
+//! What the local replicas have done recently, and which of them need the controller's attention. None of this is stored.
+
+use raftyard_node::GroupId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::task::Waker;
+use std::time::Duration;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Activity {
+    pub(crate) leads: bool,
+    pub(crate) has_leader: bool,
+    /// Whether the replica has opened with the stored data, or has installed it.
+    pub(crate) has_data: bool,
+    /// The parent, if this process has applied the split that created the partition and has not created its replica yet.
+    pub(crate) parent: Option<GroupId>,
+    /// Whether the replica has failed on a merge whose source it lacks.
+    pub(crate) lacks_source: bool,
+    /// The requests per second in the last window.
+    pub(crate) load: u64,
+    /// Whether the size or the load may have changed since they were measured.
+    pub(crate) needs_measuring: bool,
+    /// The requests in the current window.
+    requests: u64,
+    /// The size of the commands since the last measurement.
+    written: u64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Activities {
+    groups: BTreeMap<GroupId, Activity>,
+    /// The groups that had requests in this window or in the last one.
+    busy: BTreeSet<GroupId>,
+    woken: BTreeSet<GroupId>,
+    controller: Option<Waker>,
+}
+
+impl Activities {
+    pub(crate) fn get(&self, group: GroupId) -> Activity {
+        self.groups.get(&group).copied().unwrap_or_default()
+    }
+
+    /// Whether a replica of the group has opened on this node, and has not been destroyed.
+    pub(crate) fn is_known(&self, group: GroupId) -> bool {
+        self.groups.contains_key(&group)
+    }
+
+    pub(crate) fn groups(&self) -> impl Iterator<Item = GroupId> + '_ {
+        self.groups.keys().copied()
+    }
+
+    /// Asks the controller to look at a group.
+    pub(crate) fn wake(&mut self, group: GroupId) {
+        self.woken.insert(group);
+        self.controller.take().into_iter().for_each(Waker::wake);
+    }
+
+    pub(crate) fn take_woken(&mut self, controller: &Waker) -> BTreeSet<GroupId> {
+        self.controller = Some(controller.clone());
+        std::mem::take(&mut self.woken)
+    }
+
+    /// Ends a window of load measurement. A leader is measured after `bytes_step` of writes, when its writes stop, and when its
+    /// load is significant.
+    pub(crate) fn end_window(&mut self, length: Duration, bytes_step: u64, load_step: u64) {
+        for group in std::mem::take(&mut self.busy) {
+            let Some(activity) = self.groups.get_mut(&group) else { continue };
+            let (requests, before) = (std::mem::take(&mut activity.requests), activity.load);
+            activity.load = (requests as f64 / length.as_secs_f64()) as u64;
+            let has_grown = activity.written >= bytes_step || activity.written > 0 && requests == 0;
+            activity.needs_measuring |= has_grown || activity.load.max(before) >= load_step;
+            if requests > 0 {
+                self.busy.insert(group);
+            }
+            if activity.needs_measuring && activity.leads {
+                self.wake(group);
+            }
+        }
+    }
+
+    pub(crate) fn note_measured(&mut self, group: GroupId) {
+        self.groups.entry(group).and_modify(|activity| (activity.needs_measuring, activity.written) = (false, 0));
+    }
+
+    /// The load before a split says nothing about either half. If the split has failed, the partition is measured again.
+    pub(crate) fn note_split_attempt(&mut self, group: GroupId, is_done: bool) {
+        self.groups.entry(group).and_modify(|activity| match is_done {
+            true => (activity.load, activity.requests) = (0, 0),
+            false => activity.needs_measuring = true,
+        });
+    }
+
+    pub(crate) fn note_adopted(&mut self, group: GroupId) {
+        self.groups.entry(group).and_modify(|activity| activity.parent = None);
+    }
+
+    pub(super) fn count(&mut self, group: GroupId, requests: u64, bytes: u64) {
+        if let Some(activity) = self.groups.get_mut(&group).filter(|_| requests > 0) {
+            if activity.requests == 0 {
+                self.busy.insert(group);
+            }
+            (activity.requests, activity.written) = (activity.requests + requests, activity.written + bytes);
+        }
+    }
+
+    pub(super) fn note_opened(&mut self, group: GroupId, has_data: bool) {
+        let activity = self.groups.entry(group).or_default();
+        (activity.has_data, activity.leads, activity.has_leader, activity.lacks_source) =
+            (has_data, false, false, false);
+        self.wake(group);
+    }
+
+    pub(super) fn note_leader(&mut self, group: GroupId, has_leader: bool, leads: bool) {
+        let activity = self.groups.entry(group).or_default();
+        (activity.has_leader, activity.leads) = (has_leader, leads);
+        self.wake(group);
+    }
+
+    pub(super) fn note_split(&mut self, parent: GroupId, child: GroupId) {
+        self.groups.entry(child).or_default().parent = Some(parent);
+    }
+
+    pub(super) fn note_missing_source(&mut self, target: GroupId) {
+        self.groups.entry(target).or_default().lacks_source = true;
+    }
+
+    pub(super) fn remove(&mut self, group: GroupId) {
+        self.groups.remove(&group);
+    }
+}

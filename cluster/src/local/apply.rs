@@ -1,0 +1,222 @@
+//! Applies committed commands to partitions and to the catalog.
+
+use super::{Hosted, Transaction, invalid_request, no_record};
+use crate::catalog::CATALOG;
+use crate::codec::{decode, encode};
+use crate::error::Rejection;
+use crate::partition::{Attempt, ClientId, Command, LastCommand, Members, Phase, Record, Reply, Verdict};
+use crate::store::Request;
+use bytes::Bytes;
+use raftyard_node::entries::LogPosition;
+use raftyard_node::store::GroupBatch;
+use raftyard_raft::planted::{Bug, planted};
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>) -> io::Result<()> {
+    let group = part.group();
+    let members = part
+        .membership()
+        .map(|change| Members { configuration: Arc::new(change.configuration), index: part.position().index });
+    if group == CATALOG {
+        return apply_to_catalog(transaction, part, members);
+    }
+    let Some(hosted) = transaction.get(group) else {
+        part.fail(no_record(group));
+        return Ok(());
+    };
+    let mut partition = Applying { transaction, stored: Arc::clone(&hosted.record), hosted };
+    let (mut requests, mut bytes) = (0, 0);
+    for command in part.commands() {
+        let position = LogPosition { index: command.index, term: command.term };
+        let reply = match decode(command.data) {
+            Ok(Command::Write { key, data, session }) => {
+                (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
+                partition.write(&key, &data, session)?
+            }
+            Ok(command) => {
+                // A step of a split or a merge gets a separate batch, because it may clear a range.
+                partition.save();
+                partition.transaction.commit()?;
+                if let Err(problem) = partition.check_local_state(&command) {
+                    part.fail(io::Error::other(problem));
+                    return Ok(());
+                }
+                partition.restructure(command, position)?
+            }
+            Err(_) => invalid_request(),
+        };
+        partition.hosted.position = position;
+        part.respond(encode(&reply));
+    }
+    if let Some(members) = members {
+        partition.hosted.record = Arc::new(partition.hosted.record.with_members(members));
+    }
+    partition.hosted.position = part.position();
+    partition.save();
+    transaction.local.activities().count(group, requests, bytes);
+    Ok(())
+}
+
+/// A partition whose commands are being applied.
+struct Applying<'a, 'b> {
+    transaction: &'a mut Transaction<'b>,
+    hosted: Hosted,
+    /// The record that the transaction already has.
+    stored: Arc<Record>,
+}
+
+impl Applying<'_, '_> {
+    fn save(&mut self) {
+        if Arc::ptr_eq(&self.stored, &self.hosted.record) {
+            self.transaction.advance(self.hosted.clone());
+        } else {
+            self.stored = Arc::clone(&self.hosted.record);
+            self.transaction.put(self.hosted.clone());
+        }
+    }
+
+    fn write(&mut self, key: &Bytes, data: &Bytes, session: Option<(ClientId, u64)>) -> io::Result<Reply> {
+        let record = &self.hosted.record;
+        let (group, range) = (record.group(), &record.descriptor.range);
+        if !record.is_serving() || !range.contains(key) {
+            return Ok(Reply::Elsewhere(Arc::clone(record)));
+        }
+        match session.map(|(client, stamp)| self.transaction.sessions(group).check(client, stamp, record.horizon)) {
+            Some(Verdict::Duplicate(response)) => return Ok(Reply::Response(response)),
+            Some(Verdict::Expired) => return Ok(Reply::Expired(record.horizon)),
+            Some(Verdict::New) | None => {}
+        }
+        let response = self.transaction.batch()?.apply(Request { key, data, range })?;
+        if let Some((client, stamp)) = session {
+            self.transaction.add_sessions(group, [(client, LastCommand { stamp, response: response.clone() })]);
+            self.limit_sessions();
+        }
+        Ok(Reply::Response(response))
+    }
+
+    fn limit_sessions(&mut self) {
+        let record = &mut self.hosted.record;
+        if let Some(stamp) = self.transaction.evict_sessions(record.group(), record.sessions_max) {
+            Arc::make_mut(record).horizon = record.horizon.max(stamp);
+        }
+    }
+
+    /// Checks what a step needs from the other partitions on this node. If that is missing, only this replica can be at fault.
+    fn check_local_state(&self, command: &Command) -> Result<(), String> {
+        let (record, phase_of) =
+            (&self.hosted.record, |group| self.transaction.get(group).map(|other| other.record.phase));
+        match command {
+            Command::Split { generation, key, child, leader }
+                if record.split(*generation, key, *child, *leader).is_ok()
+                    && phase_of(*child).is_some_and(|phase| phase != Phase::Merged) =>
+            {
+                Err(format!("a split of partition {} reuses the id of partition {child}", record.group()))
+            }
+            // Every member has confirmed that it has the frozen source. This replica was added later, or has lost data.
+            &Command::CommitMerge(attempt @ Attempt { target, source, .. })
+                if record.phase == Phase::Merging(attempt) && phase_of(source) != Some(Phase::Frozen(attempt)) =>
+            {
+                self.transaction.local.activities().note_missing_source(target);
+                Err(format!(
+                    "partition {target} has absorbed partition {source}, whose data is not on this node; replace this replica"
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Applies a step of a split or a merge.
+    fn restructure(&mut self, command: Command, position: LogPosition) -> io::Result<Reply> {
+        let record = Arc::clone(&self.hosted.record);
+        let (group, phase) = (record.group(), record.phase);
+        let changed = match command {
+            Command::Split { generation, key, child, leader } => match record.split(generation, &key, child, leader) {
+                Ok([parent, child]) => self.create_child(child).map(|()| Ok(parent))?,
+                Err(rejection) => Err(rejection),
+            },
+            Command::BeginMerge { generation, source, source_generation } => {
+                let attempt = Attempt { target: group, index: position.index, source, generation: source_generation };
+                record.begin_merge(generation, attempt)
+            }
+            Command::Freeze(attempt) => record.freeze(attempt),
+            Command::Unfreeze(attempt) => Ok(record.unfreeze(attempt)),
+            Command::CommitMerge(attempt) if phase == Phase::Merging(attempt) => Ok(self.absorb(attempt)),
+            Command::AbortMerge(attempt) if phase == Phase::Merging(attempt) => {
+                Ok(record.with_phase(Phase::Aborting(attempt)))
+            }
+            Command::EndMerge(attempt) if phase == Phase::Aborting(attempt) => Ok(record.with_phase(Phase::Serving)),
+            Command::CommitMerge(_) | Command::AbortMerge(_) | Command::EndMerge(_) => Err(Rejection::Stale(group)),
+            Command::Write { .. } => unreachable!("the caller applies writes"),
+        };
+        let changed = match changed {
+            Ok(changed) => changed,
+            Err(rejection) => return Ok(Reply::Rejected(rejection)),
+        };
+        (self.hosted.record, self.hosted.position) = (Arc::new(changed), position);
+        self.limit_sessions();
+        self.save();
+        self.transaction.commit()?;
+        Ok(Reply::Record(Arc::clone(&self.hosted.record)))
+    }
+
+    fn create_child(&mut self, child: Record) -> io::Result<()> {
+        let (parent, group, local) = (self.hosted.record.group(), child.group(), self.transaction.local);
+        // A new member of the parent may replay a split that happened before it was added.
+        let is_member = child.members.configuration.member_on(local.own).is_some();
+        if self.transaction.get(group).is_some() || !is_member {
+            return if planted(Bug::ForeignChildKept) {
+                Ok(())
+            } else {
+                self.transaction.clear(&child.descriptor.range)
+            };
+        }
+        if !planted(Bug::SessionsNotCopied) {
+            let sessions = self.transaction.sessions(parent).to_vec();
+            self.transaction.add_sessions(group, sessions);
+        }
+        local.routes().set_leader(group, child.members.configuration.preferred_leader());
+        local.activities().note_split(parent, group);
+        self.transaction.create(child);
+        Ok(())
+    }
+
+    fn absorb(&mut self, attempt: Attempt) -> Record {
+        let source = self.transaction.get(attempt.source).expect("check_local_state has found the source");
+        let sessions = self.transaction.sessions(attempt.source).to_vec();
+        self.transaction.add_sessions(attempt.target, sessions);
+        let merged = self.hosted.record.absorb(&source.record);
+        self.transaction.mark_merged(source);
+        merged
+    }
+}
+
+fn apply_to_catalog(
+    transaction: &mut Transaction<'_>,
+    part: &mut GroupBatch<'_>,
+    members: Option<Members>,
+) -> io::Result<()> {
+    let local = transaction.local;
+    let mut guard = local.catalog();
+    let (Some(catalog), mut changed) = (guard.as_mut(), BTreeSet::new()) else {
+        part.fail(no_record(CATALOG));
+        return Ok(());
+    };
+    for command in part.commands() {
+        let command = decode(command.data).map_err(|error| Rejection::Invalid(error.to_string()));
+        part.respond(encode(&command.and_then(|command| catalog.apply(command, &mut changed))));
+    }
+    let has_new_members = members.is_some();
+    members.into_iter().for_each(|members| catalog.set_members(members));
+    catalog.position = part.position();
+    transaction.store_catalog(catalog, changed);
+    drop(guard);
+    if has_new_members {
+        local.activities().wake(CATALOG);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,98 @@
+//! The orders of events that the simulator's storms reach too rarely.
+
+use super::*;
+use crate::local::Local;
+use crate::range::{Descriptor, KeyRange};
+use crate::testing::MemoryStore;
+use raftyard_node::entries::{LogIndex, Term};
+use raftyard_node::testing::TestCluster;
+use raftyard_node::{GroupId, NodeId};
+
+const LEFT: GroupId = GroupId(2);
+const RIGHT: GroupId = GroupId(3);
+
+/// A node whose commands are applied without a log.
+struct Replica {
+    local: Arc<Local>,
+    store: MemoryStore,
+}
+
+fn members(nodes: u64) -> Members {
+    Members::initial(TestCluster::new(nodes).group_of_all(LEFT).configuration)
+}
+
+impl Replica {
+    /// Returns a node with one partition, whose members are on nodes 1 to 3, and which has the keys `a` and `z`.
+    fn new(node: u64) -> Replica {
+        let store = MemoryStore::default();
+        let (local, _) = Local::load(NodeId(node), false, Box::new(store.clone())).unwrap();
+        let descriptor = Descriptor { group: LEFT, range: KeyRange::default(), generation: 1, next: None };
+        let create = |transaction: &mut Transaction<'_>| {
+            transaction.create(Record::new(descriptor, members(3), 1));
+            Ok(())
+        };
+        local.write(create).unwrap();
+        let replica = Replica { local, store };
+        for key in ["a", "z"] {
+            replica.with(LEFT, |partition| partition.write(&key.into(), &"value".into(), None));
+        }
+        replica
+    }
+
+    fn with(&self, group: GroupId, apply: impl FnOnce(&mut Applying<'_, '_>) -> io::Result<Reply>) -> Reply {
+        let change = |transaction: &mut Transaction<'_>| {
+            let hosted = transaction.get(group).unwrap();
+            apply(&mut Applying { transaction, stored: Arc::clone(&hosted.record), hosted })
+        };
+        self.local.write(change).unwrap()
+    }
+
+    fn step(&self, group: GroupId, command: Command) -> Reply {
+        self.with(group, |partition| {
+            let index = LogIndex(partition.hosted.position.index.0 + 1);
+            partition.restructure(command, LogPosition { index, term: Term(1) })
+        })
+    }
+
+    fn split(&self) {
+        self.step(LEFT, Command::Split { generation: 1, key: "m".into(), child: RIGHT, leader: NodeId(1) });
+    }
+}
+
+#[test]
+fn a_node_outside_the_child_deletes_its_half_when_it_replays_a_split() {
+    let replica = Replica::new(4);
+    replica.split();
+    assert!(replica.local.hosted(RIGHT).is_none());
+    assert_eq!(replica.store.pairs().into_keys().collect::<Vec<_>>(), ["a"]);
+}
+
+#[test]
+fn a_membership_change_in_the_target_aborts_a_merge() {
+    let replica = Replica::new(1);
+    replica.split();
+    replica.step(LEFT, Command::BeginMerge { generation: 2, source: RIGHT, source_generation: 2 });
+    let Phase::Merging(attempt) = replica.local.hosted(LEFT).unwrap().record.phase else {
+        panic!("the merge has not begun")
+    };
+    replica.step(RIGHT, Command::Freeze(attempt));
+    let reply = replica.with(LEFT, |partition| {
+        partition.hosted.record = Arc::new(partition.hosted.record.with_members(members(4)));
+        partition.restructure(Command::CommitMerge(attempt), partition.hosted.position)
+    });
+    assert!(matches!(reply, Reply::Rejected(Rejection::Stale(LEFT))), "{reply:?}");
+}
+
+#[cfg(raftyard_planted)]
+#[test]
+fn planted_bugs_are_found() {
+    let tests: [(Bug, fn()); 2] = [
+        (Bug::ForeignChildKept, a_node_outside_the_child_deletes_its_half_when_it_replays_a_split),
+        (Bug::MergeAcrossChange, a_membership_change_in_the_target_aborts_a_merge),
+    ];
+    for (bug, test) in tests {
+        raftyard_raft::planted::plant(Some(bug));
+        assert!(std::panic::catch_unwind(test).is_err(), "{bug:?} is not found");
+    }
+    raftyard_raft::planted::plant(None);
+}

@@ -1,0 +1,237 @@
+//! The partitions and the catalog replica of this node. [`Local`] implements Raftyard's `Store` on top of the application's
+//! [`PartitionStore`], and keeps a copy of the records in memory.
+//!
+//! The ranges of the local partitions never overlap, and the store contains no data outside of them. Every write goes through a
+//! [`Transaction`], which keeps these two invariants atomically.
+
+mod activity;
+mod apply;
+mod records;
+mod snapshots;
+mod table;
+mod transaction;
+
+pub(crate) use activity::Activities;
+pub use records::{StoredPartition, stored_partitions};
+pub(crate) use table::{Hosted, Table};
+pub(crate) use transaction::Transaction;
+
+use crate::catalog::{CATALOG, Catalog, Head};
+use crate::codec::{decode, encode};
+use crate::error::Rejection;
+use crate::lock;
+use crate::partition::{Members, Phase, Query, Reply};
+use crate::routes::Routes;
+use crate::store::{PartitionStore, Request};
+use bytes::Bytes;
+use raftyard_node::entries::{LogIndex, LogPosition};
+use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
+use raftyard_node::{Configuration, GroupId, NodeId};
+use raftyard_raft::planted::{Bug, planted};
+use snapshots::Reservations;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use transaction::Writer;
+
+pub(crate) struct Local {
+    pub(crate) own: NodeId,
+    pub(crate) store: Box<dyn PartitionStore>,
+    /// Whether the routes eventually include every partition.
+    has_catalog: bool,
+    /// Held for a whole transaction. It is locked before any of the other mutexes, which are held only briefly.
+    writer: Mutex<Writer>,
+    table: Mutex<Table>,
+    catalog: Mutex<Option<Catalog>>,
+    reservations: Mutex<Reservations>,
+    activities: Mutex<Activities>,
+    routes: Mutex<Routes>,
+    /// The error of an fsync that has failed.
+    sync_failure: Mutex<Option<String>>,
+    this: Weak<Local>,
+}
+
+impl Local {
+    /// Reads the records. Also returns the catalog's head as this node has last seen it.
+    pub(crate) fn load(
+        own: NodeId,
+        has_catalog: bool,
+        store: Box<dyn PartitionStore>,
+    ) -> io::Result<(Arc<Local>, Option<Head>)> {
+        let loaded = records::load(store.records()?)?;
+        if let Some(owner) = loaded.owner.filter(|owner| *owner != own) {
+            return Err(io::Error::other(format!(
+                "the store belongs to node {owner}, but this is node {own}; use this node's own store"
+            )));
+        }
+        let mut routes = Routes::default();
+        loaded.table.values().for_each(|hosted| routes.learn_record(&hosted.record));
+        let local = Arc::new_cyclic(|this| Local {
+            own,
+            store,
+            has_catalog,
+            writer: Mutex::new(Writer::new(loaded.sessions, loaded.owner.is_some())),
+            table: Mutex::new(loaded.table),
+            catalog: Mutex::new(loaded.catalog),
+            reservations: Mutex::default(),
+            activities: Mutex::default(),
+            routes: Mutex::new(routes),
+            sync_failure: Mutex::default(),
+            this: Weak::clone(this),
+        });
+        Ok((local, loaded.seen_head))
+    }
+
+    pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
+        lock(&self.table)
+    }
+
+    pub(crate) fn catalog(&self) -> MutexGuard<'_, Option<Catalog>> {
+        lock(&self.catalog)
+    }
+
+    pub(crate) fn activities(&self) -> MutexGuard<'_, Activities> {
+        lock(&self.activities)
+    }
+
+    pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
+        lock(&self.routes)
+    }
+
+    pub(crate) fn hosted(&self, group: GroupId) -> Option<Hosted> {
+        self.table().get(group).cloned()
+    }
+
+    /// The position and the members of a partition or of the catalog, if this node has its data.
+    pub(crate) fn state_of(&self, group: GroupId) -> Option<(LogPosition, Members)> {
+        if group == CATALOG {
+            return self.catalog().as_ref().map(|catalog| (catalog.position, catalog.head.members.clone()));
+        }
+        self.table().get(group).map(|hosted| (hosted.position, hosted.record.members.clone()))
+    }
+
+    /// Runs `change` as one atomic write.
+    pub(crate) fn write<T>(&self, change: impl FnOnce(&mut Transaction<'_>) -> io::Result<T>) -> io::Result<T> {
+        let mut transaction = Transaction::begin(self)?;
+        let result = change(&mut transaction)?;
+        transaction.end()?;
+        Ok(result)
+    }
+
+    /// Whether a lagging replica of `group` may delete the keys that have gone to other partitions since.
+    ///
+    /// This node may have acknowledged a split that it has not applied, and may have the only copy of the child's keys that is left.
+    /// The keys therefore stay until each of their partitions that has a member here is seen to have a leader.
+    pub(crate) fn may_drop_children(&self, group: GroupId) -> bool {
+        let Some(Hosted { record, .. }) =
+            self.hosted(group).filter(|hosted| self.has_catalog && hosted.record.phase != Phase::Merged)
+        else {
+            return true;
+        };
+        let (range, mut next) = (&record.descriptor.range, Some(record.descriptor.range.start.clone()));
+        while let Some(key) = next.filter(|key| range.contains(key)) {
+            let routes = self.routes();
+            let Some((owner, destination)) = routes.descriptor_of(&key).cloned().zip(routes.locate_key(&key)) else {
+                return false;
+            };
+            drop(routes);
+            if owner.group != group
+                && destination.nodes.contains(&self.own)
+                && !self.activities().get(owner.group).has_leader
+            {
+                return false;
+            }
+            next = owner.range.end;
+        }
+        true
+    }
+
+    /// Deletes the data of a group whose replica does not run, unless a merge may still need it.
+    pub(crate) fn forget(&self, group: GroupId) -> io::Result<()> {
+        self.write(|transaction| if self.table().is_pinned(group) { Ok(()) } else { transaction.delete(group) })?;
+        self.sync()
+    }
+
+    fn query(&self, group: GroupId, query: &Query) -> io::Result<Reply> {
+        let record = self.hosted(group).ok_or_else(|| no_record(group))?.record;
+        let Query::Read { key, data } = query else { return Ok(Reply::Record(record)) };
+        // The read index is confirmed, and this group applies nothing during the read. No other group can change these keys.
+        let range = &record.descriptor.range;
+        if !record.is_serving() || !range.contains(key) && !planted(Bug::RangeNotChecked) {
+            return Ok(Reply::Elsewhere(record));
+        }
+        self.activities().count(group, 1, 0);
+        self.store.read(Request { key, data, range }).map(Reply::Response)
+    }
+}
+
+impl Store for Local {
+    fn open(&self, group: GroupId) -> io::Result<LogPosition> {
+        // Beginning a transaction reloads the records after a failed write.
+        self.write(|_| {
+            let position = self.state_of(group).map(|(position, _)| position);
+            self.activities().note_opened(group, position.is_some());
+            Ok(position.unwrap_or_default())
+        })
+    }
+
+    fn members(&self, group: GroupId) -> io::Result<Option<(Configuration, LogIndex)>> {
+        Ok(self.state_of(group).map(|(_, members)| (Configuration::clone(&members.configuration), members.index)))
+    }
+
+    fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+        self.write(|transaction| batch.iter_mut().try_for_each(|part| apply::apply(transaction, part)))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        // The controller syncs too, and after a failure no later fsync can be trusted.
+        let mut failure = lock(&self.sync_failure);
+        if let Some(error) = &*failure {
+            return Err(io::Error::other(format!("an fsync of the store has failed, so restart the node: {error}")));
+        }
+        self.store.sync().inspect_err(|error| *failure = Some(error.to_string()))
+    }
+
+    fn read(&self, group: GroupId, query: &Bytes) -> io::Result<Bytes> {
+        Ok(encode(&match decode(query) {
+            Ok(query) if group != CATALOG => self.query(group, &query)?,
+            _ => invalid_request(),
+        }))
+    }
+
+    fn snapshot(&self, group: GroupId) -> io::Result<Option<Snapshot>> {
+        self.write(|transaction| snapshots::take(transaction, group))
+    }
+
+    fn offer(&self, group: GroupId, header: &[u8]) -> io::Result<Offer> {
+        snapshots::offer(&self.this.upgrade().expect("the caller holds a reference"), group, header)
+    }
+
+    fn destroy(&self, group: GroupId) -> io::Result<()> {
+        self.write(|transaction| {
+            // The record of a merged source stays until the removal is durable, because only this record says to repeat it.
+            let is_merged = self.hosted(group).is_some_and(|hosted| hosted.record.phase == Phase::Merged);
+            if is_merged || self.table().is_pinned(group) {
+                transaction.detach(group);
+                return Ok(());
+            }
+            transaction.delete(group)
+        })
+    }
+
+    fn on_leader_change(&self, group: GroupId, leader: Option<NodeId>) {
+        self.routes().set_leader(group, leader);
+        self.activities().note_leader(group, leader.is_some(), leader == Some(self.own));
+    }
+}
+
+fn no_record(group: GroupId) -> io::Error {
+    io::Error::other(format!(
+        "group {group} is not a partition on this node, or its records are missing from the store"
+    ))
+}
+
+fn invalid_request() -> Reply {
+    Reply::Rejected(Rejection::Invalid(
+        "the request is invalid; send requests through Cluster or PartitionedNode".to_owned(),
+    ))
+}

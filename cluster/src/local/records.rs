@@ -1,0 +1,104 @@
+//! The keys of the records in the application's store, and reading the records at startup.
+
+use super::{Hosted, Table};
+use crate::catalog::{CATALOG, Catalog, Head};
+use crate::codec::{corrupt, decode, encode};
+use crate::partition::{ClientId, Phase, Record, Sessions};
+use crate::range::Descriptor;
+use bytes::Bytes;
+use raftyard_node::entries::{LogIndex, LogPosition, Term};
+use raftyard_node::{Configuration, GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+/// The key of a record. The comments name the type of its value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Key {
+    /// `NodeId`. The first write to a store creates this record.
+    Owner,
+    /// `(Record, bool)`. The flag is `Hosted::is_detached`.
+    Partition(GroupId),
+    /// `(LogIndex, Term)`. It is separate from the partition's record, because every batch writes it.
+    Position(GroupId),
+    /// `LastCommand`.
+    Session(GroupId, ClientId),
+    /// `Head`, if this node has a replica of the catalog.
+    CatalogHead,
+    /// `Entry`.
+    CatalogEntry(GroupId),
+    /// `Head`. Every node stores a copy, which has the addresses that it needs after a restart.
+    SeenHead,
+}
+
+#[derive(Default)]
+pub(super) struct Loaded {
+    pub(super) owner: Option<NodeId>,
+    pub(super) table: Table,
+    pub(super) sessions: BTreeMap<GroupId, Sessions>,
+    pub(super) catalog: Option<Catalog>,
+    pub(super) seen_head: Option<Head>,
+}
+
+pub(super) fn encode_position(position: LogPosition) -> Bytes {
+    encode(&(position.index, position.term))
+}
+
+pub(super) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
+    let (mut loaded, mut positions) = (Loaded::default(), BTreeMap::new());
+    let (mut partitions, mut head, mut entries) = (Vec::new(), None, Vec::new());
+    for (key, value) in records {
+        match decode(&key)? {
+            Key::Owner => loaded.owner = Some(decode(&value)?),
+            Key::Partition(_) => partitions.push(decode::<(Arc<Record>, bool)>(&value)?),
+            Key::Position(group) => positions.extend([(group, decode::<(LogIndex, Term)>(&value)?)]),
+            Key::Session(group, client) => {
+                loaded.sessions.entry(group).or_default().insert(client, decode(&value)?);
+            }
+            Key::CatalogHead => head = Some(decode(&value)?),
+            Key::CatalogEntry(_) => entries.push(decode(&value)?),
+            Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
+        }
+    }
+    let position = |group| match positions.get(&group) {
+        Some(&(index, term)) => Ok(LogPosition { index, term }),
+        None => Err(corrupt(&format!("the position of group {group} is missing"))),
+    };
+    for (record, is_detached) in partitions {
+        let group = record.group();
+        loaded.table.set(group, Some(Hosted { record, position: position(group)?, is_detached }));
+    }
+    loaded.catalog = head.map(|head| io::Result::Ok(Catalog::new(position(CATALOG)?, head, entries))).transpose()?;
+    Ok(loaded)
+}
+
+/// A partition as the simulator sees it in a node's records.
+#[derive(Clone, Debug)]
+pub struct StoredPartition {
+    /// The descriptor.
+    pub descriptor: Descriptor,
+    /// The members.
+    pub members: Arc<Configuration>,
+    /// The position of the data.
+    pub position: LogPosition,
+    /// Whether the partition has not been absorbed on this node.
+    pub owns_keys: bool,
+    /// Whether it is a frozen source.
+    pub is_frozen: bool,
+    /// Whether it takes no part in a merge.
+    pub is_idle: bool,
+}
+
+/// Decodes the partitions in a node's records.
+pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
+    let describe = |Hosted { record, position, .. }: &Hosted| StoredPartition {
+        descriptor: record.descriptor.clone(),
+        members: Arc::clone(&record.members.configuration),
+        position: *position,
+        owns_keys: record.phase != Phase::Merged,
+        is_frozen: matches!(record.phase, Phase::Frozen(_)),
+        is_idle: record.phase == Phase::Serving,
+    };
+    Ok(load(records)?.table.values().map(describe).collect())
+}

@@ -1,0 +1,243 @@
+//! The snapshots of partitions and of the catalog.
+//!
+//! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded sessions and those
+//! sessions, and continues with the application's snapshot. The catalog has an empty header, and its whole state takes the place of
+//! the sessions.
+
+use super::{Hosted, Local, Transaction};
+use crate::catalog::{CATALOG, Catalog, Entry, Head};
+use crate::codec::{corrupt, decode, encode};
+use crate::lock;
+use crate::partition::{ClientId, LastCommand, Phase, Record};
+use crate::range::KeyRange;
+use crate::store::PartitionSink;
+use bytes::Bytes;
+use raftyard_node::GroupId;
+use raftyard_node::machine::{Base, SnapshotSource};
+use raftyard_node::store::{Offer, Snapshot, StoreSink};
+use raftyard_raft::planted::{Bug, planted};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
+/// The ranges of the snapshots that are being received. A group may have two while an aborted transfer is being dropped.
+#[derive(Debug, Default)]
+pub(super) struct Reservations {
+    ranges: BTreeMap<u64, (GroupId, KeyRange)>,
+    next: u64,
+}
+
+pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Result<Option<Snapshot>> {
+    let local = transaction.local;
+    if group == CATALOG {
+        let state = local
+            .catalog()
+            .as_ref()
+            .map(|catalog| encode(&(&catalog.head, catalog.entries.values().collect::<Vec<_>>())));
+        return Ok(state.map(|state| Snapshot::new(Source::new(&state, None))));
+    }
+    let Some(Hosted { record, .. }) = transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged)
+    else {
+        return Ok(None);
+    };
+    let (sessions, data) =
+        (encode(&transaction.sessions(group).to_vec()), local.store.snapshot(&record.descriptor.range)?);
+    Ok(Some(Snapshot::new(Source::new(&sessions, Some(data))).with_header(encode(&record))))
+}
+
+pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Result<Offer> {
+    let mut sink = Sink { local: Arc::clone(local), prefix: Vec::new(), partition: None, reservation: None };
+    if group == CATALOG {
+        return Ok(Offer::Accept(Box::new(sink)));
+    }
+    let Some(record) = decode::<Record>(header).ok().filter(|record| record.group() == group) else {
+        return Ok(Offer::Reject);
+    };
+    let range = &record.descriptor.range;
+    local.routes().learn_record(&record);
+    let shrinks = local
+        .hosted(group)
+        .is_some_and(|own| range.end.as_ref().is_some_and(|end| own.record.descriptor.range.contains(end)));
+    if !can_install(local, &record) || shrinks && !local.may_drop_children(group) {
+        return Ok(Offer::Later);
+    }
+    let mut reservations = lock(&local.reservations);
+    if reservations.ranges.values().any(|(other, reserved)| *other != group && reserved.overlaps(range)) {
+        return Ok(Offer::Later);
+    }
+    let number = reservations.next;
+    reservations.next += 1;
+    reservations.ranges.insert(number, (group, range.clone()));
+    drop(reservations);
+    sink.reservation = Some(number);
+    let data = local.store.restore(range)?;
+    sink.partition = Some((record, data));
+    Ok(Offer::Accept(Box::new(sink)))
+}
+
+/// Whether a snapshot would overwrite no other partition's keys, except those of the source that it has absorbed.
+fn can_install(local: &Local, record: &Record) -> bool {
+    let table = local.table();
+    let is_absorbed = table.get(record.group()).is_some_and(|own| own.record.phase == Phase::Merged);
+    let is_free = table
+        .overlapping(&record.descriptor.range)
+        .all(|other| other == record.group() || Some(other) == record.absorbed);
+    !is_absorbed && (is_free || planted(Bug::OverlapAccepted))
+}
+
+struct Source {
+    prefix: Option<Bytes>,
+    data: Option<Box<dyn SnapshotSource + Send>>,
+}
+
+impl Source {
+    fn new(prefix: &[u8], data: Option<Box<dyn SnapshotSource + Send>>) -> Source {
+        Source { prefix: Some([&(prefix.len() as u64).to_le_bytes(), prefix].concat().into()), data }
+    }
+}
+
+impl SnapshotSource for Source {
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        match (self.prefix.take(), &mut self.data) {
+            (None, Some(data)) => data.next(bytes_max),
+            (prefix, _) => Ok(prefix),
+        }
+    }
+
+    fn on_accepted(&mut self, reply: &[u8]) {
+        self.data.iter_mut().for_each(|data| data.on_accepted(reply));
+    }
+}
+
+struct Sink {
+    local: Arc<Local>,
+    prefix: Vec<u8>,
+    /// `None` for the catalog.
+    partition: Option<(Record, Box<dyn PartitionSink>)>,
+    reservation: Option<u64>,
+}
+
+impl Sink {
+    /// The number of bytes that the prefix lacks, as far as its length is known.
+    fn missing(&self) -> u64 {
+        let length = self.prefix.first_chunk().map_or(0, |length| u64::from_le_bytes(*length));
+        length.saturating_add(8) - self.prefix.len() as u64
+    }
+}
+
+impl StoreSink for Sink {
+    fn reply(&self) -> Bytes {
+        self.partition.as_ref().map(|(_, data)| data.reply()).unwrap_or_default()
+    }
+
+    fn write(&mut self, mut chunk: &[u8]) -> io::Result<()> {
+        while !chunk.is_empty() && self.missing() > 0 {
+            let taken;
+            (taken, chunk) = chunk.split_at(self.missing().min(chunk.len() as u64) as usize);
+            self.prefix.extend_from_slice(taken);
+        }
+        match &mut self.partition {
+            Some((_, data)) if !chunk.is_empty() => data.write(chunk),
+            _ => Ok(()),
+        }
+    }
+
+    fn finish(mut self: Box<Self>, base: &Base) -> io::Result<()> {
+        if self.missing() > 0 {
+            return Err(corrupt("the snapshot is incomplete"));
+        }
+        let (partition, prefix) = (self.partition.take(), &self.prefix[8..]);
+        self.local.write(|transaction| match partition {
+            Some((record, data)) => install(transaction, record, decode(prefix)?, data, base),
+            None => {
+                let (head, entries): (Head, Vec<Entry>) = decode(prefix)?;
+                transaction.replace_catalog(Some(Catalog::new(base.position, head, entries)));
+                transaction.local.activities().note_opened(CATALOG, true);
+                Ok(())
+            }
+        })
+    }
+}
+
+impl Drop for Sink {
+    fn drop(&mut self) {
+        self.reservation.inspect(|number| drop(lock(&self.local.reservations).ranges.remove(number)));
+    }
+}
+
+fn install(
+    transaction: &mut Transaction<'_>,
+    record: Record,
+    sessions: Vec<(ClientId, LastCommand)>,
+    data: Box<dyn PartitionSink>,
+    base: &Base,
+) -> io::Result<()> {
+    let group = record.group();
+    let own = transaction.get(group);
+    if let Some(own) = own.clone().filter(|own| own.record.phase == Phase::Merged) {
+        // The target has absorbed this partition during the transfer. The replica only waits for its removal.
+        transaction.advance(Hosted { position: base.position, ..own });
+        return Ok(());
+    }
+    if !can_install(transaction.local, &record) {
+        return Err(io::Error::other(format!(
+            "another partition has taken keys of partition {group} during its snapshot"
+        )));
+    }
+    // The keys that this replica has owned beyond the snapshot belong to children that it never created.
+    let mut replaced = record.descriptor.range.clone();
+    if let Some(own) = own.filter(|_| !planted(Bug::SkippedSplitKeepsData)) {
+        extend(&mut replaced, &own.record.descriptor.range);
+    }
+    let source = record.absorbed.and_then(|source| transaction.get(source));
+    let source = source.filter(|source| source.record.phase != Phase::Merged && !planted(Bug::SnapshotKeepsSource));
+    if let Some(source) = source {
+        let range = &source.record.descriptor.range;
+        if range.overlaps(&replaced) || replaced.end.as_ref() == Some(&range.start) {
+            extend(&mut replaced, range);
+            transaction.mark_merged(source);
+        }
+    }
+    transaction.clear_sessions(group);
+    transaction.add_sessions(group, sessions);
+    transaction.put(Hosted { record: Arc::new(record), position: base.position, is_detached: false });
+    transaction.local.activities().note_opened(group, true);
+    transaction.commit_with(|records| data.finish(&replaced, records))
+}
+
+/// Extends `range` to the end of a range that overlaps it or follows it.
+fn extend(range: &mut KeyRange, other: &KeyRange) {
+    range.end = range.end.take().zip(other.end.clone()).map(|(end, other)| end.max(other));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::Members;
+    use crate::range::Descriptor;
+    use crate::testing::MemoryStore;
+    use raftyard_node::NodeId;
+    use raftyard_node::store::Store;
+    use raftyard_node::testing::TestCluster;
+
+    #[test]
+    fn a_snapshot_that_skips_a_split_waits_until_the_child_has_a_leader() {
+        let (local, _) = Local::load(NodeId(1), true, Box::new(MemoryStore::default())).unwrap();
+        let descriptor = Descriptor { group: GroupId(2), range: KeyRange::default(), generation: 1, next: None };
+        let before =
+            Record::new(descriptor, Members::initial(TestCluster::new(3).group_of_all(GroupId(2)).configuration), 1);
+        let [parent, child] = before.split(1, &"m".into(), GroupId(3), NodeId(2)).unwrap();
+        let create = |transaction: &mut Transaction<'_>| {
+            transaction.create(before);
+            Ok(())
+        };
+        local.write(create).unwrap();
+        let is_deferred =
+            |record: &Record| matches!(local.offer(record.group(), &encode(record)).unwrap(), Offer::Later);
+        assert!(is_deferred(&parent), "the child is unknown");
+        assert!(is_deferred(&child), "the local parent covers the child");
+        assert!(is_deferred(&parent), "the child has no leader");
+        local.on_leader_change(child.group(), Some(NodeId(2)));
+        assert!(!is_deferred(&parent));
+    }
+}

@@ -1,0 +1,211 @@
+//! Atomic writes to the store. Changes to partitions become visible to other threads only when the store has committed them.
+
+use super::records::{self, Key, encode_position};
+use super::{Hosted, Local};
+use crate::catalog::{CATALOG, Catalog, Head};
+use crate::codec::encode;
+use crate::lock;
+use crate::partition::{ClientId, INITIAL_POSITION, LastCommand, Phase, Record, Sessions};
+use crate::range::KeyRange;
+use crate::store::{RecordChange, WriteBatch};
+use bytes::Bytes;
+use raftyard_node::GroupId;
+use raftyard_node::entries::LogPosition;
+use raftyard_raft::planted::{Bug, planted};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, MutexGuard};
+
+/// The state that only transactions use.
+pub(super) struct Writer {
+    sessions: BTreeMap<GroupId, Sessions>,
+    /// Whether the store has been written to.
+    has_owner: bool,
+    /// Set while a transaction runs. If it is still set afterwards, memory may differ from the store.
+    is_dirty: bool,
+}
+
+impl Writer {
+    pub(super) const fn new(sessions: BTreeMap<GroupId, Sessions>, has_owner: bool) -> Writer {
+        Writer { sessions, has_owner, is_dirty: false }
+    }
+}
+
+pub(crate) struct Transaction<'a> {
+    pub(super) local: &'a Local,
+    batch: Option<Box<dyn WriteBatch + 'a>>,
+    partitions: BTreeMap<GroupId, Option<Hosted>>,
+    records: BTreeMap<Key, Option<Bytes>>,
+    /// This field is last, so that an unfinished batch is dropped before the next transaction starts.
+    writer: MutexGuard<'a, Writer>,
+}
+
+impl<'a> Transaction<'a> {
+    pub(super) fn begin(local: &'a Local) -> io::Result<Transaction<'a>> {
+        let mut writer = lock(&local.writer);
+        if std::mem::replace(&mut writer.is_dirty, true) {
+            let loaded = records::load(local.store.records()?)?;
+            (writer.sessions, writer.has_owner) = (loaded.sessions, loaded.owner.is_some());
+            // A write that has reported an error may have been committed.
+            let groups: Vec<GroupId> = loaded.table.values().map(|hosted| hosted.record.group()).collect();
+            *local.table() = loaded.table;
+            *local.catalog() = loaded.catalog;
+            groups.into_iter().for_each(|group| local.activities().wake(group));
+        }
+        Ok(Transaction { local, batch: None, partitions: BTreeMap::new(), records: BTreeMap::new(), writer })
+    }
+
+    pub(super) fn end(mut self) -> io::Result<()> {
+        self.commit()?;
+        self.writer.is_dirty = false;
+        Ok(())
+    }
+
+    /// Whether nothing was ever written to the store.
+    pub(crate) fn is_store_new(&self) -> bool {
+        !self.writer.has_owner
+    }
+
+    /// Writes the changes so far, and starts a new batch.
+    pub(super) fn commit(&mut self) -> io::Result<()> {
+        if self.batch.is_none() && self.records.is_empty() {
+            return Ok(());
+        }
+        let batch = self.batch.take().map_or_else(|| self.local.store.begin(), Ok)?;
+        self.commit_with(|records| batch.commit(records))
+    }
+
+    /// Lets `write` store the changed records, and then publishes the changes.
+    pub(super) fn commit_with(&mut self, write: impl FnOnce(&[RecordChange]) -> io::Result<()>) -> io::Result<()> {
+        if !std::mem::replace(&mut self.writer.has_owner, true) {
+            self.records.insert(Key::Owner, Some(encode(&self.local.own)));
+        }
+        let records = std::mem::take(&mut self.records).into_iter();
+        write(&records.map(|(key, value)| RecordChange { key: encode(&key), value }).collect::<Vec<_>>())?;
+        let (mut table, mut changed) = (self.local.table(), Vec::new());
+        for (group, hosted) in std::mem::take(&mut self.partitions) {
+            if table.set(group, hosted.clone()) {
+                changed.push((group, hosted));
+            }
+        }
+        drop(table);
+        for (group, hosted) in changed {
+            hosted.iter().for_each(|hosted| self.local.routes().learn_record(&hosted.record));
+            self.local.activities().wake(group);
+        }
+        Ok(())
+    }
+
+    pub(super) fn batch(&mut self) -> io::Result<&mut (dyn WriteBatch + 'a)> {
+        let batch = self.batch.take().map_or_else(|| self.local.store.begin(), Ok)?;
+        Ok(&mut **self.batch.insert(batch))
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> Option<Hosted> {
+        self.partitions.get(&group).cloned().unwrap_or_else(|| self.local.hosted(group))
+    }
+
+    /// Stores a partition that a split or the bootstrap has created.
+    pub(crate) fn create(&mut self, record: Record) {
+        self.put(Hosted { record: Arc::new(record), position: INITIAL_POSITION, is_detached: false });
+    }
+
+    pub(super) fn put(&mut self, hosted: Hosted) {
+        let group = hosted.record.group();
+        self.records.insert(Key::Partition(group), Some(encode(&(&hosted.record, hosted.is_detached))));
+        self.advance(hosted);
+    }
+
+    /// Stores a partition whose record has not changed.
+    pub(super) fn advance(&mut self, hosted: Hosted) {
+        let group = hosted.record.group();
+        self.records.insert(Key::Position(group), Some(encode_position(hosted.position)));
+        self.partitions.insert(group, Some(hosted));
+    }
+
+    pub(super) fn detach(&mut self, group: GroupId) {
+        if let Some(hosted) = self.get(group) {
+            self.put(Hosted { is_detached: true, ..hosted });
+        }
+    }
+
+    /// Marks a source as absorbed, so that its removal leaves its keys alone.
+    pub(super) fn mark_merged(&mut self, source: Hosted) {
+        self.put(Hosted { record: Arc::new(source.record.with_phase(Phase::Merged)), ..source });
+    }
+
+    pub(super) fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.batch()?.clear(range)
+    }
+
+    /// Deletes the records of a group, and the keys that it owns.
+    pub(super) fn delete(&mut self, group: GroupId) -> io::Result<()> {
+        if group == CATALOG {
+            self.replace_catalog(None);
+        } else if let Some(Hosted { record, .. }) = self.get(group) {
+            if record.phase != Phase::Merged || planted(Bug::SourceNotPinned) {
+                self.clear(&record.descriptor.range)?;
+            }
+            self.clear_sessions(group);
+            self.records.extend([(Key::Partition(group), None), (Key::Position(group), None)]);
+            self.partitions.insert(group, None);
+        }
+        self.local.activities().remove(group);
+        Ok(())
+    }
+
+    pub(super) fn sessions(&mut self, group: GroupId) -> &mut Sessions {
+        self.writer.sessions.entry(group).or_default()
+    }
+
+    pub(super) fn add_sessions(&mut self, group: GroupId, sessions: impl IntoIterator<Item = (ClientId, LastCommand)>) {
+        for (client, last) in sessions {
+            let value = encode(&last);
+            if self.sessions(group).insert(client, last) {
+                self.records.insert(Key::Session(group, client), Some(value));
+            }
+        }
+    }
+
+    /// Evicts the sessions beyond the limit. Returns the newest evicted stamp.
+    pub(super) fn evict_sessions(&mut self, group: GroupId, sessions_max: u32) -> Option<u64> {
+        let mut newest = None;
+        while let Some((stamp, client)) = self.sessions(group).evict(sessions_max) {
+            self.records.insert(Key::Session(group, client), None);
+            newest = Some(stamp);
+        }
+        newest
+    }
+
+    pub(super) fn clear_sessions(&mut self, group: GroupId) {
+        self.evict_sessions(group, 0);
+        self.writer.sessions.remove(&group);
+    }
+
+    pub(crate) fn replace_catalog(&mut self, new: Option<Catalog>) {
+        let mut catalog = self.local.catalog();
+        let old = catalog.iter().flat_map(|old| old.entries.values());
+        self.records.extend(old.map(|entry| (Key::CatalogEntry(entry.descriptor.group), None)));
+        self.records.extend([(Key::CatalogHead, None), (Key::Position(CATALOG), None)]);
+        *catalog = new;
+        if let Some(new) = &*catalog {
+            self.store_catalog(new, new.entries.values().map(|entry| entry.descriptor.group));
+        }
+        drop(catalog);
+        self.local.activities().wake(CATALOG);
+    }
+
+    /// Stores the catalog's head and position, and the entries of the groups that have changed.
+    pub(super) fn store_catalog(&mut self, catalog: &Catalog, changed: impl IntoIterator<Item = GroupId>) {
+        let position: LogPosition = catalog.position;
+        self.records.insert(Key::Position(CATALOG), Some(encode_position(position)));
+        self.records.insert(Key::CatalogHead, Some(encode(&catalog.head)));
+        let entries =
+            changed.into_iter().map(|group| (Key::CatalogEntry(group), catalog.entries.get(group).map(encode)));
+        self.records.extend(entries);
+    }
+
+    pub(crate) fn store_seen_head(&mut self, head: &Head) {
+        self.records.insert(Key::SeenHead, Some(encode(head)));
+    }
+}

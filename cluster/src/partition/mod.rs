@@ -1,0 +1,247 @@
+//! The replicated state of one partition, and the commands that change it. This module performs no I/O.
+
+mod sessions;
+
+pub(crate) use sessions::{ClientId, LastCommand, Sessions, Verdict};
+
+use crate::error::Rejection;
+use crate::range::Descriptor;
+use bytes::Bytes;
+use raftyard_node::entries::{LogIndex, LogPosition, Term};
+use raftyard_node::{Configuration, GroupId, NodeId};
+use raftyard_raft::planted::{Bug, planted};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Every log starts after this position, so that a member without the initial data needs a snapshot.
+pub(crate) const INITIAL_POSITION: LogPosition = LogPosition { index: LogIndex(1), term: Term(1) };
+/// Maximum length of a split key. Two such keys must fit into the header of a snapshot.
+pub(crate) const KEY_BYTES_MAX: usize = 4096;
+
+/// The members of a group, and the index of the entry that contains them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "(Bytes, LogIndex)", into = "(Bytes, LogIndex)")]
+pub(crate) struct Members {
+    pub(crate) configuration: Arc<Configuration>,
+    pub(crate) index: LogIndex,
+}
+
+/// A partition's metadata. All replicas have the same record at the same position, until the partition is merged away.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) descriptor: Descriptor,
+    pub(crate) members: Members,
+    pub(crate) phase: Phase,
+    /// The source of the last merge into this partition.
+    pub(crate) absorbed: Option<GroupId>,
+    /// The newest stamp of a session that was evicted.
+    pub(crate) horizon: u64,
+    pub(crate) sessions_max: u32,
+}
+
+/// A partition's part in a merge. The left partition is the target, and the right partition is the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    Serving,
+    /// This target serves, and may commit the merge.
+    Merging(Attempt),
+    /// This target serves, and will never commit the merge. The source may still be frozen.
+    Aborting(Attempt),
+    /// This source serves nothing.
+    Frozen(Attempt),
+    /// The local replica of the target has absorbed this source, which no longer owns any key.
+    Merged,
+}
+
+/// One attempt to merge two partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    pub(crate) target: GroupId,
+    /// The index of the `BeginMerge` command in the target's log.
+    pub(crate) index: LogIndex,
+    pub(crate) source: GroupId,
+    /// The generation at which the source may be frozen.
+    pub(crate) generation: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Command {
+    /// A command of the application. With a client and a stamp, it is applied at most once.
+    Write {
+        key: Bytes,
+        data: Bytes,
+        session: Option<(ClientId, u64)>,
+    },
+    /// `leader` becomes the child's preferred leader.
+    Split {
+        generation: u64,
+        key: Bytes,
+        child: GroupId,
+        leader: NodeId,
+    },
+    BeginMerge {
+        generation: u64,
+        source: GroupId,
+        source_generation: u64,
+    },
+    Freeze(Attempt),
+    CommitMerge(Attempt),
+    AbortMerge(Attempt),
+    Unfreeze(Attempt),
+    /// The source can no longer be frozen for this attempt.
+    EndMerge(Attempt),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Query {
+    Read { key: Bytes, data: Bytes },
+    Describe,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Reply {
+    /// The application's response.
+    Response(Bytes),
+    /// The record after a command that is not a write, or for `Describe`.
+    Record(Arc<Record>),
+    /// The partition does not serve this key now. The request has had no effect.
+    Elsewhere(Arc<Record>),
+    /// The partition may have forgotten commands up to this stamp. The request has had no effect.
+    Expired(u64),
+    Rejected(Rejection),
+}
+
+impl Members {
+    pub(crate) fn initial(configuration: Configuration) -> Members {
+        Members { configuration: Arc::new(configuration), index: LogIndex(0) }
+    }
+
+    pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
+        self.configuration.members().iter().map(|member| member.node).collect()
+    }
+}
+
+impl From<Members> for (Bytes, LogIndex) {
+    fn from(members: Members) -> (Bytes, LogIndex) {
+        let mut bytes = Vec::new();
+        members.configuration.encode(&mut bytes);
+        (bytes.into(), members.index)
+    }
+}
+
+impl TryFrom<(Bytes, LogIndex)> for Members {
+    type Error = raftyard_node::errors::DecodeError;
+
+    fn try_from((bytes, index): (Bytes, LogIndex)) -> Result<Members, Self::Error> {
+        Ok(Members { configuration: Arc::new(Configuration::decode(&bytes)?), index })
+    }
+}
+
+impl Record {
+    pub(crate) const fn new(descriptor: Descriptor, members: Members, sessions_max: u32) -> Record {
+        Record { descriptor, members, phase: Phase::Serving, absorbed: None, horizon: 0, sessions_max }
+    }
+
+    pub(crate) const fn group(&self) -> GroupId {
+        self.descriptor.group
+    }
+
+    pub(crate) fn is_serving(&self) -> bool {
+        match self.phase {
+            Phase::Serving | Phase::Merging(_) | Phase::Aborting(_) => true,
+            Phase::Frozen(_) => planted(Bug::FrozenServes),
+            Phase::Merged => false,
+        }
+    }
+
+    pub(crate) fn with_phase(&self, phase: Phase) -> Record {
+        Record { phase, ..self.clone() }
+    }
+
+    /// Returns the parent and the child.
+    pub(crate) fn split(
+        &self,
+        generation: u64,
+        key: &Bytes,
+        child: GroupId,
+        leader: NodeId,
+    ) -> Result<[Record; 2], Rejection> {
+        self.check_idle(generation)?;
+        if !self.descriptor.range.can_split_at(key) {
+            return Err(Rejection::KeyOutsideRange);
+        }
+        if child == self.group() || Some(child) == self.descriptor.next {
+            return Err(Rejection::GroupExists(child));
+        }
+        let (left, right) = self.descriptor.split(key, child);
+        let members = Members::initial(Configuration::clone(&self.members.configuration).preferring(leader));
+        let child = Record { horizon: self.horizon, ..Record::new(right, members, self.sessions_max) };
+        Ok([Record { descriptor: left, ..self.clone() }, child])
+    }
+
+    pub(crate) fn begin_merge(&self, generation: u64, attempt: Attempt) -> Result<Record, Rejection> {
+        if let Phase::Merging(current) = self.phase
+            && (Attempt { index: attempt.index, ..current }) == attempt
+        {
+            // The command was repeated.
+            return Ok(self.clone());
+        }
+        self.check_idle(generation)?;
+        if self.descriptor.next != Some(attempt.source) {
+            return Err(Rejection::NotAdjacent);
+        }
+        Ok(self.with_phase(Phase::Merging(attempt)))
+    }
+
+    pub(crate) fn freeze(&self, attempt: Attempt) -> Result<Record, Rejection> {
+        if self.phase != Phase::Frozen(attempt) {
+            self.check_idle(attempt.generation)?;
+        }
+        Ok(self.with_phase(Phase::Frozen(attempt)))
+    }
+
+    /// Ends an attempt at the source. The new generation rejects a `Freeze` that is still in flight.
+    pub(crate) fn unfreeze(&self, attempt: Attempt) -> Record {
+        let mut record = self.clone();
+        match self.phase {
+            Phase::Frozen(frozen) if frozen == attempt => record.phase = Phase::Serving,
+            // The end of the other attempt raises the generation.
+            Phase::Frozen(_) | Phase::Merged => return record,
+            Phase::Serving | Phase::Merging(_) | Phase::Aborting(_) => {}
+        }
+        record.descriptor.generation = record.descriptor.generation.max(attempt.generation + 1);
+        record
+    }
+
+    pub(crate) fn absorb(&self, source: &Record) -> Record {
+        Record {
+            descriptor: self.descriptor.merge(&source.descriptor),
+            phase: Phase::Serving,
+            absorbed: Some(source.group()),
+            horizon: self.horizon.max(source.horizon),
+            ..self.clone()
+        }
+    }
+
+    /// A new member has not confirmed that it has the frozen source, so a membership change aborts a merge.
+    pub(crate) fn with_members(&self, members: Members) -> Record {
+        let phase = match self.phase {
+            Phase::Merging(attempt) if !planted(Bug::MergeAcrossChange) => Phase::Aborting(attempt),
+            phase => phase,
+        };
+        Record { members, phase, ..self.clone() }
+    }
+
+    fn check_idle(&self, generation: u64) -> Result<(), Rejection> {
+        if self.descriptor.generation != generation && !planted(Bug::GenerationIgnored) {
+            Err(Rejection::Stale(self.group()))
+        } else if self.phase != Phase::Serving
+            || self.members.configuration.is_joint() && !planted(Bug::SplitWhileJoint)
+        {
+            Err(Rejection::Conflict(self.group()))
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,448 @@
+//! Sends requests to the leaders of groups, and retries them while that is safe.
+
+use crate::codec::{decode, encode};
+use crate::config::PartitionConfig;
+use crate::environment::{Backoff, Environment};
+use crate::error::{OperationError, Rejection, RequestError};
+use crate::local::Local;
+use crate::lock;
+use crate::partition::{ClientId, Command, KEY_BYTES_MAX, Members, Phase, Query, Record, Reply};
+use crate::range::Descriptor;
+use crate::routes::{Destination, Routes};
+use bytes::Bytes;
+use raftyard_node::errors::{ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable};
+use raftyard_node::{Configuration, GroupId, Node, NodeId, ReadMode};
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// A node's means to reach groups. The public handles and the controller share it.
+pub(crate) struct Router {
+    pub(crate) node: Node,
+    pub(crate) local: Arc<Local>,
+    pub(crate) environment: Arc<dyn Environment>,
+    pub(crate) config: PartitionConfig,
+    /// A message makes the node poll the catalog now.
+    pub(crate) refresh: (flume::Sender<()>, flume::Receiver<()>),
+    clients: Mutex<Clients>,
+}
+
+/// The sessions of this process.
+struct Clients {
+    nonce: u64,
+    created: u32,
+    idle: Vec<u32>,
+    /// The highest stamp that was used or has expired.
+    stamp: u64,
+}
+
+/// What an attempt sends.
+pub(crate) enum Payload {
+    Propose(Bytes),
+    Read(ReadMode, Bytes),
+}
+
+/// The attempts of one request.
+pub(crate) struct Attempts<'a> {
+    router: &'a Router,
+    backoff: Backoff<'a>,
+    /// Whether the request may be sent again although an earlier attempt may have been applied.
+    is_repeatable: bool,
+    pub(crate) may_be_applied: bool,
+    /// Selects the node to try if no leader is known.
+    turn: usize,
+}
+
+/// Why an attempt has no response.
+struct Miss {
+    kind: MissKind,
+    cause: String,
+    leader: Option<NodeId>,
+    retry_after: Option<Duration>,
+}
+
+#[derive(PartialEq)]
+enum MissKind {
+    Temporary,
+    Permanent,
+    Unknown,
+}
+
+impl Router {
+    pub(crate) fn new(
+        node: Node,
+        local: Arc<Local>,
+        environment: Arc<dyn Environment>,
+        config: PartitionConfig,
+    ) -> Router {
+        let clients = Mutex::new(Clients { nonce: environment.nonce(), created: 0, idle: Vec::new(), stamp: 0 });
+        Router { node, local, environment, config, refresh: flume::bounded(1), clients }
+    }
+
+    pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
+        Attempts { router: self, backoff: self.backoff(timeout), is_repeatable, may_be_applied: false, turn: 0 }
+    }
+
+    pub(crate) fn backoff(&self, timeout: Duration) -> Backoff<'_> {
+        Backoff::new(&*self.environment, timeout)
+    }
+
+    pub(crate) fn request_refresh(&self) {
+        // If the channel is full, a refresh is already due.
+        let _ = self.refresh.0.try_send(());
+    }
+
+    /// Calls the store on a thread that may block.
+    pub(crate) async fn unblock<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Local) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (local, (sender, receiver)) = (Arc::clone(&self.local), flume::bounded(1));
+        self.environment.unblock(Box::new(move || drop(sender.send(work(&local))))).await;
+        receiver.try_recv().unwrap_or_else(|_| Err(io::Error::other("the store panicked")))
+    }
+
+    pub(crate) async fn write(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
+        let command = encode(&Command::Write { key: key.clone(), data, session: None });
+        let mut attempts = self.attempts(self.config.request_timeout, false);
+        response(attempts.send_to_key(&key, || Payload::Propose(command.clone())).await?)
+    }
+
+    pub(crate) async fn write_exactly_once(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
+        let client = lock(&self.clients).take();
+        let (mut attempts, mut horizon) = (self.attempts(self.config.request_timeout, true), 0);
+        let result = loop {
+            let stamp = lock(&self.clients).next_stamp(self.environment.timestamp().max(horizon));
+            let command =
+                encode(&Command::Write { key: key.clone(), data: data.clone(), session: Some((client, stamp)) });
+            match attempts.send_to_key(&key, || Payload::Propose(command.clone())).await {
+                Ok(Reply::Expired(_)) if attempts.may_be_applied => {
+                    break Err(RequestError::Unknown(
+                        "the partition has evicted the session; raise sessions_max".to_owned(),
+                    ));
+                }
+                // No attempt has been applied, so the command can get a new stamp.
+                Ok(Reply::Expired(expired)) => {
+                    match attempts.pause("too many sessions are in use", Some(Duration::ZERO)).await {
+                        Ok(()) => horizon = expired,
+                        Err(error) => break Err(error),
+                    }
+                }
+                result => break result.and_then(response),
+            }
+        };
+        lock(&self.clients).idle.push(client.1);
+        result
+    }
+
+    pub(crate) async fn read(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
+        let query = encode(&Query::Read { key: key.clone(), data });
+        let mut attempts = self.attempts(self.config.request_timeout, true);
+        response(attempts.send_to_key(&key, || Payload::Read(self.config.read_mode, query.clone())).await?)
+    }
+
+    /// Reads a partition's current record from its leader.
+    pub(crate) async fn describe(&self, group: GroupId, timeout: Duration) -> Result<Arc<Record>, OperationError> {
+        self.attempts(timeout, true)
+            .send_to_group(group, |_| Payload::Read(ReadMode::Index, encode(&Query::Describe)))
+            .await
+    }
+
+    /// Proposes a step of a merge, which is harmless to repeat. Returns the partition's record after the step.
+    pub(crate) async fn step(
+        &self,
+        group: GroupId,
+        command: &Command,
+        timeout: Duration,
+    ) -> Result<Arc<Record>, OperationError> {
+        self.attempts(timeout, true).send_to_group(group, |_| Payload::Propose(encode(command))).await
+    }
+
+    pub(crate) async fn split(
+        &self,
+        parent: &Descriptor,
+        key: &Bytes,
+        child: GroupId,
+    ) -> Result<(Descriptor, Descriptor), OperationError> {
+        let command = |leader| {
+            Payload::Propose(encode(&Command::Split { generation: parent.generation, key: key.clone(), child, leader }))
+        };
+        let mut attempts = self.attempts(self.config.request_timeout, true);
+        let record = match attempts.send_to_group(parent.group, command).await {
+            Err(OperationError::Rejected(rejection)) if attempts.may_be_applied => {
+                let record = self.describe(parent.group, attempts.backoff.remaining()).await.ok();
+                match record {
+                    Some(record) if record.descriptor.next == Some(child) => record,
+                    // An earlier attempt may still be in flight, or the partition has changed again.
+                    _ => return Err(uncertain(&rejection)),
+                }
+            }
+            result => result?,
+        };
+        let (left, right) = parent.split(key, child);
+        if record.descriptor == left {
+            self.local.routes().learn(&right, &Members::initial(Configuration::clone(&record.members.configuration)));
+        }
+        Ok((left, right))
+    }
+
+    /// Starts a merge, and waits until the target has committed or aborted it.
+    pub(crate) async fn merge(&self, left: &Descriptor, right: &Descriptor) -> Result<Descriptor, OperationError> {
+        let (mut backoff, timeout) = (self.backoff(self.config.request_timeout), self.config.request_timeout);
+        let (target, source) = (self.describe(left.group, timeout).await?, self.describe(right.group, timeout).await?);
+        for (record, expected) in [(&target, left), (&source, right)] {
+            if record.descriptor != *expected {
+                return Err(Rejection::Stale(expected.group).into());
+            } else if record.phase != Phase::Serving {
+                return Err(Rejection::Conflict(expected.group).into());
+            }
+        }
+        if target.members.nodes() != source.members.nodes() {
+            return Err(Rejection::NotColocated.into());
+        }
+        let begin = Command::BeginMerge {
+            generation: left.generation,
+            source: right.group,
+            source_generation: right.generation,
+        };
+        let mut attempts = self.attempts(timeout, true);
+        let mut record = match attempts.send_to_group(left.group, |_| Payload::Propose(encode(&begin))).await {
+            // An earlier attempt may have started the merge, and even finished it.
+            Err(OperationError::Rejected(rejection)) if attempts.may_be_applied => {
+                let has_started = |record: &Arc<Record>| {
+                    record.absorbed == Some(right.group) || matches!(record.phase, Phase::Merging(_))
+                };
+                self.describe(left.group, timeout)
+                    .await
+                    .ok()
+                    .filter(has_started)
+                    .ok_or_else(|| uncertain(&rejection))?
+            }
+            result => result?,
+        };
+        loop {
+            match record.phase {
+                _ if record.absorbed == Some(right.group) => return Ok(left.merge(right)),
+                Phase::Merging(attempt) | Phase::Aborting(attempt) if attempt.source == right.group => {}
+                _ if record.descriptor.next == Some(right.group) => return Err(Rejection::Aborted.into()),
+                _ => return Err(RequestError::Unknown("the left partition has changed again".to_owned()).into()),
+            }
+            if !backoff.pause().await {
+                return Err(OperationError::InProgress);
+            }
+            record = self.describe(left.group, backoff.remaining()).await.map_err(|_| OperationError::InProgress)?;
+        }
+    }
+
+    async fn attempt(&self, group: GroupId, node: NodeId, payload: Payload) -> Result<Bytes, Miss> {
+        let handle = self.node.group(group);
+        let failed_here = |error| ForwardError::Failed { node, error };
+        match payload {
+            Payload::Propose(command) if node == self.node.id() => handle
+                .propose(command)
+                .await
+                .map(|applied| applied.response)
+                .map_err(|error| self.proposal_missed(failed_here(error))),
+            Payload::Propose(command) => handle
+                .propose_on(node, command)
+                .await
+                .map(|applied| applied.response)
+                .map_err(|error| self.proposal_missed(error)),
+            Payload::Read(mode, query) if node == self.node.id() => {
+                let read = handle.read(mode, query).await;
+                read.map(|answer| answer.response)
+                    .map_err(|error| self.read_missed(ForwardError::Failed { node, error }))
+            }
+            Payload::Read(mode, query) => handle
+                .read_on(node, mode, query)
+                .await
+                .map(|answer| answer.response)
+                .map_err(|error| self.read_missed(error)),
+        }
+    }
+
+    fn proposal_missed(&self, error: ForwardError<ProposeError>) -> Miss {
+        let kind = match error {
+            ForwardError::NoReply(_) | ForwardError::Failed { error: ProposeError::Unknown(_), .. } => {
+                MissKind::Unknown
+            }
+            ForwardError::NotHandled(reason) if is_permanent(reason) => MissKind::Permanent,
+            ForwardError::Failed { node, error: ProposeError::NotProposed(reason) } => match reason {
+                NotProposed::TooLarge { .. } => MissKind::Permanent,
+                NotProposed::ShuttingDown if node == self.node.id() => MissKind::Permanent,
+                _ => MissKind::Temporary,
+            },
+            ForwardError::NotHandled(_) => MissKind::Temporary,
+        };
+        Miss { kind, cause: error.to_string(), leader: error.leader(), retry_after: error.retry_after() }
+    }
+
+    fn read_missed(&self, error: ForwardError<ReadError>) -> Miss {
+        let is_permanent = match error {
+            ForwardError::NotHandled(reason) => is_permanent(reason),
+            ForwardError::NoReply(reason) => matches!(reason, NoReply::TooLarge { .. } | NoReply::Stopped),
+            ForwardError::Failed { node, error } => {
+                error == ReadError::LeasesOff || error == Unavailable::Stopped.into() && node == self.node.id()
+            }
+        };
+        let kind = if is_permanent { MissKind::Permanent } else { MissKind::Temporary };
+        Miss { kind, cause: error.to_string(), leader: error.leader(), retry_after: error.retry_after() }
+    }
+}
+
+impl Attempts<'_> {
+    /// Sends a request until a leader responds.
+    pub(crate) async fn send(
+        &mut self,
+        locate: impl Fn(&Routes) -> Option<Destination>,
+        payload: impl Fn(NodeId) -> Payload,
+    ) -> Result<Bytes, RequestError> {
+        let (router, mut was_redirected) = (self.router, false);
+        loop {
+            let destination = locate(&router.local.routes());
+            let Some((group, node)) = destination.and_then(|to| Some((to.group, self.choose_node(&to)?))) else {
+                self.pause("this node does not know the partition yet; check that it was added to the cluster", None)
+                    .await?;
+                continue;
+            };
+            let miss = match router.attempt(group, node, payload(node)).await {
+                Ok(response) => {
+                    if self.turn > 0 {
+                        router.local.routes().set_leader(group, Some(node));
+                    }
+                    return Ok(response);
+                }
+                Err(miss) => miss,
+            };
+            self.may_be_applied |= miss.kind == MissKind::Unknown;
+            if miss.retry_after.is_none() {
+                router.local.routes().set_leader(group, miss.leader);
+                self.turn += 1;
+            }
+            match miss.kind {
+                MissKind::Permanent if !self.may_be_applied => return Err(RequestError::Failed(miss.cause)),
+                MissKind::Permanent => return Err(RequestError::Unknown(miss.cause)),
+                MissKind::Unknown if !self.is_repeatable => return Err(RequestError::Unknown(miss.cause)),
+                _ if miss.leader.is_some() && !std::mem::replace(&mut was_redirected, true) => {}
+                _ => self.pause(&miss.cause, miss.retry_after).await?,
+            }
+        }
+    }
+
+    /// Sends a request until the partition that serves `key` responds.
+    async fn send_to_key(&mut self, key: &[u8], payload: impl Fn() -> Payload) -> Result<Reply, RequestError> {
+        let mut last = None;
+        loop {
+            let response = self.send(|routes| routes.locate_key(key), |_| payload()).await?;
+            let record = match decode_reply(&response)? {
+                Reply::Elsewhere(record) => record,
+                reply => return Ok(reply),
+            };
+            self.router.local.routes().learn_record(&record);
+            if last.replace(record.group()) == Some(record.group())
+                || !record.is_serving()
+                || self.backoff.remaining().is_zero()
+            {
+                self.pause("the partition is being merged, or this node's route is outdated", None).await?;
+            }
+        }
+    }
+
+    async fn send_to_group(
+        &mut self,
+        group: GroupId,
+        payload: impl Fn(NodeId) -> Payload,
+    ) -> Result<Arc<Record>, OperationError> {
+        let response = self.send(|routes| routes.locate_group(group), payload).await?;
+        match decode_reply(&response)? {
+            Reply::Record(record) => {
+                self.router.local.routes().learn_record(&record);
+                Ok(record)
+            }
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    fn choose_node(&self, to: &Destination) -> Option<NodeId> {
+        let first = to.nodes.iter().position(|node| *node == self.router.node.id()).unwrap_or(0);
+        to.leader.or_else(|| to.nodes.get((first + self.turn) % to.nodes.len().max(1)).copied())
+    }
+
+    async fn pause(&mut self, cause: &str, retry_after: Option<Duration>) -> Result<(), RequestError> {
+        if retry_after.is_none() {
+            self.router.request_refresh();
+        }
+        let continues = self.backoff.pause_at_least(retry_after.unwrap_or_default()).await;
+        if continues { Ok(()) } else { Err(self.give_up(cause.to_owned())) }
+    }
+
+    fn give_up(&self, cause: String) -> RequestError {
+        if self.may_be_applied { RequestError::Unknown(cause) } else { RequestError::Unavailable(cause) }
+    }
+}
+
+impl Clients {
+    fn take(&mut self) -> ClientId {
+        let number = self.idle.pop().unwrap_or_else(|| {
+            self.created = self.created.wrapping_add(1);
+            self.created
+        });
+        (self.nonce, number)
+    }
+
+    fn next_stamp(&mut self, after: u64) -> u64 {
+        self.stamp = self.stamp.max(after) + 1;
+        self.stamp
+    }
+}
+
+/// The error for a rejection that follows an attempt without a reply. That attempt may have caused it, or may still be in flight.
+pub(crate) fn uncertain(rejection: &Rejection) -> OperationError {
+    RequestError::Unknown(format!("an attempt had no reply, and the next one was rejected: {rejection}")).into()
+}
+
+/// Checks a split before anything is proposed.
+pub(crate) fn check_split(local: &Local, parent: &Descriptor, key: &[u8]) -> Result<(), Rejection> {
+    if key.len() > KEY_BYTES_MAX {
+        Err(Rejection::KeyTooLong(KEY_BYTES_MAX))
+    } else if !parent.range.can_split_at(key) {
+        Err(Rejection::KeyOutsideRange)
+    } else {
+        check_current(local, parent)
+    }
+}
+
+/// Checks a merge before anything is proposed.
+pub(crate) fn check_merge(local: &Local, left: &Descriptor, right: &Descriptor) -> Result<(), Rejection> {
+    if left.range.end.as_ref() != Some(&right.range.start) {
+        return Err(Rejection::NotAdjacent);
+    }
+    check_current(local, left).and(check_current(local, right))
+}
+
+fn check_current(local: &Local, descriptor: &Descriptor) -> Result<(), Rejection> {
+    let routes = local.routes();
+    let has_changed = routes.descriptor(descriptor.group).is_some_and(|known| known.generation > descriptor.generation);
+    if has_changed || routes.is_merged_away(descriptor) { Err(Rejection::Stale(descriptor.group)) } else { Ok(()) }
+}
+
+const fn is_permanent(reason: NotHandled) -> bool {
+    matches!(reason, NotHandled::TooLarge { .. } | NotHandled::Unavailable(Unavailable::Stopped))
+}
+
+fn decode_reply(response: &[u8]) -> Result<Reply, RequestError> {
+    decode(response).map_err(|error| RequestError::Unknown(error.to_string()))
+}
+
+fn response(reply: Reply) -> Result<Bytes, RequestError> {
+    match reply {
+        Reply::Response(response) => Ok(response),
+        Reply::Rejected(rejection) => Err(RequestError::Failed(rejection.to_string())),
+        other => Err(unexpected(&other)),
+    }
+}
+
+fn unexpected(reply: &Reply) -> RequestError {
+    RequestError::Unknown(format!("the leader sent an unexpected reply: {reply:?}"))
+}

@@ -1,0 +1,95 @@
+//! This node's best knowledge of where each key is served. It may be outdated, because a partition checks every request.
+
+use crate::partition::{Members, Record};
+use crate::range::Descriptor;
+use crate::range_map::{RangeMap, Versioned};
+use raftyard_node::entries::LogIndex;
+use raftyard_node::{GroupId, NodeId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+#[derive(Debug)]
+struct Route {
+    descriptor: Descriptor,
+    members_index: LogIndex,
+    nodes: Arc<[NodeId]>,
+}
+
+impl Versioned for Route {
+    fn descriptor(&self) -> &Descriptor {
+        &self.descriptor
+    }
+
+    fn version(&self) -> (u64, LogIndex) {
+        (self.descriptor.generation, self.members_index)
+    }
+}
+
+/// A group, and the nodes that may lead it.
+#[derive(Clone, Debug)]
+pub(crate) struct Destination {
+    pub(crate) group: GroupId,
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) nodes: Arc<[NodeId]>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Routes {
+    partitions: RangeMap<Route>,
+    leaders: BTreeMap<GroupId, NodeId>,
+}
+
+impl Routes {
+    pub(crate) fn learn_record(&mut self, record: &Record) {
+        self.learn(&record.descriptor, &record.members);
+    }
+
+    pub(crate) fn learn(&mut self, descriptor: &Descriptor, members: &Members) {
+        let version = (descriptor.generation, members.index);
+        if self.partitions.get(descriptor.group).is_some_and(|known| known.version() >= version) {
+            return;
+        }
+        let nodes = members.nodes().into_iter().collect();
+        let replaced =
+            self.partitions.insert(Route { descriptor: descriptor.clone(), members_index: members.index, nodes });
+        for merged in replaced.into_iter().flatten().filter(|old| old.descriptor.group != descriptor.group) {
+            self.leaders.remove(&merged.descriptor.group);
+        }
+    }
+
+    pub(crate) fn set_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
+        match leader {
+            Some(leader) => self.leaders.insert(group, leader),
+            None => self.leaders.remove(&group),
+        };
+    }
+
+    pub(crate) fn descriptor_of(&self, key: &[u8]) -> Option<&Descriptor> {
+        self.partitions.floor(key).map(Versioned::descriptor).filter(|descriptor| descriptor.range.contains(key))
+    }
+
+    pub(crate) fn descriptor(&self, group: GroupId) -> Option<&Descriptor> {
+        self.partitions.get(group).map(Versioned::descriptor)
+    }
+
+    pub(crate) fn is_merged_away(&self, descriptor: &Descriptor) -> bool {
+        self.partitions.supersedes(descriptor)
+    }
+
+    /// If no known partition has the key, it is probably in an unknown child of the preceding partition, on the same nodes.
+    pub(crate) fn locate_key(&self, key: &[u8]) -> Option<Destination> {
+        let Route { descriptor, nodes, .. } = self.partitions.floor(key)?;
+        let group = if descriptor.range.contains(key) { descriptor.group } else { descriptor.next? };
+        Some(self.destination(group, Arc::clone(nodes)))
+    }
+
+    pub(crate) fn locate_group(&self, group: GroupId) -> Option<Destination> {
+        // Without a catalog, a node may know a partition only as the neighbour of another.
+        let neighbour = || self.partitions.values().find(|route| route.descriptor.next == Some(group));
+        Some(self.destination(group, Arc::clone(&self.partitions.get(group).or_else(neighbour)?.nodes)))
+    }
+
+    pub(crate) fn destination(&self, group: GroupId, nodes: Arc<[NodeId]>) -> Destination {
+        Destination { group, leader: self.leaders.get(&group).copied(), nodes }
+    }
+}

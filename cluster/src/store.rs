@@ -1,0 +1,111 @@
+//! The traits that a storage engine implements.
+
+use crate::range::KeyRange;
+use bytes::Bytes;
+use raftyard_node::machine::SnapshotSource;
+use std::io;
+
+/// An ordered key-value database that holds all partitions of a node.
+///
+/// The store keeps two kinds of data apart: your own data, and Raftyard's *records*, which describe the partitions. A record is an
+/// opaque key with an opaque value. Store the records so that they cannot collide with your keys, for example in a separate
+/// keyspace, and write them atomically with your data.
+///
+/// All methods may block. Only one batch or snapshot is being written at a time, but the other methods may run concurrently with
+/// it. After a crash, the store may have lost its latest unsynced writes. It must never keep part of a batch, or keep a batch
+/// although it has lost an earlier one.
+///
+/// # Errors
+/// Every method returns an error only if the storage has failed. Raftyard then stops the affected replicas. Report an invalid
+/// request in its response instead, because every replica would fail on it.
+pub trait PartitionStore: Send + Sync + 'static {
+    /// Returns all records, in any order.
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>>;
+
+    /// Starts an atomic write, which may contain the commands of many partitions.
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>>;
+
+    /// Fsyncs everything that was written before this call started.
+    fn sync(&self) -> io::Result<()>;
+
+    /// Serves a query. It must read only keys in the request's range.
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes>;
+
+    /// Captures your data in `range` at this moment. Later writes must not affect the snapshot.
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>>;
+
+    /// Starts to receive a snapshot of `range`.
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>>;
+
+    /// Estimates the size of your data in `range`. Raftyard calls this after a partition was written to, and uses the result to
+    /// split, merge and place partitions.
+    fn measure(&self, range: &KeyRange) -> io::Result<Size>;
+}
+
+/// A command or a query for one partition.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Request<'a> {
+    /// The key by which the request was routed. It is in `range`.
+    pub key: &'a Bytes,
+    /// The bytes that the caller has passed with the key.
+    pub data: &'a Bytes,
+    /// The partition's keys. The request must not read or write any other key.
+    pub range: &'a KeyRange,
+}
+
+impl<'a> Request<'a> {
+    /// Creates a request, for the tests of a store.
+    #[must_use]
+    pub const fn new(key: &'a Bytes, data: &'a Bytes, range: &'a KeyRange) -> Request<'a> {
+        Request { key, data, range }
+    }
+}
+
+/// An atomic write. Dropping it without [`commit`](WriteBatch::commit) must discard it.
+pub trait WriteBatch {
+    /// Applies a command, and returns its response. The result must be deterministic, and the command must see the effects of
+    /// the earlier commands in this batch.
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes>;
+
+    /// Deletes your data in `range`. A batch that clears a range contains no commands.
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()>;
+
+    /// Writes the batch together with `records`. The write must be visible when this returns, but need not be fsynced.
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()>;
+}
+
+/// A change to one of Raftyard's records. A write changes each record at most once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecordChange {
+    /// The record's key, which has 1 to 32 bytes.
+    pub key: Bytes,
+    /// The new value, or `None` to delete the record.
+    pub value: Option<Bytes>,
+}
+
+/// Receives the snapshot of a partition. It must not change the live data before [`finish`](PartitionSink::finish), and must leave
+/// nothing behind if it is dropped.
+pub trait PartitionSink: Send {
+    /// Returns a message for the sender's [`SnapshotSource::on_accepted`], such as the list of a
+    /// [`FileSink`](raftyard_node::store::FileSink). The default is empty.
+    fn reply(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    /// Receives the next chunk. The chunk boundaries may differ from those that the source produced.
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()>;
+
+    /// Deletes your data in `replaced`, adds the snapshot's data, and writes `records`, all in one atomic write. `replaced` includes
+    /// the snapshot's range. The write need not be fsynced.
+    fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()>;
+}
+
+/// The size of a partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Size {
+    /// The approximate number of bytes.
+    pub bytes: u64,
+    /// A key that divides the data roughly in half, or `None` if the partition must not be split.
+    pub middle: Option<Bytes>,
+}

@@ -1,0 +1,173 @@
+//! Drops the unsynced writes of any store, by replaying its synced writes into an empty store.
+
+use crate::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, lock};
+use bytes::Bytes;
+use raftyard_node::machine::SnapshotSource;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+/// Records all writes to one node's store in memory, so that a test can simulate a power failure.
+///
+/// # Examples
+///
+/// ```
+/// use raftyard_cluster::testing::{Journal, MemoryStore};
+/// use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
+/// use raftyard_node::{NodeId, testing::TestCluster};
+///
+/// let (network, journal) = (TestCluster::new(1), Journal::default());
+/// let config = ClusterConfig::new([NodeSpec::new(NodeId(1), "127.0.0.1:7000".parse()?)]);
+/// let open = || Cluster::open(network.builder(NodeId(1)), config.clone(), journal.recover(MemoryStore::default())?);
+///
+/// let cluster = open()?;
+/// cluster.propose("key", "value").wait()?;
+/// network.lose_power(cluster.into_node());
+///
+/// // The store has lost the write, and the log replays it.
+/// assert_eq!(open()?.read("key", "").wait()?, "value");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct Journal(Arc<Mutex<Writes>>);
+
+#[derive(Debug, Default)]
+struct Writes {
+    all: Vec<(Vec<Action>, Vec<RecordChange>)>,
+    synced: usize,
+}
+
+#[derive(Debug)]
+enum Action {
+    Apply(Bytes, Bytes, KeyRange),
+    Clear(KeyRange),
+    /// The range of a snapshot, the range that it replaces, and its data. It is the only action of its write.
+    Install(KeyRange, KeyRange, Vec<u8>),
+}
+
+impl Journal {
+    /// Replays the writes that were synced into `empty`, forgets the others, and records the later writes. The node that used the
+    /// previous store must have stopped.
+    ///
+    /// # Errors
+    /// Returns the errors of the store.
+    pub fn recover<S: PartitionStore>(&self, empty: S) -> io::Result<Journaled<S>> {
+        let Writes { all, synced } = &mut *lock(&self.0);
+        all.truncate(*synced);
+        for (actions, records) in all {
+            if let [Action::Install(range, replaced, data)] = &actions[..] {
+                let mut sink = empty.restore(range)?;
+                sink.write(data)?;
+                sink.finish(replaced, records)?;
+                continue;
+            }
+            let mut batch = empty.begin()?;
+            for action in actions {
+                match action {
+                    Action::Apply(key, data, range) => drop(batch.apply(Request { key, data, range })?),
+                    Action::Clear(range) => batch.clear(range)?,
+                    Action::Install(..) => unreachable!("a snapshot is a separate write"),
+                }
+            }
+            batch.commit(records)?;
+        }
+        Ok(Journaled { store: empty, journal: self.clone() })
+    }
+
+    /// Returns the number of atomic writes that a power failure would lose now.
+    #[must_use]
+    pub fn unsynced(&self) -> usize {
+        let writes = lock(&self.0);
+        writes.all.len() - writes.synced
+    }
+
+    fn append(&self, actions: Vec<Action>, records: &[RecordChange]) {
+        lock(&self.0).all.push((actions, records.to_vec()));
+    }
+}
+
+/// A store whose writes are recorded in a [`Journal`].
+#[derive(Debug)]
+pub struct Journaled<S> {
+    store: S,
+    journal: Journal,
+}
+
+impl<S: PartitionStore> PartitionStore for Journaled<S> {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.store.records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(Batch { batch: self.store.begin()?, journal: &self.journal, actions: Vec::new() }))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let covered = lock(&self.journal.0).all.len();
+        self.store.sync()?;
+        let mut writes = lock(&self.journal.0);
+        writes.synced = writes.synced.max(covered);
+        Ok(())
+    }
+
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        self.store.read(query)
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        self.store.snapshot(range)
+    }
+
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        let (sink, journal) = (self.store.restore(range)?, self.journal.clone());
+        Ok(Box::new(Sink { sink, journal, range: range.clone(), data: Vec::new() }))
+    }
+
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.store.measure(range)
+    }
+}
+
+struct Batch<'a> {
+    batch: Box<dyn WriteBatch + 'a>,
+    journal: &'a Journal,
+    actions: Vec<Action>,
+}
+
+impl WriteBatch for Batch<'_> {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        self.actions.push(Action::Apply(command.key.clone(), command.data.clone(), command.range.clone()));
+        self.batch.apply(command)
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.actions.push(Action::Clear(range.clone()));
+        self.batch.clear(range)
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.batch.commit(records)?;
+        self.journal.append(self.actions, records);
+        Ok(())
+    }
+}
+
+/// Sends no reply to the sender, because a replay needs all of the snapshot's data.
+struct Sink {
+    sink: Box<dyn PartitionSink>,
+    journal: Journal,
+    range: KeyRange,
+    data: Vec<u8>,
+}
+
+impl PartitionSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.data.extend_from_slice(chunk);
+        self.sink.write(chunk)
+    }
+
+    fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
+        self.sink.finish(replaced, records)?;
+        self.journal.append(vec![Action::Install(self.range, replaced.clone(), self.data)], records);
+        Ok(())
+    }
+}

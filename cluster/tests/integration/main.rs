@@ -1,0 +1,48 @@
+//! Clusters of in-memory nodes with real threads. The simulator tests the same code under faults.
+
+mod nodes;
+mod operations;
+mod partitioned_node;
+
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, Descriptor, NodeSpec};
+use raftyard_node::NodeId;
+use raftyard_node::testing::TestCluster;
+use raftyard_testkit::eventually;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+fn spec(id: u64) -> NodeSpec {
+    NodeSpec::new(NodeId(id), SocketAddr::from((Ipv4Addr::LOCALHOST, 7000 + id as u16)))
+}
+
+/// The settings of a cluster that starts with `nodes` nodes, and with a partition for each letter of `splits`.
+fn config(nodes: u64, splits: &str) -> ClusterConfig {
+    let mut config = ClusterConfig::new((1..=nodes).map(spec));
+    config.initial_splits = splits.bytes().map(|key| vec![key].into()).collect();
+    config.policy_interval = Duration::from_millis(100);
+    config.partitions.poll_interval = Duration::from_millis(100);
+    config
+}
+
+fn open(network: &TestCluster, id: u64, config: &ClusterConfig, store: &MemoryStore) -> Cluster {
+    Cluster::open(network.builder(NodeId(id)), config.clone(), store.clone()).expect("the node starts")
+}
+
+fn open_all(network: &TestCluster, nodes: u64, config: &ClusterConfig) -> (Vec<Cluster>, Vec<MemoryStore>) {
+    let stores: Vec<_> = (0..nodes).map(|_| MemoryStore::default()).collect();
+    ((1..).zip(&stores).map(|(id, store)| open(network, id, config, store)).collect(), stores)
+}
+
+fn route(cluster: &Cluster, key: &str) -> Descriptor {
+    eventually("a route", || cluster.route(key.as_bytes()))
+}
+
+#[track_caller]
+fn settled(cluster: &Cluster, description: &str, holds: impl Fn(&ClusterStatus) -> bool) -> ClusterStatus {
+    eventually(description, || cluster.status().wait().ok().filter(|status| status.is_settled && holds(status)))
+}
+
+fn replicas_on(status: &ClusterStatus, node: u64) -> usize {
+    status.partitions.iter().filter(|partition| partition.members.member_on(NodeId(node)).is_some()).count()
+}

@@ -1,0 +1,77 @@
+//! Starting, adding, draining, removing and losing nodes.
+
+use crate::{config, open, open_all, replicas_on, route, settled, spec};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, Rejection};
+use raftyard_node::NodeId;
+use raftyard_node::testing::TestCluster;
+use raftyard_testkit::wait_until;
+use std::time::Duration;
+
+#[test]
+fn a_new_node_gets_its_share_and_a_removed_node_keeps_nothing() {
+    let (nodes, stores) = open_all(&TestCluster::new(4), 4, &config(3, "bcdefgh"));
+    ('a'..='h').for_each(|key| drop(nodes[0].propose_exactly_once(key.to_string(), "x").wait().unwrap()));
+    assert_eq!(nodes[0].remove_node(NodeId(1)).wait(), Err(Rejection::TooFewNodes { nodes: 2, replicas: 3 }.into()));
+    assert_eq!(nodes[0].drain_node(NodeId(4)).wait(), Err(Rejection::UnknownNode(NodeId(4)).into()));
+    assert_eq!(
+        nodes[0].add_node(NodeSpec::new(NodeId(4), spec(2).address)).wait(),
+        Err(Rejection::AddressInUse(NodeId(2)).into())
+    );
+    nodes[0].add_node(spec(4)).wait().unwrap();
+    settled(&nodes[3], "node 4 has its share", |status| replicas_on(status, 4) >= 5);
+
+    nodes[3].drain_node(NodeId(1)).wait().unwrap();
+    settled(&nodes[3], "node 1 is drained", |status| replicas_on(status, 1) == 0);
+    wait_until("node 1 has deleted its data", || stores[0].pairs().is_empty());
+    assert_eq!(nodes[0].read("h", "").wait().unwrap(), "x", "a node without replicas routes requests");
+    nodes[3].remove_node(NodeId(1)).wait().unwrap();
+    settled(&nodes[3], "node 1 is removed", |status| status.nodes.len() == 3);
+    assert_eq!(nodes[3].add_node(spec(1)).wait(), Err(Rejection::NodeExists(NodeId(1)).into()));
+    assert!(stores[1..].iter().all(|store| store.pairs().len() == 8));
+}
+
+#[test]
+fn the_replicas_of_a_dead_node_are_replaced() {
+    let (network, mut config) = (TestCluster::new(4), config(4, "hpt"));
+    config.down_after = Duration::from_secs(2);
+    let (mut nodes, stores) = open_all(&network, 4, &config);
+    nodes[1].propose_exactly_once("a", "x").wait().unwrap();
+    network.lose_power(nodes.remove(0).into_node());
+    let status = settled(&nodes[0], "node 1 has no replicas", |status| replicas_on(status, 1) == 0);
+    assert!(status.nodes[0].is_down && (2..=4).all(|node| replicas_on(&status, node) == 4));
+
+    let returned = open(&network, 1, &config, &stores[0]);
+    settled(&returned, "node 1 is used again", |status| !status.nodes[0].is_down && replicas_on(status, 1) > 0);
+    assert_eq!(returned.read("a", "").wait().unwrap(), "x");
+}
+
+#[test]
+fn a_merge_first_moves_the_partitions_to_the_same_nodes() {
+    let mut config = config(2, "m");
+    config.replicas = 1;
+    let (nodes, _) = open_all(&TestCluster::new(2), 2, &config);
+    nodes[0].propose_exactly_once("z", "x").wait().unwrap();
+    assert!(nodes.iter().all(|node| node.local_partitions().len() == 1));
+    let merged = nodes[1].merge(&route(&nodes[1], "a"), &route(&nodes[1], "z")).wait().unwrap();
+    assert_eq!((nodes[0].local_partitions(), nodes[1].read("z", "").wait().unwrap()), (vec![merged], "x".into()));
+    wait_until("node 2 has nothing left", || nodes[1].local_partitions().is_empty());
+}
+
+#[test]
+fn invalid_settings_and_another_nodes_store_are_rejected() {
+    let (network, store) = (TestCluster::new(2), MemoryStore::default());
+    let error = |id, change: fn(&mut ClusterConfig)| {
+        let mut config = config(2, "");
+        change(&mut config);
+        Cluster::open(network.builder(NodeId(id)), config, store.clone()).unwrap_err().to_string()
+    };
+    assert_eq!(error(1, |config| config.replicas = 0), "replicas must be from 1 to 16");
+    assert!(error(1, |config| config.initial_nodes.clear()).starts_with("initial_nodes"));
+    assert!(error(1, |config| config.initial_nodes[1].id = NodeId(1)).contains("distinct ids"));
+    assert!(error(1, |config| config.initial_splits = vec!["b".into(), "a".into()]).contains("ascending"));
+    assert!(error(1, |config| config.split_bytes = 1 << 20).contains("at most half of split_bytes"));
+    assert!(error(1, |config| config.down_after = Duration::MAX).starts_with("down_after"));
+    open(&network, 1, &config(2, ""), &store).shutdown().unwrap();
+    assert!(error(2, |_| ()).contains("belongs to node 1"));
+}

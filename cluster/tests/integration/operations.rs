@@ -1,0 +1,100 @@
+//! Splits and merges, on request and by policy.
+
+use crate::{config, open_all, route, settled};
+use raftyard_cluster::testing::{Journal, MemoryStore};
+use raftyard_cluster::{Cluster, OperationError, Rejection, RequestError};
+use raftyard_node::NodeId;
+use raftyard_node::testing::TestCluster;
+use raftyard_testkit::wait_until;
+use std::time::Duration;
+
+#[test]
+fn bad_requests_get_a_typed_error_and_change_nothing() {
+    let (nodes, _) = open_all(&TestCluster::new(1), 1, &config(1, "hp"));
+    let (cluster, rejected) = (&nodes[0], |rejection| Some(OperationError::Rejected(rejection)));
+    let [first, second, third] = ["a", "h", "p"].map(|key| route(cluster, key));
+    for key in ["", "a", "h", "p", "z"] {
+        assert_eq!(cluster.split(&second, key).wait().err(), rejected(Rejection::KeyOutsideRange), "{key}");
+    }
+    assert_eq!(cluster.split(&third, vec![b'z'; 4097]).wait().err(), rejected(Rejection::KeyTooLong(4096)));
+    for (left, right) in [(&first, &third), (&second, &first), (&first, &first)] {
+        assert_eq!(cluster.merge(left, right).wait().err(), rejected(Rejection::NotAdjacent));
+    }
+    assert!(matches!(cluster.propose("a", vec![1; 1 << 20]).wait(), Err(RequestError::Failed(_))));
+    assert_eq!(cluster.local_partitions(), [first.clone(), second.clone(), third.clone()]);
+
+    // A merge and a split at the same key restore the bounds, but not the generation.
+    let merged = cluster.merge(&first, &second).wait().unwrap();
+    let (left, right) = cluster.split(&merged, "h").wait().unwrap();
+    assert_eq!((left.range(), right.range()), (first.range(), second.range()));
+    assert_eq!(cluster.split(&first, "c").wait().err(), rejected(Rejection::Stale(first.group())));
+    assert_eq!(cluster.merge(&left, &second).wait().err(), rejected(Rejection::Stale(second.group())));
+    assert_eq!(cluster.local_partitions(), [left, right, third]);
+}
+
+#[test]
+fn a_merge_waits_for_a_node_that_is_down_and_conflicts_with_other_operations() {
+    let (network, mut config) = (TestCluster::new(3), config(3, "hp"));
+    config.partitions.request_timeout = Duration::from_secs(3);
+    let (nodes, stores) = open_all(&network, 3, &config);
+    wait_until("a write", || nodes[0].propose("k", "").wait().is_ok());
+    let [first, second, third] = ["a", "h", "p"].map(|key| route(&nodes[0], key));
+    network.cut_off(NodeId(3), true);
+    wait_until("the merge is requested", || nodes[0].merge(&first, &second).wait() == Err(OperationError::InProgress));
+    assert_eq!(nodes[0].split(&route(&nodes[0], "h"), "k").wait(), Err(Rejection::Conflict(second.group()).into()));
+    assert_eq!(nodes[0].merge(&route(&nodes[0], "h"), &third).wait(), Err(Rejection::Conflict(second.group()).into()));
+    assert_eq!(nodes[1].propose_exactly_once("k", "served").wait().unwrap(), "served");
+    network.cut_off(NodeId(3), false);
+    settled(&nodes[0], "the merge has completed", |status| status.partitions.len() == 2);
+    wait_until("all nodes have absorbed the source", || nodes.iter().all(|node| node.local_partitions().len() == 2));
+    assert!(stores.iter().all(|store| store.pairs()[&b"k"[..]] == "served"));
+}
+
+#[test]
+fn partitions_split_as_they_fill_and_merge_as_they_empty() {
+    let mut config = config(1, "");
+    (config.split_bytes, config.merge_bytes, config.merge_after) = (1000, 200, Duration::from_millis(100));
+    let (nodes, _) = open_all(&TestCluster::new(1), 1, &config);
+    let write_all = |value: &[u8]| {
+        (0..40).for_each(|key| drop(nodes[0].propose_exactly_once(vec![key], value.to_vec()).wait().unwrap()))
+    };
+    write_all(&[7; 99]);
+    let is_split = |status: &raftyard_cluster::ClusterStatus| {
+        status.partitions.len() >= 4
+            && status.partitions.iter().all(|partition| partition.usage.is_some_and(|usage| usage.bytes <= 1000))
+    };
+    settled(&nodes[0], "the partitions have split", is_split);
+    assert!((0..40).all(|key| nodes[0].read(vec![key], "").wait().unwrap() == [7; 99][..]));
+    write_all(b"");
+    settled(&nodes[0], "the partitions have merged", |status| status.partitions.len() == 1);
+}
+
+#[test]
+fn a_busy_partition_is_split() {
+    let mut config = config(1, "");
+    config.split_load = 10;
+    let (nodes, _) = open_all(&TestCluster::new(1), 1, &config);
+    wait_until("the partition is split", || {
+        ["a", "b"].into_iter().cycle().take(20).for_each(|key| drop(nodes[0].propose(key, "x").wait()));
+        nodes[0].local_partitions().len() == 2
+    });
+}
+
+#[test]
+fn a_power_failure_drops_unsynced_writes_and_the_log_restores_them() {
+    let (network, journal) = (TestCluster::new(1), Journal::default());
+    let open = |store: &MemoryStore| {
+        Cluster::open(network.builder(NodeId(1)), config(1, ""), journal.recover(store.clone()).unwrap()).unwrap()
+    };
+    let cluster = open(&MemoryStore::default());
+    cluster.propose("z", "1").wait().unwrap();
+    cluster.split(&route(&cluster, "z"), "m").wait().unwrap();
+    settled(&cluster, "the child is listed", |status| status.partitions.len() == 2);
+    cluster.propose("z", "2").wait().unwrap();
+    network.lose_power(cluster.into_node());
+    assert!(journal.unsynced() > 0);
+    let recovered = MemoryStore::default();
+    journal.recover(recovered.clone()).unwrap();
+    assert_eq!(recovered.pairs()[&b"z"[..]], "1");
+    assert_eq!(open(&MemoryStore::default()).read("z", "").wait().unwrap(), "12");
+}
