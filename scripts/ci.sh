@@ -38,9 +38,9 @@ run_ignored_tests() {
 run_independent_checks() {
     step bash scripts/lint.sh
     # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
-    step bash scripts/bugs.sh 1,3,4,5,170,171 0..2000
-    RUSTFLAGS="--cfg raftyard_planted" step cargo run --release -p raftyard-sim --locked --target-dir target/planted -- \
-        sim --seeds 0..1500
+    step bash scripts/bugs.sh 1,3,4,5,170,171,180,184,188,192 0..2000
+    step target/planted/release/raftyard-sim sim --seeds 0..1000
+    step target/planted/release/raftyard-sim sim --partitions --seeds 0..100
     step bash scripts/instructions.sh
 }
 

@@ -213,7 +213,7 @@ impl Coverage {
     }
 
     pub(crate) fn record_many(&mut self, class: &'static str, count: u64) {
-        debug_assert!(CLASSES.contains(&class), "{class}");
+        debug_assert!(CLASSES.contains(&class) || crate::PARTITION_CLASSES.contains(&class), "{class}");
         *self.0.entry(class).or_default() += count;
     }
 

@@ -14,10 +14,12 @@ mod machine;
 mod network;
 mod node;
 mod panics;
+mod partitions;
 mod schedule;
 mod shape;
 mod workload;
 mod world;
 
 pub use coverage::{CLASSES, Coverage};
-pub use schedule::{Report, Violation, run, run_drill};
+pub use partitions::PARTITION_CLASSES;
+pub use schedule::{Report, Violation, run, run_drill, run_partitions};

@@ -3,9 +3,9 @@
 #[cfg(any(test, raftyard_planted))]
 mod planted;
 
-use clap::{Parser, Subcommand};
+use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use raftyard_sim::{CLASSES, Coverage, Report, Violation, run, run_drill};
+use raftyard_sim::{CLASSES, Coverage, PARTITION_CLASSES, Report, Violation, run, run_drill, run_partitions};
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -42,9 +42,8 @@ enum Command {
         /// Continue after a violation, and list all violations at the end.
         #[arg(long)]
         all: bool,
-        /// Run only the drills of these numbers, without storms.
-        #[arg(long)]
-        drills: bool,
+        #[command(flatten)]
+        kind: Kind,
     },
     /// Enable each planted bug in turn, and check that the simulator finds it.
     ///
@@ -65,9 +64,8 @@ enum Command {
         /// Number of lines to print from the end of the trace.
         #[arg(long, default_value_t = 400)]
         lines: usize,
-        /// Run only the drill of this number, without a storm.
-        #[arg(long)]
-        drills: bool,
+        #[command(flatten)]
+        kind: Kind,
         /// Enable the planted bug with this number.
         #[cfg(raftyard_planted)]
         #[arg(long)]
@@ -78,8 +76,43 @@ enum Command {
 /// Runs the schedule of one seed.
 type Runner = fn(u64, bool) -> Result<Report, Violation>;
 
-fn runner(drills: bool) -> Runner {
-    if drills { run_drill } else { run }
+/// The kind of schedule. The default is a storm against plain groups, which may be followed by a drill.
+#[derive(Clone, Copy, Debug, Args)]
+#[group(multiple = false)]
+struct Kind {
+    /// Run only the drills of these numbers, without storms.
+    #[arg(long)]
+    drills: bool,
+    /// Run the storms against a cluster that splits, merges and moves partitions.
+    #[arg(long)]
+    partitions: bool,
+}
+
+impl Kind {
+    fn runner(self) -> Runner {
+        match self {
+            Kind { drills: true, .. } => run_drill,
+            Kind { partitions: true, .. } => run_partitions,
+            Kind { .. } => run,
+        }
+    }
+
+    const fn flag(self) -> &'static str {
+        match self {
+            Kind { drills: true, .. } => " --drills",
+            Kind { partitions: true, .. } => " --partitions",
+            Kind { .. } => "",
+        }
+    }
+
+    /// The classes that a long campaign must hit.
+    const fn required_classes(self) -> &'static [&'static str] {
+        match self {
+            Kind { drills: true, .. } => &[],
+            Kind { partitions: true, .. } => PARTITION_CLASSES,
+            Kind { .. } => CLASSES,
+        }
+    }
 }
 
 fn seeds(text: &str) -> Result<Range<u64>, String> {
@@ -91,18 +124,18 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 
 fn main() -> ExitCode {
     match Arguments::parse().command {
-        Command::Sim { seeds, minutes, threads, lines, all, drills } => {
+        Command::Sim { seeds, minutes, threads, lines, all, kind } => {
             let threads = threads.map_or_else(cpus, usize::from);
-            simulate(drills, &seeds, minutes, threads, if all { None } else { Some(lines) })
+            simulate(kind, &seeds, minutes, threads, if all { None } else { Some(lines) })
         }
         Command::Bugs { seeds, only } => bugs(&seeds, &only),
         #[cfg(not(raftyard_planted))]
-        Command::Trace { seed, lines, drills } => trace(drills, seed, lines),
+        Command::Trace { seed, lines, kind } => trace(kind, seed, lines),
         #[cfg(raftyard_planted)]
-        Command::Trace { seed, lines, drills, plant } => {
+        Command::Trace { seed, lines, kind, plant } => {
             let entry = planted::REGISTRY.iter().find(|entry| entry.is_simulated && Some(entry.bug as u32) == plant);
             raftyard_raft::planted::plant(entry.map(|entry| entry.bug));
-            trace(drills, seed, lines)
+            trace(kind, seed, lines)
         }
     }
 }
@@ -119,7 +152,9 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
 /// Plants each bug in turn, and prints a documentation page that lists how it was found and after how many seeds.
 #[cfg(raftyard_planted)]
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
-    use raftyard_raft::planted::plant;
+    use raftyard_raft::planted::{Bug, plant};
+    /// The bugs from this one on are in stores and partitions.
+    const FIRST_OF_PARTITIONS: Bug = Bug::UnsyncedCompacted;
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;
     let mut missed = 0;
@@ -137,7 +172,8 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         plant(Some(entry.bug));
         let end =
             if test.is_some() { seeds.end.min(seeds.start.saturating_add(SEEDS_WITH_TEST_MAX)) } else { seeds.end };
-        let campaign = campaign(run, &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
+        let kind = Kind { drills: false, partitions: entry.bug as u32 >= FIRST_OF_PARTITIONS as u32 };
+        let campaign = campaign(kind.runner(), &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
         if let Some(violation) = campaign.found.first() {
             let what: String = violation.description.lines().next().unwrap_or_default().chars().take(120).collect();
             let found: Vec<String> = [Some(what.replace('|', "/")), test].into_iter().flatten().collect();
@@ -210,31 +246,33 @@ fn campaign(
 }
 
 /// Runs a campaign. If `lines` is set, stops at the first violation and prints that many preceding trace lines.
-fn simulate(drills: bool, seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Option<usize>) -> ExitCode {
+fn simulate(kind: Kind, seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Option<usize>) -> ExitCode {
     let start = Instant::now();
     let end = minutes.map(|minutes| start + Duration::from_secs_f64(minutes.max(0.0) * 60.0));
     let bar = ProgressBar::new(seeds.end - seeds.start);
     let style = "{elapsed_precise} {wide_bar} {pos}/{len} schedules, {per_sec}, {eta} left";
     bar.set_style(ProgressStyle::with_template(style).expect("a valid template"));
-    let Campaign { done, coverage, found } = campaign(runner(drills), seeds, end, threads, lines.is_none(), &bar);
+    let Campaign { done, coverage, found } = campaign(kind.runner(), seeds, end, threads, lines.is_none(), &bar);
     bar.finish_and_clear();
     println!("{done} schedules in {:.1} s", start.elapsed().as_secs_f64());
-    for classes in CLASSES.chunks(3) {
+    let was_hit = |class: &&str| kind.required_classes().contains(class) || coverage.count(class) > 0;
+    for classes in CLASSES.iter().chain(PARTITION_CLASSES).copied().filter(was_hit).collect::<Vec<_>>().chunks(3) {
         let cells: Vec<String> =
             classes.iter().map(|class| format!("{:<28}{:>11}", class, coverage.count(class))).collect();
         println!("{}", cells.join("   ").trim_end());
     }
     if let (Some(violation), Some(lines)) = (found.first(), lines) {
         println!();
-        return trace(drills, violation.seed, lines);
+        return trace(kind, violation.seed, lines);
     }
     if !found.is_empty() {
         found.iter().for_each(|violation| println!("{violation}"));
         println!("{} of {done} schedules had a violation", found.len());
         return ExitCode::from(1);
     }
-    let missing = coverage.missing();
-    if !missing.is_empty() && !drills {
+    let missing: Vec<&str> =
+        kind.required_classes().iter().copied().filter(|class| coverage.count(class) == 0).collect();
+    if !missing.is_empty() {
         println!("never hit: {}", missing.join(", "));
         // A small number of schedules cannot hit every class.
         return if done >= 1_000 { ExitCode::from(3) } else { ExitCode::SUCCESS };
@@ -243,8 +281,8 @@ fn simulate(drills: bool, seeds: &Range<u64>, minutes: Option<f64>, threads: usi
     ExitCode::SUCCESS
 }
 
-fn trace(drills: bool, seed: u64, lines: usize) -> ExitCode {
-    match runner(drills)(seed, true) {
+fn trace(kind: Kind, seed: u64, lines: usize) -> ExitCode {
+    match kind.runner()(seed, true) {
         Ok(report) => {
             let skipped = report.trace_lines.len().saturating_sub(lines);
             report.trace_lines[skipped..].iter().for_each(|line| println!("{line}"));
@@ -257,7 +295,7 @@ fn trace(drills: bool, seed: u64, lines: usize) -> ExitCode {
                 println!("{line}");
             }
             println!("{violation}");
-            let flag = if drills { " --drills" } else { "" };
+            let flag = kind.flag();
             println!("to reproduce: cargo run -p raftyard-sim --release -- trace{flag} --seed {seed} --lines {lines}");
             ExitCode::from(1)
         }

@@ -73,6 +73,16 @@ pub fn run_drill(number: u64, tracing: bool) -> Result<Report, Violation> {
     })
 }
 
+/// Runs the storm of a seed against nodes that run a `Cluster`, which splits, merges and moves its partitions meanwhile.
+///
+/// # Errors
+/// Returns the first violation or panic.
+pub fn run_partitions(seed: u64, tracing: bool) -> Result<Report, Violation> {
+    let mut world: Option<World> = None;
+    let outcome = catch_panics(|| world.insert(World::with_partitions(seed, tracing)?).run_partition_phases());
+    conclude(seed, world, outcome)
+}
+
 fn conclude(
     seed: u64,
     world: Option<World>,

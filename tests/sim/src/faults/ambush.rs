@@ -43,7 +43,7 @@ impl World {
     /// Picks a leader, a rival and a trap. Some traps cut the link between the two now, so that the rival's promise has expired
     /// when [`ambush`](World::ambush) runs.
     pub(super) fn prepare_ambush(&mut self, returns: bool) {
-        let Some(group) = self.operator.any_group(&mut self.rng) else { return };
+        let Some(group) = self.any_group() else { return };
         let Some((leader, _)) = self.leader(group) else { return };
         let votes = |raft: &raftyard_raft::Raft| raft.configuration().is_voter(raft.replica());
         let others: Vec<usize> =

@@ -94,8 +94,7 @@ impl World {
         if one_by_one && connections.len() > 1 {
             self.coverage.record("connections broken one by one");
         }
-        let now = self.now;
-        self.nodes[node].crash(now, power, &mut self.rng);
+        self.stop_process(node, power);
         self.nodes[node].disk.clear_faults();
         self.expect_late_writes(node);
         self.copy_disk(node);
@@ -105,6 +104,14 @@ impl World {
         let incarnation = self.nodes[node].incarnation;
         let pause = if self.rng.chance(30) { self.rng.micros(1_000, 30_000) } else { self.rng.micros(1_000, 900_000) };
         self.after(pause, Event::Restart { node, incarnation });
+    }
+
+    /// Ends a node's process, and loses the unsynced writes of its log and its store.
+    pub(crate) fn stop_process(&mut self, node: usize, power: bool) {
+        self.nodes[node].crash(self.now, power, &mut self.rng);
+        if self.shape.cluster.is_some() {
+            self.crash_store(node, power);
+        }
     }
 
     /// Heals all partitions and slow links. The storm continues.
@@ -191,6 +198,9 @@ impl World {
     /// Makes a state machine panic at its next command (and possibly again when it is dropped), or return no snapshot for a
     /// while.
     fn panic_soon(&mut self, node: usize) {
+        if self.shape.cluster.is_some() {
+            return self.fail_store_soon(node);
+        }
         let Some(group) = self.operator.any_group(&mut self.rng) else { return };
         let mut host = self.nodes[node].machines.lock();
         match self.rng.below(3) {

@@ -8,6 +8,7 @@ pub(crate) mod state;
 
 use crate::checks::ledger::{Fingerprint, Ledger};
 use crate::machine::state::{State, Store};
+use crate::partitions::StoreDisk;
 use crate::workload::single_replica::FIRST_GROUP;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition};
@@ -66,6 +67,8 @@ pub(crate) struct MachineHost {
     ledger: Ledger,
     /// Data that survives the node's process.
     stored: BTreeMap<GroupId, Stored>,
+    /// The data of the partitions, if the node runs a `Cluster`.
+    pub(crate) store: StoreDisk,
     /// Data that is written but not synced.
     unsynced: BTreeMap<GroupId, Stored>,
     /// The number of open state machines of each group.
@@ -119,13 +122,16 @@ impl Machines {
     /// The state machines of the node's next incarnation.
     pub(crate) fn next_incarnation(&self, profile: MachineProfile, ledger: Ledger) -> Machines {
         let stored = std::mem::take(&mut self.lock().stored);
-        Machines(Arc::new(Mutex::new(MachineHost { profile, ledger, stored, ..MachineHost::default() })))
+        let store = self.lock().store.clone();
+        store.cancel_failure();
+        Machines(Arc::new(Mutex::new(MachineHost { profile, ledger, stored, store, ..MachineHost::default() })))
     }
 
     /// A copy of their disk.
     pub(crate) fn copy(&self) -> Machines {
         let stored = self.lock().stored.clone();
-        Machines(Arc::new(Mutex::new(MachineHost { stored, ..MachineHost::default() })))
+        let store = self.lock().store.copy();
+        Machines(Arc::new(Mutex::new(MachineHost { stored, store, ..MachineHost::default() })))
     }
 
     /// Deletes a group's data from their disk.
@@ -166,6 +172,7 @@ impl MachineHost {
         self.panics_on_apply.clear();
         self.panics_on_drop.clear();
         self.snapshots_to_reject = 0;
+        self.store.cancel_failure();
     }
 
     /// Makes everything durable that was written. The runtime is not notified.

@@ -18,14 +18,18 @@ const CORE_BITS: u32 = 4;
 /// The cores of one incarnation of a node.
 pub(crate) struct NodeCores {
     pub(crate) cores: Vec<Core>,
-    mailboxes: Cores,
+    mailboxes: Arc<Cores>,
 }
 
 impl NodeCores {
     pub(crate) fn new(cores: Vec<Core>, mailbox_max: usize, mailbox_bytes_max: usize) -> NodeCores {
         let mailbox = |_| Arc::new(Mailbox::new(mailbox_max, mailbox_bytes_max, || ()));
         let mailboxes = cores.iter().map(mailbox).collect();
-        NodeCores { cores, mailboxes: Cores::new(mailboxes) }
+        NodeCores { cores, mailboxes: Arc::new(Cores::new(mailboxes)) }
+    }
+
+    pub(crate) fn mailboxes(&self) -> Arc<Cores> {
+        Arc::clone(&self.mailboxes)
     }
 
     /// The replicas of the node.

@@ -2,7 +2,7 @@
 
 use crate::world::{Event, World};
 use raftyard_raft::Instant;
-use raftyard_runtime::core::jobs::{Job, Lane};
+use raftyard_runtime::core::jobs::{Done, Job, Lane};
 use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, VecDeque};
@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Default)]
 pub(crate) struct Jobs {
     lanes: BTreeMap<Lane, VecDeque<(usize, Job)>>,
+    /// The results of the jobs that have run in another lane's batch.
+    ran_early: BTreeMap<Lane, (usize, Done)>,
     /// While the engines are stalled: the lanes whose next job is overdue.
     stalled: Option<Vec<Lane>>,
     /// When the last of the slow jobs completes. A job that starts late in the storm may outlast the aftermath.
@@ -18,6 +20,10 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
+    pub(crate) fn is_busy(&self) -> bool {
+        !self.lanes.is_empty()
+    }
+
     /// Handles the exit of the process. A running job may still complete, but its result is dropped.
     pub(crate) fn abandon(&mut self, rng: &mut Rng) {
         for (_, mut lane) in std::mem::take(self).lanes {
@@ -34,9 +40,9 @@ impl World {
     /// Queues a job that a core has submitted.
     pub(crate) fn queue_job(&mut self, node: usize, core: usize, job: Job) {
         let lane = job.lane();
-        let waiting = self.nodes[node].jobs.lanes.entry(lane).or_default();
-        waiting.push_back((core, job));
-        if waiting.len() == 1 {
+        let is_idle = !self.nodes[node].jobs.lanes.contains_key(&lane);
+        self.nodes[node].jobs.lanes.entry(lane).or_default().push_back((core, job));
+        if is_idle {
             self.start_job(node, lane);
         }
     }
@@ -54,7 +60,8 @@ impl World {
     }
 
     fn start_job(&mut self, node: usize, lane: Lane) {
-        let slow = self.in_storm && self.rng.chance(3);
+        let slow =
+            self.in_storm && if self.shape.cluster.is_some() { self.rng.one_in(300) } else { self.rng.chance(3) };
         let delay = if slow { self.rng.micros(10_000, 3_000_000) } else { self.rng.micros(1, 500) };
         if slow {
             self.coverage.record("slow engine job");
@@ -65,18 +72,50 @@ impl World {
         self.after(delay, Event::Job { node, incarnation, lane });
     }
 
-    pub(crate) fn run_job(&mut self, node: usize, lane: Lane) {
+    pub(crate) fn run_job(&mut self, node: usize, lane: Lane) -> Result<(), String> {
         if let Some(overdue) = &mut self.nodes[node].jobs.stalled {
             self.coverage.record("engine stalled");
-            return overdue.push(lane);
+            overdue.push(lane);
+            return Ok(());
         }
-        let jobs = &mut self.nodes[node].jobs.lanes;
-        let waiting = jobs.get_mut(&lane).expect("a job stays queued until it has run");
-        let (core, job) = waiting.pop_front().expect("a job stays queued until it has run");
-        let done = job.run();
-        let more = !waiting.is_empty();
+        let Jobs { lanes, ran_early, .. } = &mut self.nodes[node].jobs;
+        if let Some((core, done)) = ran_early.remove(&lane) {
+            self.finish_job(node, lane, core, done);
+            return Ok(());
+        }
+        let (core, job) =
+            lanes.get_mut(&lane).and_then(VecDeque::pop_front).expect("a job stays queued until it has run");
+        let done = if job.batch_bytes().is_some() { self.run_batch(node, lane, job) } else { job.run() };
+        self.finish_job(node, lane, core, done);
+        if self.shape.cluster.is_some() { self.check_store(node) } else { Ok(()) }
+    }
+
+    /// Runs a store's job together with some of the jobs that other lanes have ready. Their results arrive when they are due.
+    fn run_batch(&mut self, node: usize, lane: Lane, job: Job) -> Done {
+        let (Jobs { lanes, ran_early, .. }, mut others, mut batch) =
+            (&mut self.nodes[node].jobs, Vec::new(), Vec::new());
+        for (other, waiting) in lanes.iter_mut().filter(|(other, _)| **other != lane && !ran_early.contains_key(other))
+        {
+            if let Some((core, job)) =
+                waiting.pop_front_if(|(_, job)| job.batch_bytes().is_some() && self.rng.chance(30))
+            {
+                self.coverage.record("batch of several groups");
+                others.push((*other, core));
+                batch.push(job);
+            }
+        }
+        batch.push(job);
+        let mut results = Job::run_batch(batch);
+        let own = results.pop().expect("each job has a result");
+        ran_early.extend(others.into_iter().zip(results).map(|((other, core), done)| (other, (core, done))));
+        own
+    }
+
+    fn finish_job(&mut self, node: usize, lane: Lane, core: usize, done: Done) {
+        let lanes = &mut self.nodes[node].jobs.lanes;
+        let more = !lanes[&lane].is_empty();
         if !more {
-            jobs.remove(&lane);
+            lanes.remove(&lane);
         }
         if let Some(cores) = &self.nodes[node].core {
             cores.post(core, Request::Done(done));

@@ -11,6 +11,7 @@ use crate::node::cores::NodeCores;
 use crate::node::jobs::Jobs;
 use crate::node::startup::Options;
 use crate::shape::{DRIFT_MAX_PPM, Shape};
+use raftyard_cluster::simulation::PreparedCluster;
 use raftyard_raft::{GroupId, Instant, NodeId};
 use raftyard_runtime::core::Counters;
 use raftyard_storage::sim::SimDisk;
@@ -101,6 +102,8 @@ pub(crate) struct SimNode {
     pub(crate) old: bool,
     /// Bytes of snapshot chunks that it has sent.
     pub(crate) snapshot_bytes_sent: u64,
+    /// The cluster's store, between opening the cores and starting the controller.
+    pub(crate) prepared: Option<PreparedCluster>,
     clock: Clock,
     discoverable: Option<Arc<AtomicU64>>,
 }
@@ -140,6 +143,7 @@ impl SimNode {
             incarnation_unrecorded: false,
             old: shape.old_nodes.contains(&(id.0 as usize - 1)),
             snapshot_bytes_sent: 0,
+            prepared: None,
             clock: Clock {
                 origin: Instant(0),
                 at_origin: 1 + rng.below(10_000_000_000),

@@ -140,6 +140,7 @@ impl SimNode {
         self.crash_after = None;
         self.seen_by.clear();
         self.incarnation_unrecorded = self.full && shape.copies_on_write;
+        self.prepared = self.prepare_cluster(shape);
         let mut disk = std::mem::take(&mut self.disk);
         let operations_max = crash_at.unwrap_or(u64::MAX);
         let mut crashing = CrashingDisk { disk: &mut disk, left: operations_max };
@@ -188,6 +189,7 @@ impl SimNode {
         places.sort_unstable_by_key(|(wal, _)| *wal);
         let settled = Settled::compare(&places.into_iter().map(|(_, places)| places).collect::<Vec<_>>());
         let (mut lost, mut opened) = (false, Vec::new());
+        let store = self.prepared.as_ref().map(|prepared| Arc::new(ApplyThreads::with_store(0, prepared.store())));
         for (mut wal, mut recovered) in logs {
             lost |= !wal.settle_moves(disk, &mut recovered, &settled, &home)?.is_empty();
             let (machines, node, witnesses) = (self.machines.clone(), self.id, shape.clone());
@@ -197,7 +199,9 @@ impl SimNode {
                 options.election_priority = witnesses.priorities.get(node.0 as usize - 1).copied().unwrap_or_default();
                 options
             };
-            let factory: Arc<dyn StateMachineFactory> = if shape.machines.engines {
+            let factory: Arc<dyn StateMachineFactory> = if let Some(store) = &store {
+                store.clone()
+            } else if shape.machines.engines {
                 Arc::new(ApplyThreads::new(0, move |group| Ok(machines.open(group))).with_options(options))
             } else {
                 Arc::new((move |group| machines.open(group)).with_options(options))
@@ -219,7 +223,8 @@ impl SimNode {
             if self.old {
                 opened_core.limit_wire_version(OLD_WIRE_VERSION);
             }
-            if let Some((group, reason)) = opened_core.failures().next().filter(|_| !shape.scripted) {
+            if let Some((group, reason)) = opened_core.failures().next().filter(|_| !shape.scripted && store.is_none())
+            {
                 return Err(StartError::Core(format!("group {group} failed: {reason}")));
             }
             opened.push((core, opened_core));
@@ -331,8 +336,7 @@ impl World {
         let power = self.rng.chance(50);
         let cores = options.cores;
         self.log(|_| format!("node {} crashes during startup with {cores} cores; power lost: {power}", node + 1));
-        let now = self.now;
-        self.nodes[node].crash(now, power, &mut self.rng);
+        self.stop_process(node, power);
         self.nodes[node].disk.clear_faults();
         self.expect_late_writes(node);
         self.nodes[node].core_change_interrupted |= changes;
@@ -369,6 +373,6 @@ impl World {
         self.repeat_instructions(node);
         self.ensure_replicas(node);
         self.turn_soon(node);
-        Ok(())
+        self.start_cluster(node)
     }
 }

@@ -6,6 +6,7 @@ use crate::checks::ledger::Ledger;
 use crate::machine::MachineProfile;
 use crate::node::startup::Options;
 use crate::workload::single_replica::FIRST_GROUP;
+use raftyard_cluster::ClusterConfig;
 use raftyard_raft::{GroupId, NodeId, Settings};
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::Directory;
@@ -74,6 +75,8 @@ pub(crate) struct Shape {
     /// A drill controls this world, so failed replicas are expected and are not restarted automatically.
     pub(crate) scripted: bool,
     pub(crate) ledger: Ledger,
+    /// If set, every node runs a `Cluster` with these settings, which manages all groups.
+    pub(crate) cluster: Option<ClusterConfig>,
 }
 
 /// Maximum number of cores per node.
@@ -130,6 +133,7 @@ impl Shape {
             engine_stall_timeout: None,
             scripted: false,
             ledger: Ledger::default(),
+            cluster: None,
         };
         shape.machines.engines = rng.chance(40);
         shape.discoverable = rng.chance(40).then(|| Arc::new(AtomicU64::new(u64::MAX)));
@@ -178,7 +182,7 @@ impl Shape {
             turn_share: self.turn_share,
             retain_bytes,
             retain_entries,
-            snapshots_max: 1 + usize::from(self.groups > 2),
+            snapshots_max: 1 + usize::from(self.groups > 2 || self.cluster.is_some()),
             snapshot_timeout: Duration::from_secs(1),
             leader_handovers_per_second: if self.rebalances_leaders { 100 } else { 0 },
             // A storm causes more faults per node than years of production would, so the pause must be short.

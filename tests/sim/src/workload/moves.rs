@@ -22,7 +22,7 @@ pub(crate) struct Moves(Vec<Move>);
 impl World {
     /// Moves a random group of a node to another core. Often crashes the node before the move completes.
     pub(crate) fn move_some_group(&mut self, node: usize) {
-        let Some(group) = self.operator.any_group(&mut self.rng) else { return };
+        let Some(group) = self.any_group() else { return };
         if self.shape.stresses_restarts && self.rng.chance(30) {
             return self.move_repeatedly(node, group);
         }

@@ -17,6 +17,7 @@ impl World {
             self.now = self.now.max(at);
             self.hash_event(&[self.now.0, number, discriminant_of(&event)]);
             self.step(event)?;
+            self.step_partitions()?;
         }
         self.now = self.now.max(until);
         Ok(())
@@ -51,7 +52,7 @@ impl World {
             Event::Io { node, incarnation, id } if self.is_running(node, incarnation) => {
                 self.io_done(node, incarnation, id)
             }
-            Event::Job { node, incarnation, lane } if self.is_running(node, incarnation) => self.run_job(node, lane),
+            Event::Job { node, incarnation, lane } if self.is_running(node, incarnation) => self.run_job(node, lane)?,
             Event::Up { connection, side } => self.deliver_to_end(connection, side, Input::LinkUp),
             Event::DialFailed { node, core, incarnation, link } if self.is_running(node, incarnation) => {
                 self.input(node, core, Input::LinkDown(link));

@@ -14,6 +14,7 @@ use crate::faults::leader_return::ReturningLeader;
 use crate::faults::overwrite_during_move::HeldAppend;
 use crate::network::Net;
 use crate::node::SimNode;
+use crate::partitions::Partitions;
 use crate::shape::Shape;
 use crate::workload::clients::Clients;
 use crate::workload::moves::Moves;
@@ -59,6 +60,7 @@ pub(crate) struct World {
     pub(crate) roles: Vec<(usize, GroupId, String)>,
     pub(crate) returning_leader: ReturningLeader,
     pub(crate) held_append: Option<HeldAppend>,
+    pub(crate) partitions: Partitions,
 }
 
 /// The random stream that selects the optional features of a seed.
@@ -111,11 +113,12 @@ impl World {
             trace_lines: tracing.then(VecDeque::new),
             returning_leader: None,
             held_append: None,
+            partitions: Partitions::default(),
             roles: Vec::new(),
         };
         world.log(|world| format!("{:?}", world.shape));
         world.define_groups();
-        if world.shape.stresses_restarts {
+        if world.shape.stresses_restarts && world.shape.cluster.is_none() {
             world.plan_single_groups();
         }
         for node in 0..world.nodes.len() {
@@ -166,6 +169,15 @@ impl World {
         for word in words {
             self.trace_hash = (self.trace_hash ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(5);
         }
+    }
+
+    /// A random group for a fault to aim at.
+    pub(crate) fn any_group(&mut self) -> Option<GroupId> {
+        if self.shape.cluster.is_none() {
+            return self.operator.any_group(&mut self.rng);
+        }
+        let replicas = self.nodes.iter().flat_map(|node| &node.core).flat_map(|cores| cores.replicas());
+        self.rng.pick(&replicas.map(Raft::group).collect::<Vec<_>>())
     }
 
     /// The replicas of a group that are up, with their nodes.

@@ -45,7 +45,10 @@ impl World {
         // Record the committed entries before any response is delivered.
         let uncommitted_bytes_max = self.shape.uncommitted_bytes_max + UNCOMMITTED_SLACK_BYTES;
         for raft in core.replicas() {
-            self.checks.observe(node, raft)?;
+            // A cluster restarts and removes replicas without the operator, on whose records these checks depend.
+            if self.shape.cluster.is_none() {
+                self.checks.observe(node, raft)?;
+            }
             if raft.role() == Role::Leader && self.shape.is_witness(*id, raft.group()) {
                 self.coverage.record("witness led");
             }
@@ -97,6 +100,9 @@ impl World {
         self.handle_machine_panics(node);
         self.collect_machine_reports(node)?;
         self.check_restrictions(node)?;
+        if self.shape.cluster.is_some() {
+            self.check_partition_replicas(node)?;
+        }
         self.collect_callers()
     }
 
@@ -134,7 +140,11 @@ impl World {
                     self.turn_soon(node);
                 }
             }
-            Output::Event(_) => {}
+            Output::Event(event) => {
+                if let Some(cores) = &self.nodes[node].core {
+                    cores.mailboxes().events().publish(event);
+                }
+            }
             Output::Placed(group) => {
                 if let Some(cores) = &self.nodes[node].core {
                     cores.set_host_core(group, core);
@@ -165,7 +175,8 @@ impl World {
                 self.log(|_| format!("node {}: {reason}", node + 1));
                 // The node that dialled may have crashed since, and then it cannot be looked up.
                 let gone = self.shape.discoverable.is_some() && reason.to_string().contains("is not among the peers");
-                if !gone && !self.nodes.iter().any(|node| node.lost || node.corrupted) {
+                let is_retired = self.shape.cluster.is_some() && reason.to_string().contains("retired");
+                if !gone && !is_retired && !self.nodes.iter().any(|node| node.lost || node.corrupted) {
                     return Err(format!("node {} rejects a peer, or is rejected, without cause: {reason}", node + 1));
                 }
                 self.coverage.record("empty disk rejected");

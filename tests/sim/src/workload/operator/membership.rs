@@ -142,6 +142,7 @@ impl World {
                 || self.replicas(*group).all(|(_, raft)| !raft.configuration().is_empty())
         };
         let groups = self.operator.groups();
-        all_up && settled && groups.iter().all(is_imported) && groups.into_iter().all(record)
+        let is_redundant = self.shape.cluster.is_none() || self.are_partitions_redundant();
+        all_up && is_redundant && settled && groups.iter().all(is_imported) && groups.into_iter().all(record)
     }
 }

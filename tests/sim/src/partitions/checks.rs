@@ -1,0 +1,182 @@
+//! The invariants of partitions, which are checked after every write to a store.
+
+use crate::world::World;
+use bytes::Bytes;
+use raftyard_cluster::simulation::{StoredPartition, stored_partitions};
+use raftyard_cluster::{Descriptor, KeyRange, PartitionStore};
+use raftyard_raft::{GroupId, LogIndex, Raft, ReplicaId, Role, Term};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What has been observed of the partitions on all nodes.
+#[derive(Debug, Default)]
+pub(super) struct Ownership {
+    /// The most advanced state of each partition on any node.
+    newest: BTreeMap<GroupId, StoredPartition>,
+    ranges: BTreeMap<(GroupId, u64), KeyRange>,
+    /// The data of each partition at each position.
+    data: BTreeMap<(GroupId, LogIndex), Vec<(Bytes, Bytes)>>,
+    leaders: BTreeMap<(GroupId, Term), ReplicaId>,
+    /// The partitions in each node's store at the last check.
+    hosted: BTreeMap<usize, BTreeMap<GroupId, StoredPartition>>,
+    /// The partitions that a node has deleted. Their replicas may outlive their data until the removal is durable.
+    deleted: BTreeSet<(usize, GroupId)>,
+}
+
+impl Ownership {
+    /// Checks that a generation of a partition has only one range.
+    pub(super) fn expect(&mut self, descriptor: &Descriptor) -> Result<(), String> {
+        let known = self
+            .ranges
+            .entry((descriptor.group(), descriptor.generation()))
+            .or_insert_with(|| descriptor.range().clone());
+        if known == descriptor.range() { Ok(()) } else { Err(format!("{descriptor:?} has also had the range {known}")) }
+    }
+
+    /// Checks that no key has two partitions that serve it. That none is left without an owner is checked at the end, because
+    /// this check sees a child only when a member has applied its split.
+    fn check_owners(&self) -> Result<(), String> {
+        let mut serving: Vec<_> = self
+            .newest
+            .values()
+            .filter(|partition| !partition.is_frozen)
+            .map(|partition| &partition.descriptor)
+            .collect();
+        serving.sort_by_key(|descriptor| &descriptor.range().start);
+        match serving.windows(2).find(|pair| pair[0].range().overlaps(pair[1].range())) {
+            Some(pair) => Err(format!("two partitions serve the same keys: {pair:?}")),
+            None => Ok(()),
+        }
+    }
+
+    fn observe(&mut self, partition: &StoredPartition, pairs: Vec<(Bytes, Bytes)>) -> Result<(), String> {
+        let (group, index) = (partition.descriptor.group(), partition.position.index);
+        self.expect(&partition.descriptor)?;
+        if index == LogIndex(1) && partition.members.is_joint() {
+            return Err(format!("partition {group} starts with a joint configuration"));
+        }
+        if *self.data.entry((group, index)).or_insert_with(|| pairs.clone()) != pairs {
+            return Err(format!("two replicas of partition {group} have different data at index {index}"));
+        }
+        if self.newest.get(&group).is_none_or(|newest| newest.position.index < index) {
+            self.newest.insert(group, partition.clone());
+        }
+        Ok(())
+    }
+}
+
+impl World {
+    pub(super) fn stored_partitions(&self, node: usize) -> BTreeMap<GroupId, StoredPartition> {
+        let records = self.nodes[node].machines.lock().store.records().expect("the store is in memory");
+        let partitions = stored_partitions(records).expect("the records are valid");
+        partitions.into_iter().map(|partition| (partition.descriptor.group(), partition)).collect()
+    }
+
+    /// Checks a node's store if it has changed.
+    pub(crate) fn check_store(&mut self, node: usize) -> Result<(), String> {
+        let store = self.nodes[node].machines.lock().store.clone();
+        if store.take_has_failed() {
+            self.coverage.record("store write failed");
+        }
+        let Some(is_snapshot) = store.take_unchecked() else { return Ok(()) };
+        let (hosted, mut pairs) = (self.stored_partitions(node), store.current().pairs());
+        self.record_changes(node, &hosted, is_snapshot);
+        // A node with a new disk bootstraps again, and its peers ignore it.
+        let owners: Vec<_> =
+            hosted.values().filter(|partition| partition.owns_keys && !self.nodes[node].lost).collect();
+        for (index, partition) in owners.iter().enumerate() {
+            let range = partition.descriptor.range();
+            if let Some(other) = owners[..index].iter().find(|other| other.descriptor.range().overlaps(range)) {
+                return Err(format!("node {}: {:?} overlaps {:?}", node + 1, partition.descriptor, other.descriptor));
+            }
+            self.partitions
+                .ownership
+                .observe(partition, pairs.extract_if(.., |key, _| range.contains(key)).collect())?;
+        }
+        if let Some((key, _)) = pairs.pop_first().filter(|_| !self.nodes[node].lost) {
+            return Err(format!("node {}: key {key:?} belongs to none of its partitions", node + 1));
+        }
+        self.partitions.ownership.hosted.insert(node, hosted);
+        self.partitions.ownership.check_owners()
+    }
+
+    fn record_changes(&mut self, node: usize, hosted: &BTreeMap<GroupId, StoredPartition>, is_snapshot: bool) {
+        let before = self.partitions.ownership.hosted.remove(&node).unwrap_or_default();
+        for group in before.keys().filter(|group| !hosted.contains_key(group)) {
+            self.coverage.record("partition left a node");
+            self.log(|_| format!("node {} deletes partition {group}", node + 1));
+            self.partitions.ownership.deleted.insert((node, *group));
+        }
+        let summary = |partition: &StoredPartition| {
+            let StoredPartition { descriptor, members, owns_keys, is_frozen, is_idle, .. } = partition;
+            (descriptor.clone(), members.clone(), [*owns_keys, *is_frozen, *is_idle])
+        };
+        for (group, new) in hosted.iter().filter(|(group, new)| before.get(group).map(summary) != Some(summary(new))) {
+            self.log(|_| format!("node {} stores{}: {new:?}", node + 1, if is_snapshot { " a snapshot" } else { "" }));
+            let (range, old) = (new.descriptor.range(), before.get(group));
+            let has_shrunk =
+                old.is_some_and(|old| range.end.as_ref().is_some_and(|end| old.descriptor.range().contains(end)));
+            match old {
+                None if !is_snapshot => self.coverage.record("partition created"),
+                Some(_) if !new.owns_keys => {
+                    self.coverage.record(if is_snapshot { "merge skipped by a snapshot" } else { "partition absorbed" })
+                }
+                Some(old) if old.is_frozen && !new.is_frozen => self.coverage.record("merge aborted"),
+                Some(_) if has_shrunk && is_snapshot => self.coverage.record("split skipped by a snapshot"),
+                _ => {}
+            }
+        }
+    }
+
+    /// Checks that a node whose disks are intact has the data of all its replicas after a restart.
+    pub(super) fn check_started(&mut self, node: usize) -> Result<(), String> {
+        let hosted = self.stored_partitions(node);
+        self.partitions.ownership.hosted.insert(node, hosted);
+        let deleted = &self.partitions.ownership.deleted;
+        let is_excused =
+            |group: GroupId| group == GroupId(1) || deleted.contains(&(node, group)) || self.nodes[node].corrupted;
+        match self.failures(node).into_iter().find(|(group, _)| !is_excused(*group)) {
+            Some((group, reason)) => Err(format!("node {}: partition {group} fails at startup: {reason}", node + 1)),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks the replicas of a node after a turn.
+    pub(crate) fn check_partition_replicas(&mut self, node: usize) -> Result<(), String> {
+        let Some(cores) = self.nodes[node].core.as_ref().filter(|_| !self.nodes[node].lost) else { return Ok(()) };
+        for raft in cores.replicas().filter(|raft| raft.role() == Role::Leader) {
+            if *self.partitions.ownership.leaders.entry((raft.group(), raft.term())).or_insert(raft.replica())
+                != raft.replica()
+            {
+                return Err(format!("group {} term {} has two leaders", raft.group(), raft.term()));
+            }
+        }
+        // Only the loss of data may leave a target without its source.
+        let lacks_source = self.failures(node).into_iter().find(|(_, reason)| reason.contains("has absorbed"));
+        match lacks_source.filter(|_| self.nodes.iter().all(|node| !node.corrupted)) {
+            Some((_, reason)) => Err(format!("node {}: {reason}", node + 1)),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn failures(&self, node: usize) -> Vec<(GroupId, String)> {
+        let cores = self.nodes[node].core.iter().flat_map(|cores| &cores.cores);
+        cores.flat_map(|core| core.failures()).map(|(group, reason)| (group, reason.to_string())).collect()
+    }
+
+    /// Whether every group has its data and a replica on all of its members, so that the loss of one node loses nothing.
+    pub(crate) fn are_partitions_redundant(&self) -> bool {
+        let has_data =
+            |raft: &Raft| raft.base().position.index > LogIndex(0) && raft.durable() >= raft.base().position.index;
+        let is_redundant = |raft: &Raft| {
+            let replica = |member: raftyard_raft::Member| {
+                self.nodes[member.node.0 as usize - 1].core.as_ref()?.replica(raft.group())
+            };
+            raft.configuration().voters().count() >= 3
+                && raft.configuration().voters().all(|voter| replica(voter).is_some_and(has_data))
+        };
+        let mut replicas = self.nodes.iter().flat_map(|node| &node.core).flat_map(|cores| cores.replicas());
+        let is_created = |group: &GroupId| self.replicas(*group).next().is_some();
+        let newest = &self.partitions.ownership.newest;
+        replicas.all(is_redundant) && newest.iter().all(|(group, partition)| partition.is_frozen || is_created(group))
+    }
+}

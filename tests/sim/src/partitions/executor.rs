@@ -1,0 +1,118 @@
+//! Runs the futures of one process on its simulated clock.
+
+use raftyard_cluster::simulation::{BoxFuture, Environment};
+use raftyard_raft::Instant;
+use raftyard_testkit::Rng;
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Wake, Waker};
+use std::time::Duration;
+
+/// A task that is still ready after this many polls in a row never waits.
+const POLLS_MAX: usize = 10_000;
+
+pub(super) struct Executor {
+    clock: Arc<Clock>,
+    tasks: Vec<Task>,
+}
+
+struct Task {
+    future: Pin<Box<dyn Future<Output = ()>>>,
+    is_woken: Arc<Flag>,
+}
+
+struct Flag(AtomicBool);
+
+pub(super) struct Clock(Mutex<Timers>);
+
+struct Timers {
+    now: Duration,
+    rng: Rng,
+    /// Dropping a sender ends its sleep.
+    sleeping: BTreeMap<Duration, Vec<oneshot::Sender<()>>>,
+}
+
+impl Wake for Flag {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Executor {
+    pub(super) fn new(now: Instant, seed: u64) -> Executor {
+        let timers = Timers { now: Duration::from_nanos(now.0), rng: Rng::new(seed), sleeping: BTreeMap::new() };
+        Executor { clock: Arc::new(Clock(Mutex::new(timers))), tasks: Vec::new() }
+    }
+
+    pub(super) fn environment(&self) -> Arc<Clock> {
+        Arc::clone(&self.clock)
+    }
+
+    pub(super) fn spawn(&mut self, future: impl Future<Output = ()> + 'static) {
+        self.tasks.push(Task { future: Box::pin(future), is_woken: Arc::new(Flag(AtomicBool::new(true))) });
+    }
+
+    /// Advances the clock, and polls the tasks until all of them wait. Returns whether any task has run.
+    pub(super) fn run(&mut self, now: Instant) -> Result<bool, String> {
+        let mut timers = self.clock.timers();
+        timers.now = Duration::from_nanos(now.0);
+        while timers.sleeping.first_key_value().is_some_and(|(until, _)| *until <= timers.now) {
+            timers.sleeping.pop_first();
+        }
+        drop(timers);
+        for polls in 0..POLLS_MAX {
+            let Some(index) = self.tasks.iter().position(|task| task.is_woken.0.load(Ordering::Relaxed)) else {
+                return Ok(polls > 0);
+            };
+            let task = &mut self.tasks[index];
+            task.is_woken.0.store(false, Ordering::Relaxed);
+            if task.future.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(&task.is_woken)))).is_ready()
+            {
+                self.tasks.remove(index);
+            }
+        }
+        Err("a task of the cluster spins without waiting".to_owned())
+    }
+}
+
+impl Clock {
+    fn timers(&self) -> MutexGuard<'_, Timers> {
+        self.0.lock().expect("no thread panics while it holds the lock")
+    }
+}
+
+impl Environment for Clock {
+    fn now(&self) -> Duration {
+        self.timers().now
+    }
+
+    /// The nodes' clocks differ by seconds, and go back after a power failure.
+    fn timestamp(&self) -> u64 {
+        self.now().as_micros() as u64
+    }
+
+    fn nonce(&self) -> u64 {
+        self.timers().rng.next_u64()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<()> {
+        let ((sender, receiver), mut timers) = (oneshot::channel(), self.timers());
+        let until = timers.now + duration;
+        timers.sleeping.entry(until).or_default().push(sender);
+        Box::pin(async move { receiver.await.unwrap_or_default() })
+    }
+
+    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        let mut timers = self.timers();
+        let longest = if timers.rng.chance(5) { 100_000 } else { 500 };
+        let delay = timers.rng.micros(1, longest);
+        drop(timers);
+        let slept = self.sleep(delay);
+        Box::pin(async move {
+            slept.await;
+            work();
+        })
+    }
+}

@@ -1,0 +1,71 @@
+//! Checks that the history of the clients is linearizable.
+//!
+//! A write appends its number to its key, and every response is the key's whole value. The final value therefore gives the order of
+//! the writes, and each response must be a prefix of it that includes everything that was seen before the request started.
+
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The size of a write's number.
+const WRITE_BYTES: usize = size_of::<u16>();
+
+#[derive(Debug, Default)]
+pub(super) struct History {
+    writes: u16,
+    /// The longest value that any client has seen of each key.
+    seen: BTreeMap<u8, Bytes>,
+    /// The writes that must never be applied.
+    rejected: BTreeSet<Bytes>,
+}
+
+/// A request in flight.
+pub(super) struct Started {
+    key: u8,
+    /// The length of the longest value that had been seen.
+    floor: usize,
+    pub(super) write: Option<Bytes>,
+}
+
+impl History {
+    pub(super) fn start(&mut self, key: u8, is_write: bool) -> Started {
+        self.writes += u16::from(is_write);
+        let write = is_write.then(|| Bytes::copy_from_slice(&self.writes.to_le_bytes()));
+        Started { key, floor: self.seen.get(&key).map_or(0, Bytes::len), write }
+    }
+
+    pub(super) fn finish(&mut self, Started { key, floor, write }: Started, value: &Bytes) -> Result<(), String> {
+        if value.len() < floor + write.as_ref().map_or(0, Bytes::len) {
+            return Err(format!(
+                "key {key}: a response has {} bytes, but {floor} were seen before its request",
+                value.len()
+            ));
+        }
+        if write.is_some_and(|write| !value.ends_with(&write)) {
+            return Err(format!("key {key}: the response to a write does not end with that write"));
+        }
+        let seen = self.seen.entry(key).or_default();
+        if !seen.starts_with(value) && !value.starts_with(seen) {
+            return Err(format!("key {key} has two histories: {seen:?} and {value:?}"));
+        }
+        if value.len() > seen.len() {
+            seen.clone_from(value);
+        }
+        Ok(())
+    }
+
+    pub(super) fn reject(&mut self, started: Started) {
+        self.rejected.extend(started.write);
+    }
+
+    /// Checks the final value of a key.
+    pub(super) fn check(&self, key: u8, value: &Bytes) -> Result<(), String> {
+        if self.seen.get(&key).is_some_and(|seen| !value.starts_with(seen)) {
+            return Err(format!("key {key} has lost writes that a client has seen"));
+        }
+        let mut applied = BTreeSet::new();
+        match value.chunks(WRITE_BYTES).find(|write| !applied.insert(*write) || self.rejected.contains(*write)) {
+            Some(write) => Err(format!("key {key}: write {write:?} was applied twice, or although it was rejected")),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Schedules in which every node runs a `Cluster`: its controller, its catalog and its partitions are the production code.
+//!
+//! The storm is the ordinary one. Meanwhile clients append to keys, and operators split and merge partitions, and add, drain and
+//! remove nodes.
+
+mod checks;
+mod executor;
+mod history;
+mod recovery;
+mod store;
+mod workload;
+
+pub(crate) use store::StoreDisk;
+
+use crate::faults::STORM;
+use crate::node::SimNode;
+use crate::shape::Shape;
+use crate::world::{Event, World};
+use checks::Ownership;
+use executor::Executor;
+use raftyard_cluster::simulation::PreparedCluster;
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
+use raftyard_node::Node;
+use raftyard_raft::{Instant, NodeId};
+use raftyard_runtime::request::ReadMode;
+use raftyard_testkit::Rng;
+use std::cell::RefCell;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::rc::Rc;
+use std::time::Duration;
+use workload::Shared;
+
+/// The random stream of these schedules.
+const PARTITIONS_STREAM: u64 = 4;
+/// Keys are single bytes from 1 to this number.
+const KEYS: u8 = 10;
+
+/// The classes that only these schedules hit.
+pub const PARTITION_CLASSES: &[&str] = &[
+    "partition written",
+    "partition read",
+    "write outcome unknown",
+    "split requested",
+    "merge requested",
+    "operation rejected",
+    "partition created",
+    "partition absorbed",
+    "merge aborted",
+    "split skipped by a snapshot",
+    "merge skipped by a snapshot",
+    "partition left a node",
+    "cluster node added",
+    "cluster node drained",
+    "cluster node removed",
+    "store write failed",
+    "store lost unsynced writes",
+    "batch of several groups",
+    "replica closed",
+];
+
+/// The state that a world has if its nodes run a `Cluster`.
+#[derive(Default)]
+pub(crate) struct Partitions {
+    shared: Rc<RefCell<Shared>>,
+    ownership: Ownership,
+    /// The running process of each node.
+    processes: Vec<Option<Process>>,
+}
+
+struct Process {
+    incarnation: u64,
+    cluster: Rc<Cluster>,
+    executor: Executor,
+}
+
+fn node_spec(id: NodeId) -> NodeSpec {
+    NodeSpec::new(id, SocketAddr::from((Ipv4Addr::LOCALHOST, id.0 as u16))).in_zone(["a", "b", "c"][id.0 as usize % 3])
+}
+
+fn random_config(rng: &mut Rng, leases: bool) -> ClusterConfig {
+    let mut config = ClusterConfig::new((1..=3).map(NodeId).map(node_spec));
+    config.initial_splits = (2..=KEYS).filter(|_| rng.chance(20)).map(|key| vec![key].into()).collect();
+    config.split_bytes = if rng.chance(40) { 100 + rng.below(500) } else { 1 << 20 };
+    config.merge_bytes = if rng.chance(30) { config.split_bytes / 2 } else { 0 };
+    config.merge_after = rng.micros(100_000, 2_000_000);
+    config.down_after = rng.micros(700_000, 3_000_000);
+    config.policy_interval = Duration::from_millis(200);
+    config.partitions.request_timeout = Duration::from_secs(3);
+    config.partitions.merge_timeout = rng.micros(200_000, 1_000_000);
+    config.partitions.poll_interval = Duration::from_millis(100);
+    config.partitions.sessions_max = if rng.chance(30) { 2 } else { 32 };
+    config.partitions.read_mode =
+        [ReadMode::Index, ReadMode::Follower, ReadMode::Lease][rng.index(2 + usize::from(leases))];
+    config
+}
+
+impl SimNode {
+    /// Reads the store, before the cores open.
+    pub(crate) fn prepare_cluster(&self, shape: &Shape) -> Option<PreparedCluster> {
+        let (config, store) = (shape.cluster.clone()?, self.machines.lock().store.clone());
+        let prepared = PreparedCluster::new(self.id, self.options.entry_bytes_max.min(4 << 10), config, store);
+        Some(prepared.expect("the store is intact"))
+    }
+}
+
+impl World {
+    pub(crate) fn with_partitions(seed: u64, tracing: bool) -> Result<World, String> {
+        let mut rng = Rng::stream(seed, PARTITIONS_STREAM);
+        let mut shape = Shape {
+            nodes: 3,
+            spares: 1 + rng.index(2),
+            groups: 0,
+            clients: 0,
+            mailbox_max: if rng.chance(20) { 8 } else { 256 },
+            mailbox_bytes_max: 1 << 20,
+            proposals_max: 64,
+            retained: rng.chance(80).then(|| (100 + rng.below(3_000), 1 + rng.below(6))),
+            discoverable: None,
+            witness: None,
+            ..Shape::random(&mut rng)
+        };
+        shape.cluster = Some(random_config(&mut rng, shape.leases));
+        World::with_shape(shape, rng, tracing)
+    }
+
+    pub(crate) fn run_partition_phases(&mut self) -> Result<(), String> {
+        // Without a calm start, many storms would end before the first partition has a leader.
+        self.after(Duration::from_millis(600), Event::Fault);
+        self.run(Instant(0).after(STORM))?;
+        self.partitions.shared.borrow_mut().is_over = true;
+        self.end_storm()?;
+        self.may_lose_snapshot = false;
+        self.check_cluster_recovers()
+    }
+
+    /// Starts the controller and the clients of a node whose cores have just opened.
+    pub(crate) fn start_cluster(&mut self, node: usize) -> Result<(), String> {
+        let Some(prepared) = self.nodes[node].prepared.take() else { return Ok(()) };
+        self.check_started(node)?;
+        let SimNode { id, core, incarnation, .. } = &self.nodes[node];
+        let mailboxes = core.as_ref().expect("the node is running").mailboxes();
+        let mut executor = Executor::new(self.nodes[node].local(self.now), self.rng.next_u64());
+        let (cluster, controller) = prepared.start(Node::from_mailboxes(*id, mailboxes), executor.environment());
+        let cluster = Rc::new(cluster);
+        executor.spawn(controller);
+        workload::spawn(&mut executor, &cluster, &self.partitions.shared, self.nodes.len(), &mut self.rng);
+        self.partitions.processes.resize_with(self.nodes.len(), || None);
+        self.partitions.processes[node] = Some(Process { incarnation: *incarnation, cluster, executor });
+        Ok(())
+    }
+
+    /// Runs the tasks that are due, and checks the stores that have changed. Called after every event.
+    pub(crate) fn step_partitions(&mut self) -> Result<(), String> {
+        for node in 0..self.partitions.processes.len() {
+            let incarnation = self.partitions.processes[node].as_ref().map(|process| process.incarnation);
+            if !incarnation.is_some_and(|incarnation| self.is_running(node, incarnation)) {
+                self.partitions.processes[node] = None;
+                continue;
+            }
+            let (local, is_paused) = (self.nodes[node].local(self.now), self.nodes[node].paused_until > self.now);
+            let process = self.partitions.processes[node].as_mut().expect("the node is running");
+            if !is_paused && process.executor.run(local)? {
+                if self.nodes[node].core.as_ref().is_some_and(|cores| cores.has_requests(|_| true)) {
+                    self.turn_soon(node);
+                }
+                self.collect_workload()?;
+                self.check_store(node)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn collect_workload(&mut self) -> Result<(), String> {
+        let shared = Rc::clone(&self.partitions.shared);
+        let mut shared = shared.borrow_mut();
+        for (class, line) in shared.events.drain(..) {
+            self.coverage.record(class);
+            self.log(|_| line);
+        }
+        shared.descriptors.drain(..).try_for_each(|descriptor| self.partitions.ownership.expect(&descriptor))?;
+        shared.violation.take().map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn crash_store(&mut self, node: usize, power: bool) {
+        // A job may have finished during the crash.
+        if let Err(violation) = self.check_store(node) {
+            self.partitions.shared.borrow_mut().violation = Some(violation);
+        }
+        if self.nodes[node].machines.lock().store.crash(power, &mut self.rng) {
+            self.coverage.record("store lost unsynced writes");
+        }
+    }
+
+    /// Makes a write of a node's store fail.
+    pub(crate) fn fail_store_soon(&mut self, node: usize) {
+        self.nodes[node].machines.lock().store.fail_next_write(self.rng.chance(50));
+    }
+}

@@ -1,0 +1,165 @@
+//! The store of a simulated node. It can fail, and a power failure loses some or all of its unsynced writes.
+
+use bytes::Bytes;
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+use raftyard_runtime::group::SnapshotSource;
+use raftyard_testkit::Rng;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+/// The state after every this many writes may survive a power failure without a sync.
+const FLUSH_EVERY: u64 = 7;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StoreDisk(Arc<Mutex<Versions>>);
+
+#[derive(Debug, Default)]
+struct Versions {
+    current: MemoryStore,
+    synced: MemoryStore,
+    flushed: Option<MemoryStore>,
+    writes: u64,
+    synced_writes: u64,
+    /// The writes since the last check, and whether a snapshot is among them.
+    unchecked: Option<bool>,
+    /// If set, the next write returns an error. The value says whether the write takes effect anyway.
+    failure: Option<bool>,
+    has_failed: bool,
+}
+
+impl StoreDisk {
+    fn lock(&self) -> MutexGuard<'_, Versions> {
+        self.0.lock().expect("no thread panics while it holds the lock")
+    }
+
+    pub(super) fn current(&self) -> MemoryStore {
+        self.lock().current.clone()
+    }
+
+    /// A copy of the disk, as a power failure may leave it.
+    pub(crate) fn copy(&self) -> StoreDisk {
+        let synced = &self.lock().synced;
+        StoreDisk(Arc::new(Mutex::new(Versions {
+            current: synced.copy(),
+            synced: synced.copy(),
+            ..Versions::default()
+        })))
+    }
+
+    /// Returns whether writes were lost.
+    pub(crate) fn crash(&self, power: bool, rng: &mut Rng) -> bool {
+        let mut versions = self.lock();
+        versions.failure = None;
+        if !power || versions.writes == versions.synced_writes {
+            return false;
+        }
+        if let Some(flushed) = versions.flushed.take().filter(|_| rng.chance(50)) {
+            versions.synced = flushed;
+        }
+        (versions.current, versions.synced_writes) = (versions.synced.copy(), versions.writes);
+        true
+    }
+
+    pub(super) fn fail_next_write(&self, takes_effect: bool) {
+        self.lock().failure = Some(takes_effect);
+    }
+
+    pub(crate) fn cancel_failure(&self) {
+        self.lock().failure = None;
+    }
+
+    /// If the store has changed since the last call, returns whether it has installed a snapshot.
+    pub(super) fn take_unchecked(&self) -> Option<bool> {
+        self.lock().unchecked.take()
+    }
+
+    pub(super) fn take_has_failed(&self) -> bool {
+        std::mem::take(&mut self.lock().has_failed)
+    }
+
+    fn write(&self, is_snapshot: bool, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let mut versions = self.lock();
+        let failure = versions.failure.take();
+        if failure != Some(false) {
+            write()?;
+            versions.writes += 1;
+            versions.unchecked = Some(is_snapshot || versions.unchecked == Some(true));
+            if versions.writes.is_multiple_of(FLUSH_EVERY) {
+                versions.flushed = Some(versions.current.copy());
+            }
+        }
+        versions.has_failed |= failure.is_some();
+        failure.map_or(Ok(()), |_| Err(io::Error::other("injected store failure")))
+    }
+}
+
+impl PartitionStore for StoreDisk {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.current().records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(Batch { disk: self, batch: self.current().into_batch() }))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let mut versions = self.lock();
+        if versions.writes != versions.synced_writes {
+            (versions.synced, versions.synced_writes, versions.flushed) =
+                (versions.current.copy(), versions.writes, None);
+        }
+        Ok(())
+    }
+
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        self.current().read(query)
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        self.current().snapshot(range)
+    }
+
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        Ok(Box::new(Sink { disk: self.clone(), sink: self.current().restore(range)? }))
+    }
+
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.current().measure(range)
+    }
+}
+
+struct Batch<'a> {
+    disk: &'a StoreDisk,
+    batch: Box<dyn WriteBatch>,
+}
+
+impl WriteBatch for Batch<'_> {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        self.batch.apply(command)
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.batch.clear(range)
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        self.disk.write(false, || self.batch.commit(records))
+    }
+}
+
+struct Sink {
+    disk: StoreDisk,
+    sink: Box<dyn PartitionSink>,
+}
+
+impl PartitionSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.sink.write(chunk)
+    }
+
+    fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
+        let Sink { disk, sink } = *self;
+        disk.write(true, || sink.finish(replaced, records))
+    }
+}

@@ -1,0 +1,161 @@
+//! The clients and the operator of each node. They use only the public API, and die with their process.
+
+use super::executor::{Clock, Executor};
+use super::history::History;
+use super::{KEYS, node_spec};
+use raftyard_cluster::simulation::Environment;
+use raftyard_cluster::{Cluster, Descriptor, OperationError, RequestError};
+use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_raft::NodeId;
+use raftyard_testkit::Rng;
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+const CLIENTS_PER_NODE: usize = 2;
+const JOINT_POLLS_MAX: usize = 600;
+
+/// The state that the tasks of all nodes share with the world.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    pub(super) is_over: bool,
+    pub(super) history: History,
+    /// The only node that an operator removes during the storm.
+    pub(super) leaving: Option<NodeId>,
+    /// The classes that were hit, each with a line for the trace.
+    pub(super) events: Vec<(&'static str, String)>,
+    /// The descriptors that splits have returned.
+    pub(super) descriptors: Vec<Descriptor>,
+    pub(super) violation: Option<String>,
+}
+
+pub(super) struct Task {
+    pub(super) cluster: Rc<Cluster>,
+    pub(super) shared: Rc<RefCell<Shared>>,
+    pub(super) clock: Arc<Clock>,
+    pub(super) rng: Rng,
+}
+
+pub(super) fn spawn(
+    executor: &mut Executor,
+    cluster: &Rc<Cluster>,
+    shared: &Rc<RefCell<Shared>>,
+    nodes: usize,
+    rng: &mut Rng,
+) {
+    let clock = executor.environment();
+    let mut task = || Task {
+        cluster: Rc::clone(cluster),
+        shared: Rc::clone(shared),
+        clock: Arc::clone(&clock),
+        rng: Rng::new(rng.next_u64()),
+    };
+    (0..CLIENTS_PER_NODE).for_each(|_| executor.spawn(task().run_client()));
+    executor.spawn(task().run_operator(nodes as u64));
+}
+
+impl Task {
+    async fn run_client(mut self) {
+        while self.pause(1_000, 80_000).await {
+            let (key, is_write) = (self.any_key(), self.rng.chance(60));
+            self.request(key, is_write).await;
+        }
+    }
+
+    /// Returns whether the request has succeeded.
+    pub(super) async fn request(&mut self, key: u8, is_write: bool) -> bool {
+        let started = self.shared.borrow_mut().history.start(key, is_write);
+        let result = match started.write.clone() {
+            Some(write) if self.rng.chance(70) => self.cluster.propose_exactly_once(vec![key], write).await,
+            Some(write) => self.cluster.propose(vec![key], write).await,
+            None => self.cluster.read(vec![key], "").await,
+        };
+        let line = || format!("key {key}: {:?} returns {:?}", started.write, result.as_ref().map(|value| value.len()));
+        match &result {
+            Ok(_) => self.record(if is_write { "partition written" } else { "partition read" }, line()),
+            Err(RequestError::Unknown(_)) => self.record("write outcome unknown", line()),
+            Err(_) => {}
+        }
+        let mut shared = self.shared.borrow_mut();
+        match &result {
+            Ok(value) => shared.violation = shared.history.finish(started, value).err().or(shared.violation.take()),
+            Err(RequestError::Unknown(_)) => {}
+            Err(_) => shared.history.reject(started),
+        }
+        result.is_ok()
+    }
+
+    async fn run_operator(mut self, nodes: u64) {
+        while self.pause(20_000, 500_000).await {
+            let (key, node) = (self.any_key(), NodeId(1 + self.rng.below(nodes)));
+            let (left, right) = (self.cluster.route(&[key - 1]), self.cluster.route(&[key]));
+            // The descriptors may become outdated meanwhile.
+            if self.rng.chance(20) && !self.pause(1_000, 200_000).await {
+                return;
+            }
+            let (class, result) = match (self.rng.below(100), left, right) {
+                (0..70, Some(left), Some(right)) if left == right => ("split requested", self.split(&left, key).await),
+                (0..80, Some(left), Some(right)) => {
+                    ("merge requested", self.cluster.merge(&left, &right).await.map(drop))
+                }
+                (80..83, _, Some(partition)) => ("replica closed", self.close(&partition).await),
+                (83..88, ..) => ("cluster node drained", self.cluster.drain_node(node).await),
+                (88..90, ..) if nodes > 4 => {
+                    let leaving = *self.shared.borrow_mut().leaving.get_or_insert(node);
+                    ("cluster node removed", self.cluster.remove_node(leaving).await)
+                }
+                _ if node.0 > 3 => ("cluster node added", self.cluster.add_node(node_spec(node)).await),
+                _ => ("cluster node added", self.cluster.activate_node(node).await),
+            };
+            let line = format!("{class} (key {key}, node {node}): {result:?}");
+            match result {
+                Ok(()) => self.record(class, line),
+                Err(OperationError::Rejected(_)) => self.record("operation rejected", line),
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn split(&self, partition: &Descriptor, key: u8) -> Result<(), OperationError> {
+        self.wait_for_joint_change(partition).await;
+        let (left, right) = self.cluster.split(partition, vec![key]).await?;
+        self.shared.borrow_mut().descriptors.extend([left, right]);
+        Ok(())
+    }
+
+    /// If this node leads a partition that is moving, waits for the short time in which its configuration is joint.
+    async fn wait_for_joint_change(&self, partition: &Descriptor) {
+        let handle = self.cluster.node().group(partition.group());
+        let is_moving =
+            |status: GroupStatus| status.role == RoleName::Leader && status.configuration.learners().next().is_some();
+        for _ in 0..JOINT_POLLS_MAX {
+            if !handle.status().await.is_ok_and(is_moving) {
+                return;
+            }
+            self.clock.sleep(Duration::from_micros(500)).await;
+        }
+    }
+
+    async fn close(&self, partition: &Descriptor) -> Result<(), OperationError> {
+        self.cluster
+            .node()
+            .close_group(partition.group())
+            .await
+            .map_err(|error| RequestError::Failed(error.to_string()).into())
+    }
+
+    fn any_key(&mut self) -> u8 {
+        1 + self.rng.below(KEYS.into()) as u8
+    }
+
+    /// Returns whether the storm continues.
+    async fn pause(&mut self, min_micros: u64, max_micros: u64) -> bool {
+        self.clock.sleep(self.rng.micros(min_micros, max_micros)).await;
+        !self.shared.borrow().is_over
+    }
+
+    fn record(&self, class: &'static str, line: String) {
+        self.shared.borrow_mut().events.push((class, format!("node {}: {line}", self.cluster.node().id())));
+    }
+}
