@@ -1,0 +1,204 @@
+//! Measures partitions on the example's store. `docs/performance.md` describes each measurement.
+
+use clap::{Parser, ValueEnum};
+use futures_util::future::join_all;
+use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionStore, Request};
+use raftyard_node::{Bytes, Node, NodeId};
+use raftyard_ranges_example::store::{Lsm, command};
+use rustix::time::{ClockId, clock_gettime};
+use std::error::Error;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+
+const ROUNDS: usize = 5;
+const SPLITS: u32 = 41;
+const IN_FLIGHT: u32 = 1024;
+const ROUND: Duration = Duration::from_secs(2);
+/// Each initial partition has this many keys.
+const KEYS_PER_PARTITION: u32 = 1000;
+
+#[derive(Parser)]
+#[command(
+    name = "ranges-bench",
+    about = "Measures splits, throughput and the catalog. Writes to the current directory"
+)]
+struct Arguments {
+    /// What to measure
+    measurement: Measurement,
+    /// The number of partitions of the large catalog
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
+    partitions: u32,
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+enum Measurement {
+    /// The longest pause of a writer during a split, on three nodes
+    Pause,
+    /// One node with 1,000 partitions, against its engine alone
+    Throughput,
+    /// The time of a split and the idle CPU, with a small and a large catalog
+    Catalog,
+}
+
+fn main() -> Result<()> {
+    let (arguments, root) = (Arguments::parse(), tempfile::Builder::new().prefix("ranges-bench-").tempdir_in(".")?);
+    match arguments.measurement {
+        Measurement::Pause => pause(root.path()),
+        Measurement::Throughput => throughput(root.path()),
+        Measurement::Catalog => catalog(root.path(), arguments.partitions),
+    }
+}
+
+fn pause(root: &Path) -> Result<()> {
+    let nodes = open(root, 3, 1)?;
+    let (mut normal, mut longest) = (Vec::new(), Vec::new());
+    // The writer's key is in the child of every split.
+    let write = || timed(|| Ok(nodes[0].propose(key(u32::MAX), put()).wait()?));
+    for split in 1..=SPLITS {
+        normal.extend((0..100).map(|_| write()).collect::<Result<Vec<_>>>()?);
+        let is_done = AtomicBool::new(false);
+        longest.push(std::thread::scope(|scope| -> Result<Duration> {
+            let splitter = scope.spawn(|| (split_at(&nodes[0], split), is_done.store(true, Ordering::Relaxed)).0);
+            let mut longest = Duration::ZERO;
+            while !is_done.load(Ordering::Relaxed) {
+                longest = longest.max(write()?);
+            }
+            splitter.join().expect("it returns its errors")?;
+            (0..10).try_fold(longest, |longest, _| Ok(longest.max(write()?)))
+        })?);
+    }
+    let (worst, normal, longest) = (longest.iter().copied().max().unwrap_or_default(), median(normal), median(longest));
+    println!("normal write, median:              {normal:.2?}");
+    println!("longest write per split, median:   {longest:.2?} ({:.1} times)", longest.div_duration_f64(normal));
+    println!("longest write of all {SPLITS} splits:    {worst:.2?} ({:.1} times)", worst.div_duration_f64(normal));
+    Ok(())
+}
+
+fn throughput(root: &Path) -> Result<()> {
+    const PARTITIONS: u32 = 1000;
+    let (nodes, alone) = (open(&root.join("cluster"), 1, PARTITIONS)?, Lsm::open(&root.join("alone"))?);
+    let spread = |number: u32| key(number.wrapping_mul(2_654_435_761) % (PARTITIONS * KEYS_PER_PARTITION));
+    let mut rates = [Vec::new(), Vec::new(), Vec::new()];
+    for round in 1..=ROUNDS {
+        eprintln!("round {round} of {ROUNDS}");
+        let (start, cluster) = (Instant::now(), &nodes[0]);
+        let writer = async |first: u32| {
+            let mut writes = 0;
+            while start.elapsed() < ROUND {
+                cluster.propose(spread(first + writes * IN_FLIGHT), put()).await?;
+                writes += 1;
+            }
+            Result::Ok(writes)
+        };
+        let writes =
+            futures_lite::future::block_on(join_all((0..IN_FLIGHT).map(writer))).into_iter().sum::<Result<u32>>()?;
+        rates[0].push((f64::from(writes) / start.elapsed().as_secs_f64()) as u64);
+        // Without a shared batch, each partition has about one of the writes in flight.
+        for (rates, batch_size) in rates[1..].iter_mut().zip([IN_FLIGHT.div_ceil(PARTITIONS), IN_FLIGHT]) {
+            let (start, mut writes, range) = (Instant::now(), 0, KeyRange::default());
+            while start.elapsed() < ROUND {
+                let mut batch = alone.begin()?;
+                (writes..writes + batch_size)
+                    .try_for_each(|number| batch.apply(Request::new(&spread(number), &put(), &range)).map(drop))?;
+                batch.commit(&[]).and_then(|()| alone.sync())?;
+                writes += batch_size;
+            }
+            rates.push((f64::from(writes) / start.elapsed().as_secs_f64()) as u64);
+        }
+    }
+    let [cluster, separate, shared] = rates.map(median);
+    println!("Cluster:                                    {cluster:7} writes/s");
+    println!(
+        "engine alone, one sync per partition batch: {separate:7} writes/s (Cluster: {:.2} times)",
+        cluster as f64 / separate as f64
+    );
+    println!(
+        "engine alone, one sync per {IN_FLIGHT} writes:     {shared:7} writes/s (Cluster: {:.2} times)",
+        cluster as f64 / shared as f64
+    );
+    Ok(())
+}
+
+fn catalog(root: &Path, partitions: u32) -> Result<()> {
+    let large = open(&root.join("large"), 1, partitions)?;
+    let cpu = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime));
+    // The first review of the catalog follows its last change, after a pause that grows with its size.
+    let settle = Duration::from_secs(10) + Duration::from_millis(partitions.into());
+    eprintln!("waiting {settle:?} for the background work to end");
+    std::thread::sleep(settle);
+    let (before, window) = (cpu()?, Duration::from_secs(10));
+    std::thread::sleep(window);
+    println!(
+        "idle CPU of the process with {partitions} partitions: {:.2} % of a core",
+        (cpu()? - before).div_duration_f64(window) * 100.0
+    );
+    let small = open(&root.join("small"), 1, 100)?;
+    let mut times = [Vec::new(), Vec::new()];
+    for split in 0..SPLITS {
+        for (times, cluster) in times.iter_mut().zip([&small[0], &large[0]]) {
+            let at = split * KEYS_PER_PARTITION + 1;
+            times.push(timed(|| Ok((split_at(cluster, at)?, cluster.propose(key(at), put()).wait()?)))?);
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    let [small, large] = times.map(median);
+    println!("split and first write with 100 partitions: {small:.2?}");
+    println!(
+        "split and first write with {partitions} partitions: {large:.2?} ({:.2} times)",
+        large.div_duration_f64(small)
+    );
+    Ok(())
+}
+
+/// Starts a cluster in this process, and waits until every partition has a leader and has been measured.
+fn open(root: &Path, nodes: usize, partitions: u32) -> Result<Vec<Cluster>> {
+    let candidates = (7400..8000).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+    let addresses = candidates.filter(|address| TcpListener::bind(address).is_ok()).take(nodes);
+    let mut config =
+        ClusterConfig::new((1..).map(NodeId).zip(addresses).map(|(id, address)| NodeSpec::new(id, address)));
+    config.initial_splits = (1..partitions).map(|partition| key(partition * KEYS_PER_PARTITION)).collect();
+    config.merge_bytes = 0;
+    let open = |node: &NodeSpec| {
+        let builder = Node::builder(node.id, root.join(format!("log-{}", node.id))).listen(node.address).pin(false);
+        Ok(Cluster::open(builder, config.clone(), Lsm::open(&root.join(format!("data-{}", node.id)))?)?)
+    };
+    let clusters = config.initial_nodes.iter().map(open).collect::<Result<Vec<_>>>()?;
+    loop {
+        let ready = clusters[0]
+            .status()
+            .wait()
+            .map_or(0, |status| status.partitions.iter().filter(|listed| listed.usage.is_some()).count());
+        eprintln!("{ready} of {partitions} partitions are ready");
+        if ready == partitions as usize {
+            return Ok(clusters);
+        }
+        std::thread::sleep(Duration::from_secs(1));
+    }
+}
+
+fn split_at(cluster: &Cluster, number: u32) -> Result<()> {
+    Ok(cluster.split(&cluster.route(&key(number)).ok_or("the partition is unknown")?, key(number)).wait().map(drop)?)
+}
+
+fn key(number: u32) -> Bytes {
+    Bytes::copy_from_slice(&number.to_be_bytes())
+}
+
+/// The command that stores a value of 128 bytes.
+fn put() -> Bytes {
+    Bytes::from_static(&[command::PUT; 129])
+}
+
+fn timed<T>(action: impl FnOnce() -> Result<T>) -> Result<Duration> {
+    let start = Instant::now();
+    action().map(|_| start.elapsed())
+}
+
+fn median<T: Ord>(mut values: Vec<T>) -> T {
+    values.sort_unstable();
+    values.swap_remove(values.len() / 2)
+}

@@ -1,0 +1,127 @@
+//! The text protocol. A request is one line, and its reply is one line that starts with `ok`, `error` or `unknown`. The last means
+//! that a write may have been applied.
+
+use crate::store::{command, decode_pairs};
+use raftyard_cluster::{Cluster, Descriptor, NodeSpec, RequestError};
+use raftyard_node::{Bytes, NodeId};
+use std::error::Error;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+
+const LINE_BYTES_MAX: u64 = 1 << 20;
+const USAGE: &str = "the requests are: put KEY VALUE, append KEY VALUE, delete KEY, get KEY, scan KEY COUNT, split KEY, merge KEY, \
+                     add NODE ADDRESS, remove NODE, status";
+
+/// Serves one connection until the client closes it.
+pub fn serve(cluster: &Cluster, mut stream: &TcpStream) -> io::Result<()> {
+    let (mut reader, mut line) = (BufReader::new(stream), Vec::new());
+    while reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
+        if line.len() as u64 == LINE_BYTES_MAX {
+            return stream.write_all(format!("error a line must have fewer than {LINE_BYTES_MAX} bytes\n").as_bytes());
+        }
+        let reply = match str::from_utf8(&line).map_err(Into::into).and_then(|line| execute(cluster, line.trim())) {
+            Ok(text) => format!("ok {text}"),
+            Err(error) if matches!(error.downcast_ref(), Some(RequestError::Unknown(_))) => format!("unknown {error}"),
+            Err(error) => format!("error {error}"),
+        };
+        stream.write_all(format!("{}\n", reply.trim_end()).as_bytes())?;
+        line.clear();
+    }
+    Ok(())
+}
+
+fn execute(cluster: &Cluster, line: &str) -> Result<String, Box<dyn Error>> {
+    let word =
+        |text| str::split_once(text, char::is_whitespace).map_or((text, ""), |(word, rest)| (word, rest.trim_start()));
+    let (verb, rest) = word(line);
+    let (key, value) = word(rest);
+    let write = |kind: u8| -> Result<String, Box<dyn Error>> {
+        let problem = cluster.propose_exactly_once(key.to_owned(), [&[kind], value.as_bytes()].concat()).wait()?;
+        if problem.is_empty() { Ok(String::new()) } else { Err(text(&problem).into()) }
+    };
+    let route = |key: &[u8]| cluster.route(key).ok_or("this node does not know the partition yet; try again");
+    match (verb.to_ascii_lowercase().as_str(), key.is_empty(), value.is_empty()) {
+        ("put", false, _) => write(command::PUT),
+        ("append", false, _) => write(command::APPEND),
+        ("delete", false, true) => write(command::DELETE),
+        ("get", false, true) => {
+            let found = decode_pairs(cluster.read(key.to_owned(), "").wait()?)?.pop();
+            Ok(text(&found.ok_or("the key does not exist")?.1))
+        }
+        ("scan", false, false) => {
+            scan(cluster, key.to_owned().into(), value.parse().map_err(|_| "the count must be a number")?)
+        }
+        ("split", false, true) => {
+            Ok(cluster.split(&route(key.as_bytes())?, key.to_owned()).wait()?.1.range().to_string())
+        }
+        ("merge", false, true) => {
+            let left: Descriptor = route(key.as_bytes())?;
+            let right = route(left.range().end.as_ref().ok_or("the key's partition has no right neighbour")?)?;
+            Ok(cluster.merge(&left, &right).wait()?.range().to_string())
+        }
+        ("add", false, false) => {
+            Ok(cluster.add_node(NodeSpec::new(NodeId(key.parse()?), value.parse()?)).wait().map(|()| String::new())?)
+        }
+        ("remove", false, true) => Ok(cluster.remove_node(NodeId(key.parse()?)).wait().map(|()| String::new())?),
+        ("status", true, true) => status(cluster),
+        _ => Err(USAGE.into()),
+    }
+}
+
+/// Returns `KEY=VALUE` for up to `count` pairs in order, separated by tabs. Each partition is read at a separate moment.
+fn scan(cluster: &Cluster, mut from: Bytes, count: u32) -> Result<String, Box<dyn Error>> {
+    let mut found = Vec::new();
+    while let missing @ 1.. = count - found.len() as u32 {
+        let mut pairs = decode_pairs(cluster.read(from, missing.to_le_bytes().to_vec()).wait()?)?;
+        from = pairs.pop().unwrap_or_default().0;
+        found.extend(pairs.iter().map(|(key, value)| format!("{}={}", text(key), text(value))));
+        if from.is_empty() {
+            break;
+        }
+    }
+    Ok(found.join("\t"))
+}
+
+/// Returns whether the cluster is settled, its number of partitions, and `NODE:REPLICAS` for each node.
+fn status(cluster: &Cluster) -> Result<String, Box<dyn Error>> {
+    let status = cluster.status().wait()?;
+    let replicas =
+        |node| status.partitions.iter().filter(|partition| partition.members.member_on(node).is_some()).count();
+    let nodes: Vec<_> =
+        status.nodes.iter().map(|node| format!("{}:{}", node.spec.id, replicas(node.spec.id))).collect();
+    Ok(format!(
+        "{} {} {}",
+        if status.is_settled { "settled" } else { "moving" },
+        status.partitions.len(),
+        nodes.join(" ")
+    ))
+}
+
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// A connection to one node.
+#[derive(Debug)]
+pub struct Client(BufReader<TcpStream>);
+
+impl Client {
+    /// Connects to a node's client address.
+    pub fn connect(address: SocketAddr) -> io::Result<Client> {
+        Ok(Client(BufReader::new(TcpStream::connect(address)?)))
+    }
+
+    /// Sends a request, and returns its whole reply.
+    pub fn send(&mut self, request: &str) -> io::Result<String> {
+        self.0.get_mut().write_all(format!("{request}\n").as_bytes())?;
+        let mut reply = String::new();
+        self.0.read_line(&mut reply)?;
+        reply.strip_suffix('\n').map(str::to_owned).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+
+    /// Sends a request, and returns the text after `ok`.
+    pub fn call(&mut self, request: &str) -> io::Result<String> {
+        let reply = self.send(request)?;
+        reply.strip_prefix("ok").map(|text| text.trim_start().to_owned()).ok_or_else(|| io::Error::other(reply.clone()))
+    }
+}

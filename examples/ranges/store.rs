@@ -1,0 +1,235 @@
+//! The storage engine: one fjall keyspace with the pairs of all partitions on a node, and Raftyard's records.
+
+use fjall::{Database, Iter, Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
+use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+use raftyard_node::Bytes;
+use raftyard_node::machine::SnapshotSource;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+
+/// The first byte of a stored key separates the application's pairs from Raftyard's records.
+const DATA: u8 = 0;
+const RECORD: u8 = 1;
+/// Maximum length of a key.
+pub const KEY_BYTES_MAX: usize = 4096;
+/// A scan returns about this many bytes per request.
+const SCAN_BYTES_MAX: usize = 1 << 20;
+
+/// A command is one of these bytes, followed by a value.
+pub mod command {
+    /// Sets the key's value.
+    pub const PUT: u8 = b'p';
+    /// Appends to the key's value.
+    pub const APPEND: u8 = b'a';
+    /// Deletes the key.
+    pub const DELETE: u8 = b'd';
+}
+
+/// A fjall database. Clones share it.
+#[derive(Clone)]
+pub struct Lsm {
+    database: Database,
+    keyspace: Keyspace,
+}
+
+impl Lsm {
+    /// Opens or creates the database.
+    pub fn open(path: &Path) -> io::Result<Lsm> {
+        let database = Database::builder(path).open().map_err(io::Error::other)?;
+        let keyspace = database.keyspace("ranges", KeyspaceCreateOptions::default).map_err(io::Error::other)?;
+        Ok(Lsm { database, keyspace })
+    }
+
+    /// The pairs from `start` to the end of `range`, as they are at this moment.
+    fn pairs(&self, start: &[u8], range: &KeyRange) -> Pairs {
+        let end = range.end.as_ref().map_or(vec![DATA + 1], |end| stored(DATA, end));
+        Pairs(self.database.snapshot().range(&self.keyspace, stored(DATA, start)..end))
+    }
+
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.keyspace.get(stored(DATA, key)).map_err(io::Error::other)?.map(|value| value.to_vec()))
+    }
+}
+
+impl PartitionStore for Lsm {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        Pairs(self.keyspace.prefix([RECORD])).collect()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(Batch { store: self, changes: BTreeMap::new() }))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.database.persist(PersistMode::SyncData).map_err(io::Error::other)
+    }
+
+    /// A query is the maximum number of pairs to return, starting at its key, or is empty to return only that key's pair. A scan's
+    /// last pair has the key at which it continues, unless it has reached the end of all keys.
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        let mut response = Vec::new();
+        if query.key.len() > KEY_BYTES_MAX {
+            return Ok(Bytes::new());
+        }
+        let Some(limit) = query.data.first_chunk().map(|limit| u32::from_le_bytes(*limit)) else {
+            self.get(query.key)?.iter().for_each(|value| encode_pair(&mut response, query.key, value));
+            return Ok(response.into());
+        };
+        let mut next = query.range.end.clone();
+        for (count, pair) in (0..).zip(self.pairs(query.key, query.range)) {
+            let (key, value) = pair?;
+            if count == limit || response.len() >= SCAN_BYTES_MAX {
+                next = Some(key);
+                break;
+            }
+            encode_pair(&mut response, &key, &value);
+        }
+        encode_pair(&mut response, &next.unwrap_or_default(), b"");
+        Ok(response.into())
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        Ok(Box::new(self.pairs(&range.start, range)))
+    }
+
+    fn restore(&self, _: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        Ok(Box::new(Sink { store: self.clone(), bytes: Vec::new() }))
+    }
+
+    /// Reads the whole range, because fjall has no estimate for the size of a range.
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        let sizes = || {
+            self.pairs(&range.start, range).map(|pair| pair.map(|(key, value)| ((key.len() + value.len()) as u64, key)))
+        };
+        let bytes = sizes().map(|size| size.map(|(bytes, _)| bytes)).sum::<io::Result<u64>>()?;
+        let mut before = 0;
+        for size in sizes() {
+            let (size, key) = size?;
+            if before > 0 && before + size / 2 >= bytes / 2 {
+                return Ok(Size { bytes, middle: Some(key) });
+            }
+            before += size;
+        }
+        Ok(Size { bytes, middle: None })
+    }
+}
+
+struct Batch<'a> {
+    store: &'a Lsm,
+    /// A fjall batch cannot be read, so the changes wait here. `None` is a deletion.
+    changes: BTreeMap<Bytes, Option<Vec<u8>>>,
+}
+
+impl WriteBatch for Batch<'_> {
+    /// The response is empty, or describes why the command is invalid.
+    fn apply(&mut self, Request { key, data, .. }: Request<'_>) -> io::Result<Bytes> {
+        let value = match data.split_first() {
+            _ if key.len() > KEY_BYTES_MAX => return Ok(format!("a key can have at most {KEY_BYTES_MAX} bytes").into()),
+            Some((&command::PUT, value)) => Some(value.to_vec()),
+            Some((&command::APPEND, suffix)) => {
+                let old = self.changes.get(key).cloned().map_or_else(|| self.store.get(key), Ok)?;
+                Some([&old.unwrap_or_default(), suffix].concat())
+            }
+            Some((&command::DELETE, _)) => None,
+            _ => return Ok("the command is unknown".into()),
+        };
+        self.changes.insert(key.clone(), value);
+        Ok(Bytes::new())
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        for pair in self.store.pairs(&range.start, range) {
+            self.changes.insert(pair?.0, None);
+        }
+        Ok(())
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        let (mut batch, keyspace) = (self.store.database.batch(), &self.store.keyspace);
+        let pairs = self.changes.iter().map(|(key, value)| (stored(DATA, key), value.as_deref()));
+        for (key, value) in
+            pairs.chain(records.iter().map(|record| (stored(RECORD, &record.key), record.value.as_deref())))
+        {
+            match value {
+                Some(value) => batch.insert(keyspace, key, value),
+                None => batch.remove(keyspace, key),
+            }
+        }
+        batch.commit().map_err(io::Error::other)
+    }
+}
+
+/// Stored pairs, without the first byte of their keys.
+struct Pairs(Iter);
+
+impl Iterator for Pairs {
+    type Item = io::Result<(Bytes, Bytes)>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let pair = self.0.next()?.into_inner().map_err(io::Error::other);
+        Some(pair.map(|(key, value)| (Bytes::copy_from_slice(&key[1..]), Bytes::copy_from_slice(&value))))
+    }
+}
+
+impl SnapshotSource for Pairs {
+    fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        let mut chunk = Vec::new();
+        while chunk.len() < bytes_max
+            && let Some((key, value)) = Iterator::next(self).transpose()?
+        {
+            encode_pair(&mut chunk, &key, &value);
+        }
+        Ok((!chunk.is_empty()).then(|| chunk.into()))
+    }
+}
+
+/// Collects a snapshot in memory, because fjall needs the whole atomic batch there anyway.
+struct Sink {
+    store: Lsm,
+    bytes: Vec<u8>,
+}
+
+impl PartitionSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.bytes.extend_from_slice(chunk);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
+        let mut batch = Box::new(Batch { store: &self.store, changes: BTreeMap::new() });
+        batch.clear(replaced)?;
+        batch
+            .changes
+            .extend(decode_pairs(self.bytes.into())?.into_iter().map(|(key, value)| (key, Some(value.into()))));
+        batch.commit(records)
+    }
+}
+
+fn stored(kind: u8, key: &[u8]) -> Vec<u8> {
+    [&[kind], key].concat()
+}
+
+/// Writes the key and the value, each after its length.
+fn encode_pair(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    for part in [key, value] {
+        out.extend((part.len() as u32).to_le_bytes());
+        out.extend(part);
+    }
+}
+
+/// Decodes a snapshot, or the response to a query.
+pub fn decode_pairs(mut bytes: Bytes) -> io::Result<Vec<(Bytes, Bytes)>> {
+    let part = |bytes: &mut Bytes| {
+        let length = bytes
+            .first_chunk()
+            .map(|length| u32::from_le_bytes(*length) as usize + 4)
+            .filter(|end| *end <= bytes.len());
+        length.map(|end| bytes.split_to(end).slice(4..)).ok_or(io::ErrorKind::UnexpectedEof)
+    };
+    let mut pairs = Vec::new();
+    while !bytes.is_empty() {
+        pairs.push((part(&mut bytes)?, part(&mut bytes)?));
+    }
+    Ok(pairs)
+}

@@ -1,0 +1,145 @@
+//! Runs the database as separate processes. `scripts/splits.sh` runs the crash test for much longer.
+
+use raftyard_ranges_example::protocol::Client;
+use raftyard_testkit::processes::ProcessCluster;
+use raftyard_testkit::{Rng, eventually, free_addresses};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_ranges");
+const NODES: usize = 4;
+const KEYS: u64 = 64;
+const WRITERS: u64 = 4;
+
+#[test]
+fn the_demonstration_splits_and_spreads_over_a_fourth_node() {
+    let output = Command::new(PROGRAM).current_dir(env!("CARGO_TARGET_TMPDIR")).output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success() && text.contains("returned all 4000 keys in order"), "{text}");
+}
+
+/// The tokens that one writer has appended, by their outcome.
+#[derive(Default)]
+struct Outcomes {
+    acknowledged: Vec<String>,
+    rejected: Vec<String>,
+}
+
+/// Stops the threads even if the test panics.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn no_write_is_lost_or_repeated_while_partitions_split_and_merge_and_nodes_are_killed() {
+    let setting =
+        |name, default| std::env::var(name).map_or(default, |value| value.parse().expect("the variable is a number"));
+    let (seed, operations) = (setting("RANGES_SEED", 1), setting("RANGES_OPERATIONS", 20));
+    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(2 * NODES));
+    let (peers, clients) = addresses.split_at(NODES);
+    let initial = peers[..3].iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
+    for index in 0..NODES {
+        let (id, mut command) = (index + 1, Command::new(PROGRAM));
+        let arguments = format!(
+            "node --id {id} --dir {id} --listen {} --clients {} --initial {initial}",
+            peers[index], clients[index]
+        );
+        command.args(arguments.split(' ')).arg("--exit-with-parent");
+        processes.spawn(index, command);
+    }
+    eventually("node 4 is added", || Client::connect(clients[0]).ok()?.call(&format!("add 4 {}", peers[3])).ok());
+
+    let (stop, splits, merges, mut kills) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0), 0);
+    let done = || splits.load(Ordering::Relaxed) + merges.load(Ordering::Relaxed);
+    let outcomes: Vec<Outcomes> = std::thread::scope(|scope| {
+        let (stop, splits, merges, guard) = (&stop, &splits, &merges, Stop(&stop));
+        let writers: Vec<_> = (0..WRITERS)
+            .map(|writer| scope.spawn(move || write(Rng::stream(seed, writer), writer, clients, stop)))
+            .collect();
+        for stream in [WRITERS, WRITERS + 1] {
+            scope.spawn(move || restructure(Rng::stream(seed, stream), clients, stop, [splits, merges]));
+        }
+        let (mut rng, mut progress) = (Rng::new(seed), (0, Instant::now()));
+        while done() < operations || kills < 2 {
+            if done() < progress.0 + 5 + rng.below(10) {
+                assert!(progress.1.elapsed() < Duration::from_secs(120), "no progress:\n{}", processes.log_tails());
+                std::thread::sleep(rng.micros(0, 50_000));
+                continue;
+            }
+            let victims: Vec<usize> = if rng.chance(10) { (0..NODES).collect() } else { vec![rng.index(NODES)] };
+            processes.kill_together(&victims);
+            std::thread::sleep(rng.micros(0, 500_000));
+            victims.iter().for_each(|victim| processes.restart(*victim));
+            (kills, progress) = (kills + victims.len(), (done(), Instant::now()));
+            eprintln!("{} of {operations} splits and merges, {kills} kills", done());
+        }
+        drop(guard);
+        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+    });
+
+    let pairs = eventually("a scan succeeds", || Client::connect(clients[0]).ok()?.call("scan key 1000").ok());
+    let tokens: Vec<&str> =
+        pairs.split('\t').flat_map(|pair| pair.split_once('=').unwrap().1.split_terminator(',')).collect();
+    let stored: BTreeSet<&str> = tokens.iter().copied().collect();
+    assert_eq!(stored.len(), tokens.len(), "a write was applied twice");
+    for Outcomes { acknowledged, rejected } in &outcomes {
+        assert!(!acknowledged.is_empty());
+        assert_eq!(
+            acknowledged.iter().find(|token| !stored.contains(token.as_str())),
+            None,
+            "an acknowledged write is lost"
+        );
+        assert_eq!(rejected.iter().find(|token| stored.contains(token.as_str())), None, "a rejected write is applied");
+    }
+    let acknowledged: usize = outcomes.iter().map(|outcomes| outcomes.acknowledged.len()).sum();
+    eprintln!(
+        "{splits:?} splits, {merges:?} merges, {kills} kills, {acknowledged} acknowledged writes, none lost or repeated"
+    );
+}
+
+/// Calls `step` with connections to random nodes, until the test stops. `step` returns `None` if its connection fails.
+fn repeat(
+    mut rng: Rng,
+    clients: &[SocketAddr],
+    stop: &AtomicBool,
+    mut step: impl FnMut(&mut Rng, &mut Client) -> Option<()>,
+) {
+    while !stop.load(Ordering::Relaxed) {
+        if let Ok(mut client) = Client::connect(clients[rng.index(clients.len())]) {
+            (0..50).take_while(|_| !stop.load(Ordering::Relaxed)).try_for_each(|_| step(&mut rng, &mut client));
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn write(rng: Rng, writer: u64, clients: &[SocketAddr], stop: &AtomicBool) -> Outcomes {
+    let (mut outcomes, mut number) = (Outcomes::default(), 0);
+    repeat(rng, clients, stop, |rng, client| {
+        number += 1;
+        let token = format!("{writer}-{number}");
+        match client.send(&format!("append key{:02} {token},", rng.below(KEYS))).ok()?.split(' ').next() {
+            Some("ok") => outcomes.acknowledged.push(token),
+            Some("error") => outcomes.rejected.push(token),
+            _ => {}
+        }
+        Some(())
+    });
+    outcomes
+}
+
+fn restructure(rng: Rng, clients: &[SocketAddr], stop: &AtomicBool, counts: [&AtomicU64; 2]) {
+    repeat(rng, clients, stop, |rng, client| {
+        let [splits, merges] = counts.map(|count| count.load(Ordering::Relaxed));
+        let kind = usize::from(splits > merges + rng.below(12));
+        let reply = client.send(&format!("{} key{:02}", ["split", "merge"][kind], rng.below(KEYS))).ok()?;
+        counts[kind].fetch_add(u64::from(reply.starts_with("ok")), Ordering::Relaxed);
+        Some(())
+    });
+}
