@@ -211,7 +211,7 @@ impl Cluster {
     /// that is done, and its id can never be used again. To replace a node, add the new node and then remove the old one.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if fewer nodes than replicas would remain.
+    /// Returns a [`Rejection`] if the node has a voter, and fewer nodes than replicas would remain.
     pub fn remove_node(&self, node: NodeId) -> Operation<Result<(), OperationError>> {
         self.change_nodes(NodeChange::SetState(node, NodeState::Leaving))
     }

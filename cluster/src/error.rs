@@ -88,7 +88,7 @@ pub enum Rejection {
     AddressInUse(NodeId),
     /// Too few nodes would remain.
     #[error(
-        "{nodes} nodes cannot hold {replicas} replicas of each partition; add a node first, or lower the number of replicas"
+        "each partition needs {replicas} nodes, but only {nodes} would remain; add a node first, or lower the number of replicas"
     )]
     TooFewNodes {
         /// The number of nodes that would remain.

@@ -27,7 +27,7 @@ enum Command {
 
 #[derive(Args)]
 struct NodeArguments {
-    /// The node's id. The initial nodes have the ids 1, 2, 3 and so on
+    /// The node's id. The initial nodes have the ids 1, 2, 3 and so on. Any other node joins after a member receives `add NODE ADDRESS`
     #[arg(long)]
     id: u64,
     /// The directory for the log and the database
@@ -39,7 +39,7 @@ struct NodeArguments {
     /// The address for clients
     #[arg(long)]
     clients: SocketAddr,
-    /// The addresses of the initial nodes, in the order of their ids
+    /// The addresses of the initial nodes, in the order of their ids, separated by commas
     #[arg(long, value_delimiter = ',', required = true)]
     initial: Vec<SocketAddr>,
     /// The size at which a partition is split

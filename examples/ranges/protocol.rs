@@ -1,41 +1,76 @@
 //! The text protocol. A request is one line, and its reply is one line that starts with `ok`, `error` or `unknown`. The last means
-//! that a write may have been applied.
+//! that the request may have taken effect, or still may.
+//!
+//! | Request | Reply after `ok` |
+//! |---|---|
+//! | `put KEY VALUE`, `append KEY VALUE`, `delete KEY` | Nothing |
+//! | `get KEY` | The value |
+//! | `scan [KEY] COUNT` | Up to `COUNT` pairs from `KEY` on, as `KEY=VALUE`, separated by tabs |
+//! | `split KEY` | The range of the new partition, which starts at the key |
+//! | `merge KEY` | The range of the key's partition, after it has absorbed its right neighbour |
+//! | `add NODE ADDRESS`, `remove NODE` | Nothing |
+//! | `status` | `settled`, `moving` or `degraded` (a node is silent), the number of partitions, and `NODE:REPLICAS` for each node |
+//!
+//! Spaces and tabs separate the words. A value is the rest of the line without the spaces around it, and may be empty.
 
-use crate::store::{command, decode_pairs};
-use raftyard_cluster::{Cluster, Descriptor, NodeSpec, RequestError};
+use crate::store::{KEY_BYTES_MAX, command, decode_pairs};
+use raftyard_cluster::{Cluster, Descriptor, NodeSpec, OperationError, RequestError};
 use raftyard_node::{Bytes, NodeId};
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
-const USAGE: &str = "the requests are: put KEY VALUE, append KEY VALUE, delete KEY, get KEY, scan KEY COUNT, split KEY, merge KEY, \
+const USAGE: &str = "the requests are: put KEY VALUE, append KEY VALUE, delete KEY, get KEY, scan [KEY] COUNT, split KEY, merge KEY, \
                      add NODE ADDRESS, remove NODE, status";
 
 /// Serves one connection until the client closes it.
 pub fn serve(cluster: &Cluster, mut stream: &TcpStream) -> io::Result<()> {
     let (mut reader, mut line) = (BufReader::new(stream), Vec::new());
     while reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
-        if line.len() as u64 == LINE_BYTES_MAX {
-            return stream.write_all(format!("error a line must have fewer than {LINE_BYTES_MAX} bytes\n").as_bytes());
-        }
-        let reply = match str::from_utf8(&line).map_err(Into::into).and_then(|line| execute(cluster, line.trim())) {
+        let result = if line.ends_with(b"\n") {
+            str::from_utf8(&line).map_err(Into::into).and_then(|line| execute(cluster, line.trim_ascii()))
+        } else {
+            // The line is too long, or the client has closed the connection in the middle of it.
+            reader.skip_until(b'\n')?;
+            Err(format!("a request must end with a line break within {LINE_BYTES_MAX} bytes").into())
+        };
+        let reply = match result {
             Ok(text) => format!("ok {text}"),
-            Err(error) if matches!(error.downcast_ref(), Some(RequestError::Unknown(_))) => format!("unknown {error}"),
+            Err(error) if is_unknown(&*error) => format!("unknown {error}"),
             Err(error) => format!("error {error}"),
         };
-        stream.write_all(format!("{}\n", reply.trim_end()).as_bytes())?;
+        stream.write_all(format!("{}\n", reply.trim_ascii_end()).as_bytes())?;
         line.clear();
     }
     Ok(())
 }
 
+fn is_unknown(error: &(dyn Error + 'static)) -> bool {
+    matches!(error.downcast_ref(), Some(RequestError::Unknown(_)))
+        || matches!(
+            error.downcast_ref(),
+            Some(OperationError::InProgress | OperationError::Request(RequestError::Unknown(_)))
+        )
+}
+
 fn execute(cluster: &Cluster, line: &str) -> Result<String, Box<dyn Error>> {
     let word =
-        |text| str::split_once(text, char::is_whitespace).map_or((text, ""), |(word, rest)| (word, rest.trim_start()));
+        |text| str::split_once(text, [' ', '\t']).map_or((text, ""), |(word, rest)| (word, rest.trim_ascii_start()));
     let (verb, rest) = word(line);
     let (key, value) = word(rest);
+    if key.len() > KEY_BYTES_MAX {
+        return Err(format!("a key can have at most {KEY_BYTES_MAX} bytes").into());
+    }
+    let node = || key.parse().map(NodeId).map_err(|_| "a node's id must be a positive number");
+    let count =
+        |text: &str| text.parse::<u32>().map_err(|_| format!("the count must be a number from 0 to {}", u32::MAX));
     let write = |kind: u8| -> Result<String, Box<dyn Error>> {
+        if key.contains('=') || value.contains('\t') {
+            return Err(
+                "a key cannot contain = and a value cannot contain a tab, because scans use them as separators".into(),
+            );
+        }
         let problem = cluster.propose_exactly_once(key.to_owned(), [&[kind], value.as_bytes()].concat()).wait()?;
         if problem.is_empty() { Ok(String::new()) } else { Err(text(&problem).into()) }
     };
@@ -48,21 +83,24 @@ fn execute(cluster: &Cluster, line: &str) -> Result<String, Box<dyn Error>> {
             let found = decode_pairs(cluster.read(key.to_owned(), "").wait()?)?.pop();
             Ok(text(&found.ok_or("the key does not exist")?.1))
         }
-        ("scan", false, false) => {
-            scan(cluster, key.to_owned().into(), value.parse().map_err(|_| "the count must be a number")?)
-        }
+        ("scan", false, true) => scan(cluster, Bytes::new(), count(key)?),
+        ("scan", false, false) => scan(cluster, key.to_owned().into(), count(value)?),
         ("split", false, true) => {
+            // The status brings this node's routes up to date with the operations that other nodes have completed.
+            cluster.status().wait()?;
             Ok(cluster.split(&route(key.as_bytes())?, key.to_owned()).wait()?.1.range().to_string())
         }
         ("merge", false, true) => {
+            cluster.status().wait()?;
             let left: Descriptor = route(key.as_bytes())?;
             let right = route(left.range().end.as_ref().ok_or("the key's partition has no right neighbour")?)?;
             Ok(cluster.merge(&left, &right).wait()?.range().to_string())
         }
         ("add", false, false) => {
-            Ok(cluster.add_node(NodeSpec::new(NodeId(key.parse()?), value.parse()?)).wait().map(|()| String::new())?)
+            let address = value.parse().map_err(|_| "an address must look like 127.0.0.1:7000")?;
+            Ok(cluster.add_node(NodeSpec::new(node()?, address)).wait().map(|()| String::new())?)
         }
-        ("remove", false, true) => Ok(cluster.remove_node(NodeId(key.parse()?)).wait().map(|()| String::new())?),
+        ("remove", false, true) => Ok(cluster.remove_node(node()?).wait().map(|()| String::new())?),
         ("status", true, true) => status(cluster),
         _ => Err(USAGE.into()),
     }
@@ -82,19 +120,18 @@ fn scan(cluster: &Cluster, mut from: Bytes, count: u32) -> Result<String, Box<dy
     Ok(found.join("\t"))
 }
 
-/// Returns whether the cluster is settled, its number of partitions, and `NODE:REPLICAS` for each node.
 fn status(cluster: &Cluster) -> Result<String, Box<dyn Error>> {
     let status = cluster.status().wait()?;
     let replicas =
         |node| status.partitions.iter().filter(|partition| partition.members.member_on(node).is_some()).count();
     let nodes: Vec<_> =
         status.nodes.iter().map(|node| format!("{}:{}", node.spec.id, replicas(node.spec.id))).collect();
-    Ok(format!(
-        "{} {} {}",
-        if status.is_settled { "settled" } else { "moving" },
-        status.partitions.len(),
-        nodes.join(" ")
-    ))
+    let state = match status.is_settled {
+        _ if status.nodes.iter().any(|node| !node.is_alive) => "degraded",
+        true => "settled",
+        false => "moving",
+    };
+    Ok(format!("{state} {} {}", status.partitions.len(), nodes.join(" ")))
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -36,7 +36,14 @@ pub struct Lsm {
 impl Lsm {
     /// Opens or creates the database.
     pub fn open(path: &Path) -> io::Result<Lsm> {
-        let database = Database::builder(path).open().map_err(io::Error::other)?;
+        let database = Database::builder(path).open().map_err(|error| {
+            let cause = match error {
+                fjall::Error::Locked => "another process uses it".to_owned(),
+                fjall::Error::Io(error) => error.to_string(),
+                error => error.to_string(),
+            };
+            io::Error::other(format!("cannot open the database in {}: {cause}", path.display()))
+        })?;
         let keyspace = database.keyspace("ranges", KeyspaceCreateOptions::default).map_err(io::Error::other)?;
         Ok(Lsm { database, keyspace })
     }

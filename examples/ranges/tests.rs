@@ -4,7 +4,8 @@ use raftyard_ranges_example::protocol::Client;
 use raftyard_testkit::processes::ProcessCluster;
 use raftyard_testkit::{Rng, eventually, free_addresses};
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::io::Write;
+use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -19,6 +20,35 @@ fn the_demonstration_splits_and_spreads_over_a_fourth_node() {
     let output = Command::new(PROGRAM).current_dir(env!("CARGO_TARGET_TMPDIR")).output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success() && text.contains("returned all 4000 keys in order"), "{text}");
+}
+
+#[test]
+fn mistakes_are_rejected_or_can_be_undone() {
+    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(3));
+    let [peer, clients, unused] = addresses[..] else { panic!("three addresses") };
+    let mut command = Command::new(PROGRAM);
+    command.args(
+        format!("node --id 1 --dir 1 --listen {peer} --clients {clients} --initial {peer} --exit-with-parent")
+            .split(' '),
+    );
+    processes.spawn(0, command);
+    let mut client = eventually("the node starts", || Client::connect(clients).ok());
+    let (long_key, long_line) = (format!("scan {} 5", "b".repeat(4097)), "x".repeat(3 << 20));
+    for request in [&long_key, &long_line, "put a=b c", "put a b\tc", "remove -1"] {
+        assert!(client.send(request).unwrap().starts_with("error "), "{request:.20}");
+    }
+
+    let mut cut_off = TcpStream::connect(clients).unwrap();
+    cut_off.write_all(b"put cut hel").and_then(|()| cut_off.shutdown(Shutdown::Write)).unwrap();
+    assert!(std::io::read_to_string(cut_off).unwrap().starts_with("error "));
+    client.call("put n\u{a0}b v").unwrap();
+    assert_eq!(client.call("scan 9").unwrap(), "n\u{a0}b=v");
+
+    // A node that never starts has no voters, so it can be removed although fewer nodes than replicas remain.
+    for request in [&format!("add 2 {unused}"), "remove 2", "split m", "merge a", "split m"] {
+        client.call(request).unwrap_or_else(|error| panic!("{request}: {error}"));
+    }
+    eventually("node 2 is gone", || client.call("status").ok().filter(|status| status == "settled 2 1:2"));
 }
 
 /// The tokens that one writer has appended, by their outcome.

@@ -59,6 +59,11 @@ impl Head {
             && entries.is_complete()
     }
 
+    fn has_voter(&self, node: NodeId, entries: &RangeMap<Entry>) -> bool {
+        let mut groups = std::iter::once(&self.members).chain(entries.values().map(|entry| &entry.members));
+        groups.any(|members| members.configuration.voters().any(|voter| voter.node == node))
+    }
+
     pub(super) fn change_nodes(&mut self, change: NodeChange, entries: &RangeMap<Entry>) -> Result<(), Rejection> {
         match change {
             NodeChange::Add(spec) => self.add(spec)?,
@@ -68,7 +73,7 @@ impl Head {
                 let nodes = others().filter(|other| other.state != NodeState::Leaving).count();
                 if !self.nodes.contains_key(&node) {
                     return Err(Rejection::UnknownNode(node));
-                } else if state == NodeState::Leaving && nodes < self.replicas {
+                } else if state == NodeState::Leaving && nodes < self.replicas && self.has_voter(node, entries) {
                     return Err(Rejection::TooFewNodes { nodes, replicas: self.replicas });
                 } else if state != NodeState::Active && others().all(|other| other.state != NodeState::Active) {
                     return Err(Rejection::NoActiveNode);
