@@ -1,5 +1,6 @@
 //! Finds free ports for the nodes. Each node listens on a range of consecutive ports, one per core.
 
+use socket2::{Domain, Socket, Type};
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
@@ -78,5 +79,14 @@ fn outgoing_ports() -> (u16, u16) {
 }
 
 fn is_free(port: u16) -> bool {
-    TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok()
+    probe(port).is_ok()
+}
+
+/// Binds a socket as a listener would, but does not listen. A process that another thread forks holds a copy of the socket
+/// until it calls `exec`, and a listening copy would keep the port busy after the probe.
+pub(super) fn probe(port: u16) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())?;
+    Ok(socket)
 }
