@@ -10,5 +10,6 @@ mod scripts;
 mod set_batch;
 mod store;
 mod transaction;
+mod transfer;
 
 pub(super) use super::machine::calls::truncate_for_reply;

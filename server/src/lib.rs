@@ -17,6 +17,7 @@ mod credentials;
 mod files;
 mod front;
 mod handover;
+mod layout;
 mod machine;
 mod membership;
 mod memory;
@@ -92,7 +93,10 @@ pub(crate) enum ServeError {
     Members(#[from] ConfigurationError),
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("groups = {wanted}: data_dir was created with {found} groups, and the number cannot be changed")]
+    #[error(
+        "groups = {wanted}: data_dir was created with {found} groups; remove the setting, and use `raftyard cluster \
+         reshard` to change the number"
+    )]
     Groups { wanted: u16, found: u16 },
     #[error(
         "peers: the setting lists nodes {listed}, but the cluster consists of nodes {found}; to change the nodes, use \

@@ -8,8 +8,9 @@
 use super::cluster::bare_host;
 use super::commands::client::Failure;
 use super::front::Groups;
+use super::machine::answer::SLOT_IS_MOVING;
 use super::machine::calls::table::find;
-use super::membership::Membership;
+use super::membership::{Membership, View};
 use super::reply::Reply;
 use super::request::Request;
 use super::slots::{SLOTS, Slots};
@@ -24,20 +25,21 @@ use std::time::{Duration, Instant};
 pub(super) const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Whether a request definitely had no effect because its group is changing leaders. A node without a replica treats
-/// every request in this way, unless it knows a leader that is up.
-pub(super) fn is_changing_leader(failure: &Failure, membership: &Membership, slots: Slots) -> bool {
+/// Whether a request definitely had no effect because its slot is changing leaders or groups. A node without a replica
+/// treats every request in this way, unless it knows a leader that is up.
+pub(super) fn is_changing_leader(failure: &Failure, membership: &Membership) -> bool {
     use NotProposed::{NoSuchGroup, NotLeader, Superseded, Transferring};
     let own = membership.own();
     match failure {
         &(Failure::Write(slot, ProposeError::NotProposed(NoSuchGroup))
         | Failure::Read(slot, ReadError::Unavailable(Unavailable::NoSuchGroup))) => {
-            Route { membership, slot, group_index: slots.index_of_slot(slot) }.redirect_to_leader().is_none()
+            Route::new(membership, slot).redirect_to_leader().is_none()
         }
         Failure::Write(_, ProposeError::NotProposed(NotLeader { leader }))
         | Failure::Read(_, ReadError::NotLeader { leader }) => leader.is_none_or(|leader| leader == own),
         Failure::Write(_, error) => matches!(error, ProposeError::NotProposed(Transferring | Superseded)),
         Failure::Read(_, error) => matches!(error, ReadError::LeaderChanged | ReadError::NoCommitYet),
+        Failure::NotServed { .. } => true,
     }
 }
 
@@ -49,18 +51,20 @@ pub(super) fn await_leader(
     failure: Failure,
     started_at: Instant,
 ) -> Boxed<Result<Reply, Failure>> {
-    let (Failure::Write(slot, _) | Failure::Read(slot, _)) = failure;
-    let group_index = groups.store.slots.index_of_slot(slot);
-    let group = groups.store.handle(slot).clone();
+    let (Failure::Write(slot, _) | Failure::Read(slot, _) | Failure::NotServed { slot, .. }) = failure;
+    let store = Arc::clone(&groups.store);
     Box::pin(async move {
         // Clients follow only a few redirects, so these must not come in quick succession.
         Delay::new(LEADER_POLL_INTERVAL.saturating_sub(started_at.elapsed())).await;
-        let route = Route { membership: &membership, slot, group_index };
         loop {
-            let redirect = match group.status().await {
-                Ok(status) => status.leader.map(|leader| route.moved(leader)),
-                Err(Unavailable::NoSuchGroup) => route.redirect_to_leader(),
-                Err(_) => break,
+            let route = Route::new(&membership, slot);
+            let redirect = match failure {
+                Failure::NotServed { generation, .. } if route.generation() == Some(generation) => None,
+                _ => match store.handle(slot).status().await {
+                    Ok(status) => status.leader.map(|leader| route.moved(leader)),
+                    Err(Unavailable::NoSuchGroup) => route.redirect_to_leader(),
+                    Err(_) => break,
+                },
             };
             match redirect {
                 Some(redirect) => return Ok(redirect),
@@ -77,22 +81,22 @@ pub(super) fn redirect(membership: &Membership, request: Request<'_>) -> Option<
     let words: Vec<_> = request.from(0).collect();
     let command = find(request.name()).filter(|command| command.takes(words.len()))?;
     let slot = command.slot(&words).ok().filter(|slot| *slot < SLOTS)?;
-    let groups = u16::try_from(membership.view().groups.len()).ok().filter(|groups| *groups > 0)?;
-    Route { membership, slot, group_index: Slots::new(groups).index_of_slot(slot) }.redirect_to_leader()
+    Route::new(membership, slot).redirect_to_leader()
 }
 
-pub(super) fn of_failure(membership: &Membership, slots: Slots, failure: Failure) -> Reply {
-    let route = |slot| Route { membership, slot, group_index: slots.index_of_slot(slot) };
+pub(super) fn of_failure(membership: &Membership, failure: Failure) -> Reply {
+    let route = |slot| Route::new(membership, slot);
     match failure {
         Failure::Write(_, ProposeError::Unknown(unknown)) => {
             Reply::error(format!("UNKNOWN the write may or may not have been applied: {unknown}"))
         }
         Failure::Write(slot, ProposeError::NotProposed(error)) => of_write(&route(slot), &error),
         Failure::Read(slot, error) => of_read(&route(slot), error),
+        Failure::NotServed { .. } => Reply::error(SLOT_IS_MOVING),
     }
 }
 
-fn of_write(route: &Route<'_>, error: &NotProposed) -> Reply {
+fn of_write(route: &Route, error: &NotProposed) -> Reply {
     match error {
         NotProposed::NotLeader { leader } => route.to(*leader),
         NotProposed::Overloaded(_) | NotProposed::Transferring | NotProposed::Superseded => {
@@ -107,7 +111,7 @@ fn of_write(route: &Route<'_>, error: &NotProposed) -> Reply {
     }
 }
 
-fn of_read(route: &Route<'_>, error: ReadError) -> Reply {
+fn of_read(route: &Route, error: ReadError) -> Reply {
     match error {
         ReadError::NotLeader { leader } => route.to(leader),
         ReadError::Unavailable(Unavailable::Overloaded(overload)) => Reply::error(format!("TRYAGAIN {overload}")),
@@ -119,14 +123,25 @@ fn of_read(route: &Route<'_>, error: ReadError) -> Reply {
 }
 
 /// Redirects a request for a slot.
-struct Route<'a> {
-    membership: &'a Membership,
+struct Route {
+    view: Arc<View>,
+    own: NodeId,
     slot: u16,
-    /// The index of the slot's group.
+    /// The index of the slot's group in the view.
     group_index: usize,
 }
 
-impl Route<'_> {
+impl Route {
+    fn new(membership: &Membership, slot: u16) -> Route {
+        let view = membership.view();
+        Route { group_index: view.layout.index_of_slot(slot, &membership.boundary), view, own: membership.own(), slot }
+    }
+
+    /// The generation of the slot's group.
+    fn generation(&self) -> Option<u16> {
+        Slots::from_group_id(self.view.layout.group(self.group_index)).map(Slots::generation)
+    }
+
     /// Redirects to the leader that this node's replica knows.
     fn to(&self, leader: Option<NodeId>) -> Reply {
         let slot = self.slot;
@@ -134,7 +149,7 @@ impl Route<'_> {
             return self
                 .redirect_to_leader_or(format!("CLUSTERDOWN slot {slot} currently has no leader: try again soon"));
         };
-        if leader == self.membership.own() {
+        if leader == self.own {
             return Reply::error("TRYAGAIN this node is about to become the leader");
         }
         self.moved(leader)
@@ -142,7 +157,7 @@ impl Route<'_> {
 
     fn moved(&self, leader: NodeId) -> Reply {
         let slot = self.slot;
-        Reply::error(match self.membership.client_address(leader, self.group_index) {
+        Reply::error(match self.view.client_address(leader, self.group_index) {
             Some(address) => format!("MOVED {slot} {}:{}", bare_host(&address), address.port()),
             None => format!("CLUSTERDOWN slot {slot} is led by node {leader}, whose address is not known yet"),
         })
@@ -150,15 +165,15 @@ impl Route<'_> {
 
     /// Redirects to another node that is known to be the leader, if this node has no replica that knows the leader.
     fn redirect_to_leader(&self) -> Option<Reply> {
-        let view = self.membership.view();
-        let serves = |node: &NodeId| *node != self.membership.own() && view.nodes.get(node).is_some_and(|node| node.up);
+        let view = &self.view;
+        let serves = |node: &NodeId| *node != self.own && view.nodes.get(node).is_some_and(|node| node.up);
         view.groups.get(self.group_index)?.leader.filter(serves).map(|leader| self.moved(leader))
     }
 
     /// Redirects from a node without a replica to the leader, or otherwise to a replica that is up. That replica learns
     /// the result of an election first.
     fn to_replica(&self) -> Reply {
-        let (view, own) = (self.membership.view(), self.membership.own());
+        let (view, own) = (&self.view, self.own);
         let mut members =
             view.groups.get(self.group_index).into_iter().flat_map(|group| &group.members).map(|(node, _)| *node);
         // Two members that both still lack their replicas must not redirect to each other.

@@ -164,7 +164,8 @@ impl Process<'_> {
         let (usage, applied_rules) = (&self.membership.memory.usage, &self.membership.applied_rules);
         let clocks = Arc::new(Clocks::new(config.node, Arc::clone(usage), Arc::clone(applied_rules)));
         let (of_groups, descriptors) = (Arc::clone(&clocks), config.descriptors_max());
-        let machines = move |group| Machine::with_clock(of_groups.of(group));
+        let boundary = Arc::clone(&self.membership.boundary);
+        let machines = move |group| Machine::of_group(group, Some(of_groups.of(group)), Some(Arc::clone(&boundary)));
         let mut node = Arc::new(NodeBuilder::from_settings(config, node_options).open(machines)?);
         let served = allow_clients(&self.options, descriptors).and_then(|()| self.serve(&node, &clocks));
         self.admin.detach();
@@ -185,14 +186,14 @@ impl Process<'_> {
         if !self.wait_for(|| membership.derive_topology(node, &self.options))? {
             return Ok(());
         }
-        let slots = membership.attach(node)?;
+        membership.attach(node)?;
         self.admin.attach(node);
         if !membership.wait_for_replay(node, || self.poll() && !node.has_ended()) {
             return Ok(());
         }
-        let store = Arc::new(Store::new(node, slots, clocks, Arc::clone(membership), &self.options.node));
+        let mut store = Arc::new(Store::new(node, clocks, Arc::clone(membership), &self.options.node));
         membership.set_phase(Phase::Serving);
-        self.server.attach(node, store);
+        self.server.attach(node, Arc::clone(&store));
         self.server.listen()?;
         self.admin.set_accepts_clients();
         LogWriter::new(io::stdout()).send(format!(
@@ -202,6 +203,11 @@ impl Process<'_> {
         ));
         let ends = async {
             while self.poll() && !node.has_ended() && membership.reason_not_to_serve().is_none() {
+                let layout = membership.view().layout;
+                if layout != store.layout {
+                    store = Arc::new(store.with_layout(layout, node, clocks));
+                    self.server.set_store(Arc::clone(&store));
+                }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };

@@ -2,7 +2,8 @@
 //! nodes with different settings have no group in common, and can't disagree about where a key belongs.
 
 use raftyard_node::GroupId;
-use std::ops::RangeInclusive;
+use serde::{Deserialize, Serialize};
+use std::ops::{Range, RangeInclusive};
 
 /// The number of slots in a cluster, as the protocol defines it.
 pub(super) const SLOTS: u16 = 16384;
@@ -22,9 +23,11 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// How the slots are divided among groups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Slots {
     groups: u16,
+    /// Zero for the groups that a cluster is bootstrapped with. Each resharding creates groups with a higher generation.
+    generation: u16,
 }
 
 impl Slots {
@@ -32,17 +35,25 @@ impl Slots {
     /// If there are no groups, or more groups than slots.
     pub(super) fn new(groups: u16) -> Slots {
         assert!((1..=SLOTS).contains(&groups), "options are checked");
-        Slots { groups }
+        Slots { groups, generation: 0 }
+    }
+
+    pub(super) fn with_generation(self, generation: u16) -> Slots {
+        Slots { generation, ..self }
     }
 
     /// The division that the id of an existing group implies; `None` if the group does not belong to this program.
     pub(super) fn from_group_id(group: GroupId) -> Option<Slots> {
         let groups = u16::try_from(group.0 >> 32).ok().filter(|groups| (1..=SLOTS).contains(groups))?;
-        Some(Slots { groups })
+        Some(Slots { groups, generation: (group.0 >> 16) as u16 })
     }
 
     pub(super) fn groups(self) -> u16 {
         self.groups
+    }
+
+    pub(super) fn generation(self) -> u16 {
+        self.generation
     }
 
     /// The index of the group that has a slot.
@@ -56,15 +67,26 @@ impl Slots {
         begin(group_index)..=begin(group_index + 1) - 1
     }
 
+    /// As [`range`](Slots::range), but without the end.
+    pub(super) fn half_open_range(self, group_index: usize) -> Range<u16> {
+        let (first, last) = self.range(group_index).into_inner();
+        first..last + 1
+    }
+
+    /// The index of a group that holds slots. Returns `None` for the topology group.
+    pub(super) fn index_with_slots(self, group: GroupId) -> Option<usize> {
+        self.index_of(group).filter(|group_index| *group_index < usize::from(self.groups))
+    }
+
     /// The inverse of [`group`](Slots::group).
     pub(super) fn index_of(self, group: GroupId) -> Option<usize> {
         let group_index = group.0.checked_sub(self.group(0).0)?;
         (group_index <= u64::from(self.groups)).then_some(group_index as usize)
     }
 
-    /// The id of the group at an index. The index after the last group with slots belongs to the topology group.
+    /// The id of the group at an index. In generation 0, the index after the last group belongs to the topology group.
     pub(super) fn group(self, group_index: usize) -> GroupId {
-        GroupId(u64::from(self.groups) << 32 | (group_index as u64 + 1))
+        GroupId(u64::from(self.groups) << 32 | u64::from(self.generation) << 16 | (group_index as u64 + 1))
     }
 }
 

@@ -153,8 +153,7 @@ fn busiest(health: &Health) -> Vec<BusyGroup> {
 
 fn slots_of(group: GroupId) -> Option<(u16, u16)> {
     let slots = Slots::from_group_id(group)?;
-    let index = slots.index_of(group).filter(|&index| index < usize::from(slots.groups()))?;
-    Some(slots.range(index).into_inner())
+    Some(slots.range(slots.index_with_slots(group)?).into_inner())
 }
 
 fn requests_between(before: &Sample, now: &Sample) -> HistoryPoint {

@@ -6,7 +6,7 @@
 
 use crate::membership::{NodeView, View};
 use crate::reply::Reply;
-use crate::slots::{SLOTS, Slots};
+use crate::slots::SLOTS;
 use raftyard_node::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -51,17 +51,19 @@ fn master(view: &View, group_index: usize) -> Option<Endpoint> {
 }
 
 impl<'a> Map<'a> {
-    pub(super) fn new(view: &'a View, slots: Slots) -> Map<'a> {
-        let masters = (0..view.groups.len()).filter_map(|group_index| master(view, group_index)).collect();
+    pub(super) fn new(view: &'a View, moved_slots: u16) -> Map<'a> {
+        let served = || view.layout.served(moved_slots);
+        let masters = served().filter_map(|(group_index, _)| master(view, group_index)).collect();
         let mut map = Map { view, ranges: Vec::new(), masters, master_of: BTreeMap::new(), slots_led: 0 };
-        for (group_index, group) in view.groups.iter().enumerate() {
+        for (group_index, slots) in served() {
             let Some(master) = master(view, group_index) else { continue };
+            let group = &view.groups[group_index];
             let is_up = |node| view.nodes.get(&node).is_some_and(|node| node.up);
             let followers = group.members.iter().filter(|(node, _)| *node != master.node && is_up(*node));
             let followers = followers.map(|&(node, _)| Endpoint { node, core: None });
             let replicas = followers.filter(|follower| !map.masters.contains(follower)).collect();
-            map.slots_led += group.leader.map_or(0, |_| slots.range(group_index).len());
-            map.add(Range { slots: slots.range(group_index), master, replicas });
+            map.slots_led += group.leader.map_or(0, |_| slots.len());
+            map.add(Range { slots: slots.start..=slots.end - 1, master, replicas });
         }
         // If the port of a node that follows no group were listed as a master, tools would count the keys of its cores
         // twice.

@@ -51,7 +51,8 @@ pub(super) fn plan(front: Arc<Frontend>, core: Option<u16>, request: Request<'_>
 fn describe(front: Arc<Frontend>, reply: impl FnOnce(&Map<'_>) -> Reply + Send + 'static) -> Work {
     Work::Question(Box::pin(async move {
         let view = front.membership.fresh_view().await;
-        front.groups().map_or_else(|| front.unavailable(), |groups| reply(&Map::new(&view, groups.store.slots)))
+        let moved_slots = view.layout.moved_slots(&front.membership.boundary);
+        front.groups().map_or_else(|| front.unavailable(), |_| reply(&Map::new(&view, moved_slots)))
     }))
 }
 

@@ -2,7 +2,7 @@
 
 use super::admission::Reservation;
 use super::store::{Store, is_transient};
-use crate::machine::answer::{is_late, packed_reply, reply};
+use crate::machine::answer::{is_late, not_served_by, packed_reply};
 use crate::machine::clock::{Role, wall};
 use crate::machine::command::{Draft, Operation, Rules, Tail};
 use crate::reply::Reply;
@@ -30,6 +30,11 @@ type Task = Pin<Box<dyn Future<Output = Outcome> + Send>>;
 pub(crate) enum Failure {
     Write(u16, ProposeError),
     Read(u16, ReadError),
+    /// The group of this generation does not serve the slot. The request had no effect.
+    NotServed {
+        slot: u16,
+        generation: u16,
+    },
 }
 
 impl Failure {
@@ -242,17 +247,17 @@ impl Running {
     }
 
     pub(crate) fn poll(&mut self, store: &Arc<Store>, context: &mut Context<'_>) -> Poll<Outcome> {
-        let response = match &mut self.0 {
+        let (slot, response) = match &mut self.0 {
             State::Task(task) => return task.as_mut().poll(context),
             State::Proposed { slot, answer, failure, reservation } => {
                 let result = ready!(Pin::new(answer).poll(context));
                 if !matches!(result, Err(ProposeError::Unknown(_))) {
                     reservation.settle();
                 }
-                result.map_err(|error| failure(*slot, error))?.response
+                (*slot, result.map_err(|error| failure(*slot, error))?.response)
             }
             State::Read { slot, answer, mode, query } => match ready!(Pin::new(answer).poll(context)) {
-                Ok(answer) if !is_late(&answer.response) => answer.response,
+                Ok(answer) if !is_late(&answer.response) => (*slot, answer.response),
                 Err(error) if !is_transient(error) => return Poll::Ready(Err(Failure::Read(*slot, error))),
                 _ => {
                     self.0 = State::Task(Box::pin(retry_read(Arc::clone(store), *slot, *mode, query.clone())));
@@ -260,7 +265,14 @@ impl Running {
                 }
             },
         };
-        Poll::Ready(Ok(packed_reply(response)))
+        Poll::Ready(outcome_of(slot, response))
+    }
+}
+
+fn outcome_of(slot: u16, answer: Bytes) -> Outcome {
+    match not_served_by(&answer) {
+        Some(generation) => Err(Failure::NotServed { slot, generation }),
+        None => Ok(packed_reply(answer)),
     }
 }
 
@@ -289,12 +301,12 @@ async fn retry_read(store: Arc<Store>, slot: u16, mode: ReadMode, query: Bytes) 
         let answer = group.read(mode, query.clone()).await.map_err(|error| Failure::Read(slot, error))?;
         reads += 1;
         if !is_late(&answer) || reads == LATE_READS_MAX {
-            return Ok(reply(answer));
+            return outcome_of(slot, answer);
         }
         if group.tick(1).await.is_none() {
             // A leader of an earlier version logs the time only with a write.
             if !store.membership.all_upgraded() {
-                return Ok(reply(answer));
+                return outcome_of(slot, answer);
             }
             Delay::new(LATE_INTERVAL).await;
         }

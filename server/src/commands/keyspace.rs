@@ -12,6 +12,7 @@ use crate::reply::{OK, Reply};
 use futures_timer::Delay;
 use raftyard_node::ReadMode;
 use raftyard_node::entries::LogIndex;
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(5);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Creates a job that receives the indexes of the locally led groups. The job fails instead of silently skipping a
-/// group that has no leader.
+/// group that has slots but no leader.
 fn for_led_groups<F>(
     core: Option<u16>,
     bytes: usize,
@@ -31,8 +32,14 @@ where
     F: Future<Output = Result<Reply, ErrorText>> + Send,
 {
     Job::exclusive(bytes, move |store| async move {
-        let roles: Vec<_> = store.hosted(core).map(|(group_index, group)| (group_index, group.role())).collect();
-        if roles.iter().any(|(_, role)| *role == Role::Unknown) {
+        let served = store.layout.served(store.layout.moved_slots(&store.membership.boundary));
+        let served: BTreeSet<usize> = served.map(|(group_index, _)| group_index).collect();
+        // A new group without slots may receive some while the job runs. An old group without slots is about to be deleted.
+        let is_next = |group_index: usize| group_index >= usize::from(store.layout.current.groups());
+        let hosted =
+            store.hosted(core).filter(|(group_index, _)| served.contains(group_index) || is_next(*group_index));
+        let roles: Vec<_> = hosted.map(|(group_index, group)| (group_index, group.role())).collect();
+        if roles.iter().any(|(group_index, role)| *role == Role::Unknown && served.contains(group_index)) {
             return Ok(Reply::error("CLUSTERDOWN some slots currently have no leader: try again soon"));
         }
         let led = roles.into_iter().filter(|(_, role)| role.leads()).map(|(group_index, _)| group_index).collect();
@@ -135,8 +142,11 @@ pub(super) fn flush(core: Option<u16>, words: Words<'_>) -> Result<Job, ErrorTex
         return Err(SYNTAX.into());
     }
     Ok(for_led_groups(core, 0, |store, led| async move {
+        if store.layout.next.is_some() {
+            return Err("TRYAGAIN a resharding is in progress: flush when it has finished".into());
+        }
         for group_index in led {
-            let slot = *store.slots.range(group_index).start();
+            let slot = *store.layout.current.range(group_index).start();
             let draft = Draft::new(Operation::Flush, slot, std::iter::empty(), None);
             let flushed = job::run(Arc::clone(&store), draft, Route::Write).await;
             flushed.map_err(|_| {

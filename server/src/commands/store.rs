@@ -3,18 +3,19 @@
 use super::admission::{self, Account, Admission};
 use super::job::Failure;
 use super::scripts::Scripts;
+use super::transfer::{self, Transport};
+use crate::layout::Layout;
 use crate::machine::Clocks;
 use crate::machine::answer::ErrorText;
 use crate::machine::clock::{ClockReading, Role, SharedClock};
 use crate::machine::command::{Rules, tick};
 use crate::machine::keys::{NEVER, Time};
 use crate::membership::Membership;
-use crate::slots::Slots;
 use bytes::Bytes;
 use futures_timer::Delay;
 use raftyard_node::errors::ReadError;
 use raftyard_node::settings::NodeConfig;
-use raftyard_node::{GroupHandle, Node, ReadMode};
+use raftyard_node::{GroupHandle, GroupId, Node, ReadMode};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -32,14 +33,15 @@ const IDLE_INTERVAL_PER_GROUP: Time = 10;
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const RETRIES_MAX: usize = 200;
 
-/// The state that a node's connections share.
+/// The state that a node's connections share. The node replaces it when the layout changes.
 #[derive(Debug)]
 pub(crate) struct Store {
-    pub(crate) slots: Slots,
+    pub(crate) layout: Layout,
     pub(super) groups: Vec<Group>,
     pub(super) membership: Arc<Membership>,
-    pub(super) scripts: Scripts,
-    pub(super) admission: Admission,
+    pub(super) scripts: Arc<Scripts>,
+    pub(super) admission: Arc<Admission>,
+    pub(super) transport: Transport,
     /// Whether leaders serve reads under a lease.
     pub(super) leases: bool,
 }
@@ -52,19 +54,37 @@ pub(super) struct Group {
 }
 
 impl Store {
-    pub(crate) fn new(
-        node: &Node,
-        slots: Slots,
-        clocks: &Clocks,
-        membership: Arc<Membership>,
-        config: &NodeConfig,
-    ) -> Store {
-        let ids = (0..usize::from(slots.groups())).map(|group_index| slots.group(group_index));
+    pub(crate) fn new(node: &Node, clocks: &Clocks, membership: Arc<Membership>, config: &NodeConfig) -> Store {
         membership.memory.update_limit();
-        let admission = Admission::new(Arc::clone(&membership.memory), config);
-        let group = |id| Group { handle: node.group(id), clock: clocks.of(id), account: admission.open_account(id) };
-        let groups = ids.map(group).collect();
-        Store { slots, groups, membership, admission, leases: config.leases, scripts: Scripts::default() }
+        let layout = membership.view().layout;
+        let empty = Store {
+            layout,
+            groups: Vec::new(),
+            scripts: Arc::default(),
+            admission: Arc::new(Admission::new(Arc::clone(&membership.memory), config)),
+            transport: Transport::new(node, config),
+            leases: config.leases,
+            membership,
+        };
+        empty.with_layout(layout, node, clocks)
+    }
+
+    /// Creates the successor of this store. The groups that both layouts have keep their reservations.
+    pub(crate) fn with_layout(&self, layout: Layout, node: &Node, clocks: &Clocks) -> Store {
+        let ids = self.groups.iter().map(|group| group.handle.id());
+        ids.filter(|id| layout.is_obsolete(*id)).for_each(|id| clocks.remove(id));
+        let open =
+            |id| Group { handle: node.group(id), clock: clocks.of(id), account: self.admission.open_account(id) };
+        let ids = (0..layout.groups()).map(|group_index| layout.group(group_index));
+        Store {
+            layout,
+            groups: ids.map(|id| self.group_with_id(id).cloned().unwrap_or_else(|| open(id))).collect(),
+            membership: Arc::clone(&self.membership),
+            scripts: Arc::clone(&self.scripts),
+            admission: Arc::clone(&self.admission),
+            transport: self.transport.clone(),
+            leases: self.leases,
+        }
     }
 
     /// The number of keys, and of keys with a TTL, in the groups that this node or the given core leads.
@@ -74,9 +94,9 @@ impl Store {
         counts.fold((0, 0), |sum, (keys, expiring)| (sum.0 + keys as u64, sum.1 + expiring as u64))
     }
 
-    /// Expires keys and maintains the memory limit. This runs on tokio and never returns.
-    pub(crate) async fn expire(self: Arc<Self>) {
-        tokio::join!(self.expire_keys(), admission::maintain(&self));
+    /// Expires keys, maintains the memory limit, and moves slots. This runs on tokio and never returns.
+    pub(crate) async fn maintain(self: Arc<Self>) {
+        tokio::join!(self.expire_keys(), admission::maintain(&self), transfer::run(&self));
     }
 
     /// Expires keys in the groups that this node leads.
@@ -95,7 +115,11 @@ impl Store {
     }
 
     pub(super) fn group(&self, slot: u16) -> &Group {
-        &self.groups[self.slots.index_of_slot(slot)]
+        &self.groups[self.layout.index_of_slot(slot, &self.membership.boundary)]
+    }
+
+    pub(super) fn group_with_id(&self, id: GroupId) -> Option<&Group> {
+        self.groups.get(self.layout.index_of(id)?)
     }
 
     /// The group of a slot. The node need not have a replica of it.
@@ -106,9 +130,9 @@ impl Store {
     /// The groups in which this node votes, or those on one of its cores, each with its index.
     pub(super) fn hosted(&self, core: Option<u16>) -> impl Iterator<Item = (usize, &Group)> {
         let (view, own) = (self.membership.view(), self.membership.own());
-        self.groups.iter().enumerate().filter(move |(group_index, group)| {
+        self.groups.iter().enumerate().filter(move |(_, group)| {
             let member =
-                view.groups.get(*group_index).and_then(|group| group.members.iter().find(|(node, _)| *node == own));
+                view.group(group.handle.id()).and_then(|group| group.members.iter().find(|(node, _)| *node == own));
             match member {
                 Some((_, host)) => core.is_none_or(|core| core == *host),
                 // The view may be slightly stale.

@@ -60,9 +60,7 @@ impl Dispatch {
         match self.commands.plan(&groups.store, request) {
             Plan::Job(job) => Work::Job(job),
             Plan::Topic(topic) => self.answer(topic, request),
-            Plan::Failed(failure) => {
-                Work::Done(outcome::of_failure(&self.front.membership, groups.store.slots, failure))
-            }
+            Plan::Failed(failure) => Work::Done(outcome::of_failure(&self.front.membership, failure)),
             Plan::Reply(reply) => Work::Done(reply),
         }
     }

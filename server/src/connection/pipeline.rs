@@ -209,7 +209,7 @@ impl Pipeline {
         let reply = match result {
             Ok(reply) if task.gathers => discard_if_overloaded(&self.front, reply, task.writes),
             Ok(reply) => reply,
-            Err(failure) if may_wait && outcome::is_changing_leader(&failure, membership, groups().store.slots) => {
+            Err(failure) if may_wait && outcome::is_changing_leader(&failure, membership) => {
                 task.stage = Stage::AwaitingLeader(outcome::await_leader(
                     Arc::clone(membership),
                     groups(),
@@ -218,7 +218,7 @@ impl Pipeline {
                 ));
                 return self.poll_oldest(context, now);
             }
-            Err(failure) => outcome::of_failure(membership, groups().store.slots, failure),
+            Err(failure) => outcome::of_failure(membership, failure),
         };
         self.front.counters.record(self.core, task.writes, &reply, now - task.started_at);
         Poll::Ready(reply)

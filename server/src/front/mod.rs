@@ -50,8 +50,8 @@ pub(super) struct Frontend {
 /// The groups of a running node.
 pub(super) struct Groups {
     pub(super) store: Arc<Store>,
-    /// The task that expires keys.
-    expiry: JoinHandle<()>,
+    /// The store's background work.
+    maintenance: JoinHandle<()>,
     detached: AtomicBool,
 }
 
@@ -78,7 +78,7 @@ impl Frontend {
     fn set_groups(&self, groups: Option<Arc<Groups>>) {
         let old = std::mem::replace(&mut *self.groups.write().unwrap_or_else(PoisonError::into_inner), groups);
         if let Some(old) = old {
-            old.expiry.abort();
+            old.maintenance.abort();
             old.detached.store(true, Ordering::SeqCst);
         }
     }
@@ -98,7 +98,7 @@ impl Frontend {
 }
 
 impl Groups {
-    /// Whether the node is shutting down and accepts no further requests.
+    /// Whether the store has been replaced, or the node is shutting down. New requests must not use it then.
     pub(super) fn is_detached(&self) -> bool {
         self.detached.load(Ordering::SeqCst)
     }

@@ -66,8 +66,13 @@ impl Server {
     /// Sends requests to the groups of this node from now on.
     pub(crate) fn attach(&self, node: &Node, store: Arc<Store>) {
         self.ports.iter().for_each(|port| port.attach(node));
-        let expiry = self.runtime.spawn(Arc::clone(&store).expire());
-        self.front.set_groups(Some(Arc::new(Groups { store, expiry, detached: AtomicBool::new(false) })));
+        self.set_store(store);
+    }
+
+    /// Replaces the store. Each connection switches to it when its requests in flight have completed.
+    pub(crate) fn set_store(&self, store: Arc<Store>) {
+        let maintenance = self.runtime.spawn(Arc::clone(&store).maintain());
+        self.front.set_groups(Some(Arc::new(Groups { store, maintenance, detached: AtomicBool::new(false) })));
     }
 
     /// Stops sending requests to the node, and blocks for up to one second until the in-flight requests have completed.

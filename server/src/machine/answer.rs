@@ -15,6 +15,7 @@ const MISSING_LIST: u8 = b'_';
 const REFUSED: u8 = b'-';
 const LATE: u8 = b'?';
 const NAMED: u8 = b'!';
+const NOT_SERVED: u8 = b'>';
 
 /// Maximum total size of the values in one answer.
 pub(crate) const VALUES_BYTES_MAX: usize = 16 << 20;
@@ -31,6 +32,7 @@ pub(crate) const SYNTAX: &str = "ERR syntax error";
 pub(super) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(crate) const TOO_MUCH: &str = "ERR the values have more than 16777216 bytes together: ask for fewer keys at a time";
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub(crate) const SLOT_IS_MOVING: &str = "TRYAGAIN the slot is moving to another group";
 pub(super) const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 
 /// Converts an answer to a client reply without copying values.
@@ -50,6 +52,7 @@ pub(crate) fn reply(mut bytes: Bytes) -> Reply {
         PAIRS => Reply::Pairs(std::iter::from_fn(|| item().zip(item())).collect()),
         MISSING_LIST => Reply::MissingList,
         LATE => reply(bytes),
+        NOT_SERVED => Reply::error(SLOT_IS_MOVING),
         NAMED => {
             let length = usize::from(bytes.get_u8());
             let name = bytes.split_to(length);
@@ -148,6 +151,19 @@ pub(super) fn refused(why: ErrorText) -> Bytes {
 /// Marks an answer that treats a key as expired although the log's time has not reached the key's expiry time.
 pub(super) fn late(answer: &[u8]) -> Bytes {
     tagged(LATE, &[answer])
+}
+
+/// The answer to a command that had no effect, because this group of the given generation does not serve its slot.
+pub(super) fn not_served(generation: u16) -> Bytes {
+    tagged(NOT_SERVED, &[&generation.to_le_bytes()])
+}
+
+/// If an answer is [`not_served`], returns its generation.
+pub(crate) fn not_served_by(answer: &[u8]) -> Option<u16> {
+    match *answer {
+        [NOT_SERVED, low, high] => Some(u16::from_le_bytes([low, high])),
+        _ => None,
+    }
 }
 
 /// Attaches the name of an unknown command to a script's answer. Only the client sees the name. Scripts can store the

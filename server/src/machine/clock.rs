@@ -17,6 +17,7 @@ use raftyard_node::{GroupId, NodeId};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -108,6 +109,11 @@ impl Clocks {
         };
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner).entry(group).or_insert_with(new).clone()
     }
+
+    /// Drops the clock of a group that will never be used again.
+    pub(crate) fn remove(&self, group: GroupId) {
+        self.clocks.lock().unwrap_or_else(PoisonError::into_inner).remove(&group);
+    }
 }
 
 /// A clock shared by a state machine and the connections that use its group.
@@ -159,6 +165,8 @@ pub(crate) struct Clock {
     pub(crate) next_expiry: Time,
     /// The number of keys, and the number of keys with a TTL.
     pub(crate) count: (usize, usize),
+    /// The slots that the group has not received yet in a resharding.
+    pub(crate) awaited: Range<u16>,
     pub(crate) memory: Gauge,
     pub(super) applied_rules: Arc<AppliedRules>,
 }
@@ -177,6 +185,7 @@ impl Clock {
             logged: 0,
             next_expiry: NEVER,
             count: (0, 0),
+            awaited: 0..0,
             memory: Gauge::default(),
             applied_rules: Arc::default(),
         }

@@ -64,6 +64,10 @@ pub(crate) enum Operation {
     RestrictedCall = 20,
     /// As `ExtendedTransaction`, likewise
     RestrictedTransaction = 21,
+    /// (the first slot to keep, the first slot to serve): see [`ownership`](super::ownership)
+    Give = 22,
+    /// (the fields of a [`Chunk`](super::ownership::Chunk))
+    Import = 23,
     /// (key)
     Get = 64,
     /// (key..)
@@ -82,10 +86,12 @@ pub(crate) enum Operation {
     SlotKeys = 71,
     /// (key..), returns the memory that each key uses, only as a query
     Sizes = 72,
+    /// (), returns the keys of the frozen slots, only as a query
+    Export = 73,
 }
 
 impl Operation {
-    const ALL: [Operation; 30] = [
+    const ALL: [Operation; 33] = [
         Operation::Set,
         Operation::SetNew,
         Operation::SetOld,
@@ -116,6 +122,9 @@ impl Operation {
         Operation::Count,
         Operation::Scan,
         Operation::SlotKeys,
+        Operation::Give,
+        Operation::Import,
+        Operation::Export,
     ];
 
     /// The operation for each value of a command's first byte.

@@ -47,7 +47,7 @@ fn is(bytes: &[u8], operation: Operation) -> bool {
 pub(super) fn fixed_part(mut command: Command<'_>) -> Duration {
     match command.operation {
         Operation::Append | Operation::GetMany => COPY,
-        Operation::Scan | Operation::SlotKeys => SCRIPT,
+        Operation::Scan | Operation::SlotKeys | Operation::Give | Operation::Import | Operation::Export => SCRIPT,
         operation if operation.is_call() => match table::find(command.expect()) {
             Some(spec) if matches!(spec.action, Action::Eval { .. }) || spec.name == "hscan" => SCRIPT,
             Some(spec) if spec.gathers || matches!(spec.name, "append" | "setrange" | "copy") => COPY,

@@ -7,10 +7,11 @@ use super::answer::{ErrorText, Outcome, WRONG_TYPE, encode_stored, overwrite, va
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
 use super::map::Map;
 use super::size::{self, Fields};
-use crate::slots::key_slot;
+use crate::slots::{SLOTS, key_slot};
 use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The index of the bucket that holds a token for each watched key, until that key changes. The lower buckets hold the
@@ -368,6 +369,26 @@ impl Keys {
         self.replace(bucket_of(MARK_SLOT), MARK_KEY, old.get(MARK_SLOT, MARK_KEY).cloned());
         for (key, token) in old.buckets[WATCHES].iter().filter(|(key, _)| old.get(key_slot(key), key).is_none()) {
             self.replace(WATCHES, key, Some(token.clone()));
+        }
+    }
+
+    /// The client keys of some slots, including expired keys, each with its bucket.
+    pub(super) fn in_slots(&self, slots: Range<u16>) -> impl Iterator<Item = (usize, &[u8], &Stored)> {
+        let buckets = slots.clone().take(WATCHES).map(bucket_of);
+        let entries =
+            buckets.flat_map(|bucket| self.buckets[bucket].iter().map(move |(key, stored)| (bucket, key, stored)));
+        entries.filter(move |(bucket, key, _)| slots.contains(&key_slot(key)) && !is_mark(*bucket, key))
+    }
+
+    /// Adds the keys of another group. Each key keeps its remaining TTL, because the groups have different clocks.
+    pub(super) fn absorb(&mut self, other: &Keys) {
+        self.rank = self.rank.max(other.rank);
+        for (bucket, key, stored) in other.in_slots(0..SLOTS).filter(|(.., stored)| stored.expires > other.now) {
+            let expires = match stored.expires {
+                NEVER => NEVER,
+                expires => self.now.saturating_add(expires - other.now).min(NEVER - 1),
+            };
+            self.replace(bucket, key, Some(Stored { value: stored.value.clone(), expires }));
         }
     }
 

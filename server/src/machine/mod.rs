@@ -11,51 +11,76 @@ pub(super) mod keys;
 mod map;
 pub(super) mod number;
 mod operations;
+pub(super) mod ownership;
 pub(super) mod resources;
 pub(super) mod scan;
 pub(super) mod script;
 mod size;
 mod snapshot;
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 pub(super) use applied::AppliedRules;
 pub(super) use clock::Clocks;
 
-use answer::{late, refused};
+use crate::layout::Boundary;
+use answer::{late, not_served, refused};
 use bytes::Bytes;
 use clock::{Clock, SharedClock};
 use command::{Command, Operation, Rules};
 use keys::{Keys, Time};
+use ownership::Ownership;
 use raftyard_node::entries::Term;
 use raftyard_node::machine::{Checksum, SnapshotSink, SnapshotSource};
-use raftyard_node::{Commands, NodeId, Responses, StateMachine};
+use raftyard_node::{Commands, GroupId, NodeId, Responses, StateMachine};
 use snapshot::{SnapshotReader, SnapshotWriter};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The keys of one group.
 #[derive(Clone, Debug)]
 pub(super) struct Machine {
     keys: Keys,
+    ownership: Ownership,
     clock: Option<SharedClock>,
 }
 
 impl Machine {
-    /// Creates a state machine without a clock. The caller supplies all timestamps.
+    /// Creates a state machine that serves all slots and has no clock. The caller supplies all timestamps.
     pub(super) fn new() -> Machine {
-        Machine { keys: Keys::new(), clock: None }
+        Machine { keys: Keys::new(), ownership: Ownership::of_all_slots(), clock: None }
     }
 
-    /// Creates a state machine that keeps its group's clock up to date.
-    pub(super) fn with_clock(clock: SharedClock) -> Machine {
-        Machine { keys: Keys::new(), clock: Some(clock) }
+    /// Creates the state machine of a group. It keeps the group's clock and the node's boundary up to date, if they are
+    /// given.
+    pub(super) fn of_group(group: GroupId, clock: Option<SharedClock>, boundary: Option<Arc<Boundary>>) -> Machine {
+        let machine = Machine { keys: Keys::new(), ownership: Ownership::new(group, boundary), clock };
+        machine.notify(|clock| clock.awaited = machine.ownership.awaited());
+        machine
     }
 
     /// Applies the command at an index of the log.
     pub(super) fn change(&mut self, command: &[u8], index: u64) -> Bytes {
         let command = Command::decode(command).expect("the log holds a command of a later version: upgrade this node");
         self.keys.advance(command.now);
-        operations::run(&mut self.keys, command, index).unwrap_or_else(refused)
+        let generation = self.ownership.generation();
+        let outcome = match command.operation {
+            Operation::Give => self.ownership.give(&mut self.keys, command),
+            Operation::Import => {
+                let outcome = self.ownership.import(&mut self.keys, command);
+                self.publish_ownership();
+                outcome
+            }
+            _ if !self.ownership.serves(command) => Ok(not_served(generation)),
+            // A client may still hold a token from the key's previous group, whose log has the same indexes.
+            _ => operations::run(&mut self.keys, command, index | u64::from(generation) << 48),
+        };
+        outcome.unwrap_or_else(refused)
+    }
+
+    fn publish_ownership(&self) {
+        self.notify(|clock| clock.awaited = self.ownership.awaited());
+        self.ownership.publish();
     }
 
     /// The time at which a query is evaluated. A lagging replica may have timestamped the query with a clock that the
@@ -99,8 +124,13 @@ impl StateMachine for Machine {
     /// read.
     fn read(&mut self, query: &Bytes) -> Bytes {
         let command = Command::decode(query).expect("written by this node's front");
-        let read = |keys: &mut Keys| operations::run(keys, command, 0).unwrap_or_else(refused);
-        match self.keys.read_at(self.time_of(command), read) {
+        let (now, ownership) = (self.time_of(command), &self.ownership);
+        let read = |keys: &mut Keys| match command.operation {
+            Operation::Export => ownership.export(keys).unwrap_or_else(refused),
+            _ if !ownership.serves(command) => not_served(ownership.generation()),
+            _ => operations::run(keys, command, 0).unwrap_or_else(refused),
+        };
+        match self.keys.read_at(now, read) {
             (answer, true) => late(&answer),
             (answer, false) => answer,
         }
@@ -128,14 +158,14 @@ impl StateMachine for Machine {
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
-        Some(Box::new(SnapshotReader::new(&self.keys)))
+        Some(Box::new(SnapshotReader::of(self)))
     }
 
     fn checksum(&mut self) -> Option<Checksum> {
-        Some(snapshot::checksum(&self.keys))
+        Some(snapshot::checksum(self))
     }
 
     fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
-        Some(Box::new(SnapshotWriter::new(self.clock.clone())))
+        Some(Box::new(SnapshotWriter::replacing(self)))
     }
 }

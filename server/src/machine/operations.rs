@@ -18,8 +18,8 @@ pub(super) const TRANSACTION_WRITTEN_BYTES_MAX: usize = 256 << 20;
 const TRANSACTION_TOO_LARGE: &str = "EXECABORT Transaction discarded because it reads more than 16 MiB or 500000 \
                                      fields, writes more than 256 MiB or matches patterns for too long";
 
-/// Runs a command. `index` is its log index.
-pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outcome {
+/// Runs a command. `unique` differs for all commands that a key ever sees.
+pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, unique: u64) -> Outcome {
     let slot = command.slot;
     Ok(match command.operation {
         Operation::Set | Operation::SetNew | Operation::SetOld | Operation::Exchange => set(keys, command)?,
@@ -52,7 +52,7 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outc
         Operation::ExtendedTransaction => transaction(keys, command, &Budget::new(Rules::Extended))?,
         Operation::RestrictedCall => call(keys, command, &Budget::new(Rules::Restricted))?,
         Operation::RestrictedTransaction => transaction(keys, command, &Budget::new(Rules::Restricted))?,
-        Operation::Watch => list(command.map(|key| keys.watch(slot, key, index)))?,
+        Operation::Watch => list(command.map(|key| keys.watch(slot, key, unique)))?,
         Operation::Flush => {
             keys.flush();
             done()
@@ -72,6 +72,7 @@ pub(super) fn run(keys: &mut Keys, mut command: Command<'_>, index: u64) -> Outc
         }
         Operation::Scan => scan::keys(keys, command.expect_number(), &command.collect::<Vec<_>>())?,
         Operation::SlotKeys => scan::slot(keys, slot, command.next_number())?,
+        Operation::Give | Operation::Import | Operation::Export => unreachable!("the ownership handles these"),
     })
 }
 

@@ -5,15 +5,19 @@
 //! | string, or token of a watched key | its bucket | when it expires | key and value |
 //! | hash | its bucket + `0x4000` | when it expires | key, and no value |
 //! | field of the last hash | `0xfffe` | its rank | name and value |
+//! | the group is giving slots | `0xfffd` | the first frozen slot, plus the first served slot times 2^16 | none |
+//! | the group is receiving slots | `0xfffc` | the first slot that it does not serve | none |
+//! | staged chunk of a receiving group | `0xfffb` | its attempt | no name, and the chunk's data |
 //! | end | `0xffff` | the state machine's time | instead, the number of other records (8 bytes) |
 //!
-//! Version 1 has only strings. It is written whenever that is enough, so that earlier versions can read it.
+//! Version 1 has only strings, and version 2 adds hashes and tokens. Version 3 adds the [ownership](super::ownership)
+//! during a resharding. The lowest sufficient version is written, so that earlier releases can read it.
 
 use super::Machine;
 use super::answer::{encode_stored, value};
-use super::clock::SharedClock;
 use super::keys::{Field, Keys, Stored, Time, Value, WATCHES};
 use super::map::Map;
+use super::ownership::{Staged, State};
 use super::size::Fields;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftyard_node::StateMachine;
@@ -23,8 +27,12 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::Xxh3Default;
 
 const VERSION_OF_STRINGS: u8 = 1;
-const VERSION: u8 = 2;
+const VERSION_OF_HASHES: u8 = 2;
+const VERSION: u8 = 3;
 const HASH: u16 = 0x4000;
+const STAGED: u16 = 0xfffb;
+const RECEIVING: u16 = 0xfffc;
+const GIVING: u16 = 0xfffd;
 const FIELD: u16 = 0xfffe;
 const END: u16 = 0xffff;
 const HEAD_BYTES: usize = 18;
@@ -39,6 +47,8 @@ pub(super) struct SnapshotReader {
     position: u32,
     /// The hashes to write before resuming, in reverse order.
     hashes: Vec<Hash>,
+    /// The staged chunks that are still to be written, in reverse order.
+    staged: Staged,
     chunk: Chunk,
     /// Whether fields are written with their ranks, which differ between replicas.
     with_ranks: bool,
@@ -73,8 +83,23 @@ impl Chunk {
 }
 
 impl SnapshotReader {
+    pub(super) fn of(machine: &Machine) -> SnapshotReader {
+        let mut reader = SnapshotReader::new(&machine.keys);
+        let (kind, number) = match &machine.ownership.state {
+            State::Whole => return reader,
+            State::Giving { frozen } => (GIVING, u64::from(frozen.start) | u64::from(frozen.end) << 16),
+            State::Receiving { served_end, staged } => {
+                reader.staged = Staged { chunks: staged.chunks.iter().rev().cloned().collect(), ..*staged };
+                (RECEIVING, u64::from(*served_end))
+            }
+        };
+        reader.chunk.bytes[0] = VERSION;
+        reader.chunk.put(kind, number, &[], &[]);
+        reader
+    }
+
     pub(super) fn new(keys: &Keys) -> SnapshotReader {
-        let version = if keys.has_only_strings() { VERSION_OF_STRINGS } else { VERSION };
+        let version = if keys.has_only_strings() { VERSION_OF_STRINGS } else { VERSION_OF_HASHES };
         let chunk = Chunk { bytes: BytesMut::from(&[version][..]), records: 0 };
         let buckets = keys.buckets.clone();
         SnapshotReader {
@@ -83,6 +108,7 @@ impl SnapshotReader {
             bucket: 0,
             position: 0,
             hashes: Vec::new(),
+            staged: Staged::default(),
             chunk,
             with_ranks: true,
             ended: false,
@@ -133,7 +159,9 @@ impl SnapshotSource for SnapshotReader {
             return Ok(None);
         }
         while self.chunk.bytes.len() < bytes_max && !self.ended {
-            if let Some(hash) = self.hashes.pop() {
+            if let Some(staged) = self.staged.chunks.pop() {
+                self.chunk.put(STAGED, self.staged.attempt, &[], &staged);
+            } else if let Some(hash) = self.hashes.pop() {
                 self.put_fields(hash, bytes_max);
             } else if self.bucket < self.buckets.len() {
                 self.put_keys(bytes_max);
@@ -153,10 +181,10 @@ impl SnapshotSource for SnapshotReader {
 
 /// Hashes the records of a snapshot, without the version byte and the ranks. Nodes of different releases compare the
 /// result, so it must not change.
-pub(super) fn checksum(keys: &Keys) -> Checksum {
+pub(super) fn checksum(machine: &Machine) -> Checksum {
     const STEP_BYTES: usize = 64 << 10;
-    let mut records = SnapshotReader { with_ranks: false, ..SnapshotReader::new(keys) };
-    records.chunk.bytes.clear();
+    let mut records = SnapshotReader { with_ranks: false, ..SnapshotReader::of(machine) };
+    records.chunk.bytes.advance(1);
     let mut hasher = Xxh3Default::new();
     Checksum::in_steps(move || match records.next(STEP_BYTES)? {
         Some(chunk) => {
@@ -165,6 +193,18 @@ pub(super) fn checksum(keys: &Keys) -> Checksum {
         }
         None => Ok(Some(hasher.digest())),
     })
+}
+
+/// Serializes keys in one step.
+pub(super) fn encode(keys: &Keys) -> Bytes {
+    SnapshotReader::new(keys).next(usize::MAX).ok().flatten().expect("the first chunk of a snapshot always exists")
+}
+
+/// The inverse of [`encode`].
+pub(super) fn decode(chunks: Vec<Bytes>) -> Result<Keys> {
+    let mut writer = SnapshotWriter::replacing(&Machine::new());
+    chunks.into_iter().try_for_each(|chunk| writer.write(&chunk))?;
+    Ok(writer.into_machine()?.keys)
 }
 
 /// A state machine that is being restored from snapshot chunks.
@@ -184,15 +224,16 @@ enum Stage {
 }
 
 impl SnapshotWriter {
-    pub(super) fn new(clock: Option<SharedClock>) -> SnapshotWriter {
-        let machine = Machine { keys: Keys::new(), clock };
+    /// Restores a state machine that takes over the group and the clock of `old`.
+    pub(super) fn replacing(old: &Machine) -> SnapshotWriter {
+        let machine = Machine { keys: Keys::new(), ownership: old.ownership.whole(), clock: old.clock.clone() };
         SnapshotWriter { machine, records: 0, hash: None, rest: BytesMut::new(), stage: Stage::Start }
     }
 
     /// Decodes the next record from the received bytes. Returns false if the record is incomplete.
     fn take(&mut self) -> Result<bool> {
         let Some(mut head) = self.rest.get(..HEAD_BYTES) else { return Ok(false) };
-        let keys = &mut self.machine.keys;
+        let (keys, state) = (&mut self.machine.keys, &mut self.machine.ownership.state);
         let (kind, number) = (head.get_u16_le(), head.get_u64_le());
         if kind == END {
             if head.get_u64_le() != self.records {
@@ -216,6 +257,13 @@ impl SnapshotWriter {
             self.hash = (kind & HASH != 0).then(|| (bucket, name.into()));
             let value = if self.hash.is_some() { Value::Hash(Arc::default()) } else { Value::String(value) };
             keys.replace(bucket, name, Some(Stored { value, expires: number }));
+        } else if kind == GIVING {
+            *state = State::Giving { frozen: number as u16..(number >> 16) as u16 };
+        } else if kind == RECEIVING {
+            *state = State::Receiving { served_end: number as u16, staged: Staged::default() };
+        } else if let (STAGED, State::Receiving { staged, .. }) = (kind, state) {
+            staged.attempt = number;
+            staged.chunks.push(Bytes::copy_from_slice(&bytes[name.len()..]));
         } else {
             return Err(corrupt("a bucket number is out of range"));
         }
@@ -229,6 +277,7 @@ impl SnapshotWriter {
             return Err(corrupt("its end marker is missing"));
         }
         self.machine.notify(|clock| clock.handle_applied(&self.machine.keys, None));
+        self.machine.publish_ownership();
         Ok(self.machine)
     }
 }
@@ -237,7 +286,7 @@ impl SnapshotSink for SnapshotWriter {
     fn write(&mut self, chunk: &[u8]) -> Result<()> {
         self.rest.extend_from_slice(chunk);
         if matches!(self.stage, Stage::Start) && !self.rest.is_empty() {
-            if !matches!(self.rest.get_u8(), VERSION_OF_STRINGS | VERSION) {
+            if !matches!(self.rest.get_u8(), VERSION_OF_STRINGS..=VERSION) {
                 return Err(corrupt("it was written by a newer version: upgrade this node"));
             }
             self.stage = Stage::Keys;

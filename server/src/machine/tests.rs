@@ -2,6 +2,7 @@
 
 mod memory;
 mod overwrites;
+mod ownership;
 mod renames;
 mod slow_scripts;
 
@@ -25,7 +26,7 @@ fn draft(words: &[&str]) -> Draft {
     short_form(spec, slot, &words).unwrap().unwrap_or_else(long)
 }
 
-fn line(now: Time, line: &str) -> Bytes {
+pub(crate) fn line(now: Time, line: &str) -> Bytes {
     command(now, &line.split(' ').collect::<Vec<_>>())
 }
 
@@ -43,7 +44,7 @@ fn rest_of(reading: &mut SnapshotReader, bytes_max: usize) -> Vec<u8> {
 }
 
 fn restored(bytes: &[u8]) -> std::io::Result<Machine> {
-    let mut writing = SnapshotWriter::new(None);
+    let mut writing = SnapshotWriter::replacing(&Machine::new());
     bytes.chunks(7).try_for_each(|piece| writing.write(piece))?;
     writing.into_machine()
 }
@@ -63,8 +64,20 @@ impl Machine {
         reply(self.change(&on_k(Operation::Call, 1, &[b"eval", text.as_bytes(), b"1", b"k"]), 0))
     }
 
-    fn bytes(&self) -> Vec<u8> {
-        rest_of(&mut SnapshotReader::new(&self.keys), 1 << 20)
+    pub(crate) fn bytes(&self) -> Vec<u8> {
+        rest_of(&mut SnapshotReader::of(self), 1 << 20)
+    }
+
+    pub(crate) fn digest(&self) -> u64 {
+        let mut records = snapshot::checksum(self);
+        std::iter::repeat_with(|| records.step().unwrap()).flatten().next().unwrap()
+    }
+
+    /// Installs a snapshot of another replica.
+    pub(crate) fn install(&mut self, snapshot: &[u8]) {
+        let mut writer = SnapshotWriter::replacing(self);
+        snapshot.chunks(100).for_each(|chunk| writer.write(chunk).unwrap());
+        *self = writer.into_machine().unwrap();
     }
 }
 
@@ -201,10 +214,6 @@ fn a_snapshot_is_unaffected_by_later_writes() {
 
 #[test]
 fn the_checksum_covers_the_data_but_not_the_ranks_of_fields() {
-    let checksum = |m: &Machine| {
-        let mut records = snapshot::checksum(&m.keys);
-        std::iter::repeat_with(|| records.step().unwrap()).flatten().next().unwrap()
-    };
     let (mut first, mut second) = (filled(), filled());
     // This advances the rank counter of one machine only.
     for text in ["hset gone a 1", "del gone"] {
@@ -214,11 +223,11 @@ fn the_checksum_covers_the_data_but_not_the_ranks_of_fields() {
         m.ask(77, "hset hash0 new v");
     }
     assert_ne!(first.bytes(), second.bytes());
-    assert_eq!(checksum(&first), checksum(&second));
+    assert_eq!(first.digest(), second.digest());
     for text in ["hset hash0 new w", "persist key7", "del key8"] {
-        let before = checksum(&second);
+        let before = second.digest();
         second.ask(77, text);
-        assert_ne!(checksum(&second), before, "{text}");
+        assert_ne!(second.digest(), before, "{text}");
     }
 }
 
@@ -371,7 +380,7 @@ fn ordinary_work_fits_into_a_script() {
 #[test]
 fn a_read_that_waited_for_the_log_uses_the_time_of_the_log() {
     let clock = Clocks::new(NodeId(1), Default::default(), Default::default()).of(raftyard_node::GroupId(1));
-    let m = &mut Machine::with_clock(clock.clone());
+    let m = &mut Machine::of_group(GroupId(1), Some(clock.clone()), None);
     m.change(&clock.lock().mark(clock::ClockReading::now()), 0);
     m.ask(1_000_000, "set k 1 ex 1000");
     clock.lock().handle_applied(&m.keys, Some(Term(0)));

@@ -3,7 +3,8 @@
 use super::cluster_state::ClusterState;
 use super::protocol::{Change, Failure, Lead, NodePreview, Preview, Report};
 use super::topology::{Id, NodeRecord, NodeState, Topology};
-use super::{Phase, compatibility};
+use super::{Phase, compatibility, resharding};
+use raftyard_node::GroupId;
 use std::time::Instant;
 
 /// Changes a topology, or returns the reason why it cannot.
@@ -22,6 +23,10 @@ pub(super) fn check(cluster_state: &ClusterState, change: &Change, now: Instant)
         return Err(Failure::not_upgraded(&older));
     }
     cluster_state.check_not_starting(going.iter().copied(), now)?;
+    let is_resharding = cluster_state.layout().is_some_and(|layout| layout.next.is_some());
+    if matches!(change, Change::Reshard { .. }) && !is_resharding {
+        resharding::check_nodes(cluster_state)?;
+    }
     match change {
         Change::Abandon { .. } => {
             match going.iter().find(|id| cluster_state.is_up(**id) || cluster_state.is_inbound_only(**id, now)) {
@@ -33,6 +38,7 @@ pub(super) fn check(cluster_state: &ClusterState, change: &Change, now: Instant)
             "cannot cancel the removal of node {node}: its replacement already uses its address"
         ))),
         Change::CancelRemoval { .. } => Ok(()),
+        Change::Reshard { .. } if is_resharding => Ok(()),
         _ => match cluster_state.leads().iter().filter(|lead| lead.is_none()).count() {
             0 => Ok(()),
             groups => Err(Failure::Later(format!(
@@ -62,6 +68,7 @@ pub(super) fn edit(
         Change::Drain { node, undo: false } => Box::new(move |next| next.drain(node, false)),
         Change::Rebalance { replicas } => Box::new(move |next| next.rebalance(replicas)),
         Change::Abandon { nodes } => Box::new(move |next| next.abandon(&nodes)),
+        Change::Reshard { groups } => Box::new(move |next| resharding::start(next, groups)),
     })
 }
 
@@ -71,10 +78,11 @@ fn from_current_voters(
     cluster_state: &ClusterState,
     edit: impl FnOnce(&mut Topology) -> Result<(), String> + Send + 'static,
 ) -> Edit {
-    let leads = cluster_state.leads().into_iter().flatten();
-    let held: Vec<(usize, Vec<Id>)> = leads.map(|(_, lead)| (lead.group_index, lead.voters().collect())).collect();
+    let (leads, layout) = (cluster_state.leads().into_iter().flatten(), cluster_state.layout().unwrap_or_default());
+    let held: Vec<(GroupId, Vec<Id>)> =
+        leads.map(|(_, lead)| (layout.group(lead.group_index), lead.voters().collect())).collect();
     Box::new(move |next| {
-        held.into_iter().for_each(|(group_index, voters)| next.pin(group_index, voters));
+        held.into_iter().for_each(|(group, voters)| next.pin(group, voters));
         edit(next)
     })
 }
@@ -111,14 +119,19 @@ pub(super) fn preview(cluster_state: &ClusterState, before: &Topology, after: &T
         groups: [old, new].map(|groups| groups.iter().filter(|nodes| nodes.contains(&id)).count()),
         leads: [old, new].map(|groups| groups.iter().filter(|nodes| nodes[0] == id).count()),
     };
-    let missing = |from: &[Vec<Id>], to: &[Vec<Id>]| {
-        from.iter().zip(to).map(|(from, to)| to.iter().filter(|id| !from.contains(id)).count()).sum()
+    let missing = |from: &Topology, to: &Topology| {
+        let of_group = |group_index: usize| {
+            let held = from.layout().index_of(to.layout().group(group_index)).map(|index| &from.placement[index]);
+            to.placement[group_index].iter().filter(|id| held.is_none_or(|held| !held.contains(id))).count()
+        };
+        (0..to.topology_group_index()).map(of_group).sum()
     };
     Preview {
         replicas: [before.replicas, after.replicas],
         nodes: after.nodes.iter().map(node).collect(),
-        created: missing(old, new),
-        deleted: missing(new, old),
+        groups: [old.len(), new.len()],
+        created: missing(before, after),
+        deleted: missing(after, before),
     }
 }
 

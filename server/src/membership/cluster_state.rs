@@ -7,11 +7,12 @@ use super::replay::Replay;
 use super::rollback_guard::RollbackGuard;
 use super::topology::{Id, LEVEL, NODES_MAX, NodeState, TOPOLOGY_LEVEL, Topology};
 use super::{Phase, random};
+use crate::layout::{Boundary, Layout};
 use crate::nodes::{Nodes, Ports};
 use raftyard_beacon::Address;
-use raftyard_node::Member;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::{GroupStatus, RoleName};
+use raftyard_node::{GroupId, Member};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,7 +31,11 @@ pub(super) struct ClusterState {
     pub(super) is_outdated: bool,
     /// This node's replicas, by the index of their group.
     pub(super) local: BTreeMap<usize, GroupStatus>,
-    /// The last response from each polled address.
+    /// This node's replicas of groups that a resharding has made obsolete.
+    pub(super) obsolete: Vec<GroupId>,
+    pub(super) boundary: Arc<Boundary>,
+    /// The last response from each polled address. Invariant: once this node has a topology, the group indexes in these
+    /// reports refer to its layout, and not to the layout of the report's topology.
     pub(super) responses: HashMap<Address, Result<Report, Failure>>,
     /// When the request for each of these responses was sent.
     pub(super) asked_at: HashMap<Address, Instant>,
@@ -46,7 +51,7 @@ pub(super) struct ClusterState {
     /// The nodes with which this node's replicas are in contact.
     in_contact: BTreeSet<Id>,
     /// A recent sample of the commit indexes, and the time at which it was taken.
-    committed: (Instant, BTreeMap<usize, LogIndex>),
+    committed: (Instant, BTreeMap<GroupId, LogIndex>),
     /// `None` until the groups of the open node have been polled for the first time.
     pub(super) replay: Option<Replay>,
     pub(super) caught_up: bool,
@@ -69,6 +74,7 @@ impl ClusterState {
                 memory: None,
                 log_level: 0,
                 beacon_trouble: None,
+                boundary: 0,
                 serial: random(),
                 topology,
                 leads,
@@ -77,6 +83,8 @@ impl ClusterState {
             marks: RollbackGuard::new(record.marks.clone()),
             is_outdated: false,
             local: BTreeMap::new(),
+            obsolete: Vec::new(),
+            boundary: Arc::default(),
             responses: HashMap::new(),
             asked_at: HashMap::new(),
             addresses: BTreeMap::new(),
@@ -104,8 +112,24 @@ impl ClusterState {
     pub(super) fn set_topology(&mut self, topology: Arc<Topology>) {
         let were_ours = self.own.topology.as_ref().is_some_and(|own| !own.was_always_single_node());
         self.announced.retain(|id, _| were_ours && topology.nodes.contains_key(id));
+        if self.layout() != Some(topology.layout()) {
+            self.convert_indexes(topology.layout());
+        }
         self.own.topology = Some(topology);
         self.own.serial = random();
+    }
+
+    pub(super) fn layout(&self) -> Option<Layout> {
+        self.own.layout()
+    }
+
+    fn convert_indexes(&mut self, to: Layout) {
+        let own = self.layout();
+        for report in self.responses.values_mut().flatten().chain([&mut self.own]) {
+            report.convert_leads(own.or(report.layout()).unwrap_or(to), to);
+        }
+        let statuses = std::mem::take(&mut self.local).into_values();
+        self.local = statuses.filter_map(|status| Some((to.index_of(status.group)?, status))).collect();
     }
 
     /// Adopts a newer topology of this cluster. A topology that removes this node always counts as newer, because after
@@ -119,15 +143,23 @@ impl ClusterState {
         }
     }
 
-    pub(super) fn handle_report(&mut self, address: Address, answer: Result<Report, Failure>) {
+    pub(super) fn handle_report(&mut self, address: Address, mut answer: Result<Report, Failure>) {
         let id = self.addresses.iter().filter(|(_, ports)| ports.clients == address).map(|(id, _)| *id).next_back();
         match &answer {
-            Ok(Report { topology: Some(topology), node, identity, .. }) => {
+            Ok(Report { topology: Some(topology), node, identity, boundary, .. }) => {
                 self.adopt(topology);
+                if self.own.topology.as_ref().is_some_and(|own| own.uid == topology.uid) {
+                    self.boundary.merge(*boundary);
+                }
                 self.levels.extend(id.filter(|id| id == node).map(|id| (id, identity.level)));
             }
             Err(Failure::Older) => self.levels.extend(id.map(|id| (id, 1))),
             _ => {}
+        }
+        if let Ok(report) = &mut answer
+            && let Some((theirs, own)) = report.layout().zip(self.layout())
+        {
+            report.convert_leads(theirs, own);
         }
         self.responses.insert(address, answer);
         if let Some(id) = id.filter(|id| self.report(*id).is_some_and(Report::serves)) {
@@ -283,23 +315,24 @@ impl ClusterState {
     /// Records the status of this node's replicas.
     pub(super) fn observe(&mut self, statuses: Vec<GroupStatus>, now: Instant) {
         let Some(topology) = self.own.topology.clone() else { return };
-        let slots = topology.slots();
-        self.local = statuses.into_iter().filter_map(|status| Some((slots.index_of(status.group)?, status))).collect();
-        self.replay.get_or_insert_with(|| Replay::new(&self.local));
+        let layout = topology.layout();
+        self.obsolete = statuses.iter().map(|status| status.group).filter(|group| layout.is_obsolete(*group)).collect();
+        self.local = statuses.into_iter().filter_map(|status| Some((layout.index_of(status.group)?, status))).collect();
+        self.replay.get_or_insert_with(|| Replay::new(self.local.values()));
         self.own.lagging.clear();
         self.in_contact.clear();
-        for (group_index, status) in &self.local {
+        for status in self.local.values() {
             self.in_contact.extend(status.leader.map(|leader| leader.0));
-            let committed = self.committed.1.get(group_index).unwrap_or(&status.commit_index);
+            let committed = self.committed.1.get(&status.group).unwrap_or(&status.commit_index);
             for peer in status.peers.iter().filter(|peer| status.configuration.is_voter(peer.replica)) {
                 self.in_contact.extend(peer.is_healthy().then_some(peer.node.0));
                 self.own.lagging.extend((!peer.is_healthy() || peer.match_index < *committed).then_some(peer.node.0));
             }
         }
         self.own.silent = &self.own.lagging - &self.in_contact;
-        self.caught_up = self.caught_up || self.has_caught_up(usize::from(slots.groups()));
+        self.caught_up = self.caught_up || self.has_caught_up(layout.groups());
         if now.duration_since(self.committed.0) >= LAG {
-            let indexes = self.local.iter().map(|(group_index, status)| (*group_index, status.commit_index));
+            let indexes = self.local.values().map(|status| (status.group, status.commit_index));
             self.committed = (now, indexes.collect());
         }
         let led = self.local.iter().filter(|(_, status)| status.role == RoleName::Leader);
@@ -313,15 +346,15 @@ impl ClusterState {
     }
 
     /// Returns the commit index that a replica had up to [`LAG`] ago.
-    pub(super) fn recently_committed(&self, group_index: usize, status: &GroupStatus) -> LogIndex {
-        self.committed.1.get(&group_index).copied().unwrap_or(status.commit_index)
+    pub(super) fn recently_committed(&self, status: &GroupStatus) -> LogIndex {
+        self.committed.1.get(&status.group).copied().unwrap_or(status.commit_index)
     }
 
     /// Whether the cluster can rely on this node, so that another node may be stopped.
     fn has_caught_up(&self, groups: usize) -> bool {
-        let follows = |(group_index, status): (&usize, &GroupStatus)| {
-            let committed = self.recently_committed(*group_index, status);
-            status.leader.is_some() && status.applied_index >= committed && self.unapplied(*group_index, status) == 0
+        let follows = |(_, status): (&usize, &GroupStatus)| {
+            let committed = self.recently_committed(status);
+            status.leader.is_some() && status.applied_index >= committed && self.unapplied(status) == 0
         };
         let agrees = |id: &Id| {
             self.answer(*id).is_some() && self.report(*id).is_none_or(|report| !report.lagging.contains(&self.own.node))
@@ -330,8 +363,8 @@ impl ClusterState {
     }
 
     /// The number of entries that were in a replica's log at startup and have not been applied yet.
-    pub(super) fn unapplied(&self, group_index: usize, status: &GroupStatus) -> u64 {
-        self.replay.as_ref().map_or(0, |replay| replay.remaining(group_index, status))
+    pub(super) fn unapplied(&self, status: &GroupStatus) -> u64 {
+        self.replay.as_ref().map_or(0, |replay| replay.remaining(status))
     }
 
     pub(super) fn is_ready(&self) -> bool {

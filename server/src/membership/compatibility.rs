@@ -5,7 +5,8 @@
 use super::Membership;
 use super::cluster_state::ClusterState;
 use super::protocol::Identity;
-use super::topology::{EXTENDED_LEVEL, Id, METER_LEVEL};
+use super::topology::{EXTENDED_LEVEL, Id, METER_LEVEL, RESHARD_LEVEL};
+use crate::layout::Layout;
 use crate::machine::command::Rules;
 
 pub(super) const TOO_OLD: &str =
@@ -36,6 +37,9 @@ pub(super) fn is_too_old(cluster_state: &ClusterState, id: Id) -> bool {
 }
 
 fn required_level(cluster_state: &ClusterState) -> u32 {
+    if cluster_state.layout().is_some_and(Layout::was_resharded) {
+        return RESHARD_LEVEL;
+    }
     let reports = cluster_state.addresses.keys().filter_map(|id| cluster_state.report(*id));
     reports.map(|report| report.log_level).fold(cluster_state.own.log_level, u32::max)
 }

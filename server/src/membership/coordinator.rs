@@ -8,7 +8,7 @@ use super::changes::{self, updated};
 use super::client::{Access, Client};
 use super::protocol::{Change, Failure, Preview, Report};
 use super::topology::{LEVEL, Topology};
-use super::{Membership, blocking, random};
+use super::{Membership, blocking, random, resharding};
 use crate::machine::answer::reply;
 use crate::machine::command::{Operation, encode};
 use crate::reply::{OK, Reply};
@@ -28,7 +28,8 @@ pub(super) async fn get(group: &GroupHandle, key: &str) -> Result<Reply, Failure
 }
 
 impl Membership {
-    /// Records the nodes' latest reports in the topology, and removes the nodes that have finished leaving.
+    /// Records the nodes' latest reports in the topology, removes the nodes that have finished leaving, and advances a
+    /// resharding.
     pub(super) async fn coordinate(&self) {
         let mut has_written = false;
         loop {
@@ -38,7 +39,8 @@ impl Membership {
             if current.epoch > 0 && !has_written {
                 has_written = set_once(&group, &current).await.is_ok();
             }
-            let next = updated(&self.cluster_state(), &current);
+            let mut next = updated(&self.cluster_state(), &current);
+            resharding::advance(&self.cluster_state(), &mut next);
             if let Err(failure) = self.commit(&group, &current, next).await {
                 tracing::debug!(target: LOG_TARGET, "the topology was not updated: {failure}");
             }
@@ -55,7 +57,10 @@ impl Membership {
 
     /// Checks an operator's change and describes its result, without making it.
     pub(super) async fn preview(&self, change: Change) -> Result<Preview, Failure> {
-        let (_, current, next) = self.prepare(&change).await?;
+        let (_, current, mut next) = self.prepare(&change).await?;
+        if matches!(change, Change::Reshard { .. }) {
+            resharding::finish(&mut next);
+        }
         Ok(changes::preview(&self.cluster_state(), &current, &next))
     }
 

@@ -4,7 +4,7 @@
 
 use super::random;
 use super::topology::{Id, Topology};
-use crate::slots::Slots;
+use crate::layout::Layout;
 use crate::{ServeError, files};
 use raftyard_node::errors::{OpenError, PreflightError};
 use raftyard_node::files::create_dir_durably;
@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 const FILE: &str = "cluster.json";
 const FORMAT: u32 = 1;
+/// The format of a record whose cluster has been resharded.
+const FORMAT_RESHARDED: u32 = 2;
 const EARLIER_DISKS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,9 +85,9 @@ impl DataDir {
         Ok((record, has_logs))
     }
 
-    /// Returns the uid and the slots of the cluster, if the directory belongs to a member.
-    pub(crate) fn cluster(&self) -> Result<Option<(u64, Slots)>, ServeError> {
-        Ok(self.read()?.and_then(|record| record.topology).map(|topology| (topology.uid, topology.slots())))
+    /// Returns the uid and the layout of the cluster, if the directory belongs to a member.
+    pub(crate) fn cluster(&self) -> Result<Option<(u64, Layout)>, ServeError> {
+        Ok(self.read()?.and_then(|record| record.topology).map(|topology| (topology.uid, topology.layout())))
     }
 
     fn read(&self) -> Result<Option<Record>, ServeError> {
@@ -97,7 +99,9 @@ impl DataDir {
     }
 
     pub(super) fn save(&self, record: &Record) -> Result<(), ServeError> {
-        let json = serde_json::to_string(record).expect("plain data");
+        let was_resharded = record.topology.as_ref().is_some_and(|topology| topology.layout().was_resharded());
+        let format = if was_resharded { FORMAT_RESHARDED } else { record.format };
+        let json = serde_json::to_string(&Record { format, ..record.clone() }).expect("plain data");
         let (path, text) = (self.path.join(FILE), format!("{json}\n{}\n", crc32c::crc32c(json.as_bytes())));
         files::replace(&path, text.as_bytes()).map_err(failed(&path))
     }
@@ -129,7 +133,8 @@ fn decode(bytes: &[u8]) -> io::Result<Record> {
     if sum.trim().parse() != Ok(crc32c::crc32c(json.as_bytes())) {
         return Err(damaged());
     }
-    let record = serde_json::from_str::<Record>(json).ok().filter(|record| record.format == FORMAT);
+    let record =
+        serde_json::from_str::<Record>(json).ok().filter(|record| matches!(record.format, FORMAT | FORMAT_RESHARDED));
     record.ok_or_else(|| io::Error::other("the file was written by a newer version of Raftyard: run that version"))
 }
 

@@ -1,6 +1,6 @@
 //! Exports of groups that a backup is reading. Each export is an unlinked file in the data directory.
 
-use super::protocol::{Exported, Failure};
+use super::protocol::{Exported, Failure, RESHARDING_PREVENTS_BACKUP};
 use super::{Membership, blocking, coordinator, lock, random};
 use crate::archive;
 use raftyard_node::errors::BackupError;
@@ -61,6 +61,9 @@ impl Exports {
 impl Membership {
     /// Exports a group, including every write that was acknowledged before this call.
     pub(super) async fn export(&self, group_index: usize) -> Result<Exported, Failure> {
+        if self.running()?.1.layout().next.is_some() {
+            return Err(Failure::refused(RESHARDING_PREVENTS_BACKUP));
+        }
         let group = self.led(group_index).map_err(|failure| match (failure, self.cluster_state().not_upgraded()) {
             (Failure::Later(_), older) if !older.is_empty() => Failure::not_upgraded(&older),
             (failure, _) => failure,

@@ -21,6 +21,7 @@ mod reconcile;
 pub(super) mod recovery;
 mod replay;
 mod requests;
+mod resharding;
 mod rollback_guard;
 #[cfg(test)]
 mod simulation;
@@ -35,13 +36,15 @@ pub(super) use startup::Progress;
 pub(super) use view::{NodeView, View};
 
 use super::ServeError;
+use super::layout::Boundary;
 use super::nodes::Nodes;
 use client::Access;
 use cluster_state::ClusterState;
 use data_dir::Record;
 use exports::Exports;
 use protocol::Failure;
-use raftyard_beacon::{Address, Directory};
+use raftyard_beacon::Directory;
+use raftyard_node::requests::CallReply;
 use raftyard_node::{Node, NodeId};
 use serde::{Deserialize, Serialize};
 use std::hash::{BuildHasher, RandomState};
@@ -96,6 +99,7 @@ pub(super) struct Membership {
     all_upgraded: AtomicBool,
     all_metered: AtomicBool,
     all_extended: AtomicBool,
+    pub(super) boundary: Arc<Boundary>,
     pub(super) memory: Arc<super::memory::Memory>,
     pub(super) applied_rules: Arc<super::machine::AppliedRules>,
 }
@@ -105,7 +109,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Returns a random number that is not suitable for secrets.
-fn random() -> u64 {
+pub(super) fn random() -> u64 {
     RandomState::new().hash_one(())
 }
 
@@ -155,9 +159,9 @@ impl Membership {
         self.view()
     }
 
-    /// Where clients reach a group on a node.
-    pub(super) fn client_address(&self, node: NodeId, group_index: usize) -> Option<Address> {
-        self.view().client_address(node, group_index)
+    /// Sends a call to the server on another node. Returns `None` if this node is not running.
+    pub(super) fn call(&self, peer: NodeId, data: Vec<u8>) -> Option<CallReply> {
+        lock(&self.node).upgrade().map(|node| node.call(peer, data))
     }
 
     /// Whether the node is serving, has caught up since it started, and is in contact with a majority.

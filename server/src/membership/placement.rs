@@ -1,32 +1,40 @@
 //! Places the server's groups with the library's algorithm. All groups have the same weight.
 
 use super::topology::{Id, NodeRecord, NodeState};
+use crate::layout::Layout;
 use crate::slots::Slots;
 use raftyard_cluster::placement::{self, Assignment, Host};
-use raftyard_node::NodeId;
+use raftyard_node::{GroupId, NodeId};
 use std::collections::BTreeMap;
 
 /// The minimum number of replicas of the topology group, if the cluster has that many nodes.
 const TOPOLOGY_REPLICAS: usize = 5;
 
-/// The placement of a new cluster. Neighbouring groups have the same leader, so that clients get few ranges of slots.
+/// The placement of new groups, followed by that of a topology group. Neighbouring groups have the same leader, so that
+/// clients get few ranges of slots.
 pub(super) fn initial(nodes: &BTreeMap<Id, NodeRecord>, slots: Slots, replicas: usize) -> Vec<Vec<Id>> {
     let (groups, copies) = (usize::from(slots.groups()), replicas.min(nodes.len()));
     let ring =
         |group_index| nodes.keys().copied().cycle().skip(group_index * nodes.len() / groups).take(copies).collect();
     let mut placement: Vec<_> = (0..=groups).map(ring).collect();
-    rebalance(&mut placement, nodes, replicas);
+    rebalance(&mut placement, Layout::new(slots), nodes, replicas);
     placement
 }
 
 /// Adapts a placement to the nodes. At least one node must be active.
-pub(super) fn rebalance(placement: &mut [Vec<Id>], nodes: &BTreeMap<Id, NodeRecord>, replicas: usize) {
-    let (data, topology) = placement.split_at_mut(placement.len() - 1);
-    spread(data, nodes, replicas);
-    spread(topology, nodes, replicas.max(TOPOLOGY_REPLICAS));
+pub(super) fn rebalance(placement: &mut [Vec<Id>], layout: Layout, nodes: &BTreeMap<Id, NodeRecord>, replicas: usize) {
+    for (indexes, slots) in layout.generations() {
+        spread(&mut placement[indexes], |index| slots.group(index), nodes, replicas);
+    }
+    spread(
+        &mut placement[layout.groups()..],
+        |_| layout.group(layout.groups()),
+        nodes,
+        replicas.max(TOPOLOGY_REPLICAS),
+    );
 }
 
-fn spread(groups: &mut [Vec<Id>], nodes: &BTreeMap<Id, NodeRecord>, replicas: usize) {
+fn spread(groups: &mut [Vec<Id>], id_of: impl Fn(usize) -> GroupId, nodes: &BTreeMap<Id, NodeRecord>, replicas: usize) {
     let host = |node: &NodeRecord| Host {
         zone: node.zone.clone(),
         cores: node.cores,
@@ -34,9 +42,8 @@ fn spread(groups: &mut [Vec<Id>], nodes: &BTreeMap<Id, NodeRecord>, replicas: us
     };
     let staying = nodes.iter().filter(|(_, node)| node.state != NodeState::Leaving);
     let hosts = staying.map(|(id, node)| (NodeId(*id), host(node))).collect();
-    let slots = Slots::new(groups.len() as u16);
     let assignment = |(index, members): (usize, &Vec<Id>)| {
-        Assignment::new(slots.group(index), members.iter().copied().map(NodeId).collect())
+        Assignment::new(id_of(index), members.iter().copied().map(NodeId).collect())
     };
     let mut assignments: Vec<Assignment> = groups.iter().enumerate().map(assignment).collect();
     placement::spread(&mut assignments, &hosts, replicas, 0);
@@ -70,7 +77,7 @@ mod tests {
         let mut placement = initial(&nodes(&[""; 3]), slots, 3);
         for count in 4..=12 {
             let before = placement.clone();
-            rebalance(&mut placement, &nodes(&vec![""; count]), 3);
+            rebalance(&mut placement, Layout::new(slots), &nodes(&vec![""; count]), 3);
             let copies =
                 || (0..256).flat_map(|group_index| placement[group_index].iter().map(move |id| (group_index, *id)));
             assert!(
@@ -84,7 +91,7 @@ mod tests {
             );
             assert!(gap(placement[..256].iter().map(|members| members[0]), count) <= 2);
             let settled = placement.clone();
-            rebalance(&mut placement, &nodes(&vec![""; count]), 3);
+            rebalance(&mut placement, Layout::new(slots), &nodes(&vec![""; count]), 3);
             assert_eq!(placement, settled);
         }
     }

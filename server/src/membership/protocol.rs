@@ -4,13 +4,18 @@
 use super::Phase;
 use super::calls::STARTING_MEMORY;
 use super::topology::{Id, NodeRecord, NodeState, Topology, list, replicas_expected};
+use crate::layout::Layout;
 use crate::nodes::Ports;
 use crate::options::GROUPS;
+use crate::slots::Slots;
 use raftyard_beacon::Address;
 use raftyard_node::{Configuration, Member, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+
+pub(crate) const RESHARDING_PREVENTS_BACKUP: &str =
+    "a backup must not overlap a resharding: run the backup again when `raftyard cluster reshard` has finished";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -84,12 +89,16 @@ pub(crate) enum Change {
     Drain { node: Id, undo: bool },
     Rebalance { replicas: Option<usize> },
     Abandon { nodes: Vec<Id> },
+    Reshard { groups: u16 },
 }
 
 /// What a change would do. Each pair holds the values before and after the change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Preview {
     pub(crate) replicas: [usize; 2],
+    /// Earlier versions omit this field.
+    #[serde(default)]
+    pub(crate) groups: [usize; 2],
     pub(crate) nodes: Vec<NodePreview>,
     /// The number of replicas that would be copied to another node.
     pub(crate) created: usize,
@@ -188,12 +197,13 @@ pub(super) struct Identity {
 }
 
 impl Identity {
-    /// Fails if the node's settings contradict the number of groups that a cluster has.
+    /// Fails if the node's settings contradict the number of groups that a cluster has. The setting is ignored once the
+    /// cluster has been resharded.
     pub(super) fn check_groups(&self, topology: &Topology) -> Result<(), String> {
         // A node of an earlier version reports only the number with which it would bootstrap a cluster.
         let implied = Some(self.founding.groups).filter(|groups| *groups != GROUPS);
-        match (self.groups.or(implied), topology.slots().groups()) {
-            (Some(own), groups) if own != groups => Err(format!(
+        match (self.groups.or(implied), topology.layout().current.groups()) {
+            (Some(own), groups) if own != groups && !topology.layout().was_resharded() => Err(format!(
                 "the node at {} has groups = {own}, but the cluster has {groups} groups: remove or correct the \
                  setting, and restart the node",
                 self.address.clients
@@ -262,6 +272,9 @@ pub(crate) struct Report {
     pub(super) log_level: u32,
     /// The problem of this node's beacon member. Absent in the reports of earlier releases.
     pub(super) beacon_trouble: Option<String>,
+    /// The node's encoded [`Boundary`](crate::layout::Boundary). Zero in the reports of earlier releases.
+    #[serde(default)]
+    pub(super) boundary: u32,
     /// Changes whenever one of the next two fields changes.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,
@@ -277,6 +290,19 @@ impl Report {
 
     pub(super) fn epoch(&self) -> u64 {
         self.topology.as_ref().map_or(0, |topology| topology.epoch)
+    }
+
+    pub(super) fn layout(&self) -> Option<Layout> {
+        self.topology.as_ref().map(|topology| topology.layout())
+    }
+
+    /// Converts the group indexes of the leads to another layout, and drops the groups that it does not have.
+    pub(super) fn convert_leads(&mut self, from: Layout, to: Layout) {
+        if from != to {
+            let convert =
+                |lead: &Lead| Some(Lead { group_index: to.index_of(from.group(lead.group_index))?, ..lead.clone() });
+            self.leads = Arc::new(self.leads.iter().filter_map(convert).collect());
+        }
     }
 
     pub(super) fn serves(&self) -> bool {
@@ -334,9 +360,33 @@ pub(crate) struct ClusterStatus {
     /// The nodes that must be upgraded before the stricter script limits apply.
     #[serde(default)]
     pub(crate) without_script_meter: Vec<Id>,
+    /// Increases with each resharding that finishes.
+    #[serde(default)]
+    pub(crate) generation: u16,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resharding: Option<Resharding>,
+}
+
+/// A resharding in progress.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Resharding {
+    /// The new number of groups.
+    pub(crate) groups: u16,
+    pub(crate) moved_slots: u16,
 }
 
 impl ClusterStatus {
+    /// A layout with the same indexes and slots as the cluster's layout. Its group ids may differ.
+    pub(crate) fn layout(&self) -> Layout {
+        let layout = Layout::new(Slots::new(self.groups));
+        self.resharding.and_then(|resharding| layout.with_next(resharding.groups)).unwrap_or(layout)
+    }
+
+    /// Whether a group index refers to the same group in both statuses.
+    pub(crate) fn has_groups_of(&self, other: &ClusterStatus) -> bool {
+        (self.generation, self.layout()) == (other.generation, other.layout())
+    }
+
     /// Returns whether removed nodes have left the groups with fewer copies than they should have.
     pub(crate) fn lacks_nodes(&self) -> bool {
         self.nodes.len() < replicas_expected(self.replicas, self.nodes.len(), &self.removed)

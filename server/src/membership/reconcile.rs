@@ -7,11 +7,11 @@
 use super::Phase;
 use super::cluster_state::ClusterState;
 use super::protocol::Lead;
-use super::topology::{Id, Topology};
+use super::topology::{Id, Topology, initial_config};
 use raftyard_cluster::steps::{self, Group, Step};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::requests::MemberChange;
-use raftyard_node::{GroupId, Member, Node, NodeId, ReplicaId};
+use raftyard_node::{GroupConfig, GroupId, Member, Node, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 
 const LOG_TARGET: &str = "raftyard::serve::membership::reconcile";
@@ -24,6 +24,8 @@ const GROUPS_PER_FILL: usize = 32;
 /// An operation on this node's replica of a group.
 #[derive(Debug)]
 pub(super) enum Action {
+    /// Create a group of a resharding, as one of its initial members.
+    Create(GroupConfig),
     Join(ReplicaId),
     Delete,
     Transfer(NodeId),
@@ -36,6 +38,7 @@ pub(super) fn run(cluster_state: &ClusterState, node: &Node) {
     for (group, action) in plan(cluster_state) {
         tracing::debug!(target: LOG_TARGET, %group, "{action:?}");
         match action {
+            Action::Create(config) => drop(node.create_group(config)),
             Action::Join(replica) => drop(node.join_group(group, replica)),
             Action::Delete => drop(node.remove_group_anyway(group)),
             Action::Transfer(to) => drop(node.group(group).transfer_leadership(to)),
@@ -47,8 +50,10 @@ pub(super) fn run(cluster_state: &ClusterState, node: &Node) {
 pub(super) fn plan(cluster_state: &ClusterState) -> Vec<(GroupId, Action)> {
     let Some(topology) = &cluster_state.own.topology else { return Vec::new() };
     let mut actions = move_led_groups(cluster_state, topology);
+    actions.extend(cluster_state.obsolete.iter().map(|group| (*group, Action::Delete)));
+    actions.extend(create_next_groups(cluster_state, topology));
     for (_, lead) in cluster_state.leads().into_iter().flatten().filter(|(_, lead)| lead.committed) {
-        let (own, group) = (cluster_state.own.node, topology.slots().group(lead.group_index));
+        let (own, group) = (cluster_state.own.node, topology.layout().group(lead.group_index));
         match (cluster_state.local.get(&lead.group_index), lead.replica_on(own)) {
             (None, Some(replica)) => actions.push((group, Action::Join(ReplicaId(replica)))),
             (Some(status), _) if is_removed(lead, own, status.replica.0, &topology.placement[lead.group_index]) => {
@@ -58,6 +63,17 @@ pub(super) fn plan(cluster_state: &ClusterState) -> Vec<(GroupId, Action)> {
         }
     }
     actions
+}
+
+/// A node that misses this epoch joins the groups later, when their leaders list it as a member.
+fn create_next_groups(cluster_state: &ClusterState, topology: &Topology) -> impl Iterator<Item = (GroupId, Action)> {
+    let layout = topology.layout();
+    let groups = (usize::from(layout.current.groups())..).zip(&topology.creating);
+    let missing = groups.filter(|(group_index, nodes)| {
+        nodes.contains(&cluster_state.own.node) && !cluster_state.local.contains_key(group_index)
+    });
+    let configs = missing.flat_map(move |(group_index, nodes)| initial_config(layout.group(group_index), nodes));
+    configs.map(|config| (config.group, Action::Create(config)))
 }
 
 fn is_removed(lead: &Lead, node: Id, replica: u64, wanted: &[Id]) -> bool {
@@ -82,7 +98,7 @@ fn move_led_groups(cluster_state: &ClusterState, topology: &Topology) -> Vec<(Gr
             status,
             wanted: &wanted[&lead.group_index],
             agreeing: &agreeing,
-            committed: cluster_state.recently_committed(lead.group_index, status),
+            committed: cluster_state.recently_committed(status),
             may_share: !lead.has_one_voter() || cluster_state.marks.is_recorded(topology, cluster_state.own.node),
         }
     };

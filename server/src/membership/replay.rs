@@ -5,9 +5,9 @@
 
 use super::cluster_state::ClusterState;
 use super::{Membership, TICK};
-use raftyard_node::Node;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::GroupStatus;
+use raftyard_node::{GroupId, Node};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -16,18 +16,18 @@ const LOG_TARGET: &str = "raftyard::serve::membership::replay";
 /// How long startup waits without any entry being applied.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// The last index of each log at startup, by group index.
+/// The last index of each log at startup.
 #[derive(Debug)]
-pub(super) struct Replay(BTreeMap<usize, LogIndex>);
+pub(super) struct Replay(BTreeMap<GroupId, LogIndex>);
 
 impl Replay {
-    pub(super) fn new(local: &BTreeMap<usize, GroupStatus>) -> Replay {
-        Replay(local.iter().map(|(group_index, status)| (*group_index, status.last_index)).collect())
+    pub(super) fn new<'a>(local: impl Iterator<Item = &'a GroupStatus>) -> Replay {
+        Replay(local.map(|status| (status.group, status.last_index)).collect())
     }
 
     /// The number of those entries that a replica has not applied yet. The leader may have truncated some of them.
-    pub(super) fn remaining(&self, group_index: usize, status: &GroupStatus) -> u64 {
-        self.0.get(&group_index).map_or(0, |end| status.last_index.min(*end).0.saturating_sub(status.applied_index.0))
+    pub(super) fn remaining(&self, status: &GroupStatus) -> u64 {
+        self.0.get(&status.group).map_or(0, |end| status.last_index.min(*end).0.saturating_sub(status.applied_index.0))
     }
 }
 
@@ -35,7 +35,7 @@ impl Membership {
     /// The number of entries that this node has yet to apply from the logs that it started with.
     pub(crate) fn entries_to_replay(&self) -> u64 {
         let cluster_state = self.cluster_state();
-        cluster_state.local.iter().map(|(group_index, status)| cluster_state.unapplied(*group_index, status)).sum()
+        cluster_state.local.values().map(|status| cluster_state.unapplied(status)).sum()
     }
 
     /// Blocks while the node replays its logs and other nodes lead its groups. From then on, the node accepts no
@@ -69,10 +69,7 @@ impl Membership {
 /// The number of entries left to replay in groups that other nodes lead, or `None` until those nodes have been polled.
 /// Zero if this node leads a group, because clients are then redirected to it.
 fn remaining_as_follower(cluster_state: &ClusterState) -> Option<u64> {
-    let left = cluster_state
-        .local
-        .iter()
-        .map(|(group_index, status)| (*group_index, cluster_state.unapplied(*group_index, status)));
+    let left = cluster_state.local.iter().map(|(group_index, status)| (*group_index, cluster_state.unapplied(status)));
     if !cluster_state.own.leads.is_empty() || left.clone().all(|(_, entries)| entries == 0) {
         return Some(0);
     }

@@ -72,12 +72,12 @@ impl Membership {
 
     pub(super) fn group(&self, group_index: usize) -> Result<GroupHandle, Failure> {
         let (node, topology) = self.running()?;
-        let group = (group_index < topology.placement.len()).then(|| node.group(topology.slots().group(group_index)));
+        let group = (group_index < topology.placement.len()).then(|| node.group(topology.layout().group(group_index)));
         group.ok_or_else(|| Failure::refused("there is no such group"))
     }
 
     async fn replicas(&self) -> Result<Vec<Replica>, Failure> {
-        let (statuses, slots) = self.running().map(|(node, topology)| (node.statuses(), topology.slots()))?;
+        let (statuses, layout) = self.running().map(|(node, topology)| (node.statuses(), topology.layout()))?;
         let mut replicas = Vec::new();
         for status in statuses.await.map_err(Failure::later)? {
             if let Some(failure) = &status.failure.as_ref().filter(|_| status.role == RoleName::Failed) {
@@ -86,7 +86,7 @@ impl Membership {
                     status.group, failure.reason
                 )));
             }
-            let Some(group_index) = slots.index_of(status.group).filter(|_| has_state(&status)) else { continue };
+            let Some(group_index) = layout.index_of(status.group).filter(|_| has_state(&status)) else { continue };
             let group = self.group(group_index)?;
             let last = group.last_position().await.map_err(Failure::later)?;
             let replica = Replica::new(group_index, status.replica, (last.term.0, last.index.0), &status.configuration);
@@ -134,7 +134,8 @@ impl Membership {
             removed.await.map_err(Failure::later)?;
         }
         let created = self.running().map(|(node, topology)| {
-            let initial_members = topology.initial[group_index].iter().max().map_or(0, |highest| *highest);
+            let initial_members = topology.initial.get(group_index).and_then(|nodes| nodes.iter().max().copied());
+            let initial_members = initial_members.unwrap_or_else(|| topology.highest_id());
             let replica = ReplicaId(initial_members.saturating_add(2 * topology.first_replica() + 1));
             let configuration = Configuration::new(vec![Member { replica, node: node.id() }]).expect("one voter");
             node.create_group(GroupConfig { group: group.id(), configuration, preferred_leader: None })

@@ -6,7 +6,7 @@ use super::cluster_state::ClusterState;
 use super::data_dir::{DataDir, Record};
 use super::exports::Exports;
 use super::protocol::{BootstrapSettings, Identity, Report};
-use super::topology::{Id, LEVEL, Topology, list};
+use super::topology::{Id, LEVEL, Topology, initial_config, list};
 use super::{Membership, Phase, TICK, lock};
 use crate::ServeError;
 use crate::archive::{self, MANIFEST, Manifest};
@@ -16,7 +16,7 @@ use crate::slots::Slots;
 use raftyard_beacon::Directory;
 use raftyard_node::errors::{BackupError, CreateGroupError, OpenError, SnapshotError};
 use raftyard_node::settings::{NodeConfig, NodeOptions};
-use raftyard_node::{Configuration, GroupConfig, Member, Node, NodeId, ReplicaId};
+use raftyard_node::{Node, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -60,6 +60,7 @@ impl Membership {
             data_dir,
             inherited,
             saved: record.into(),
+            boundary: Arc::clone(&cluster_state.boundary),
             cluster_state: Mutex::new(cluster_state),
             access: Mutex::new(access),
             older_peers: Mutex::default(),
@@ -186,7 +187,7 @@ impl Membership {
     }
 
     /// Creates the groups of which this node is an initial member, and starts serving requests about the node.
-    pub(crate) fn attach(self: &Arc<Self>, node: &Arc<Node>) -> Result<Slots, ServeError> {
+    pub(crate) fn attach(self: &Arc<Self>, node: &Arc<Node>) -> Result<(), ServeError> {
         let topology = self.topology().expect("it was admitted, or has implied one");
         if !self.cluster_state().created {
             let created = self.create_groups(node, &topology)?;
@@ -200,7 +201,7 @@ impl Membership {
         self.cluster_state().caught_up = false;
         *lock(&self.node) = Arc::downgrade(node);
         self.executor.block_on(self.poll_groups());
-        Ok(topology.slots())
+        Ok(())
     }
 
     pub(crate) fn detach(&self, phase: Phase) {
@@ -216,9 +217,8 @@ impl Membership {
         for (group_index, nodes) in
             topology.initial.iter().enumerate().filter(|(_, nodes)| nodes.contains(&node.id().0))
         {
-            let members = nodes.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect();
-            let (group, preferred_leader) = (topology.slots().group(group_index), Some(NodeId(nodes[0])));
-            let config = GroupConfig { group, configuration: Configuration::new(members)?, preferred_leader };
+            let group = topology.layout().group(group_index);
+            let config = initial_config(group, nodes)?;
             if !restores || group_index == topology.topology_group_index() {
                 configs.push(config);
                 continue;
@@ -275,7 +275,9 @@ fn identity(options: &Options, nodes: &Nodes, record: &Record) -> Result<Identit
 
 fn check_slots(options: &Options, found: Slots) -> Result<(), ServeError> {
     match options.slots {
-        Some(wanted) if wanted != found => Err(ServeError::Groups { wanted: wanted.groups(), found: found.groups() }),
+        Some(wanted) if wanted.groups() != found.groups() => {
+            Err(ServeError::Groups { wanted: wanted.groups(), found: found.groups() })
+        }
         _ => Ok(()),
     }
 }
@@ -306,7 +308,16 @@ fn check_settings(options: &Options, nodes: &Nodes, record: &Record) -> Result<(
             topology.replicas
         );
     }
-    check_slots(options, topology.slots())
+    match check_slots(options, topology.layout().current) {
+        Err(ServeError::Groups { wanted, found }) if topology.layout().was_resharded() => {
+            tracing::warn!(
+                target: LOG_TARGET,
+                "groups = {wanted} is ignored: the cluster has been resharded and has {found} groups; remove the setting"
+            );
+            Ok(())
+        }
+        checked => checked,
+    }
 }
 
 /// Compares the settings with the groups in the log. Returns how those groups divide the slots, or `None` if there are
@@ -316,7 +327,8 @@ fn check_groups(node: &Node, options: &Options, listed: &BTreeSet<Id>) -> Result
     let Some(first) = statuses.iter().map(|status| status.group).min() else {
         return Ok(None);
     };
-    let slots = Slots::from_group_id(first).ok_or(ServeError::Foreign(first))?;
+    let slots =
+        Slots::from_group_id(first).filter(|slots| slots.generation() == 0).ok_or(ServeError::Foreign(first))?;
     check_slots(options, slots)?;
     let members = statuses.iter().flat_map(|status| status.configuration.members());
     let found: BTreeSet<Id> = members.map(|member| member.node.0).collect();

@@ -1,7 +1,7 @@
 //! The cluster status that operators see.
 
 use super::cluster_state::ClusterState;
-use super::protocol::{ClusterStatus, Failure, NodeStatus, Report};
+use super::protocol::{ClusterStatus, Failure, NodeStatus, Report, Resharding};
 use super::topology::{Id, METER_LEVEL, NodeRecord, NodeState, Topology};
 use super::{Phase, View, compatibility};
 use raftyard_node::NodeId;
@@ -22,9 +22,10 @@ pub(super) fn of_cluster(
     let topology_is_down = leads[topology.topology_group_index()].is_none() && not_upgraded.is_empty();
     // Without the leader's report, it is unknown whether a group has finished moving.
     let unreported = view.groups.iter().zip(&leads).filter(|(group, lead)| group.leader.is_some() && lead.is_none());
+    let (layout, moved_slots) = (topology.layout(), topology.layout().moved_slots(&cluster_state.boundary));
     ClusterStatus {
         epoch: topology.epoch,
-        groups: topology.slots().groups(),
+        groups: layout.current.groups(),
         replicas: topology.replicas,
         nodes: topology.nodes.iter().map(|(id, record)| of_node(cluster_state, view, *id, record, now)).collect(),
         removed: topology.removed.clone(),
@@ -34,6 +35,8 @@ pub(super) fn of_cluster(
         moving: moving.count() + if not_upgraded.is_empty() { unreported.count() } else { 0 },
         not_upgraded,
         without_script_meter: cluster_state.members_below_level(METER_LEVEL),
+        generation: layout.current.generation(),
+        resharding: layout.next.map(|next| Resharding { groups: next.groups(), moved_slots }),
     }
 }
 

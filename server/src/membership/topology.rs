@@ -1,9 +1,11 @@
 //! The topology of a cluster: its nodes, and which of them are to hold each group. Pure.
 
 use super::placement;
+use crate::layout::Layout;
 use crate::nodes::Ports;
 use crate::slots::Slots;
-use raftyard_node::Configuration;
+use raftyard_node::errors::ConfigurationError;
+use raftyard_node::{Configuration, GroupConfig, GroupId, Member, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +14,9 @@ pub(crate) type Id = u64;
 
 /// The feature level of this version. Level 1 supports neither the topology nor the commands that were introduced with
 /// it. Level 2 runs scripts without a meter. Level 3 cannot rename or copy keys, and cannot restrict a script to
-/// deleting.
-pub(crate) const LEVEL: u32 = 4;
+/// deleting. Level 4 cannot change the number of groups.
+pub(crate) const LEVEL: u32 = 5;
+pub(super) const RESHARD_LEVEL: u32 = 5;
 pub(super) const EXTENDED_LEVEL: u32 = 4;
 pub(super) const METER_LEVEL: u32 = 3;
 pub(super) const TOPOLOGY_LEVEL: u32 = 2;
@@ -34,10 +37,18 @@ pub(crate) struct Topology {
     pub(super) nodes: BTreeMap<Id, NodeRecord>,
     /// Ids that are never used again.
     pub(super) removed: BTreeSet<Id>,
-    /// The nodes of each group, its preferred leader first. The last group holds the topology.
+    /// The nodes of each group of the [layout](Topology::layout), its preferred leader first.
     pub(super) placement: Vec<Vec<Id>>,
-    /// The placement with which the initial members create the groups.
+    /// The placement with which the initial members create the groups. The first resharding clears it. Earlier releases
+    /// require the field, so they then reject the topology instead of misreading its placement.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) initial: Vec<Vec<Id>>,
+    /// The layout from the first resharding on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) resharded: Option<Layout>,
+    /// The placement with which the nodes create the next groups of a resharding. No slot moves until this is empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) creating: Vec<Vec<Id>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +88,12 @@ pub(super) fn replicas_expected(replicas: usize, nodes: usize, removed: &BTreeSe
     if removed.is_empty() { replicas.min(nodes) } else { replicas }
 }
 
+/// The configuration with which each of `nodes` creates a group.
+pub(super) fn initial_config(group: GroupId, nodes: &[Id]) -> Result<GroupConfig, ConfigurationError> {
+    let members = nodes.iter().map(|id| Member { replica: ReplicaId(*id), node: NodeId(*id) }).collect();
+    Ok(GroupConfig { group, configuration: Configuration::new(members)?, preferred_leader: Some(NodeId(nodes[0])) })
+}
+
 impl Topology {
     /// The first topology of a new cluster.
     pub(super) fn bootstrap(
@@ -87,8 +104,8 @@ impl Topology {
     ) -> Topology {
         let replicas = replicas.unwrap_or(nodes.len().clamp(REPLICAS_DEFAULT, Configuration::MEMBERS_MAX));
         let placement = placement::initial(&nodes, slots, replicas);
-        let (initial, removed) = (placement.clone(), BTreeSet::new());
-        Topology { uid, epoch: 1, upgraded: false, replicas, nodes, removed, placement, initial }
+        let (initial, removed, resharded, creating) = (placement.clone(), BTreeSet::new(), None, Vec::new());
+        Topology { uid, epoch: 1, upgraded: false, replicas, nodes, removed, placement, initial, resharded, creating }
     }
 
     /// The topology of a cluster that was bootstrapped at feature level 1, in which every node hosts every group.
@@ -97,8 +114,8 @@ impl Topology {
         Topology { epoch: 0, upgraded: true, ..Topology::bootstrap(0, nodes, slots, None) }
     }
 
-    pub(crate) fn slots(&self) -> Slots {
-        Slots::new(self.topology_group_index() as u16)
+    pub(super) fn layout(&self) -> Layout {
+        self.resharded.unwrap_or_else(|| Layout::new(Slots::new(self.topology_group_index() as u16)))
     }
 
     /// The index of the topology group, which equals the number of groups that hold slots.
@@ -135,9 +152,14 @@ impl Topology {
         self.nodes.contains_key(&id) || self.removed.contains(&id)
     }
 
+    pub(super) fn highest_id(&self) -> Id {
+        self.nodes.keys().chain(&self.removed).max().map_or(0, |highest| *highest)
+    }
+
     pub(super) fn next_id(&self) -> Id {
-        let above = self.nodes.keys().chain(&self.removed).max().and_then(|highest| highest.checked_add(1));
-        (above.unwrap_or(1)..=Id::MAX).find(|id| !self.has_used(*id)).expect("there are fewer nodes than ids")
+        (self.highest_id().checked_add(1).unwrap_or(1)..=Id::MAX)
+            .find(|id| !self.has_used(*id))
+            .expect("there are fewer nodes than ids")
     }
 
     pub(super) fn id_of_disk(&self, disk: u64) -> Option<Id> {
@@ -195,7 +217,8 @@ impl Topology {
 
     /// Assigns a group to the nodes that hold it now. The preferred leader stays the same if it is one of them. The
     /// caller must rebalance afterwards.
-    pub(super) fn pin(&mut self, group_index: usize, mut voters: Vec<Id>) {
+    pub(super) fn pin(&mut self, group: GroupId, mut voters: Vec<Id>) {
+        let Some(group_index) = self.layout().index_of(group) else { return };
         voters.sort_by_key(|id| self.placement[group_index].first() != Some(id));
         self.placement[group_index] = voters;
     }
@@ -239,7 +262,8 @@ impl Topology {
             return Err("no active node would be left to hold the groups: add a node first".to_owned());
         }
         self.replicas = replicas.unwrap_or(self.replicas).clamp(1, Configuration::MEMBERS_MAX);
-        placement::rebalance(&mut self.placement, &self.nodes, self.replicas);
+        let layout = self.layout();
+        placement::rebalance(&mut self.placement, layout, &self.nodes, self.replicas);
         Ok(())
     }
 }

@@ -3,11 +3,12 @@
 use super::cluster_state::ClusterState;
 use super::protocol::{Failure, Lead, Report};
 use super::topology::{Id, replicas_expected};
+use crate::layout::Layout;
 use crate::nodes::Ports;
 use raftyard_beacon::Address;
-use raftyard_node::NodeId;
 use raftyard_node::cores::default_core_of;
 use raftyard_node::status::GroupStatus;
+use raftyard_node::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Instant;
 
@@ -18,6 +19,9 @@ pub(crate) struct View {
     pub(crate) epoch: u64,
     /// The nodes whose addresses are known, including this node.
     pub(crate) nodes: BTreeMap<NodeId, NodeView>,
+    pub(crate) layout: Layout,
+    /// Whether a resharding has reached the stage in which slots move.
+    pub(crate) moves_slots: bool,
     /// The groups that hold slots, by their index. Empty until the node is a member.
     pub(crate) groups: Vec<GroupView>,
     /// The number of these groups that have fewer voters than they should have.
@@ -70,7 +74,7 @@ impl View {
             Some((NodeId(*id), view))
         };
         let nodes: BTreeMap<_, _> = cluster_state.addresses.iter().filter_map(node).collect();
-        let leads = cluster_state.leads();
+        let (leads, layout) = (cluster_state.leads(), topology.layout());
         let expected = replicas_expected(topology.replicas, topology.nodes.len(), &topology.removed);
         let mut under_replicated = 0;
         let group = |group_index: usize| {
@@ -79,12 +83,8 @@ impl View {
                 .unwrap_or_else(|| (None, wanted.clone()));
             under_replicated +=
                 u64::from(voters.iter().filter(|id| topology.nodes.contains_key(id)).count() < expected);
-            let (id, preferred_leader) = (topology.slots().group(group_index), Some(NodeId(wanted[0])));
-            let last = before
-                .groups
-                .get(group_index)
-                .and_then(|group| group.last_leader)
-                .filter(|last| nodes.contains_key(last));
+            let (id, preferred_leader) = (layout.group(group_index), Some(NodeId(wanted[0])));
+            let last = before.group(id).and_then(|group| group.last_leader).filter(|last| nodes.contains_key(last));
             let members = voters
                 .into_iter()
                 .map(NodeId)
@@ -97,7 +97,12 @@ impl View {
             }
         };
         let groups = (0..topology.topology_group_index()).map(group).collect();
-        View { epoch: topology.epoch, groups, nodes, under_replicated }
+        let moves_slots = layout.next.is_some() && topology.creating.is_empty();
+        View { epoch: topology.epoch, layout, moves_slots, groups, nodes, under_replicated }
+    }
+
+    pub(crate) fn group(&self, id: GroupId) -> Option<&GroupView> {
+        self.groups.get(self.layout.index_of(id)?)
     }
 
     /// The address at which clients reach a group on a node. This is the port of the group's core if per-core ports are

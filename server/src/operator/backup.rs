@@ -4,7 +4,7 @@ use super::target::{Target, TargetArgs};
 use super::{OperatorError, salvage};
 use crate::archive::{self, FileChecksum, MANIFEST, Manifest, Origin};
 use crate::files;
-use crate::membership::protocol::{Exported, Report, Request};
+use crate::membership::protocol::{ClusterStatus, Exported, RESHARDING_PREVENTS_BACKUP, Report, Request};
 use raftyard_node::files::{create_dir_durably, private_file};
 use raftyard_terminal::numbers::thousands;
 use raftyard_terminal::progress::Progress;
@@ -46,12 +46,12 @@ pub(super) fn run(args: &BackupArgs) -> Result<(), OperatorError> {
         return from_survivors(&args.data_dir, directory.ok_or_else(usage)?);
     }
     let target = &mut Target::new(&args.target)?;
-    let groups = target.status()?.groups;
+    let status = &target.status()?;
     let (cluster_id, uid) = target.ask::<Report>(&Request::Report { from: None, known: None })?.cluster();
     let origin = Origin::now(cluster_id, uid);
     summarize(&match directory {
-        Some(directory) => to_directory(target, groups, origin, directory)?,
-        None => to_stdout(target, groups, origin)?,
+        Some(directory) => to_directory(target, status, origin, directory)?,
+        None => to_stdout(target, status, origin)?,
     })
 }
 
@@ -66,10 +66,15 @@ fn from_survivors(data_dirs: &[PathBuf], directory: &Path) -> Result<(), Operato
     salvage::describe_gaps(&manifest).map_or(Ok(()), |gaps| Err(OperatorError::Unsettled(gaps)))
 }
 
-fn to_directory(target: &mut Target, groups: u16, origin: Origin, directory: &Path) -> Result<Manifest, OperatorError> {
+fn to_directory(
+    target: &mut Target,
+    status: &ClusterStatus,
+    origin: Origin,
+    directory: &Path,
+) -> Result<Manifest, OperatorError> {
     let failed = OperatorError::file(directory);
     create_dir_durably(directory).map_err(&failed)?;
-    let sums = each_group(target, groups, |name, bytes| {
+    let sums = each_group(target, status, |name, bytes| {
         let mut file = private_file().create_new(true).open(directory.join(name)).map_err(&failed)?;
         file.write_all(bytes).and_then(|()| file.sync_all()).map_err(&failed)
     })?;
@@ -78,7 +83,7 @@ fn to_directory(target: &mut Target, groups: u16, origin: Origin, directory: &Pa
     Ok(manifest)
 }
 
-fn to_stdout(target: &mut Target, groups: u16, origin: Origin) -> Result<Manifest, OperatorError> {
+fn to_stdout(target: &mut Target, status: &ClusterStatus, origin: Origin) -> Result<Manifest, OperatorError> {
     if io::stdout().is_terminal() {
         return Err(OperatorError::Usage(
             "standard output is a terminal: redirect it, or specify a directory".to_owned(),
@@ -92,7 +97,7 @@ fn to_stdout(target: &mut Target, groups: u16, origin: Origin) -> Result<Manifes
         header.set_mtime(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
         Ok(tar.append_data(&mut header, name, bytes)?)
     };
-    let manifest = Manifest::new(each_group(target, groups, &mut append)?, origin);
+    let manifest = Manifest::new(each_group(target, status, &mut append)?, origin);
     append(MANIFEST, &manifest.json())?;
     tar.into_inner()?.flush()?;
     Ok(manifest)
@@ -101,10 +106,10 @@ fn to_stdout(target: &mut Target, groups: u16, origin: Origin) -> Result<Manifes
 /// A group is buffered in memory until it is complete, because a failed attempt cannot be removed from a pipe.
 fn each_group(
     target: &mut Target,
-    groups: u16,
+    status: &ClusterStatus,
     mut write: impl FnMut(&str, &[u8]) -> Result<(), OperatorError>,
 ) -> Result<Vec<FileChecksum>, OperatorError> {
-    let (mut progress, mut sums) = (Progress::new(), Vec::new());
+    let (mut progress, mut sums, groups) = (Progress::new(), Vec::new(), status.groups);
     progress.phase("copying groups", groups.into());
     for group_index in 0..usize::from(groups) {
         let (bytes, sum) = fetch(target, group_index)?;
@@ -113,6 +118,10 @@ fn each_group(
         progress.draw(Instant::now(), sums.len() as u64, format!("{} of {groups}", sums.len()));
     }
     progress.clear();
+    // The nodes reject exports during a resharding, but a whole resharding can happen while the output is blocked.
+    if status.resharding.is_some() || !target.status()?.has_groups_of(status) {
+        return Err(OperatorError::Refused(RESHARDING_PREVENTS_BACKUP.to_owned()));
+    }
     Ok(sums)
 }
 

@@ -6,6 +6,7 @@ use super::{OperatorError, preview, status, verify};
 use crate::membership::protocol::{Change, Request};
 use crate::membership::topology::{Id, NodeState};
 use crate::nodes::client_address;
+use crate::slots::SLOTS;
 use clap::builder::RangedU64ValueParser;
 use raftyard_beacon::Address;
 use raftyard_node::Configuration;
@@ -86,6 +87,12 @@ enum Action {
         #[arg(long, value_parser = copies())]
         replicas: Option<usize>,
     },
+    /// Change the number of groups while the cluster keeps serving. This copies all keys to new groups.
+    Reshard {
+        /// The new number of groups, from 1 to 16384.
+        #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(SLOTS)))]
+        groups: u16,
+    },
     /// Recover from a lost majority by removing the nodes that are down. This can lose acknowledged writes, so the
     /// command lists the affected slots and asks for confirmation.
     Recover {
@@ -112,6 +119,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
         Action::Replace { node, ref with } => Change::Replace { node, address: with.as_ref().map(Address::to_string) },
         Action::Drain { node, undo } => Change::Drain { node, undo },
         Action::Rebalance { replicas } => Change::Rebalance { replicas },
+        Action::Reshard { groups } => Change::Reshard { groups },
         Action::Recover { yes } => {
             let mode = match (args.dry_run, yes) {
                 (true, _) => Mode::DryRun,
@@ -136,7 +144,9 @@ fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<(), Opera
     let (mut progress, mut most, mut fewest, mut advanced) = (Progress::new(), 0, usize::MAX, Instant::now());
     loop {
         let (status, now) = (target.status()?, Instant::now());
-        let left = status.moving + status.without_leader;
+        // A resharding has one more step after its last slot has moved.
+        let slots_left = status.resharding.map_or(0, |resharding| usize::from(SLOTS - resharding.moved_slots) + 1);
+        let left = status.moving + status.without_leader + slots_left;
         let is_leaving = status.nodes.iter().any(|node| node.state == NodeState::Leaving);
         if status.epoch >= epoch && status.has_spread() && left == 0 && !is_leaving {
             progress.clear();
@@ -144,7 +154,7 @@ fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<(), Opera
         }
         if left > most {
             (most, fewest) = (left, left);
-            progress.phase("moving groups", most as u64);
+            progress.phase(if slots_left > 0 { "moving slots" } else { "moving groups" }, most as u64);
         }
         if left < fewest {
             (fewest, advanced) = (left, now);

@@ -13,9 +13,10 @@ pub(super) fn text(preview: &Preview) -> String {
         let address = node.address.as_ref().map_or("-".to_owned(), |ports| ports.clients.to_string());
         table.row([node.id.to_string(), address, state(node).to_owned(), change(node.groups), change(node.leads)]);
     }
-    let Preview { replicas, created, deleted, .. } = *preview;
+    let Preview { replicas, groups, created, deleted, .. } = *preview;
+    let groups = if groups[0] == groups[1] { String::new() } else { format!("groups {}, ", change(groups)) };
     format!(
-        "{table}\nreplicas per group {}, replicas to create {created}, replicas to delete {deleted}\n{NOTHING_CHANGED}",
+        "{table}\n{groups}replicas per group {}, replicas to create {created}, replicas to delete {deleted}\n{NOTHING_CHANGED}",
         change(replicas)
     )
 }

@@ -6,6 +6,7 @@
 
 use super::OperatorError;
 use super::target::Target;
+use crate::layout::Layout;
 use crate::membership::protocol::{Change, ClusterStatus, Replica, Request};
 use crate::membership::recovery::{self, Plan};
 use crate::membership::topology::{Id, list};
@@ -40,7 +41,7 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
     let alive = status.nodes.iter().filter(|node| !lost.contains(&node.id));
     let alive: BTreeMap<Id, Address> =
         alive.filter_map(|node| Some((node.id, node.address.clone()?.clients))).collect();
-    let groups = usize::from(status.groups);
+    let groups = status.layout().groups();
     let planned = plan_recovery(target, &alive, groups)?;
     if planned.is_empty() {
         return Err(OperatorError::Refused(
@@ -49,7 +50,7 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
                 .into(),
         ));
     }
-    print(&warning(&planned, &lost, Slots::new(status.groups)))?;
+    print(&warning(&planned, &lost, status.layout()))?;
     match mode {
         Mode::DryRun => return Ok(None),
         Mode::Ask => confirm()?,
@@ -67,6 +68,9 @@ pub(super) fn run(target: &mut Target, mode: Mode, timeout: Duration) -> Result<
             return Err(OperatorError::Unsettled("a surviving node stopped responding: run this command again".into()));
         }
         std::thread::sleep(POLL_INTERVAL);
+    }
+    if !target.status()?.has_groups_of(&status) {
+        return Err(OperatorError::Unsettled("a resharding has changed the groups: run this command again".into()));
     }
     let mut left = Vec::from_iter(plan_recovery(target, &alive, groups)?);
     left.retain(|(group_index, _)| *group_index < groups && planned.contains_key(group_index));
@@ -139,7 +143,7 @@ fn recover_group(
     ))
 }
 
-fn warning(plan: &Plan, lost: &BTreeSet<Id>, slots: Slots) -> String {
+fn warning(plan: &Plan, lost: &BTreeSet<Id>, layout: Layout) -> String {
     let mut text = String::new();
     if !lost.is_empty() {
         text += &format!(
@@ -155,11 +159,13 @@ fn warning(plan: &Plan, lost: &BTreeSet<Id>, slots: Slots) -> String {
         ),
         (false, "have no surviving replica and will start empty. All their keys will be lost"),
     ] {
-        let group_indexes = plan.range(..usize::from(slots.groups())).filter(|(_, best)| best.is_some() == has_copy);
-        let group_indexes: Vec<_> = group_indexes.map(|(group_index, _)| *group_index).collect();
-        let ranges = slot_ranges(&group_indexes, slots);
-        if !group_indexes.is_empty() {
-            text += &format!("{} of {} groups {fate}. Slots: {ranges}\n", group_indexes.len(), slots.groups());
+        for (indexes, slots) in layout.generations() {
+            let group_indexes = plan.range(indexes.clone()).filter(|(_, best)| best.is_some() == has_copy);
+            let group_indexes: Vec<_> = group_indexes.map(|(group_index, _)| group_index - indexes.start).collect();
+            let (ranges, new) = (slot_ranges(&group_indexes, slots), if indexes.start > 0 { "new " } else { "" });
+            if !group_indexes.is_empty() {
+                text += &format!("{} of {} {new}groups {fate}. Slots: {ranges}\n", group_indexes.len(), slots.groups());
+            }
         }
     }
     text

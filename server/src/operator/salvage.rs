@@ -66,7 +66,9 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, O
     let first = &survivors[0];
     if let Some(other) = survivors.iter().find(|other| (other.uid, other.slots) != (first.uid, first.slots)) {
         let (first, other) = (first.path.display(), other.path.display());
-        return Err(OperatorError::Refused(format!("{first} and {other} belong to different clusters")));
+        return Err(OperatorError::Refused(format!(
+            "{first} and {other} belong to different clusters, or one of them has missed a resharding"
+        )));
     }
     let mut origin = Origin { without_majority: true, ..Origin::now(first.stopped.cluster(), first.uid) };
     let scratch = directory.join("scratch.tmp");
@@ -113,9 +115,13 @@ impl Survivor {
             return Err(no_member());
         }
         let locked = DataDir::open(path).map_err(|error| OperatorError::Refused(error.to_string()))?;
-        let (uid, slots) = locked.cluster().map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
+        let (uid, layout) = locked.cluster().map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
+        if layout.next.is_some() {
+            let remedy = "keep a copy of the directory, then start the node and run `raftyard cluster recover`";
+            return Err(failed_in(path, format!("the node stopped during a resharding: {remedy}")));
+        }
         let stopped = StoppedNode::open(path).map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
-        Ok(Survivor { path: path.to_owned(), _locked: locked, stopped, uid, slots })
+        Ok(Survivor { path: path.to_owned(), _locked: locked, stopped, uid, slots: layout.current })
     }
 
     /// Reads all logs, and returns the replicas by the index of their group.
@@ -143,7 +149,7 @@ impl Salvage<'_> {
         let (cluster, node, data_dir) = (survivor.stopped.cluster(), survivor.stopped.node(), copy.clone());
         let config = NodeConfig { cluster, node, data_dir, cores: 1, pin: false, ..NodeConfig::default() };
         let node = NodeBuilder::from_settings(config, Default::default())
-            .open(|_| Machine::new())
+            .open(|group| Machine::of_group(group, None, None))
             .map_err(|error| failed_in(&survivor.path, error))?;
         let exported = self.export_newer(&node, survivor.slots, &replicas);
         let closed = node.shutdown();
@@ -169,8 +175,7 @@ impl Salvage<'_> {
         self.progress.phase("recovering groups", statuses.len() as u64);
         let is_usable = |status: &GroupStatus| has_state(status) || status.role == RoleName::Failed;
         for (done, status) in (1..).zip(&statuses).filter(|(_, status)| is_usable(status)) {
-            let group_index =
-                slots.index_of(status.group).filter(|group_index| *group_index < usize::from(slots.groups()));
+            let group_index = slots.index_with_slots(status.group);
             let Some((&group_index, replica)) =
                 group_index.and_then(|group_index| replicas.get_key_value(&group_index))
             else {

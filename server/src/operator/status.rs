@@ -1,8 +1,9 @@
 //! `raftyard cluster status`.
 
 use super::OperatorError;
-use crate::membership::protocol::{ClusterStatus, NodeStatus};
+use crate::membership::protocol::{ClusterStatus, NodeStatus, Resharding};
 use crate::membership::topology::{NodeState, list};
+use crate::slots::SLOTS;
 use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;
 
@@ -83,5 +84,10 @@ pub(super) fn problems(status: &ClusterStatus) -> Vec<String> {
              `raftyard cluster rebalance --replicas {nodes}`"
         )
     });
-    groups.chain(nodes).chain(copies).collect()
+    resharding(status).into_iter().chain(groups).chain(nodes).chain(copies).collect()
+}
+
+fn resharding(status: &ClusterStatus) -> Option<String> {
+    let Resharding { groups, moved_slots } = status.resharding?;
+    Some(format!("resharding to {groups} groups: {moved_slots} of {SLOTS} slots have moved"))
 }

@@ -31,15 +31,16 @@ pub(super) fn run(target: &mut Target, status: &ClusterStatus) -> Result<(), Ope
     // A node that hangs keeps its connections, so each of its groups waits for the whole timeout.
     let timeout_seconds = if down.is_empty() { REPLICA_TIMEOUT_SECONDS } else { 2 };
     let (mut findings, mut progress) = (Findings::new(), Progress::new());
-    progress.phase("verifying groups", status.groups.into());
-    for group_index in 0..usize::from(status.groups) {
+    let groups = status.layout().groups();
+    progress.phase("verifying groups", groups as u64);
+    for group_index in 0..groups {
         let verified =
             target.ask(&Request::Verify { group_index, timeout_seconds }).inspect_err(|_| progress.clear())?;
         findings.add(group_index, &verified);
         progress.draw(Instant::now(), group_index as u64 + 1, String::new());
     }
     progress.clear();
-    findings.report(status.groups, &down)
+    findings.report(groups, &down)
 }
 
 impl Findings {
@@ -58,7 +59,7 @@ impl Findings {
         }
     }
 
-    fn report(self, groups: u16, down: &[u64]) -> Result<(), OperatorError> {
+    fn report(self, groups: usize, down: &[u64]) -> Result<(), OperatorError> {
         let Findings { table, differing_groups, unverified_groups } = self;
         if differing_groups + unverified_groups == 0 {
             return Ok(print(&format!("the replicas of all {groups} groups are equal\n"))?);

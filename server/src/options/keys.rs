@@ -261,15 +261,10 @@ pub(super) const KEYS: [Key; 49] = [
         o.node.cluster = number(v, 0, u64::MAX)?;
         Ok(())
     }),
-    key(
-        "groups",
-        "N",
-        "Number of Raft groups. Must match on all nodes and cannot be changed later [default: 64]",
-        |o, v| {
-            o.slots = Some(Slots::new(number(v, 1, SLOTS)?));
-            Ok(())
-        },
-    ),
+    key("groups", "N", "Number of Raft groups of a new cluster. Must match on all nodes [default: 64]", |o, v| {
+        o.slots = Some(Slots::new(number(v, 1, SLOTS)?));
+        Ok(())
+    }),
     key(
         "cores",
         "N",

@@ -3,6 +3,7 @@
 mod backups;
 mod bootstrap;
 mod repairs;
+mod resharding;
 
 use crate::program::PROGRAM;
 use crate::serve::harness::{Cluster, exchange, send_to};

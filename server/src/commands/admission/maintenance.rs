@@ -62,7 +62,8 @@ fn track_replicas(store: &Store, reports: &mut BTreeMap<NodeId, Arc<Report>>) {
 
     let (mut replicas, mut total_bytes, mut shared_bytes) = (Replicas::default(), 0, BTreeMap::<_, u64>::new());
     let mut leaders = BTreeSet::from([own]);
-    for (group, placed) in store.groups.iter().zip(&view.groups) {
+    let placed_groups = || store.groups.iter().filter_map(|group| Some((group, view.group(group.handle.id())?)));
+    for (group, placed) in placed_groups() {
         let clock = group.clock.lock();
         replicas.keys += clock.count.0 as u64;
         replicas.expiring_keys += clock.count.1 as u64;
@@ -74,7 +75,7 @@ fn track_replicas(store: &Store, reports: &mut BTreeMap<NodeId, Arc<Report>>) {
         }
     }
     let unshared = |node: &NodeId| total_bytes - shared_bytes.get(node).unwrap_or(&0);
-    for (group, placed) in store.groups.iter().zip(&view.groups) {
+    for (group, placed) in placed_groups() {
         let ceilings =
             placed.members.iter().filter_map(|(node, _)| Some(reports.get(node)?.ceiling(own, unshared(node))));
         group.account.ceiling.store(ceilings.min().unwrap_or(UNLIMITED), Relaxed);

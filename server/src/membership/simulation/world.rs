@@ -187,7 +187,7 @@ impl World {
             let statuses = self.groups.iter().filter_map(|group| group.status(id, &reachable)).collect();
             self.cluster_state_mut(id).observe(statuses, now);
             for (group, action) in reconcile::plan(self.cluster_state(id)) {
-                self.act(id, self.topology.slots().index_of(group).expect("a group of the cluster"), action);
+                self.act(id, self.topology.layout().index_of(group).expect("a group of the cluster"), action);
             }
         }
     }
@@ -222,6 +222,7 @@ impl World {
         let wanted = self.cluster_state(id).own.topology.as_ref().expect("a member").placement[group_index].len();
         let group = &mut self.groups[group_index];
         match action {
+            Action::Create(_) => unreachable!("no scenario changes the number of groups"),
             Action::Join(replica) => {
                 group
                     .replicas

@@ -1,0 +1,187 @@
+//! Moves slots between groups during a resharding. The leader of an old group sends its keys to the leader of the new
+//! group, which proposes them with the time of its own clock.
+
+mod sender;
+#[cfg(test)]
+mod simulation;
+
+use super::store::{Group, Store};
+use crate::machine::answer::reply;
+use crate::machine::clock::Role;
+use crate::machine::command::Draft;
+use crate::machine::ownership::{Chunk, Export};
+use crate::membership::random;
+use crate::reply::Reply;
+use crate::slots::SLOTS;
+use bytes::{Buf, Bytes};
+use raftyard_node::calls::Calls;
+use raftyard_node::settings::NodeConfig;
+use raftyard_node::{GroupId, Node, ReadMode};
+use sender::Source;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+const LOG_TARGET: &str = "raftyard::serve::transfer";
+
+/// How often a node checks whether it is its turn to move slots.
+const INTERVAL: Duration = Duration::from_millis(20);
+/// How often a node checks whether a forced recovery has left one of its groups without some of its slots.
+const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
+/// How long attempts must fail before the reason is logged, and the interval between such messages.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const CHUNK_BYTES_MAX: usize = 256 << 10;
+
+/// The first byte of a call that carries a group's id and a chunk.
+const IMPORT: u8 = 1;
+/// The first byte of a reply. It is followed by the result of the import, or by the reason for the failure.
+const APPLIED: u8 = 1;
+const FAILED: u8 = 2;
+
+/// Carries chunks between nodes.
+#[derive(Clone, Debug)]
+pub(super) struct Transport {
+    calls: Calls,
+    chunk_bytes_max: usize,
+}
+
+impl Transport {
+    pub(super) fn new(node: &Node, config: &NodeConfig) -> Transport {
+        Transport { calls: node.calls(), chunk_bytes_max: CHUNK_BYTES_MAX.min(config.entry_bytes_max / 2) }
+    }
+}
+
+/// Runs on tokio and never returns.
+pub(super) async fn run(store: &Store) {
+    tokio::join!(send(store), receive(store), repair(store));
+}
+
+async fn send(store: &Store) {
+    let Some(next) = store.layout.next else { return };
+    let (boundary, current) = (&store.membership.boundary, store.layout.current);
+    let (mut moved, mut since) = (0, Instant::now());
+    while boundary.of(next) < SLOTS {
+        let view = store.membership.view();
+        let group_index = current.index_of_slot(boundary.of(next).min(SLOTS - 1));
+        let source = Leader { store, group: &store.groups[group_index] };
+        let is_due = view.layout == store.layout && view.moves_slots && source.group.role().leads();
+        if std::mem::replace(&mut moved, boundary.of(next)) != moved || !is_due {
+            since = Instant::now();
+        }
+        if is_due {
+            match sender::move_slots(&source, current.half_open_range(group_index), next, boundary).await {
+                Ok(()) => continue,
+                Err(reason) if moved == boundary.of(next) && since.elapsed() >= WARNING_INTERVAL => {
+                    tracing::warn!(target: LOG_TARGET, "the resharding cannot move slot {moved} yet: {reason}");
+                    since = Instant::now();
+                }
+                Err(reason) => tracing::debug!(target: LOG_TARGET, "retrying to move slots: {reason}"),
+            }
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn receive(store: &Store) {
+    while let Some(call) = store.transport.calls.next().await {
+        let result = match decode(call.data().clone()) {
+            Some((target, chunk)) => import(store, target, &chunk).await,
+            None => Err("the node does not support the request".to_owned()),
+        };
+        call.reply(match result {
+            Ok(served_end) => [&[APPLIED], &served_end.to_le_bytes()[..]].concat(),
+            Err(reason) => [&[FAILED], reason.as_bytes()].concat(),
+        });
+    }
+}
+
+fn decode(mut data: Bytes) -> Option<(GroupId, Chunk)> {
+    data.try_get_u8().ok().filter(|kind| *kind == IMPORT)?;
+    Some((GroupId(data.try_get_u64_le().ok()?), Chunk::decode(data)?))
+}
+
+async fn import(store: &Store, target: GroupId, chunk: &Chunk) -> Result<u16, String> {
+    let group = store.group_with_id(target).ok_or("the receiving node does not know the new group yet")?;
+    match (Leader { store, group }).propose(chunk.command()).await? {
+        Reply::Integer(served_end) => Ok(served_end as u16),
+        _ => unreachable!("an import returns a slot"),
+    }
+}
+
+/// Makes groups serve the slots that they have received but lost again. On a replica that is only lagging, the command
+/// has no effect, because it is applied after the real import.
+async fn repair(store: &Store) {
+    loop {
+        sleep(REPAIR_INTERVAL).await;
+        for (indexes, slots) in store.layout.generations() {
+            let received = if slots == store.layout.current { SLOTS } else { store.membership.boundary.of(slots) };
+            for group in &store.groups[indexes] {
+                let awaited = group.clock.lock().awaited.clone();
+                if awaited.start < awaited.end.min(received) && group.role().leads() {
+                    let export = Export::empty(awaited.start..awaited.end.min(received));
+                    let chunk = export.chunks(random(), CHUNK_BYTES_MAX).next().expect("an export is never empty");
+                    drop(import(store, group.handle.id(), &chunk).await);
+                }
+            }
+        }
+    }
+}
+
+/// A group that this node should lead.
+struct Leader<'a> {
+    store: &'a Store,
+    group: &'a Group,
+}
+
+impl Leader<'_> {
+    async fn stamp(&self, draft: Draft) -> Result<Bytes, String> {
+        let not_leader =
+            || format!("node {} does not lead group {}", self.store.membership.own(), self.group.handle.id());
+        self.group.take_over(draft.slot, true).await.map_err(|_| not_leader())?;
+        let clock = self.group.clock.lock();
+        (clock.role == Role::Leader).then(|| draft.stamp(clock.now(), clock.lag())).ok_or_else(not_leader)
+    }
+}
+
+fn checked(answer: Bytes) -> Result<Reply, String> {
+    match reply(answer) {
+        Reply::Error(reason) => Err(reason.into_owned()),
+        reply => Ok(reply),
+    }
+}
+
+impl Source for Leader<'_> {
+    fn bytes(&self) -> u64 {
+        self.group.clock.lock().memory.bytes()
+    }
+
+    fn chunk_bytes_max(&self) -> usize {
+        self.store.transport.chunk_bytes_max
+    }
+
+    fn new_attempt(&self) -> u64 {
+        random()
+    }
+
+    async fn propose(&self, draft: Draft) -> Result<Reply, String> {
+        let command = self.stamp(draft).await?;
+        checked(self.group.handle.propose(command).await.map_err(|error| error.to_string())?.response)
+    }
+
+    async fn read(&self, draft: Draft) -> Result<Reply, String> {
+        let query = self.stamp(draft).await?;
+        checked(self.group.read(ReadMode::Index, query).await.map_err(|error| error.to_string())?)
+    }
+
+    async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<u16, String> {
+        let membership = &self.store.membership;
+        let leader = membership.view().group(target).and_then(|group| group.leader);
+        let leader = leader.ok_or_else(|| format!("group {target} has no leader"))?;
+        let mut data = [&[IMPORT], &target.0.to_le_bytes()[..]].concat();
+        chunk.encode(&mut data);
+        let call = membership.call(leader, data).ok_or("the node is shutting down")?;
+        match call.await.map_err(|error| format!("node {leader}: {error}"))?[..] {
+            [APPLIED, low, high] => Ok(u16::from_le_bytes([low, high])),
+            ref failure => Err(String::from_utf8_lossy(failure.get(1..).unwrap_or_default()).into_owned()),
+        }
+    }
+}

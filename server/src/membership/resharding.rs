@@ -1,0 +1,209 @@
+//! The changes of the topology that start, advance and finish a resharding. Pure.
+//!
+//! | Epoch | The nodes | The next epoch follows when |
+//! |---|---|---|
+//! | Creating | create the next groups | all next groups have a leader, or the operator cancels |
+//! | Moving | move the slots | the next groups have received all slots |
+//! | Finished | delete the old groups | |
+
+use super::cluster_state::ClusterState;
+use super::placement;
+use super::protocol::Failure;
+use super::topology::{NodeState, RESHARD_LEVEL, Topology};
+use crate::slots::SLOTS;
+
+/// Rejects a new resharding unless every node is known to support it. A node that is down may have been downgraded.
+pub(super) fn check_nodes(cluster_state: &ClusterState) -> Result<(), Failure> {
+    let older = cluster_state.members_below_level(RESHARD_LEVEL);
+    if !older.is_empty() {
+        return Err(Failure::not_upgraded(&older));
+    }
+    let mut members = cluster_state.own.topology.iter().flat_map(|topology| topology.nodes.keys());
+    match members.find(|id| !cluster_state.is_up(**id)) {
+        Some(id) => Err(Failure::Later(format!("node {id} is not up: start, replace or remove it first"))),
+        None => Ok(()),
+    }
+}
+
+/// Starts a resharding. Asking for the current number of groups cancels a resharding that has not moved any slot.
+pub(super) fn start(topology: &mut Topology, groups: u16) -> Result<(), String> {
+    if !(1..=SLOTS).contains(&groups) {
+        return Err(format!("the number of groups must be between 1 and {SLOTS}"));
+    }
+    let layout = topology.layout();
+    match layout.next {
+        None if groups == layout.current.groups() => {}
+        None => add_next_groups(topology, groups)?,
+        Some(next) if groups == next.groups() => {}
+        Some(_) if groups == layout.current.groups() && !topology.creating.is_empty() => {
+            topology.placement.drain(usize::from(groups)..layout.groups());
+            topology.creating.clear();
+            topology.resharded = Some(layout.without_next());
+        }
+        Some(next) => {
+            return Err(format!(
+                "the cluster is already changing to {0} groups: wait for that with `raftyard cluster reshard --groups {0}`",
+                next.groups()
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn add_next_groups(topology: &mut Topology, groups: u16) -> Result<(), String> {
+    let before = topology.layout();
+    let layout = before.with_next(groups).ok_or("the cluster has been resharded too often: restore a backup of it")?;
+    let mut nodes = topology.nodes.clone();
+    nodes.retain(|_, node| node.state != NodeState::Leaving);
+    let mut next = placement::initial(&nodes, layout.next.expect("it was just added"), topology.replicas);
+    next.truncate(groups.into());
+    topology.placement.splice(before.groups()..before.groups(), next.clone());
+    (topology.resharded, topology.creating) = (Some(layout), next);
+    topology.initial.clear();
+    Ok(())
+}
+
+/// Takes the next step of a resharding, if it is due.
+pub(super) fn advance(cluster_state: &ClusterState, topology: &mut Topology) {
+    let layout = topology.layout();
+    if layout.next.is_none() || cluster_state.layout() != Some(layout) {
+        return;
+    }
+    if topology.creating.is_empty() {
+        if layout.moved_slots(&cluster_state.boundary) == SLOTS {
+            finish(topology);
+        }
+    } else if cluster_state.leads().iter().all(Option::is_some)
+        && cluster_state.serving().all(|report| report.layout() == Some(layout))
+    {
+        topology.creating.clear();
+    }
+}
+
+/// Replaces the current groups with the next groups, if there are any.
+pub(super) fn finish(topology: &mut Topology) {
+    let layout = topology.layout();
+    if layout.next.is_some() {
+        topology.placement.drain(..usize::from(layout.current.groups()));
+        topology.creating.clear();
+        topology.resharded = Some(layout.finished());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Phase;
+    use super::super::data_dir::Record;
+    use super::super::protocol::{Identity, Lead, Report};
+    use super::super::topology::Id;
+    use super::*;
+    use crate::slots::Slots;
+    use std::sync::Arc;
+    use std::time::Instant;
+
+    fn three_nodes() -> Topology {
+        Topology::bootstrap(1, (1..=3).map(|id| (id, Identity::of_test(id).record())).collect(), Slots::new(4), None)
+    }
+
+    /// The next epoch.
+    fn changed(topology: &Topology, change: impl FnOnce(&mut Topology)) -> Topology {
+        let mut next = Topology { epoch: topology.epoch + 1, ..topology.clone() };
+        change(&mut next);
+        next
+    }
+
+    fn creating(groups: u16) -> Topology {
+        changed(&three_nodes(), |topology| start(topology, groups).expect("a valid number"))
+    }
+
+    /// A node that leads the groups with these indexes.
+    fn member(id: Id, topology: &Topology, led: impl IntoIterator<Item = usize>) -> ClusterState {
+        let record = Record { node: id, topology: Some(topology.clone().into()), ..Record::default() };
+        let mut cluster_state = ClusterState::new(Identity::of_test(id), &record, Instant::now());
+        let lead = |group_index| Lead { group_index, term: 1, members: Vec::new(), highest: 3, committed: true };
+        cluster_state.addresses.extend((1..=3).map(|id| (id, Identity::of_test(id).address)));
+        cluster_state.own.leads = Arc::new(led.into_iter().map(lead).collect());
+        cluster_state.own.phase = Phase::Serving;
+        cluster_state
+    }
+
+    fn receive(cluster_state: &mut ClusterState, report: Report) {
+        cluster_state.handle_report(report.identity.address.clients.clone(), Ok(report));
+    }
+
+    #[test]
+    fn a_resharding_can_be_repeated_and_cancelled_only_until_slots_may_move() {
+        let mut topology = creating(7);
+        assert_eq!((start(&mut topology, 7), &topology), (Ok(()), &creating(7)));
+        for groups in [0, 5, SLOTS + 1] {
+            start(&mut topology, groups).expect_err("not a valid request now");
+        }
+        let mut moving = Topology { creating: Vec::new(), ..topology.clone() };
+        assert!(start(&mut moving, 4).expect_err("too late").ends_with("--groups 7`"));
+        start(&mut topology, 4).expect("no slot has moved");
+        assert_eq!(topology.placement, three_nodes().placement);
+        start(&mut topology, 7).expect("a valid number");
+        assert!(topology.layout().is_obsolete(moving.layout().group(4)), "the ids of cancelled groups are not reused");
+    }
+
+    #[test]
+    fn slots_move_only_when_all_groups_have_leaders_and_all_nodes_know_them() {
+        let may_move = |led, theirs: &Topology| {
+            let (mut topology, mut coordinator) = (creating(2), member(1, &creating(2), led));
+            receive(&mut coordinator, member(2, theirs, []).own);
+            advance(&coordinator, &mut topology);
+            topology.creating.is_empty()
+        };
+        assert!(may_move(0..7, &creating(2)));
+        assert!(!may_move(0..5, &creating(2)) && !may_move(0..7, &three_nodes()));
+    }
+
+    #[test]
+    fn the_old_groups_are_dropped_only_when_the_last_slot_has_moved() {
+        let moving = Topology { creating: Vec::new(), ..creating(2) };
+        for (moved, groups) in [(SLOTS - 1, 6), (SLOTS, 2)] {
+            let (mut topology, mut coordinator, other) =
+                (moving.clone(), member(1, &moving, []), member(2, &moving, []));
+            other.boundary.advance(moving.layout().next.expect("a resharding"), moved);
+            receive(&mut coordinator, Report { boundary: other.boundary.encode(), ..other.own });
+            advance(&coordinator, &mut topology);
+            assert_eq!((topology.layout().groups(), topology.placement.len()), (groups, groups + 1));
+        }
+    }
+
+    #[test]
+    fn reports_from_another_layout_are_not_attributed_to_other_groups() {
+        let (during, mut cluster_state) = (creating(2), member(1, &three_nodes(), [1]));
+        let leaders = |cluster_state: &ClusterState| {
+            Vec::from_iter(cluster_state.leads().iter().map(|lead| lead.map_or(0, |(report, _)| report.node)))
+        };
+        receive(&mut cluster_state, member(2, &three_nodes(), [0, 4]).own);
+        receive(&mut cluster_state, member(3, &during, [5]).own);
+        assert_eq!(leaders(&cluster_state), [2, 1, 0, 0, 0, 3, 2]);
+        cluster_state.adopt(&changed(&during, finish).into());
+        assert_eq!(leaders(&cluster_state), [0, 3, 2]);
+        receive(&mut cluster_state, member(2, &during, [0, 4, 6]).own);
+        assert_eq!(leaders(&cluster_state), [2, 3, 2]);
+    }
+
+    #[test]
+    fn a_resharding_needs_all_nodes_to_be_up_and_upgraded() {
+        let mut coordinator = member(1, &three_nodes(), []);
+        receive(&mut coordinator, member(2, &three_nodes(), []).own);
+        assert!(check_nodes(&coordinator).expect_err("no report").to_string().starts_with("node 3 is not up"));
+        for (level, is_allowed) in [(RESHARD_LEVEL - 1, false), (RESHARD_LEVEL, true)] {
+            let identity = Identity { level, ..Identity::of_test(3) };
+            receive(&mut coordinator, Report { identity, ..member(3, &three_nodes(), []).own });
+            assert_eq!(check_nodes(&coordinator).is_ok(), is_allowed);
+        }
+    }
+
+    #[test]
+    fn only_a_resharded_topology_lacks_a_field_that_earlier_releases_require() {
+        let fields = |topology: &Topology| {
+            let json = serde_json::to_value(topology).expect("plain data");
+            ["initial", "resharded", "creating"].map(|field| json.get(field).is_some())
+        };
+        assert_eq!([three_nodes(), creating(2)].each_ref().map(fields), [[true, false, false], [false, true, true]]);
+    }
+}
