@@ -5,6 +5,7 @@ use super::problems::KINDS;
 use super::sample::Sample;
 use super::status::{NodeRow, Status};
 use crate::front::counters::{LATENCY_BOUNDS_US, OUTCOMES};
+use crate::slots::SLOTS;
 use raftyard_node::metrics::Value::{Counter, Gauge, Histogram};
 use raftyard_node::metrics::{self, Family, Labels, Value};
 use raftyard_terminal::memory::resident_bytes;
@@ -134,6 +135,12 @@ impl Metrics {
             "groups_without_majority",
             "Groups in the cluster that do not have a majority of their voters up.",
             without_majority,
+        );
+        let resharding = self.status.resharding.as_ref();
+        out.single(
+            "resharding_remaining_slots",
+            "Slots that a resharding has not moved yet, or 0 if no resharding is in progress.",
+            Gauge(resharding.map_or(0, |resharding| SLOTS - resharding.moved_slots).into()),
         );
         out.single(
             "leader_changes",

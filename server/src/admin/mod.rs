@@ -15,6 +15,7 @@ mod notify_socket;
 mod page;
 mod problem_log;
 mod problems;
+mod resharding;
 mod sample;
 mod status;
 mod systemd;

@@ -3,6 +3,7 @@
 
 use super::certificates::Certificates;
 use super::problem_log::ProblemLog;
+use super::resharding::ReshardingTracker;
 use super::sample::{Sample, Samples};
 use super::status::{CertificateRow, Phase, Space, Status};
 use super::systemd::Systemd;
@@ -64,6 +65,7 @@ struct State {
     asked: Option<Instant>,
     leader_changes: u64,
     samples: Samples,
+    resharding: ReshardingTracker,
     certificates: Vec<CertificateRow>,
 }
 
@@ -112,6 +114,7 @@ impl Monitor {
             self.state().samples.push(sample);
             let rows = certificates.rows();
             self.state().certificates = rows;
+            self.track_resharding();
             let status = self.status();
             if status.phase == Phase::Waiting || self.started.elapsed() >= QUIET_START {
                 self.log_start();
@@ -119,6 +122,15 @@ impl Monitor {
             problem_log.update(&status, Instant::now());
             systemd.update(&status, self.check_live().is_ok());
             log::close_windows();
+        }
+    }
+
+    fn track_resharding(&self) {
+        let view = self.membership.view();
+        let moved_slots = view.layout.moved_slots(&self.membership.boundary);
+        let messages = self.state().resharding.update(view.layout, view.moves_slots, moved_slots, Instant::now());
+        for message in messages {
+            tracing::info!(target: LOG_TARGET, "{message}");
         }
     }
 
@@ -201,6 +213,7 @@ impl Monitor {
             membership::Phase::Leaving => (Phase::Leaving, None),
         };
         status.ready = ready;
+        status.resharding = self.state().resharding.status(Instant::now());
         status.certificates.clone_from(&self.state().certificates);
         status.filesystem = fullest_filesystem(&self.data_dir);
         status.memory = Some(self.membership.memory.summary());

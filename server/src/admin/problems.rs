@@ -1,12 +1,14 @@
 //! Defines the problems that a node reports, and the messages for their start and their resolution.
 
 use super::sample::SLOW_WRITE;
-use super::status::{Phase, Problem, Status};
+use super::status::{Phase, Problem, Resharding, Status};
 use super::tables::{count, duration};
 use std::time::Duration;
 
 /// How long the cores may take to report their health.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
+/// How long a resharding may take for one step. An election or a large slot needs several seconds.
+const STEP_SECONDS_MAX: u64 = 30;
 
 /// A kind of problem.
 pub(super) struct ProblemKind {
@@ -31,6 +33,8 @@ const MEMORY_FULL: ProblemKind = kind("memory_full", 0, |_, _| "memory is no lon
 const GROUPS_FAILED: ProblemKind =
     kind("groups_failed", 2, |_, _| "all replicas on this node are running again".to_owned());
 const NO_LEADER: ProblemKind = kind("no_leader", 5, |_, _| "every group has a leader again".to_owned());
+const RESHARDING_STALLED: ProblemKind =
+    kind("resharding_stalled", 0, |_, _| "the resharding is no longer stalled".to_owned());
 const APPLY_STALLED: ProblemKind =
     kind("apply_stalled", 2, |core, _| format!("the state machines of core {core} have caught up"));
 const PEER_DOWN: ProblemKind = kind("peer_down", 2, |node, status| {
@@ -48,7 +52,7 @@ const CERTIFICATE_EXPIRING: ProblemKind =
     kind("certificate_expiring", 0, |_, _| "the certificates were renewed".to_owned());
 
 /// Worst first.
-pub(super) static KINDS: [ProblemKind; 14] = [
+pub(super) static KINDS: [ProblemKind; 15] = [
     WAITING,
     LOG_FAILED,
     CORE_STUCK,
@@ -57,6 +61,7 @@ pub(super) static KINDS: [ProblemKind; 14] = [
     MEMORY_FULL,
     GROUPS_FAILED,
     NO_LEADER,
+    RESHARDING_STALLED,
     APPLY_STALLED,
     PEER_DOWN,
     UNDER_REPLICATED,
@@ -135,6 +140,9 @@ fn find_in_cluster(status: &Status, add: &mut impl FnMut(ProblemKind, Option<u64
         if groups > 0 {
             add(kind, None, format!("{what} {}", count(groups, "group")));
         }
+    }
+    if let Some(Resharding { moved_slots, stalled_seconds: STEP_SECONDS_MAX.., .. }) = status.resharding {
+        add(RESHARDING_STALLED, None, format!("the resharding is stalled at slot {moved_slots}"));
     }
     for row in status.cores.iter().filter(|row| row.apply_stalled > 0) {
         let (core, groups) = (u64::from(row.core), count(row.apply_stalled, "group"));

@@ -21,6 +21,7 @@ pub(super) struct Status {
     pub(super) groups_without_majority: u64,
     /// Of the same groups, the number that have fewer copies than they should have.
     pub(super) groups_under_replicated: u64,
+    pub(super) resharding: Option<Resharding>,
     pub(super) connections: u64,
     pub(super) reads: Requests,
     pub(super) writes: Requests,
@@ -83,6 +84,17 @@ pub(super) struct Groups {
     pub(super) followed: u64,
     pub(super) leaderless: u64,
     pub(super) failed: u64,
+}
+
+/// A resharding in progress.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Resharding {
+    /// The new number of groups.
+    pub(super) groups: u16,
+    pub(super) moved_slots: u16,
+    /// The time since a slot last moved. Zero while the new groups are being created.
+    pub(super) stalled_seconds: u64,
 }
 
 /// The reads or the writes of clients. The quantiles cover requests with any outcome.

@@ -1,7 +1,7 @@
 //! A status in words and tables, the same for the page and for the terminal.
 
 use super::status::{CoreRow, Groups, Status, Traffic, printable};
-use crate::slots::Slots;
+use crate::slots::{SLOTS, Slots};
 use raftyard_node::GroupId;
 use raftyard_terminal::numbers::{figure, thousands};
 use raftyard_terminal::table::write_columns;
@@ -76,6 +76,11 @@ pub(super) fn facts(status: &Status) -> Vec<String> {
         count(groups, "group"),
         count(status.connections, "client"),
     ];
+    if let Some(resharding) = &status.resharding {
+        let [moved, all] = [resharding.moved_slots, SLOTS].map(|slots| thousands(slots.into()));
+        facts
+            .push(format!("resharding to {} ({moved} of {all} slots moved)", count(resharding.groups.into(), "group")));
+    }
     if let Some(memory) = &status.memory {
         let limit =
             if memory.limit_bytes > 0 { format!(" (limit {})", bytes(memory.limit_bytes)) } else { String::new() };

@@ -4,6 +4,7 @@ mod backups;
 mod bootstrap;
 mod repairs;
 mod resharding;
+mod resharding_operations;
 
 use crate::program::PROGRAM;
 use crate::serve::harness::{Cluster, exchange, send_to};

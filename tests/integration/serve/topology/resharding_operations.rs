@@ -1,0 +1,40 @@
+//! What an operator sees of a resharding, and reshardings of clusters with an unusual history or unusual settings.
+
+use crate::serve::harness::Cluster;
+use crate::serve::harness::http::{get, metric, status};
+use raftyard_testkit::processes::Signal;
+use raftyard_testkit::{free_address, wait_until};
+use std::process::Output;
+
+impl Cluster {
+    /// Waits until the resharding has finished, or has made no progress for `timeout_seconds`.
+    fn reshard(&self, groups: u16, timeout_seconds: u64) -> Output {
+        let target = self.addresses[0];
+        self.run(&format!("cluster reshard --groups {groups} --timeout {timeout_seconds} --target {target}"))
+    }
+}
+
+/// Without replication, a resharding cannot finish while any node is suspended.
+fn unreplicated_cluster() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.flags.fill(vec!["--replicas=1".to_owned()]);
+    cluster
+}
+
+#[test]
+fn the_admin_port_and_the_log_report_a_resharding() {
+    let (mut cluster, admin) = (unreplicated_cluster(), free_address());
+    cluster.flags[0].push(format!("--admin={admin}"));
+    cluster.start_all();
+    wait_until("the resharding is accepted", || cluster.reshard(100, 0).status.code() == Some(3));
+    cluster.signal(2, Signal::STOP);
+    let remaining_slots = || metric(admin, "raftyard_resharding_remaining_slots");
+    wait_until("the resharding is reported", || remaining_slots() > Some(0.0));
+    assert_eq!(status(admin)["resharding"]["groups"], 100);
+    assert!(get(admin, "/").1.contains("resharding to 100 groups ("));
+
+    cluster.signal(2, Signal::CONT);
+    wait_until("the end is logged", || cluster.log(0).contains("the resharding to 100 groups has finished"));
+    assert!(cluster.log(0).contains("resharding from 16 to 100 groups"));
+    assert_eq!(remaining_slots(), Some(0.0));
+}
