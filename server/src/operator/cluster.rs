@@ -3,7 +3,7 @@
 use super::recover::{self, Mode};
 use super::target::{Target, TargetArgs};
 use super::{OperatorError, preview, status, verify};
-use crate::membership::protocol::{Change, Request};
+use crate::membership::protocol::{Change, ClusterStatus, Request};
 use crate::membership::topology::{Id, NodeState};
 use crate::nodes::client_address;
 use crate::slots::SLOTS;
@@ -127,7 +127,7 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
                 (false, false) => Mode::Ask,
             };
             return match recover::run(target, mode, timeout)? {
-                Some(epoch) => watch(target, epoch, timeout),
+                Some(epoch) => watch(target, epoch, timeout).map(drop),
                 None => Ok(print(&preview::NOTHING_CHANGED)?),
             };
         }
@@ -136,11 +136,18 @@ pub(super) fn run(args: &ClusterArgs) -> Result<(), OperatorError> {
         return Ok(print(&preview::text(&target.ask(&Request::Preview(change))?))?);
     }
     let epoch = target.ask(&Request::Change(change))?;
-    watch(target, epoch, timeout)
+    let after = watch(target, epoch, timeout)?;
+    match args.action {
+        Action::Reshard { groups } if groups != after.groups => Err(OperatorError::Refused(format!(
+            "the cluster has {} groups instead of {groups}: another command has cancelled or followed this resharding",
+            after.groups
+        ))),
+        _ => Ok(()),
+    }
 }
 
-/// Waits until all groups are placed as `epoch` or a later epoch specifies.
-fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<(), OperatorError> {
+/// Waits until all groups are placed as `epoch` or a later epoch specifies. Prints and returns the final status.
+fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<ClusterStatus, OperatorError> {
     let (mut progress, mut most, mut fewest, mut advanced) = (Progress::new(), 0, usize::MAX, Instant::now());
     loop {
         let (status, now) = (target.status()?, Instant::now());
@@ -150,7 +157,8 @@ fn watch(target: &mut Target, epoch: u64, timeout: Duration) -> Result<(), Opera
         let is_leaving = status.nodes.iter().any(|node| node.state == NodeState::Leaving);
         if status.epoch >= epoch && status.has_spread() && left == 0 && !is_leaving {
             progress.clear();
-            return Ok(print(&status::table(&status))?);
+            print(&status::table(&status))?;
+            return Ok(status);
         }
         if left > most {
             (most, fewest) = (left, left);

@@ -38,3 +38,18 @@ fn the_admin_port_and_the_log_report_a_resharding() {
     assert!(cluster.log(0).contains("resharding from 16 to 100 groups"));
     assert_eq!(remaining_slots(), Some(0.0));
 }
+
+#[test]
+fn a_command_that_waits_for_a_resharding_fails_if_the_resharding_is_cancelled() {
+    let mut cluster = unreplicated_cluster();
+    cluster.start_all();
+    std::thread::scope(|scope| {
+        // Creating this many groups takes much longer than suspending a node.
+        let waiting = scope.spawn(|| cluster.cluster_command(0, "reshard --groups 3000", 1));
+        wait_until("the resharding is accepted", || (0..3).any(|index| cluster.log(index).contains("Reshard {")));
+        cluster.signal(2, Signal::STOP);
+        cluster.reshard(16, 0);
+        cluster.signal(2, Signal::CONT);
+        assert!(waiting.join().expect("the command fails").contains("has 16 groups instead of 3000"));
+    });
+}
