@@ -4,6 +4,7 @@ use crate::serve::harness::Cluster;
 use crate::serve::harness::http::{get, metric, status};
 use raftyard_testkit::processes::Signal;
 use raftyard_testkit::{free_address, wait_until};
+use redis::Commands;
 use std::process::Output;
 
 impl Cluster {
@@ -52,4 +53,38 @@ fn a_command_that_waits_for_a_resharding_fails_if_the_resharding_is_cancelled() 
         cluster.signal(2, Signal::CONT);
         assert!(waiting.join().expect("the command fails").contains("has 16 groups instead of 3000"));
     });
+}
+
+#[test]
+fn nodes_whose_disks_were_once_rolled_back_can_host_the_new_groups() {
+    let mut cluster = Cluster::start();
+    for index in [1, 2] {
+        for restore in [false, true] {
+            cluster.shut_down(index);
+            cluster.copy_directory(index, restore);
+            cluster.start_node(index);
+            wait_until("the rollback is detected", || !restore || cluster.log(index).contains("disk lost"));
+            cluster.wait_until_serving();
+            let verify = format!("cluster verify --target {}", cluster.addresses[0]);
+            wait_until("all replicas are equal", || cluster.run(&verify).status.success());
+        }
+        std::fs::remove_dir_all(cluster.dir().join("copy")).expect("the copy is not in use");
+    }
+    cluster.cluster_command(0, "rebalance", 0);
+    let output = cluster.reshard(4, 5);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn slots_move_to_a_leader_that_has_a_smaller_entry_limit() {
+    let mut cluster = Cluster::new();
+    cluster.flags[0].push("--entry-bytes-max=16384".to_owned());
+    cluster.start_all();
+    // Node 1 leads the only new group, and receives keys from the other nodes.
+    let (mut client, part) = (cluster.client(), "x".repeat(10_000));
+    for key in (0..16).chain(0..16) {
+        client.append::<_, _, ()>(key, &part).expect("written");
+    }
+    let output = cluster.reshard(1, 5);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
