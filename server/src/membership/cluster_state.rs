@@ -323,10 +323,11 @@ impl ClusterState {
         self.in_contact.clear();
         for status in self.local.values() {
             self.in_contact.extend(status.leader.map(|leader| leader.0));
-            let committed = self.committed.1.get(&status.group).unwrap_or(&status.commit_index);
+            // A new group may have committed nothing, and a voter that has no entry may not have a replica at all.
+            let committed = self.recently_committed(status).max(LogIndex(1));
             for peer in status.peers.iter().filter(|peer| status.configuration.is_voter(peer.replica)) {
                 self.in_contact.extend(peer.is_healthy().then_some(peer.node.0));
-                self.own.lagging.extend((!peer.is_healthy() || peer.match_index < *committed).then_some(peer.node.0));
+                self.own.lagging.extend((!peer.is_healthy() || peer.match_index < committed).then_some(peer.node.0));
             }
         }
         self.own.silent = &self.own.lagging - &self.in_contact;

@@ -2,7 +2,7 @@
 //!
 //! | Epoch | The nodes | The next epoch follows when |
 //! |---|---|---|
-//! | Creating | create the next groups | all next groups have a leader, or the operator cancels |
+//! | Creating | create the next groups | all voters have their replicas, or the operator cancels |
 //! | Moving | move the slots | the next groups have received all slots |
 //! | Finished | delete the old groups | |
 
@@ -74,8 +74,10 @@ pub(super) fn advance(cluster_state: &ClusterState, topology: &mut Topology) {
             finish(topology);
         }
     } else if cluster_state.leads().iter().all(Option::is_some)
-        && cluster_state.serving().all(|report| report.layout() == Some(layout))
+        && cluster_state.serving().all(|report| report.layout() == Some(layout) && report.lagging.is_empty())
     {
+        // In later epochs, a node can create its replica only while the group has a leader. A voter that had no replica
+        // yet could then not help to elect a leader.
         topology.creating.clear();
     }
 }
@@ -147,15 +149,16 @@ mod tests {
     }
 
     #[test]
-    fn slots_move_only_when_all_groups_have_leaders_and_all_nodes_know_them() {
-        let may_move = |led, theirs: &Topology| {
+    fn slots_move_only_when_all_groups_are_complete_and_all_nodes_know_them() {
+        let may_move = |led, theirs: &Topology, lagging: Option<Id>| {
             let (mut topology, mut coordinator) = (creating(2), member(1, &creating(2), led));
-            receive(&mut coordinator, member(2, theirs, []).own);
+            receive(&mut coordinator, Report { lagging: lagging.into_iter().collect(), ..member(2, theirs, []).own });
             advance(&coordinator, &mut topology);
             topology.creating.is_empty()
         };
-        assert!(may_move(0..7, &creating(2)));
-        assert!(!may_move(0..5, &creating(2)) && !may_move(0..7, &three_nodes()));
+        assert!(may_move(0..7, &creating(2), None));
+        assert!(!may_move(0..5, &creating(2), None) && !may_move(0..7, &three_nodes(), None));
+        assert!(!may_move(0..7, &creating(2), Some(3)));
     }
 
     #[test]
