@@ -3,7 +3,7 @@
 //! | Epoch | The nodes | The next epoch follows when |
 //! |---|---|---|
 //! | Creating | create the next groups | all voters have their replicas, or the operator cancels |
-//! | Moving | move the slots | the next groups have received all slots |
+//! | Moving | move the slots | the next groups have received all slots, and all groups have a leader |
 //! | Finished | delete the old groups | |
 
 use super::cluster_state::ClusterState;
@@ -69,13 +69,15 @@ pub(super) fn advance(cluster_state: &ClusterState, topology: &mut Topology) {
     if layout.next.is_none() || cluster_state.layout() != Some(layout) {
         return;
     }
+    // `cluster recover` refers to the groups without a leader by their indexes, which must not change while it runs.
+    if cluster_state.leads().iter().any(Option::is_none) {
+        return;
+    }
     if topology.creating.is_empty() {
         if layout.moved_slots(&cluster_state.boundary) == SLOTS {
             finish(topology);
         }
-    } else if cluster_state.leads().iter().all(Option::is_some)
-        && cluster_state.serving().all(|report| report.layout() == Some(layout) && report.lagging.is_empty())
-    {
+    } else if cluster_state.serving().all(|report| report.layout() == Some(layout) && report.lagging.is_empty()) {
         // In later epochs, a node can create its replica only while the group has a leader. A voter that had no replica
         // yet could then not help to elect a leader.
         topology.creating.clear();
@@ -162,11 +164,11 @@ mod tests {
     }
 
     #[test]
-    fn the_old_groups_are_dropped_only_when_the_last_slot_has_moved() {
+    fn the_old_groups_are_dropped_only_when_the_last_slot_has_moved_and_no_group_needs_a_recovery() {
         let moving = Topology { creating: Vec::new(), ..creating(2) };
-        for (moved, groups) in [(SLOTS - 1, 6), (SLOTS, 2)] {
+        for (moved, led, groups) in [(SLOTS - 1, 0..7, 6), (SLOTS, 1..7, 6), (SLOTS, 0..7, 2)] {
             let (mut topology, mut coordinator, other) =
-                (moving.clone(), member(1, &moving, []), member(2, &moving, []));
+                (moving.clone(), member(1, &moving, led), member(2, &moving, []));
             other.boundary.advance(moving.layout().next.expect("a resharding"), moved);
             receive(&mut coordinator, Report { boundary: other.boundary.encode(), ..other.own });
             advance(&coordinator, &mut topology);
