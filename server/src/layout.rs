@@ -122,9 +122,11 @@ impl Boundary {
         self.merge(u32::from(slots.generation()) << 16 | u32::from(slot));
     }
 
-    /// The number of slots that the groups of a generation are known to have received.
+    /// The number of slots that the groups of a generation are known to have received. The progress of a later
+    /// generation proves nothing, because this generation may have been cancelled.
     pub(crate) fn of(&self, slots: Slots) -> u16 {
-        self.encode().saturating_sub(u32::from(slots.generation()) << 16).min(SLOTS.into()) as u16
+        let encoded = self.encode();
+        if encoded >> 16 == u32::from(slots.generation()) { (encoded as u16).min(SLOTS) } else { 0 }
     }
 
     /// The value for another node's [`merge`](Boundary::merge).
@@ -177,10 +179,10 @@ mod tests {
     }
 
     #[test]
-    fn the_boundary_of_an_earlier_resharding_does_not_count_for_a_later_one() {
+    fn the_boundary_of_one_resharding_does_not_count_for_another() {
         let (boundary, generation) = (Boundary::default(), |number| Slots::new(1).with_generation(number));
         boundary.advance(generation(2), 7);
         boundary.advance(generation(1), 9);
-        assert_eq!([1, 2, 3].map(|number| boundary.of(generation(number))), [SLOTS, 7, 0]);
+        assert_eq!([1, 2, 3].map(|number| boundary.of(generation(number))), [0, 7, 0]);
     }
 }
