@@ -9,17 +9,19 @@
 use super::cluster_state::ClusterState;
 use super::placement;
 use super::protocol::Failure;
-use super::topology::{NodeState, RESHARD_LEVEL, Topology};
+use super::topology::{Id, NodeState, RESHARD_LEVEL, Topology};
 use crate::slots::SLOTS;
 
-/// Rejects a new resharding unless every node is known to support it. A node that is down may have been downgraded.
+/// Rejects a new resharding unless every node is known to support it. A node that is down may have been downgraded. A
+/// node at epoch 0 recognizes its cluster by the initial placement, which a resharding clears.
 pub(super) fn check_nodes(cluster_state: &ClusterState) -> Result<(), Failure> {
     let older = cluster_state.members_below_level(RESHARD_LEVEL);
     if !older.is_empty() {
         return Err(Failure::not_upgraded(&older));
     }
     let mut members = cluster_state.own.topology.iter().flat_map(|topology| topology.nodes.keys());
-    match members.find(|id| !cluster_state.is_up(**id)) {
+    let is_up = |id: Id| cluster_state.report(id).is_some_and(|report| report.serves() && report.epoch() > 0);
+    match members.find(|id| !is_up(**id)) {
         Some(id) => Err(Failure::Later(format!("node {id} is not up: start, replace or remove it first"))),
         None => Ok(()),
     }
@@ -99,7 +101,6 @@ mod tests {
     use super::super::Phase;
     use super::super::data_dir::Record;
     use super::super::protocol::{Identity, Lead, Report};
-    use super::super::topology::Id;
     use super::*;
     use crate::slots::Slots;
     use std::sync::Arc;
@@ -199,6 +200,18 @@ mod tests {
         for (level, is_allowed) in [(RESHARD_LEVEL - 1, false), (RESHARD_LEVEL, true)] {
             let identity = Identity { level, ..Identity::of_test(3) };
             receive(&mut coordinator, Report { identity, ..member(3, &three_nodes(), []).own });
+            assert_eq!(check_nodes(&coordinator).is_ok(), is_allowed);
+        }
+    }
+
+    #[test]
+    fn a_resharding_waits_for_a_node_that_would_no_longer_recognize_its_cluster() {
+        let implied = Topology::implied(&[1, 2].into(), Slots::new(4));
+        let first = changed(&implied, |topology| topology.uid = 1);
+        assert!(!implied.is_related(&changed(&first, |topology| start(topology, 2).expect("a valid number"))));
+        for (theirs, is_allowed) in [(&implied, false), (&first, true)] {
+            let mut coordinator = member(1, &first, []);
+            receive(&mut coordinator, member(2, theirs, []).own);
             assert_eq!(check_nodes(&coordinator).is_ok(), is_allowed);
         }
     }
