@@ -69,6 +69,8 @@ impl Membership {
         self.running()?;
         changes::check(&self.cluster_state(), change, Instant::now())?;
         let (group, current) = self.latest().await?;
+        // A new leader may only now have learned the latest epoch, and the nodes that it adds.
+        changes::check(&self.cluster_state(), change, Instant::now())?;
         let mut next = updated(&self.cluster_state(), &current);
         let joining = match change {
             Change::Add { address } | Change::Replace { address: Some(address), .. } => {
