@@ -54,8 +54,11 @@ impl Membership {
             Request::Status => {
                 self.wait_for_reports().await;
                 self.poll_groups().await;
-                let (_, topology) = self.running()?;
-                Ok(json(status::of_cluster(&self.cluster_state(), &topology, &self.view(), Instant::now())))
+                self.running()?;
+                // The topology must be read under the same lock as the reports, whose indexes refer to its layout.
+                let cluster_state = self.cluster_state();
+                let topology = cluster_state.own.topology.as_ref().expect("a running node has a topology");
+                Ok(json(status::of_cluster(&cluster_state, topology, &self.view(), Instant::now())))
             }
             Request::Change(change) => self.change(change).await.map(json),
             Request::Preview(change) => self.preview(change).await.map(json),
