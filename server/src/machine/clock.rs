@@ -167,6 +167,8 @@ pub(crate) struct Clock {
     pub(crate) count: (usize, usize),
     /// The slots that the group has not received yet in a resharding.
     pub(crate) awaited: Range<u16>,
+    /// The slots whose keys the group has not deleted in a resharding.
+    pub(crate) retained: Range<u16>,
     pub(crate) memory: Gauge,
     pub(super) applied_rules: Arc<AppliedRules>,
 }
@@ -186,6 +188,7 @@ impl Clock {
             next_expiry: NEVER,
             count: (0, 0),
             awaited: 0..0,
+            retained: 0..0,
             memory: Gauge::default(),
             applied_rules: Arc::default(),
         }

@@ -55,7 +55,7 @@ impl Machine {
     /// given.
     pub(super) fn of_group(group: GroupId, clock: Option<SharedClock>, boundary: Option<Arc<Boundary>>) -> Machine {
         let machine = Machine { keys: Keys::new(), ownership: Ownership::new(group, boundary), clock };
-        machine.notify(|clock| clock.awaited = machine.ownership.awaited());
+        machine.publish_ownership();
         machine
     }
 
@@ -66,20 +66,19 @@ impl Machine {
         let generation = self.ownership.generation();
         let outcome = match command.operation {
             Operation::Give => self.ownership.give(&mut self.keys, command),
-            Operation::Import => {
-                let outcome = self.ownership.import(&mut self.keys, command);
-                self.publish_ownership();
-                outcome
-            }
+            Operation::Import => self.ownership.import(&mut self.keys, command),
             _ if !self.ownership.serves(command) => Ok(not_served(generation)),
             // A client may still hold a token from the key's previous group, whose log has the same indexes.
             _ => operations::run(&mut self.keys, command, index | u64::from(generation) << 48),
         };
+        if matches!(command.operation, Operation::Give | Operation::Import) {
+            self.publish_ownership();
+        }
         outcome.unwrap_or_else(refused)
     }
 
     fn publish_ownership(&self) {
-        self.notify(|clock| clock.awaited = self.ownership.awaited());
+        self.notify(|clock| (clock.awaited, clock.retained) = (self.ownership.awaited(), self.ownership.retained()));
         self.ownership.publish();
     }
 

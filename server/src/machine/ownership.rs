@@ -99,6 +99,14 @@ impl Ownership {
         }
     }
 
+    /// The slots whose keys the group has not deleted.
+    pub(super) fn retained(&self) -> Range<u16> {
+        match &self.state {
+            State::Giving { frozen } => frozen.start..self.range.end,
+            State::Whole | State::Receiving { .. } => self.range.clone(),
+        }
+    }
+
     /// Advances the node's boundary. A group that has received nothing proves nothing about the groups before it.
     pub(super) fn publish(&self) {
         if let Some(boundary) = self.boundary.as_ref().filter(|_| self.awaited().start > self.range.start) {

@@ -7,9 +7,9 @@ mod simulation;
 
 use super::store::{Group, Store};
 use crate::machine::answer::reply;
-use crate::machine::clock::Role;
+use crate::machine::clock::{Clock, Role};
 use crate::machine::command::Draft;
-use crate::machine::ownership::{Chunk, Export};
+use crate::machine::ownership::{Chunk, Export, give};
 use crate::membership::random;
 use crate::reply::Reply;
 use crate::slots::SLOTS;
@@ -18,6 +18,7 @@ use raftyard_node::calls::Calls;
 use raftyard_node::settings::NodeConfig;
 use raftyard_node::{GroupId, Node, ReadMode};
 use sender::Source;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -25,7 +26,7 @@ const LOG_TARGET: &str = "raftyard::serve::transfer";
 
 /// How often a node checks whether it is its turn to move slots.
 const INTERVAL: Duration = Duration::from_millis(20);
-/// How often a node checks whether a forced recovery has left one of its groups without some of its slots.
+/// How often a node checks whether a forced recovery has rolled back one of its groups.
 const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
 /// How long attempts must fail before the reason is logged, and the interval between such messages.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -107,23 +108,32 @@ async fn import(store: &Store, target: GroupId, chunk: &Chunk) -> Result<u16, St
     }
 }
 
-/// Makes groups serve the slots that they have received but lost again. On a replica that is only lagging, the command
-/// has no effect, because it is applied after the real import.
+/// Brings groups that a forced recovery has rolled back in line with the boundary.
 async fn repair(store: &Store) {
     loop {
         sleep(REPAIR_INTERVAL).await;
+        let moved = store.layout.moved_slots(&store.membership.boundary);
         for (indexes, slots) in store.layout.generations() {
-            let received = if slots == store.layout.current { SLOTS } else { store.membership.boundary.of(slots) };
-            for group in &store.groups[indexes] {
-                let awaited = group.clock.lock().awaited.clone();
-                if awaited.start < awaited.end.min(received) && group.role().leads() {
-                    let export = Export::empty(awaited.start..awaited.end.min(received));
-                    let chunk = export.chunks(random(), CHUNK_BYTES_MAX).next().expect("an export is never empty");
-                    drop(import(store, group.handle.id(), &chunk).await);
+            let served = if slots == store.layout.current { moved..SLOTS } else { 0..moved };
+            for group in store.groups[indexes].iter().filter(|group| group.role().leads()) {
+                let command = repair_command(&group.clock.lock(), &served);
+                if let Some(command) = command {
+                    drop(Leader { store, group }.propose(command).await);
                 }
             }
         }
     }
+}
+
+/// Returns the next command that a group needs, if its generation should serve the slots `served`. On a replica that is
+/// only lagging, the command has no effect, because it is applied after the real import or `Give`.
+fn repair_command(Clock { awaited, retained, .. }: &Clock, served: &Range<u16>) -> Option<Draft> {
+    let lost = awaited.start..awaited.end.min(served.end);
+    if !lost.is_empty() {
+        return Export::empty(lost).chunks(random(), CHUNK_BYTES_MAX).next().map(|chunk| chunk.command());
+    }
+    let moved = retained.start..retained.end.min(served.start);
+    (!moved.is_empty()).then(|| give(moved.end..moved.end))
 }
 
 /// A group that this node should lead.
@@ -182,6 +192,33 @@ impl Source for Leader<'_> {
         match call.await.map_err(|error| format!("node {leader}: {error}"))?[..] {
             [APPLIED, low, high] => Ok(u16::from_le_bytes([low, high])),
             ref failure => Err(String::from_utf8_lossy(failure.get(1..).unwrap_or_default()).into_owned()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::answer::not_served_by;
+    use crate::machine::command::{Operation, encode};
+    use crate::machine::{Clocks, Machine};
+    use crate::slots::Slots;
+    use raftyard_node::NodeId;
+    use std::sync::Arc;
+
+    #[test]
+    fn a_recreated_group_is_repaired_to_serve_only_its_side_of_the_boundary() {
+        for (generation, served) in [(0, 100..SLOTS), (1, 100..SLOTS), (1, 0..100), (1, 0..0), (0, 0..SLOTS)] {
+            let group = Slots::new(1).with_generation(generation).group(0);
+            let clock = Clocks::new(NodeId(1), Arc::default(), Arc::default()).of(group);
+            let mut machine = Machine::of_group(group, Some(clock.clone()), None);
+            let next_command = || repair_command(&clock.lock(), &served);
+            let commands = std::iter::from_fn(next_command).map(|command| machine.change(&command.stamp(1, 0), 0));
+            assert!(commands.take(3).count() < 3, "the repair does not end");
+            for slot in [0, 99, 100, SLOTS - 1] {
+                let answer = machine.change(&encode(Operation::Get, slot, 1, [&b"k"[..]].into_iter()), 0);
+                assert_eq!(not_served_by(&answer).is_none(), served.contains(&slot), "slot {slot} of {served:?}");
+            }
         }
     }
 }
