@@ -6,7 +6,7 @@ use crate::membership::topology::Id;
 use raftyard_node::entries::{LogIndex, Term};
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::{GroupStatus, PeerStatus, RoleName};
-use raftyard_node::{Configuration, GroupId, Member, NodeId, ReplicaId};
+use raftyard_node::{Configuration, GroupConfig, GroupId, Member, NodeId, ReplicaId};
 use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,21 +24,57 @@ pub(super) struct Group {
     configuration_index: u64,
     pub(super) leader: Option<Id>,
     term: u64,
+    /// The leader of each term that has had a leader.
+    pub(super) leaders: BTreeMap<u64, Id>,
     last: u64,
     commit: u64,
     pub(super) replicas: BTreeMap<Id, Replica>,
+    /// The last replica that each node has deleted.
+    deleted: BTreeMap<Id, ReplicaId>,
 }
 
 impl Group {
-    pub(super) fn new(id: GroupId, voters: Vec<Member>) -> Group {
-        let leader = voters[0].node;
-        let configuration = Arc::new(Configuration::new(voters).expect("distinct").preferring(leader));
-        let replica = |member: &Member| {
-            (member.node.0, Replica { id: member.replica, last: 1, configuration: Arc::clone(&configuration) })
-        };
-        let replicas = configuration.members().iter().map(replica).collect();
-        let leader = Some(leader.0);
-        Group { id, configuration, configuration_index: 1, leader, term: 1, last: 1, commit: 1, replicas }
+    /// A group that no node has created yet.
+    pub(super) fn new(config: &GroupConfig) -> Group {
+        let (id, configuration) = (config.group, initial_configuration(config));
+        let (leaders, replicas, deleted) = Default::default();
+        Group {
+            id,
+            configuration,
+            configuration_index: 1,
+            leader: None,
+            term: 1,
+            leaders,
+            last: 1,
+            commit: 0,
+            replicas,
+            deleted,
+        }
+    }
+
+    /// A group that all of its members have created, and that its preferred leader leads.
+    pub(super) fn running(config: &GroupConfig) -> Group {
+        let mut group =
+            Group { commit: 1, leader: config.preferred_leader.map(|leader| leader.0), ..Group::new(config) };
+        group.leaders.extend(group.leader.map(|leader| (group.term, leader)));
+        config.configuration.members().iter().for_each(|member| group.create(member.node.0, config));
+        group
+    }
+
+    pub(super) fn create(&mut self, node: Id, config: &GroupConfig) {
+        let id = config.configuration.member_on(NodeId(node)).expect("an initial member").replica;
+        self.add_replica(node, Replica { id, last: 1, configuration: initial_configuration(config) });
+    }
+
+    pub(super) fn join(&mut self, node: Id, id: ReplicaId) {
+        self.add_replica(node, Replica { id, last: 0, configuration: Configuration::joining().into() });
+    }
+
+    pub(super) fn delete(&mut self, node: Id) -> ReplicaId {
+        let id = self.replicas.remove(&node).expect("a replica").id;
+        self.deleted.insert(node, id);
+        self.leader = self.leader.filter(|leader| *leader != node);
+        id
     }
 
     /// Runs the group for one tick on the nodes that are `up`.
@@ -145,6 +181,13 @@ impl Group {
         })
     }
 
+    /// The library rejects a second replica on a node, and the id of a replica that the node has deleted.
+    fn add_replica(&mut self, node: Id, replica: Replica) {
+        if self.deleted.get(&node) < Some(&replica.id) {
+            self.replicas.entry(node).or_insert(replica);
+        }
+    }
+
     fn holds(&self, member: &Member, up: &BTreeSet<Id>, index: u64) -> bool {
         let replica = self.replicas.get(&member.node.0).filter(|_| up.contains(&member.node.0));
         replica.is_some_and(|replica| replica.id == member.replica && replica.last >= index)
@@ -152,6 +195,7 @@ impl Group {
 
     fn elect(&mut self, node: Id) {
         (self.leader, self.term) = (Some(node), self.term + 1);
+        self.leaders.insert(self.term, node);
         self.append_entry();
     }
 
@@ -165,4 +209,8 @@ impl Group {
         let leader = self.leader.and_then(|leader| self.replicas.get_mut(&leader)).expect("a leader has a replica");
         (leader.last, leader.configuration) = (self.last, Arc::clone(&self.configuration));
     }
+}
+
+fn initial_configuration(config: &GroupConfig) -> Arc<Configuration> {
+    Arc::new(config.configuration.clone().preferring(config.preferred_leader.expect("the topology names a leader")))
 }

@@ -1,9 +1,9 @@
 //! Runs every membership operation under seeded fault schedules.
 //!
-//! The decisions are the real ones: placement, admission, the coordinator's checks, the leaders' steps and the plan of
-//! a recovery. Raft, the network and time are [modelled](group). Each scenario runs once without faults, and then once
-//! for each of its ticks and each node, with that node dying at that tick and later starting slowly. The seed chooses
-//! the delays, the lost reports and a second victim.
+//! The decisions are the real ones: placement, admission, the coordinator's checks, the leaders' steps, the epochs of
+//! a resharding and the plan of a recovery. Raft, the network, time and the movement of slots are [modelled](group). Each
+//! scenario runs once without faults, and then once for each of its ticks and each node, with that node dying at that
+//! tick and later starting slowly. The seed chooses the delays, the lost reports and a second victim.
 //!
 //! Set `RAFTYARD_MEMBERSHIP_SEEDS` to run more than one seed.
 
@@ -27,6 +27,12 @@ enum Command {
     /// A change, and the node that it adds.
     Change(Change, Option<Id>),
     Recover,
+    /// The operator waits for one tick.
+    Pause,
+    /// The operator waits until the first slots have moved.
+    AwaitSlots,
+    /// A node dies. It returns only if the schedule chooses it as a victim.
+    Kill(Id),
 }
 
 #[derive(Debug)]
@@ -95,6 +101,12 @@ impl Scenario {
             let result = match commands.front() {
                 Some(Command::Change(change, joining)) => world.change(change, *joining),
                 Some(Command::Recover) => recover(world, &mut suspected, tick),
+                Some(Command::AwaitSlots) if !world.has_moved_slots() => Err(Failure::later("no slot has moved")),
+                Some(Command::Pause | Command::AwaitSlots) => Ok(()),
+                Some(Command::Kill(node)) => {
+                    world.kill(*node);
+                    Ok(())
+                }
                 None if world.is_settled() && faults.iter().all(|fault| fault.starts < tick) => return tick,
                 None => Ok(()),
             };
@@ -103,6 +115,10 @@ impl Scenario {
                 Err(Failure::Later(_)) => {}
                 // The removal has finished, so it is too late to cancel it.
                 Err(Failure::Refused(why)) if why.contains("was removed") => drop(commands.pop_front()),
+                // The node has returned, and is the only survivor of a recovery.
+                Err(Failure::Refused(why)) if why.contains("no active node") => drop(commands.pop_front()),
+                // The operator repeats the command until the previous resharding has finished.
+                Err(Failure::Refused(why)) if why.contains("already changing") => {}
                 Err(failure) => panic!("{failure}"),
             }
             world.tick();
@@ -142,6 +158,10 @@ fn drain(node: Id, undo: bool) -> Command {
 
 fn rebalance(replicas: usize) -> Command {
     Command::Change(Change::Rebalance { replicas: Some(replicas) }, None)
+}
+
+fn reshard(groups: u16) -> Command {
+    Command::Change(Change::Reshard { groups }, None)
 }
 
 fn scenario(members: Id, spares: Id, dead: &'static [Id], commands: &[Command]) -> Scenario {
@@ -187,6 +207,28 @@ fn changing_the_number_of_replicas_keeps_the_lower_tolerance() {
 fn a_recovery_never_removes_a_running_node() {
     scenario(3, 2, &[2, 3], &[Command::Recover, add(4), add(5)]).explore();
     Scenario { replicas: 4, ..scenario(4, 2, &[3, 4], &[Command::Recover, add(5), add(6)]) }.explore();
+}
+
+#[test]
+fn a_resharding_deletes_all_old_replicas_and_no_others() {
+    // The second command is too late to cancel the resharding, so it starts another resharding.
+    scenario(4, 0, &[], &[reshard(1), Command::AwaitSlots, reshard(3)]).explore();
+}
+
+#[test]
+fn a_cancellation_deletes_all_new_replicas_and_no_others() {
+    scenario(3, 0, &[], &[reshard(2), Command::Pause, reshard(3), reshard(2)]).explore();
+}
+
+#[test]
+fn a_resharding_finishes_while_a_dead_node_is_replaced() {
+    scenario(3, 1, &[], &[reshard(2), Command::Kill(3), replace(3, 4)]).explore();
+}
+
+#[test]
+fn a_resharding_finishes_after_a_recovery() {
+    let lose_majority = [reshard(2), Command::Kill(2), Command::Kill(3), Command::Recover];
+    scenario(3, 0, &[], &[&lose_majority[..], &[remove(2, Some(1)), remove(3, Some(1))]].concat()).explore();
 }
 
 #[test]

@@ -4,12 +4,12 @@ use super::group::{Group, Replica};
 use crate::membership::admission::{self, Admission};
 use crate::membership::cluster_state::ClusterState;
 use crate::membership::data_dir::Record;
-use crate::membership::protocol::{self, Change, Failure, Identity};
+use crate::membership::protocol::{self, Change, Failure, Identity, Report};
 use crate::membership::reconcile::{self, Action};
-use crate::membership::topology::{Id, NodeState, Topology};
-use crate::membership::{Phase, View, changes, recovery, status};
-use crate::slots::Slots;
-use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
+use crate::membership::topology::{Id, NodeState, Topology, initial_config};
+use crate::membership::{Phase, View, changes, recovery, resharding, status};
+use crate::slots::{SLOTS, Slots};
+use raftyard_node::{Configuration, GroupId, ReplicaId};
 use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,10 @@ pub(super) struct World {
     pub(super) rng: Rng,
     now: Instant,
     hosts: BTreeMap<Id, Host>,
-    groups: Vec<Group>,
+    /// All groups that any epoch has had.
+    groups: BTreeMap<GroupId, Group>,
+    /// The number of slots that each generation of groups has received.
+    received: BTreeMap<u16, u16>,
     /// The last epoch that was committed.
     topology: Arc<Topology>,
     /// Every action, in order.
@@ -45,18 +48,17 @@ impl World {
         let (slots, initial_members) =
             (Slots::new(GROUPS), (1..=members).map(|id| (id, Identity::of_test(id).record())));
         let topology = Arc::new(Topology::bootstrap(1, initial_members.collect(), slots, Some(replicas)));
-        let member = |id: &Id| Member { replica: ReplicaId(*id), node: NodeId(*id) };
-        let groups = topology.initial.iter().enumerate();
-        let groups =
-            groups.map(|(group_index, nodes)| Group::new(slots.group(group_index), nodes.iter().map(member).collect()));
+        let configs =
+            topology.initial.iter().enumerate().flat_map(|(index, nodes)| initial_config(slots.group(index), nodes));
+        let groups = configs.map(|config| (config.group, Group::running(&config)));
         let host = |node| {
             let record =
                 Record { node, topology: (node <= members).then(|| Arc::clone(&topology)), ..Record::default() };
             (node, Host { record, process: None, delay: 0 })
         };
         let (groups, hosts) = (groups.collect(), (1..=members + spares).map(host).collect());
-        let mut world =
-            World { rng: Rng::new(seed), now: Instant::now(), hosts, groups, topology, history: Vec::new() };
+        let (rng, received) = (Rng::new(seed), [(0, SLOTS)].into());
+        let mut world = World { rng, now: Instant::now(), hosts, groups, received, topology, history: Vec::new() };
         (1..=members + spares).for_each(|id| world.start(id, 0));
         (0..3).for_each(|_| world.tick());
         world
@@ -66,7 +68,7 @@ impl World {
         let delay = if self.serving().contains(&id) { self.rng.below(DETECTION_TICKS_MAX + 1) } else { 0 };
         let host = self.hosts.get_mut(&id).expect("a host");
         (host.process, host.delay) = (None, delay);
-        self.groups.iter_mut().for_each(|group| group.leader = group.leader.filter(|leader| *leader != id));
+        self.groups.values_mut().for_each(|group| group.leader = group.leader.filter(|leader| *leader != id));
         self.history.push(format!("node {id} dies"));
     }
 
@@ -84,12 +86,13 @@ impl World {
     pub(super) fn tick(&mut self) {
         self.now += TICK;
         let serving = self.serving();
-        self.groups.iter_mut().for_each(|group| group.tick(&serving, &mut self.rng));
+        self.groups.values_mut().for_each(|group| group.tick(&serving, &mut self.rng));
         for id in Vec::from_iter(self.hosts.keys().copied()) {
             self.run_node(id);
         }
         if let Some(coordinator) = self.coordinator() {
-            let next = changes::updated(self.cluster_state(coordinator), &self.topology);
+            let mut next = changes::updated(self.cluster_state(coordinator), &self.topology);
+            resharding::advance(self.cluster_state(coordinator), &mut next);
             self.commit(coordinator, next);
         }
     }
@@ -128,7 +131,8 @@ impl World {
         if !survivors.iter().all(|id| self.serving().contains(id)) {
             return Err(Failure::later("a survivor does not reply"));
         }
-        let plan = recovery::plan(survivors.iter().flat_map(|id| self.replicas_of(*id)).collect(), GROUPS.into());
+        let layout = self.topology.layout();
+        let plan = recovery::plan(survivors.iter().flat_map(|id| self.replicas_of(*id)).collect(), layout.groups());
         if plan.is_empty() {
             return Ok(());
         }
@@ -138,10 +142,10 @@ impl World {
         let mut next = Topology::clone(&self.topology);
         next.abandon(&Vec::from_iter(lost.iter().copied())).map_err(Failure::Refused)?;
         for (group_index, best) in plan {
-            let known = |node| &self.groups[group_index].replicas[&node].configuration;
+            let known = |node| &self.groups[&layout.group(group_index)].replicas[&node].configuration;
             let learners =
                 best.map(|node| recovery::learners(self.cluster_state(node), known(node))).unwrap_or_default();
-            let group = &mut self.groups[group_index];
+            let group = self.groups.get_mut(&layout.group(group_index)).expect("a group of the layout");
             let copies = |group: &Group| survivors.iter().filter(|id| group.is_complete_member(**id)).count();
             let before = copies(group);
             group.force(best.unwrap_or(survivors[0]), ReplicaId(next.first_replica() + 999), learners);
@@ -152,15 +156,24 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether all groups are led and on their assigned nodes, and no node is still leaving.
+    /// Returns whether all groups are led and on their assigned nodes, no node is still leaving, and no
+    /// resharding is in progress or has left replicas behind.
     pub(super) fn is_settled(&self) -> bool {
         let is_in_place = |(group, wanted): (&Group, &Vec<Id>)| {
             let voters: BTreeSet<Id> = group.configuration.voters().map(|voter| voter.node.0).collect();
             let has_only_voters = group.configuration.members().len() == voters.len();
             group.leader == Some(wanted[0]) && has_only_voters && voters == wanted.iter().copied().collect()
         };
-        self.groups.iter().zip(&self.topology.placement).all(is_in_place)
+        let layout = self.topology.layout();
+        let mut obsolete = self.groups.values().filter(|group| layout.index_of(group.id).is_none());
+        self.current_groups().zip(&self.topology.placement).all(is_in_place)
+            && layout.next.is_none()
+            && obsolete.all(|group| group.replicas.keys().all(|id| self.topology.removed.contains(id)))
             && self.topology.nodes.values().all(|node| node.state != NodeState::Leaving)
+    }
+
+    pub(super) fn has_moved_slots(&self) -> bool {
+        self.received.len() > 1
     }
 
     fn run_node(&mut self, id: Id) {
@@ -184,12 +197,68 @@ impl World {
         self.gossip(id, if is_loading { 50 } else { 75 });
         if self.serving().contains(&id) {
             let (reachable, now) = (self.reachable(), self.now);
-            let statuses = self.groups.iter().filter_map(|group| group.status(id, &reachable)).collect();
+            let statuses = self.groups.values().filter_map(|group| group.status(id, &reachable)).collect();
             self.cluster_state_mut(id).observe(statuses, now);
             for (group, action) in reconcile::plan(self.cluster_state(id)) {
-                self.act(id, self.topology.layout().index_of(group).expect("a group of the cluster"), action);
+                self.act(id, group, action);
             }
+            self.check_leads(id);
+            self.move_slots(id);
         }
+    }
+
+    /// Checks that a node has not attributed a report from another layout to the wrong group.
+    fn check_leads(&self, id: Id) {
+        let cluster_state = self.cluster_state(id);
+        let Some(layout) = cluster_state.layout().filter(|layout| layout.was_resharded()) else { return };
+        for (report, lead) in cluster_state.leads().into_iter().flatten() {
+            let group = &self.groups[&layout.group(lead.group_index)];
+            assert_eq!(
+                group.leaders.get(&lead.term),
+                Some(&report.node),
+                "node {id} is wrong about group {}",
+                group.id
+            );
+        }
+    }
+
+    /// Moves the slots that the old and the new group at a node's boundary share, if the node leads that old group.
+    fn move_slots(&mut self, id: Id) {
+        let cluster_state = self.cluster_state(id);
+        let Some(next) = cluster_state.layout().and_then(|layout| layout.next) else { return };
+        let (view, start) = (View::new(cluster_state, &View::default(), self.now), cluster_state.boundary.of(next));
+        if !view.moves_slots || start == SLOTS {
+            return;
+        }
+        let [(old, old_end), (new, new_end)] = [view.layout.current, next].map(|slots| {
+            let group_index = slots.index_of_slot(start);
+            (&self.groups[&slots.group(group_index)], slots.half_open_range(group_index).end)
+        });
+        if old.leader != Some(id) || new.leader.is_none() {
+            return;
+        }
+        let end = old_end.min(new_end);
+        cluster_state.boundary.advance(next, end);
+        // A voter without a replica cannot create it while the group has no leader, so it cannot help to elect one.
+        let missing = new.configuration.voters().find(|voter| !new.replicas.contains_key(&voter.node.0));
+        assert_eq!(missing, None, "slots have moved to group {} before a voter has created it", new.id);
+        self.received.entry(next.generation()).and_modify(|received| *received = end.max(*received)).or_insert(end);
+        self.history.push(format!("node {id} moves slots {start}..{end}"));
+    }
+
+    /// Returns whether a group has received slots that no later generation has received.
+    fn holds_slots(&self, group: GroupId) -> bool {
+        let slots = Slots::from_group_id(group).expect("a group of the server");
+        let Some(range) = slots.index_with_slots(group).map(|index| slots.half_open_range(index)) else { return false };
+        let received = self.received.get(&slots.generation()).copied().unwrap_or(0);
+        let given = self.received.range(slots.generation() + 1..).map(|(_, end)| *end).max().unwrap_or(0);
+        range.start.max(given) < range.end.min(received)
+    }
+
+    /// The groups of the last epoch, in the order of their indexes.
+    fn current_groups(&self) -> impl Iterator<Item = &Group> {
+        let layout = self.topology.layout();
+        (0..=layout.groups()).map(move |group_index| &self.groups[&layout.group(group_index)])
     }
 
     /// Lets a node ask each of the others for its report, with some probability.
@@ -206,7 +275,7 @@ impl World {
             let process = self.hosts.get_mut(other).and_then(|host| host.process.as_mut());
             let answer = process.filter(|process| process.own.phase != Phase::Loading).map(|process| {
                 sender.into_iter().for_each(|sender| process.handle_sender(sender, now));
-                process.own.clone()
+                Report { boundary: process.boundary.encode(), ..process.own.clone() }
             });
             self.cluster_state_mut(id)
                 .handle_report(ports.clients.clone(), answer.ok_or(Failure::Unreachable(String::new())));
@@ -216,27 +285,30 @@ impl World {
         }
     }
 
-    fn act(&mut self, id: Id, group_index: usize, action: Action) {
-        self.history.push(format!("node {id}, group {group_index}: {action:?}"));
+    fn act(&mut self, id: Id, group: GroupId, action: Action) {
+        self.history.push(format!("node {id}, group {group}: {action:?}"));
         let (serving, reachable) = (self.serving(), self.reachable());
-        let wanted = self.cluster_state(id).own.topology.as_ref().expect("a member").placement[group_index].len();
-        let group = &mut self.groups[group_index];
+        let is_needed = self.topology.layout().index_of(group).is_some() || self.holds_slots(group);
+        let known = Arc::clone(self.cluster_state(id).own.topology.as_ref().expect("a member"));
+        let group = self.groups.get_mut(&group).expect("a group of a committed epoch");
         match action {
-            Action::Create(_) => unreachable!("no scenario changes the number of groups"),
-            Action::Join(replica) => {
-                group
-                    .replicas
-                    .insert(id, Replica { id: replica, last: 0, configuration: Configuration::joining().into() });
-            }
+            Action::Create(config) => group.create(id, &config),
+            Action::Join(replica) => group.join(id, replica),
             Action::Delete => {
-                let deleted = group.replicas.remove(&id).expect("a replica");
-                assert!(group.configuration.node_of(deleted.id).is_none(), "node {id} deleted a member's replica");
+                let deleted = group.delete(id);
+                assert!(
+                    !is_needed || group.configuration.node_of(deleted).is_none(),
+                    "node {id} deleted a member's replica"
+                );
             }
             Action::Transfer(to) => group.transfer(to.0, &serving),
             Action::Change(index, changes) => {
                 let before = Arc::clone(&group.configuration);
                 group.change(index, &changes);
-                check_tolerance(group, &before, &reachable, wanted);
+                let wanted = &known.placement[known.layout().index_of(group.id).expect("the leader knows the group")];
+                if is_needed {
+                    check_tolerance(group, &before, &reachable, wanted.len());
+                }
                 // The library promotes these learners without asking.
                 assert_eq!(group.configuration.promoting().count(), 0, "a promotion was left to the library");
             }
@@ -248,12 +320,12 @@ impl World {
             let Replica { id, last, configuration } = group.replicas.get(&node).filter(|replica| replica.last > 0)?;
             Some((node, protocol::Replica::new(group_index, *id, (0, *last), configuration)))
         };
-        self.groups.iter().enumerate().filter_map(describe).collect()
+        self.current_groups().enumerate().filter_map(describe).collect()
     }
 
     /// Returns the leader of the topology's group, after it has read the last epoch.
     fn coordinator(&mut self) -> Option<Id> {
-        let (group, topology) = (self.groups.last()?, Arc::clone(&self.topology));
+        let (group, topology) = (self.current_groups().last()?, Arc::clone(&self.topology));
         let leader = group.leader.filter(|_| group.has_quorum(&group.configuration, &self.serving(), 1))?;
         self.cluster_state_mut(leader).adopt(&topology);
         Some(leader)
@@ -263,6 +335,11 @@ impl World {
         if next != *self.topology {
             let next = Arc::new(Topology { epoch: next.epoch + 1, ..next });
             self.cluster_state_mut(coordinator).adopt(&next);
+            let layout = next.layout();
+            for (group_index, nodes) in (usize::from(layout.current.groups())..).zip(&next.creating) {
+                let config = initial_config(layout.group(group_index), nodes).expect("distinct nodes");
+                self.groups.entry(config.group).or_insert_with(|| Group::new(&config));
+            }
             self.topology = next;
         }
     }
