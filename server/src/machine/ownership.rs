@@ -50,9 +50,9 @@ pub(crate) struct Chunk {
     pub(crate) slots: Range<u16>,
     /// Differs between exports. Two exports of the same slots need not have the same bytes.
     attempt: u64,
-    /// The position of this chunk, and the number of chunks in the export.
-    number: u32,
-    count: u32,
+    /// The position of this chunk in the export, and the size of the export.
+    offset: u64,
+    export_bytes: u64,
     data: Bytes,
 }
 
@@ -180,14 +180,15 @@ impl Ownership {
 impl Staged {
     /// Returns all chunks of an export when its last chunk arrives. A first chunk discards any incomplete export.
     fn add(&mut self, chunk: &Chunk) -> Result<Option<Vec<Bytes>>, ErrorText> {
-        if chunk.number == 0 {
+        if chunk.offset == 0 {
             *self = Staged { attempt: chunk.attempt, chunks: Vec::new() };
         }
-        if (chunk.attempt, chunk.number as usize) != (self.attempt, self.chunks.len()) {
+        let staged_bytes: u64 = self.chunks.iter().map(|data| data.len() as u64).sum();
+        if (chunk.attempt, chunk.offset) != (self.attempt, staged_bytes) {
             return Err("the chunk does not continue the export that the group is receiving".into());
         }
         self.chunks.push(chunk.data.clone());
-        Ok((self.chunks.len() == chunk.count as usize).then(|| std::mem::take(self).chunks))
+        Ok((staged_bytes + chunk.data.len() as u64 == chunk.export_bytes).then(|| std::mem::take(self).chunks))
     }
 }
 
@@ -215,18 +216,22 @@ impl Export {
 
     /// Divides the export into chunks. `attempt` must never have been used before.
     pub(crate) fn chunks(&self, attempt: u64, bytes_max: usize) -> impl Iterator<Item = Chunk> {
-        let count = self.data.len().div_ceil(bytes_max) as u32;
-        (0..).zip(self.data.chunks(bytes_max)).map(move |(number, data)| Chunk {
-            slots: self.slots.clone(),
-            attempt,
-            number,
-            count,
-            data: self.data.slice_ref(data),
-        })
+        let (slots, export_bytes) = (self.slots.clone(), self.data.len() as u64);
+        Chunk { slots, attempt, offset: 0, export_bytes, data: self.data.clone() }.split(bytes_max)
     }
 }
 
 impl Chunk {
+    /// Divides the chunk into chunks with at most `bytes_max` bytes of data.
+    pub(crate) fn split(self, bytes_max: usize) -> impl Iterator<Item = Chunk> {
+        (0..self.data.len()).step_by(bytes_max).map(move |start| Chunk {
+            slots: self.slots.clone(),
+            offset: self.offset + start as u64,
+            data: self.data.slice(start..self.data.len().min(start + bytes_max)),
+            ..self
+        })
+    }
+
     pub(crate) fn command(&self) -> Draft {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
@@ -238,15 +243,16 @@ impl Chunk {
         bytes.put_u16_le(self.slots.start);
         bytes.put_u16_le(self.slots.end);
         bytes.put_u64_le(self.attempt);
-        bytes.put_u32_le(self.number);
-        bytes.put_u32_le(self.count);
+        bytes.put_u64_le(self.offset);
+        bytes.put_u64_le(self.export_bytes);
         bytes.put_slice(&self.data);
     }
 
     pub(crate) fn decode(mut data: Bytes) -> Option<Chunk> {
         let slots = data.try_get_u16_le().ok()?..data.try_get_u16_le().ok()?;
         let attempt = data.try_get_u64_le().ok()?;
-        let (number, count) = (data.try_get_u32_le().ok()?, data.try_get_u32_le().ok()?);
-        (!slots.is_empty() && slots.end <= SLOTS).then_some(Chunk { slots, attempt, number, count, data })
+        let (offset, export_bytes) = (data.try_get_u64_le().ok()?, data.try_get_u64_le().ok()?);
+        let is_valid = !slots.is_empty() && slots.end <= SLOTS && !data.is_empty();
+        is_valid.then_some(Chunk { slots, attempt, offset, export_bytes, data })
     }
 }

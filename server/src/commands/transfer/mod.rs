@@ -85,7 +85,7 @@ async fn send(store: &Store) {
 async fn receive(store: &Store) {
     while let Some(call) = store.transport.calls.next().await {
         let result = match decode(call.data().clone()) {
-            Some((target, chunk)) => import(store, target, &chunk).await,
+            Some((target, chunk)) => import(store, target, chunk).await,
             None => Err("the node does not support the request".to_owned()),
         };
         call.reply(match result {
@@ -100,12 +100,17 @@ fn decode(mut data: Bytes) -> Option<(GroupId, Chunk)> {
     Some((GroupId(data.try_get_u64_le().ok()?), Chunk::decode(data)?))
 }
 
-async fn import(store: &Store, target: GroupId, chunk: &Chunk) -> Result<u16, String> {
+/// Proposes a chunk, in several entries if the sender's limit on entries is higher than this node's.
+async fn import(store: &Store, target: GroupId, chunk: Chunk) -> Result<u16, String> {
     let group = store.group_with_id(target).ok_or("the receiving node does not know the new group yet")?;
-    match (Leader { store, group }).propose(chunk.command()).await? {
-        Reply::Integer(served_end) => Ok(served_end as u16),
-        _ => unreachable!("an import returns a slot"),
+    let mut served_end = 0;
+    for part in chunk.split(store.transport.chunk_bytes_max) {
+        let Reply::Integer(slot) = (Leader { store, group }).propose(part.command()).await? else {
+            unreachable!("an import returns a slot")
+        };
+        served_end = slot as u16;
     }
+    Ok(served_end)
 }
 
 /// Brings groups that a forced recovery has rolled back in line with the boundary.

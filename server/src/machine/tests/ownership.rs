@@ -1,7 +1,7 @@
 //! What a slot takes along when it moves, and what the groups do in the meantime.
 
 use super::super::answer::not_served_by;
-use super::super::ownership::{Export, give};
+use super::super::ownership::{Chunk, Export, give};
 use super::*;
 use crate::slots::{SLOTS, Slots};
 
@@ -77,4 +77,17 @@ fn an_empty_export_opens_only_slots_that_the_group_has_not_received() {
     import(&mut new, &freeze(&mut old, 1), 1);
     [&mut new, &mut recreated].into_iter().for_each(|machine| import(machine, &Export::empty(0..SLOTS), 1));
     assert_eq!([new.ask(1, "get k"), recreated.ask(1, "get k")], [Reply::text("v"), Reply::Missing]);
+}
+
+#[test]
+fn the_chunks_of_two_exports_are_never_mixed() {
+    let [mut old, mut new] = groups();
+    old.ask(1, &format!("set k {}", "v".repeat(100)));
+    let export = freeze(&mut old, 1);
+    let [first, second] = [1, 2].map(|attempt| Vec::from_iter(export.chunks(attempt, 100)));
+    let mut apply = |chunk: &Chunk| reply(new.change(&chunk.command().stamp(1, 0), 0));
+    assert_eq!([apply(&first[0]), apply(&second[0])], [Reply::Integer(0), Reply::Integer(0)]);
+    assert_rejected(apply(&first[1]), "does not continue the export");
+    let results: Vec<_> = second[1].clone().split(7).map(|part| apply(&part)).collect();
+    assert_eq!(results.last(), Some(&Reply::Integer(SLOTS.into())));
 }
