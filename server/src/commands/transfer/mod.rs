@@ -16,7 +16,7 @@ use crate::slots::SLOTS;
 use bytes::{Buf, Bytes};
 use raftyard_node::calls::Calls;
 use raftyard_node::settings::NodeConfig;
-use raftyard_node::{GroupId, Node, ReadMode};
+use raftyard_node::{GroupId, Node, NodeId, ReadMode};
 use sender::Source;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -148,6 +148,11 @@ struct Leader<'a> {
 }
 
 impl Leader<'_> {
+    fn leader_of(&self, target: GroupId) -> Result<NodeId, String> {
+        let leader = self.store.membership.view().group(target).and_then(|group| group.leader);
+        leader.ok_or_else(|| format!("group {target} has no leader"))
+    }
+
     async fn stamp(&self, draft: Draft) -> Result<Bytes, String> {
         let not_leader =
             || format!("node {} does not lead group {}", self.store.membership.own(), self.group.handle.id());
@@ -187,13 +192,15 @@ impl Source for Leader<'_> {
         checked(self.group.read(ReadMode::Index, query).await.map_err(|error| error.to_string())?)
     }
 
+    fn check_leader(&self, target: GroupId) -> Result<(), String> {
+        self.leader_of(target).map(drop)
+    }
+
     async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<u16, String> {
-        let membership = &self.store.membership;
-        let leader = membership.view().group(target).and_then(|group| group.leader);
-        let leader = leader.ok_or_else(|| format!("group {target} has no leader"))?;
+        let leader = self.leader_of(target)?;
         let mut data = [&[IMPORT], &target.0.to_le_bytes()[..]].concat();
         chunk.encode(&mut data);
-        let call = membership.call(leader, data).ok_or("the node is shutting down")?;
+        let call = self.store.membership.call(leader, data).ok_or("the node is shutting down")?;
         match call.await.map_err(|error| format!("node {leader}: {error}"))?[..] {
             [APPLIED, low, high] => Ok(u16::from_le_bytes([low, high])),
             ref failure => Err(String::from_utf8_lossy(failure.get(1..).unwrap_or_default()).into_owned()),

@@ -28,6 +28,9 @@ pub(super) trait Source {
 
     async fn read(&self, draft: Draft) -> Result<Reply, String>;
 
+    /// Fails if a new group has no leader.
+    fn check_leader(&self, target: GroupId) -> Result<(), String>;
+
     /// Has a new group apply a chunk. Returns the first slot that the new group does not serve yet.
     async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<u16, String>;
 }
@@ -48,6 +51,8 @@ pub(super) async fn move_slots(
         let by_size = STEP_BYTES * u64::from(slots.end - start) / source.bytes().max(1);
         let end = start + by_size.clamp(1, STEP_SLOTS_MAX) as u16;
         let end = end.min(slots.end).min(next.half_open_range(next.index_of_slot(start)).end);
+        // The old group should keep serving slots that cannot move yet.
+        source.check_leader(next.group(next.index_of_slot(start)))?;
         source.propose(give(start..end)).await?;
         // Another leader may have frozen more slots, or may have moved some.
         let Reply::Value(export) = source.read(Export::query()).await? else { unreachable!("an export is a value") };

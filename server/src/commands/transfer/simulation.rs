@@ -223,6 +223,10 @@ impl Source for Sender {
         checked(group.leader.read(&draft.stamp(group.now, 0)))
     }
 
+    fn check_leader(&self, _: GroupId) -> Result<(), String> {
+        if self.one_in(30) { Err("the new group has no leader".to_owned()) } else { Ok(()) }
+    }
+
     async fn deliver(&self, target: GroupId, chunk: Chunk) -> Result<u16, String> {
         let group_index = self.world.borrow().layout.index_of(target).expect("a new group");
         match self.request(group_index, chunk.command()).await? {

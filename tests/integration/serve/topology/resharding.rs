@@ -149,6 +149,9 @@ fn a_resharding_that_waits_for_a_lost_node_rejects_conflicts_and_finishes_after_
     cluster.kill(2);
     assert!(cluster.wait_for_moved_slots(0, FIRST_LOST_SLOT.into()));
     assert!(cluster.cluster_command(0, "status", 3).contains("resharding to 600 groups: 10923 of 16384 slots"));
+    // The old group of the next slot is on node 2, and keeps serving it.
+    let count = send_to(cluster.addresses[1], &format!("CLUSTER COUNTKEYSINSLOT {FIRST_LOST_SLOT}\r\n"));
+    assert!(count.starts_with(':'), "{count}");
     for groups in [5, 16] {
         assert!(
             cluster.cluster_command(0, &format!("reshard --groups {groups}"), 1).contains("already changing to 600")
