@@ -99,6 +99,8 @@ impl Job {
         let group = store.group(draft.slot);
         let role = group.role();
         let reservation = match (role, route) {
+            // An exclusive job can be retried on the new group without being overtaken by a later request.
+            (Role::Leader, _) if store.is_about_to_move(draft.slot) => None,
             (Role::Leader | Role::Follower(_), Route::Read(_)) => Some(Reservation::default()),
             (Role::Leader, _) => store.admission.try_admit(&group.account, &draft),
             _ => None,
@@ -276,8 +278,21 @@ fn outcome_of(slot: u16, answer: Bytes) -> Outcome {
     }
 }
 
+/// Runs the command of an exclusive job. If the command meets a frozen slot, it follows the slot to its new group. A
+/// single node would otherwise redirect clients to itself, which only cluster clients understand.
+pub(super) async fn run(store: Arc<Store>, draft: Draft, route: Route) -> Outcome {
+    let (slot, Some(copy)) = (draft.slot, store.layout.next.map(|_| draft.clone())) else {
+        return run_once(store, draft, route).await;
+    };
+    let outcome = run_once(Arc::clone(&store), draft, route).await;
+    if matches!(outcome, Err(Failure::NotServed { .. })) && store.wait_until_moved(slot).await {
+        return run_once(store, copy, route).await;
+    }
+    outcome
+}
+
 /// Runs a command, after setting the group's clock if this node has just been elected, and after waiting for admission.
-pub(super) async fn run(store: Arc<Store>, mut draft: Draft, route: Route) -> Outcome {
+async fn run_once(store: Arc<Store>, mut draft: Draft, route: Route) -> Outcome {
     let (group, mut reservation) = (store.group(draft.slot), Reservation::default());
     let ready = group.take_over(draft.slot, store.membership.all_upgraded()).await;
     // Reads can proceed on followers, and when the disk is full.

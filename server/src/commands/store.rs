@@ -29,9 +29,12 @@ const TICKS_MAX: usize = 64;
 const IDLE_INTERVAL_MIN: Time = 1000;
 /// With many groups, the interval is this much per group, so that a cluster logs at most 100 idle ticks per second.
 const IDLE_INTERVAL_PER_GROUP: Time = 10;
-/// The interval and the number of read retries during a leader change. Some clients never retry.
+/// The interval and the number of retries during a leader change or while a slot moves. Some clients never retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const RETRIES_MAX: usize = 200;
+/// A slot is about to move if it is less than this far above the boundary. That covers several steps of a resharding, so a
+/// request for a higher slot reaches its group long before the slot is frozen.
+const MOVING_SLOTS_MAX: u16 = 2048;
 
 /// The state that a node's connections share. The node replaces it when the layout changes.
 #[derive(Debug)]
@@ -116,6 +119,21 @@ impl Store {
 
     pub(super) fn group(&self, slot: u16) -> &Group {
         &self.groups[self.layout.index_of_slot(slot, &self.membership.boundary)]
+    }
+
+    pub(super) fn is_about_to_move(&self, slot: u16) -> bool {
+        let distance = self.layout.next.and_then(|next| slot.checked_sub(self.membership.boundary.of(next)));
+        distance.is_some_and(|distance| distance < MOVING_SLOTS_MAX)
+    }
+
+    /// Returns whether the slot has moved to its new group within the time that a request may wait.
+    pub(super) async fn wait_until_moved(&self, slot: u16) -> bool {
+        let has_moved = || slot < self.layout.moved_slots(&self.membership.boundary);
+        let mut retries = 0..RETRIES_MAX;
+        while !has_moved() && retries.next().is_some() {
+            Delay::new(RETRY_INTERVAL).await;
+        }
+        has_moved()
     }
 
     pub(super) fn group_with_id(&self, id: GroupId) -> Option<&Group> {

@@ -228,7 +228,7 @@ impl Tail {
 }
 
 /// An encoded command whose times are not filled in yet, so that time spent in a queue does not shorten a key's TTL.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Draft {
     pub(crate) operation: Operation,
     pub(crate) slot: u16,

@@ -100,6 +100,27 @@ fn all_kinds_of_keys_survive_more_and_fewer_groups_a_restart_and_a_backup() {
     }
 }
 
+#[test]
+fn a_client_of_a_single_node_is_not_redirected_and_its_pipelines_stay_in_order() {
+    let mut cluster = Cluster::with_size(1);
+    cluster.flags[0].push("--groups=2".to_owned());
+    cluster.start_node(0);
+    cluster.wait_until_serving();
+    let (stop, mut connection) = (AtomicBool::new(false), cluster.connect(0));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let _stop = StopOnDrop(&stop);
+            cluster.cluster_command(0, "reshard --groups 5", 0);
+        });
+        let requests: Vec<_> = (0..200).map(|number| format!("INCR {}", number % 100)).collect();
+        for round in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+            for (number, reply) in connection.request_all(&requests).iter().enumerate() {
+                assert_eq!(reply.trim_end(), format!(":{}", 2 * round + 1 + number / 100));
+            }
+        }
+    });
+}
+
 /// `RAFTYARD_ROUNDS` and `RAFTYARD_SEED` turn this test into a campaign.
 #[test]
 fn the_history_is_linearizable_while_slots_move_and_nodes_are_killed() {
