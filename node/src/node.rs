@@ -65,6 +65,8 @@ pub struct Node {
     lock: Option<DataDirLock>,
     /// Maximum time that a shutdown waits. It is `None` if the node has no engines.
     close_timeout: Option<Duration>,
+    /// Whether the node has ever lost log records.
+    forgetful: bool,
 }
 
 /// The result of [`Node::begin_shutdown`].
@@ -124,13 +126,13 @@ impl Node {
         machines: Arc<dyn StateMachineFactory>,
     ) -> Result<Node, OpenError> {
         let close_timeout = machines.apply_threads().map(|_| options.engine_close_timeout);
-        let Started { cores, router, lock } = startup::start(config, options, machines)?;
-        Ok(Node { cores, router, node: config.node, lock: Some(lock), close_timeout })
+        let Started { cores, router, lock, forgetful } = startup::start(config, options, machines)?;
+        Ok(Node { cores, router, node: config.node, lock: Some(lock), close_timeout, forgetful })
     }
 
     /// Creates an in-memory node for tests.
     pub(crate) fn in_memory(node: NodeId, core: CoreRunning, router: Arc<Cores>) -> Node {
-        Node { cores: vec![core], router, node, lock: None, close_timeout: None }
+        Node { cores: vec![core], router, node, lock: None, close_timeout: None, forgetful: false }
     }
 
     /// Returns a node that sends requests to `router` but owns no threads, so dropping it stops nothing. It has no address. The
@@ -138,7 +140,7 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn from_mailboxes(node: NodeId, router: Arc<Cores>) -> Node {
-        Node { cores: Vec::new(), router, node, lock: None, close_timeout: None }
+        Node { cores: Vec::new(), router, node, lock: None, close_timeout: None, forgetful: false }
     }
 
     /// Returns a node that sends requests to this node, as [`from_mailboxes`](Node::from_mailboxes) does.
@@ -168,6 +170,14 @@ impl Node {
     #[must_use]
     pub fn cores(&self) -> u16 {
         self.router.count()
+    }
+
+    /// Returns whether this node's disk has ever lost log records. Creating or joining a group on such a node fails with
+    /// [`CreateGroupError::Forgetful`](crate::errors::CreateGroupError::Forgetful), so choose other nodes as the initial
+    /// members of a new group, and add this node with a membership change.
+    #[must_use]
+    pub fn has_lost_records(&self) -> bool {
+        self.forgetful
     }
 
     /// Creates this node's replica of a new group. Call this on every member's node with the same configuration. The

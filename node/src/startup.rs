@@ -99,6 +99,8 @@ pub(crate) struct Started {
     pub(crate) cores: Vec<CoreRunning>,
     pub(crate) router: Arc<Cores>,
     pub(crate) lock: DataDirLock,
+    /// Whether the node has ever lost log records.
+    pub(crate) forgetful: bool,
 }
 
 /// Starts a node. The caller must have validated the settings.
@@ -169,7 +171,7 @@ pub(crate) fn start(
         target: LOG_TARGET,
         node = %config.node, address = %cores[0].address, cores = cores.len(), "the node is serving"
     );
-    Ok(Started { cores, router, lock })
+    Ok(Started { cores, router, lock, forgetful })
 }
 
 /// The manifest is read and written with one operation at a time.

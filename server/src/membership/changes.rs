@@ -141,7 +141,9 @@ pub(super) fn updated(cluster_state: &ClusterState, current: &Topology) -> Topol
     for (id, node) in &mut next.nodes {
         if let Some(report) = cluster_state.report(*id) {
             let mark = report.mark.filter(|_| report.epoch() == current.epoch).or(node.mark);
-            *node = NodeRecord { disk: node.disk, mark, state: node.state, ..report.identity.record() };
+            let has_lost_records = if report.serves() { report.has_lost_records } else { node.has_lost_records };
+            *node =
+                NodeRecord { disk: node.disk, mark, state: node.state, has_lost_records, ..report.identity.record() };
         }
         node.level = cluster_state.level(*id).unwrap_or(node.level);
         node.address = node.address.take().or_else(|| cluster_state.addresses.get(id).cloned());

@@ -74,6 +74,7 @@ impl ClusterState {
                 memory: None,
                 log_level: 0,
                 beacon_trouble: None,
+                has_lost_records: false,
                 boundary: 0,
                 serial: random(),
                 topology,

@@ -215,7 +215,7 @@ impl Identity {
     pub(super) fn record(&self) -> NodeRecord {
         let Identity { cores, level, disk, asked, .. } = *self;
         let (address, zone) = (Some(self.address.clone()), self.zone.clone());
-        NodeRecord { address, zone, cores, level, disk: Some(disk), asked, mark: None, state: NodeState::Active }
+        NodeRecord { address, zone, cores, level, disk: Some(disk), asked, ..NodeRecord::default() }
     }
 }
 
@@ -272,6 +272,9 @@ pub(crate) struct Report {
     pub(super) log_level: u32,
     /// The problem of this node's beacon member. Absent in the reports of earlier releases.
     pub(super) beacon_trouble: Option<String>,
+    /// See [`NodeRecord::has_lost_records`]. False until the node has read its logs.
+    #[serde(default)]
+    pub(super) has_lost_records: bool,
     /// The node's encoded [`Boundary`](crate::layout::Boundary). Zero in the reports of earlier releases.
     #[serde(default)]
     pub(super) boundary: u32,

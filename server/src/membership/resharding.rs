@@ -59,8 +59,22 @@ fn add_next_groups(topology: &mut Topology, groups: u16) -> Result<(), String> {
     nodes.retain(|_, node| node.state != NodeState::Leaving);
     let mut next = placement::initial(&nodes, layout.next.expect("it was just added"), topology.replicas);
     next.truncate(groups.into());
-    topology.placement.splice(before.groups()..before.groups(), next.clone());
-    (topology.resharded, topology.creating) = (Some(layout), next);
+    nodes.retain(|_, node| !node.has_lost_records);
+    if nodes.is_empty() {
+        return Err(
+            "every node has lost log records in the past, and such a node is not allowed to create groups: add or \
+                    replace a node first"
+                .to_owned(),
+        );
+    }
+    // The leaders add the remaining nodes afterwards, as in any other move.
+    let creators = |(wanted, fallback): (&Vec<Id>, &Id)| {
+        let creators: Vec<Id> = wanted.iter().copied().filter(|id| nodes.contains_key(id)).collect();
+        if creators.is_empty() { vec![*fallback] } else { creators }
+    };
+    topology.creating = next.iter().zip(nodes.keys().cycle()).map(creators).collect();
+    topology.placement.splice(before.groups()..before.groups(), next);
+    topology.resharded = Some(layout);
     topology.initial.clear();
     Ok(())
 }
@@ -72,14 +86,15 @@ pub(super) fn advance(cluster_state: &ClusterState, topology: &mut Topology) {
         return;
     }
     // `cluster recover` refers to the groups without a leader by their indexes, which must not change while it runs.
-    if cluster_state.leads().iter().any(Option::is_none) {
-        return;
-    }
+    let Some(leads) = cluster_state.leads().into_iter().collect::<Option<Vec<_>>>() else { return };
+    let next_leads = &leads[usize::from(layout.current.groups())..layout.groups()];
     if topology.creating.is_empty() {
         if layout.moved_slots(&cluster_state.boundary) == SLOTS {
             finish(topology);
         }
-    } else if cluster_state.serving().all(|report| report.layout() == Some(layout) && report.lagging.is_empty()) {
+    } else if next_leads.iter().all(|(_, lead)| lead.is_on(&topology.placement[lead.group_index]))
+        && cluster_state.serving().all(|report| report.layout() == Some(layout) && report.lagging.is_empty())
+    {
         // In later epochs, a node can create its replica only while the group has a leader. A voter that had no replica
         // yet could then not help to elect a leader.
         topology.creating.clear();
@@ -125,7 +140,8 @@ mod tests {
     fn member(id: Id, topology: &Topology, led: impl IntoIterator<Item = usize>) -> ClusterState {
         let record = Record { node: id, topology: Some(topology.clone().into()), ..Record::default() };
         let mut cluster_state = ClusterState::new(Identity::of_test(id), &record, Instant::now());
-        let lead = |group_index| Lead { group_index, term: 1, members: Vec::new(), highest: 3, committed: true };
+        let members = || (1..=3).map(|id| (id, id, true)).collect();
+        let lead = |group_index| Lead { group_index, term: 1, members: members(), highest: 3, committed: true };
         cluster_state.addresses.extend((1..=3).map(|id| (id, Identity::of_test(id).address)));
         cluster_state.own.leads = Arc::new(led.into_iter().map(lead).collect());
         cluster_state.own.phase = Phase::Serving;
@@ -162,6 +178,22 @@ mod tests {
         assert!(may_move(0..7, &creating(2), None));
         assert!(!may_move(0..5, &creating(2), None) && !may_move(0..7, &three_nodes(), None));
         assert!(!may_move(0..7, &creating(2), Some(3)));
+    }
+
+    #[test]
+    fn nodes_that_have_lost_records_are_added_to_the_new_groups_before_slots_move() {
+        let with_losses = |ids: &[Id]| {
+            let mut topology = three_nodes();
+            topology.nodes.iter_mut().for_each(|(id, node)| node.has_lost_records = ids.contains(id));
+            start(&mut topology, 2).map(|()| topology)
+        };
+        assert!(with_losses(&[1, 2, 3]).expect_err("no node may create a group").ends_with("replace a node first"));
+        let mut topology = with_losses(&[1, 2]).expect("node 3 may create groups");
+        assert_eq!(topology.creating, [[3], [3]]);
+        let mut coordinator = member(3, &topology, 0..7);
+        Arc::make_mut(&mut coordinator.own.leads)[5].members.drain(..2);
+        advance(&coordinator, &mut topology);
+        assert!(!topology.creating.is_empty());
     }
 
     #[test]

@@ -197,6 +197,7 @@ impl Membership {
         if self.executor.block_on(self.save()).is_ok() && self.cluster_state().created {
             drop(fs::remove_dir_all(archive::staged(&self.data_dir.path)));
         }
+        self.cluster_state().own.has_lost_records = node.has_lost_records();
         self.cluster_state().replay = None;
         self.cluster_state().caught_up = false;
         *lock(&self.node) = Arc::downgrade(node);

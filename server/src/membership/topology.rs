@@ -64,6 +64,9 @@ pub(super) struct NodeRecord {
     /// See [`rollback_guard`](super::rollback_guard).
     pub(super) mark: Option<u64>,
     pub(super) state: NodeState,
+    /// Whether the node's disk has ever lost log records. Such a node is not allowed to create groups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_lost_records: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
