@@ -129,7 +129,7 @@ pub(super) fn preview(cluster_state: &ClusterState, before: &Topology, after: &T
     Preview {
         replicas: [before.replicas, after.replicas],
         nodes: after.nodes.iter().map(node).collect(),
-        groups: [old.len(), new.len()],
+        groups: [before, after].map(|topology| topology.layout().current.groups().into()),
         created: missing(before, after),
         deleted: missing(after, before),
     }
