@@ -2,7 +2,7 @@
 //!
 //! No port is returned twice, either within a process or across concurrent test processes.
 
-use crate::ports::free_runs;
+use crate::ports::{free_runs, is_free};
 use std::net::SocketAddr;
 
 /// Returns a loopback address whose port is free.
@@ -38,6 +38,12 @@ pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
 pub fn free_port_ranges(count: usize, length: u16) -> Vec<SocketAddr> {
     let count = u16::try_from(count).expect("a host has at most 65,535 ports");
     free_runs(count, length).expect("the host has enough free ports")
+}
+
+/// Returns whether a loopback port is free. Unlike a listener, the check cannot leave the port busy in a forked process.
+#[must_use]
+pub fn is_port_free(port: u16) -> bool {
+    is_free(port)
 }
 
 #[cfg(test)]

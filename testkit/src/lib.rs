@@ -42,7 +42,7 @@ mod wait;
 #[cfg(feature = "wal")]
 pub mod wal;
 
-pub use addresses::{free_address, free_addresses, free_port_ranges};
+pub use addresses::{free_address, free_addresses, free_port_ranges, is_port_free};
 pub use rng::Rng;
 pub use skip::skip;
 pub use wait::{TIMEOUT, eventually, holds_within, poll_within, wait_until};

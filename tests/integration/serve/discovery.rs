@@ -4,9 +4,9 @@
 use crate::program::PROGRAM;
 use crate::serve::harness::{cluster_client, run, send_to};
 use raftyard_testkit::processes::ProcessCluster;
-use raftyard_testkit::{free_addresses, wait_until};
+use raftyard_testkit::{free_addresses, is_port_free, wait_until};
 use redis::Commands;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 /// The offsets of a node's beacon port, client port and replication port from its beacon port.
@@ -14,8 +14,7 @@ const OFFSETS: [u16; 3] = [0, 1000, 11_000];
 
 /// Returns three beacon ports for which the derived ports are free too.
 fn free_beacon_ports() -> Vec<u16> {
-    let is_free =
-        |port: &u16| OFFSETS.iter().all(|offset| TcpListener::bind((Ipv4Addr::LOCALHOST, port + offset)).is_ok());
+    let is_free = |port: &u16| OFFSETS.iter().all(|offset| is_port_free(port + offset));
     // Use ports below the ephemeral range, and different ports in each process.
     let first = 15_000 + (std::process::id() % 500) as u16 * 10;
     (first..21_000).filter(is_free).take(3).collect()

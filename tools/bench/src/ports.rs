@@ -78,7 +78,7 @@ fn outgoing_ports() -> (u16, u16) {
     numbers.next().zip(numbers.next()).unwrap_or((32_768, 60_999))
 }
 
-fn is_free(port: u16) -> bool {
+pub(super) fn is_free(port: u16) -> bool {
     probe(port).is_ok()
 }
 
