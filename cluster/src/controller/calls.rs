@@ -1,12 +1,13 @@
 //! The calls between the controllers of two nodes.
 
 use super::Controller;
+use super::mismatches::Mismatch;
 use crate::catalog::{Entry, Head};
 use crate::codec::{decode, encode};
 use crate::partition::Attempt;
 use futures_util::stream::{self, StreamExt};
-use raftyard_node::NodeId;
 use raftyard_node::calls::Call;
+use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
@@ -19,6 +20,8 @@ pub(super) enum Message {
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a [`PollReply`].
     Poll { version: u64, cores: u16 },
+    /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
+    Mismatch(GroupId, Mismatch),
 }
 
 /// A stage of a merge that every member of the target must reach.
@@ -63,6 +66,10 @@ impl Controller {
             (Ok(Message::Poll { version, cores }), Some(cluster)) => {
                 let reply = cluster.serve_poll(call.sender(), version, cores).await;
                 call.reply(encode(&reply));
+            }
+            (Ok(Message::Mismatch(group, mismatch)), Some(_)) => {
+                self.handle_mismatch(group, call.sender(), mismatch).await;
+                call.reply(encode(&()));
             }
             _ => {}
         }

@@ -7,6 +7,7 @@ mod calls;
 mod coordinator;
 mod leading;
 mod merging;
+mod mismatches;
 mod planning;
 mod replicas;
 mod view;

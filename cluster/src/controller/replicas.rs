@@ -1,24 +1,38 @@
 //! Creates, restarts and removes this node's replicas.
 
+use super::mismatches::Mismatch;
 use super::view::Placement;
 use super::{Controller, Visit, Work};
 use crate::catalog::CATALOG;
 use crate::partition::{INITIAL_POSITION, Members, Phase};
+use crate::steps::is_removed;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::{CreateGroupError, RemoveError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_node::{Configuration, GroupConfig, GroupId, ReadMode, ReplicaId};
+use raftyard_node::{Configuration, GroupConfig, GroupId, NodeId, ReadMode, ReplicaId};
 use raftyard_raft::planted::{Bug, planted};
 use std::time::Duration;
 
 /// The number of poll intervals for which a node waits to apply a split itself, before it joins the child with an empty replica.
 const JOIN_AFTER: u32 = 8;
-/// The number of poll intervals after which an empty replica that the catalog does not list is removed.
+/// The number of poll intervals after which an empty replica is removed if the catalog does not list its group.
 const UNLISTED_AFTER: u32 = 40;
 /// How long the parent's leader campaigns for the child. After that, the election timeouts take over.
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two restarts doubles at most this many times.
 const RESTART_BACKOFF_MAX: u32 = 6;
+
+/// What the catalog and the routes show about this node's replica of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    /// The node is a member, is about to become a member, or knows too little about the group.
+    Expected,
+    /// The replica will never be a member again, or its group no longer exists.
+    Obsolete,
+    /// The node is neither a member nor wanted, but the replica's id is above all ids that the group is known to have used. Either
+    /// the group has never added the replica, or the catalog is outdated and the replica may be a voter.
+    NotAdded,
+}
 
 impl Controller {
     /// Takes the next step for one group.
@@ -48,39 +62,43 @@ impl Controller {
         let stored_replica = state.as_ref().and_then(|(_, members)| members.configuration.member_on(local.own));
         let replica = status.as_ref().map(|status| status.replica).or(stored_replica.map(|member| member.replica));
         let placement = self.cluster.as_ref().map_or(Placement::Unknown, |cluster| cluster.placement(group));
-        let (mut is_obsolete, is_expected) = match &placement {
-            _ if hosted.is_some_and(|hosted| local.routes().is_merged_away(&hosted.record.descriptor)) => (true, false),
+        let standing = match &placement {
+            _ if hosted.is_some_and(|hosted| local.routes().is_merged_away(&hosted.record.descriptor)) => {
+                Standing::Obsolete
+            }
             Placement::Listed { members, wanted } => {
-                let (replica, is_wanted) =
-                    (replica.or(state.as_ref().map(|_| ReplicaId(0))), wanted.contains(&local.own));
-                let is_removed = replica.is_some_and(|replica| is_removed(members, replica, local.own, is_wanted));
-                (is_removed, is_wanted || members.configuration.member_on(local.own).is_some())
+                let replica = replica.or(state.as_ref().map(|_| ReplicaId(0)));
+                replica.map_or(Standing::Expected, |replica| Standing::of(replica, local.own, members, wanted))
             }
-            Placement::Unlisted => (false, false),
-            Placement::Unknown => (false, true),
+            // An empty replica has no range, so nothing proves that its group was merged away.
+            Placement::Unlisted if state.is_none() && status.is_some() => {
+                let is_due = self.waited(visit) >= self.router.config.poll_interval * UNLISTED_AFTER;
+                if !is_due || !self.cluster.as_ref().is_some_and(|cluster| cluster.is_current()) {
+                    return Work::Pending;
+                }
+                Standing::Obsolete
+            }
+            Placement::Unlisted | Placement::Unknown => Standing::Expected,
         };
-        // Nothing proves the removal of an empty replica if its group was merged away, or if it is a replacement that was never added.
-        if !is_obsolete && !is_expected && state.is_none() && status.is_some() {
-            is_obsolete = self.waited(visit) >= self.router.config.poll_interval * UNLISTED_AFTER
-                && self.cluster.as_ref().is_some_and(|cluster| cluster.is_current());
-            if !is_obsolete {
-                return Work::Pending;
-            }
-        }
-        let work = match (status, state) {
+        let is_obsolete = standing == Standing::Obsolete;
+        let work = match (&status, state) {
             _ if is_obsolete && !local.may_drop_children(group) => return Work::Pending,
             _ if is_obsolete => return self.remove(group).await,
             (None, Some(state)) => self.adopt(group, state).await,
             (None, None) => self.join(group, &placement, visit).await,
             (Some(status), _) if status.role == RoleName::Failed => self.restart(group, visit).await,
-            (Some(status), Some(_)) if !local.activities().get(group).has_data => self.reopen_with_data(&status).await,
-            (Some(status), Some(_)) => self.lead(&status, &placement, visit).await,
+            (Some(status), Some(_)) if !local.activities().get(group).has_data => self.reopen_with_data(status).await,
+            (Some(status), Some(_)) => self.lead(status, &placement, visit).await,
             // The replica waits for a snapshot.
             (Some(_), None) => Work::Done,
         };
         // The partition must be in the catalog even if it has no leader, because other members may have to join it.
         let is_reported =
             self.cluster.as_ref().is_none_or(|cluster| cluster.report_if_newer(group, self.waited(visit)));
+        if let (Standing::NotAdded, Some(status), Placement::Listed { members, .. }) = (standing, status, &placement) {
+            self.report_mismatch(group, members, Mismatch::NotAdded(status.replica)).await;
+            return Work::Pending;
+        }
         if is_reported { work } else { Work::Pending }
     }
 
@@ -135,20 +153,24 @@ impl Controller {
     async fn join(&self, group: GroupId, placement: &Placement, visit: &Visit) -> Work {
         let local = &self.router.local;
         let member = match placement {
-            Placement::Listed { members, .. } => members.configuration.member_on(local.own),
+            Placement::Listed { members, .. } => members.configuration.member_on(local.own).zip(Some(members)),
             Placement::Unlisted | Placement::Unknown => None,
         };
-        let Some(member) = member else {
+        let Some((member, members)) = member else {
             // The node may be creating a replacement. It opens the store before the replica exists, and reports nothing afterwards.
             let may_be_created = local.activities().is_known(group)
                 && self.waited(visit) < self.router.config.poll_interval * UNLISTED_AFTER;
             return if may_be_created { Work::Pending } else { Work::Done };
         };
         let range = local.routes().descriptor(group).map(|descriptor| descriptor.range.clone());
-        let may_split_here = range.is_some_and(|range| local.table().overlapping(&range).next().is_some());
+        let may_split_here = range.as_ref().is_some_and(|range| local.table().overlapping(range).next().is_some());
         if !may_split_here || self.waited(visit) >= self.router.config.poll_interval * JOIN_AFTER {
             let result = self.router.node.join_group(group, member.replica).await;
             tracing::debug!(%group, replica = %member.replica, ?result, "joining a group");
+            // The catalog still lists the source of a merge for a moment after this node has removed it and dropped its route.
+            if matches!(result, Err(CreateGroupError::Removed { .. })) && (range.is_some() || group == CATALOG) {
+                self.report_mismatch(group, members, Mismatch::Removed(member.replica)).await;
+            }
         }
         Work::Pending
     }
@@ -215,8 +237,16 @@ impl Controller {
     }
 }
 
-fn is_removed(members: &Members, replica: ReplicaId, own: raftyard_node::NodeId, is_wanted: bool) -> bool {
-    let configuration = &members.configuration;
-    let member = configuration.member_on(own).map(|member| member.replica);
-    crate::steps::is_removed(replica, member, configuration.highest_replica(), is_wanted)
+impl Standing {
+    fn of(replica: ReplicaId, own: NodeId, members: &Members, wanted: &[NodeId]) -> Standing {
+        let (configuration, is_wanted) = (&members.configuration, wanted.contains(&own));
+        let member = configuration.member_on(own).map(|member| member.replica);
+        if is_removed(replica, member, configuration.highest_replica(), is_wanted) {
+            Standing::Obsolete
+        } else if is_wanted || member.is_some() {
+            Standing::Expected
+        } else {
+            Standing::NotAdded
+        }
+    }
 }

@@ -3,6 +3,7 @@
 mod nodes;
 mod operations;
 mod partitioned_node;
+mod replicas;
 
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, Descriptor, NodeSpec};
