@@ -38,7 +38,9 @@ impl Lsm {
     pub fn open(path: &Path) -> io::Result<Lsm> {
         let database = Database::builder(path).open().map_err(|error| {
             let cause = match error {
-                fjall::Error::Locked => "another process uses it".to_owned(),
+                fjall::Error::Locked => {
+                    "another process uses it; stop that process, or choose another directory".to_owned()
+                }
                 fjall::Error::Io(error) => error.to_string(),
                 error => error.to_string(),
             };

@@ -15,6 +15,15 @@ const NODES: usize = 4;
 const KEYS: u64 = 64;
 const WRITERS: u64 = 4;
 
+/// The command that runs a node in the directory that is named after its id.
+fn node(id: usize, listen: SocketAddr, clients: SocketAddr, initial: &[SocketAddr]) -> Command {
+    let initial = initial.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
+    let arguments = format!("node --id {id} --dir {id} --listen {listen} --clients {clients} --initial {initial}");
+    let mut command = Command::new(PROGRAM);
+    command.args(arguments.split(' ')).arg("--exit-with-parent");
+    command
+}
+
 #[test]
 fn the_demonstration_splits_and_spreads_over_a_fourth_node() {
     let output = Command::new(PROGRAM).current_dir(env!("CARGO_TARGET_TMPDIR")).output().unwrap();
@@ -26,12 +35,7 @@ fn the_demonstration_splits_and_spreads_over_a_fourth_node() {
 fn mistakes_are_rejected_or_can_be_undone() {
     let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(3));
     let [peer, clients, unused] = addresses[..] else { panic!("three addresses") };
-    let mut command = Command::new(PROGRAM);
-    command.args(
-        format!("node --id 1 --dir 1 --listen {peer} --clients {clients} --initial {peer} --exit-with-parent")
-            .split(' '),
-    );
-    processes.spawn(0, command);
+    processes.spawn(0, node(1, peer, clients, &[peer]));
     let mut client = eventually("the node starts", || Client::connect(clients).ok());
     let (long_key, long_line) = (format!("scan {} 5", "b".repeat(4097)), "x".repeat(3 << 20));
     for request in [&long_key, &long_line, "put a=b c", "put a b\tc", "remove -1"] {
@@ -49,6 +53,16 @@ fn mistakes_are_rejected_or_can_be_undone() {
         client.call(request).unwrap_or_else(|error| panic!("{request}: {error}"));
     }
     eventually("node 2 is gone", || client.call("status").ok().filter(|status| status == "settled 2 1:2"));
+}
+
+#[test]
+fn a_directory_that_is_in_use_is_rejected_with_a_remedy() {
+    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(4));
+    processes.spawn(0, node(1, addresses[0], addresses[1], &addresses[..1]));
+    processes.wait_for_log(0, "serves clients");
+    processes.spawn(1, node(1, addresses[2], addresses[3], &addresses[..1]));
+    assert!(!processes.wait_for_exit(1).success());
+    assert!(processes.log(1).contains("stop that process, or choose another directory"), "{}", processes.log(1));
 }
 
 /// The tokens that one writer has appended, by their outcome.
@@ -74,15 +88,8 @@ fn no_write_is_lost_or_repeated_while_partitions_split_and_merge_and_nodes_are_k
     let (seed, operations) = (setting("RANGES_SEED", 1), setting("RANGES_OPERATIONS", 20));
     let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(2 * NODES));
     let (peers, clients) = addresses.split_at(NODES);
-    let initial = peers[..3].iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
     for index in 0..NODES {
-        let (id, mut command) = (index + 1, Command::new(PROGRAM));
-        let arguments = format!(
-            "node --id {id} --dir {id} --listen {} --clients {} --initial {initial}",
-            peers[index], clients[index]
-        );
-        command.args(arguments.split(' ')).arg("--exit-with-parent");
-        processes.spawn(index, command);
+        processes.spawn(index, node(index + 1, peers[index], clients[index], &peers[..3]));
     }
     eventually("node 4 is added", || Client::connect(clients[0]).ok()?.call(&format!("add 4 {}", peers[3])).ok());
 
