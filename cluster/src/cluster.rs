@@ -21,6 +21,9 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 
+/// The nodes of a `TestCluster` have no sockets, and their settings have this port as a placeholder.
+const TEST_CLUSTER_PORT: u16 = 1;
+
 /// This node's part of a cluster. Any node accepts any request, and every method can be called from any thread.
 ///
 /// The cluster creates and removes replicas, restarts those that have failed or were closed, replaces those of dead nodes, and
@@ -82,7 +85,8 @@ impl Cluster {
     /// it. The call does not wait for other nodes.
     ///
     /// The builder needs a listening address but no peers, because the cluster knows their addresses. If the builder has a
-    /// resolver, the addresses from that resolver take precedence.
+    /// resolver, the addresses from that resolver take precedence. Otherwise, the node logs a warning if it listens on another
+    /// address than the cluster has for it.
     ///
     /// # Errors
     /// Returns an error if a setting is invalid, if the store fails or belongs to another node, or if the node does not start.
@@ -92,13 +96,18 @@ impl Cluster {
         let prepared = PreparedCluster::new(own, entry_bytes_max, config, store)?;
         let resolver =
             NodeAddresses { preferred: builder.options().resolver.clone(), known: Arc::clone(&prepared.addresses) };
+        // With a resolver, the catalog's addresses need not be used.
+        let listen = Some(builder.config().listen)
+            .filter(|listen| resolver.preferred.is_none() && listen.port() != TEST_CLUSTER_PORT);
         let node = builder.resolver(Arc::new(resolver)).open_store(Arc::clone(&prepared.local))?;
         let mut link = None;
         let partitions = PartitionedNode::start(node, |node, environment| {
             let (created, controller) = prepared.link(node, environment);
             (Arc::clone(&link.insert(created).router), controller)
         })?;
-        Ok(Cluster { link: link.expect("the controller was created"), partitions })
+        let link = link.expect("the controller was created");
+        listen.into_iter().for_each(|listen| link.expect_address(listen));
+        Ok(Cluster { link, partitions })
     }
 
     /// Returns the underlying node, for its health, its events and the status of its replicas.

@@ -65,6 +65,19 @@ fn a_directory_that_is_in_use_is_rejected_with_a_remedy() {
     assert!(processes.log(1).contains("stop that process, or choose another directory"), "{}", processes.log(1));
 }
 
+#[test]
+fn a_node_that_restarts_on_another_port_logs_a_warning() {
+    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(3));
+    let [listed, other, clients] = addresses[..] else { panic!("three addresses") };
+    processes.spawn(0, node(1, listed, clients, &[listed]));
+    processes.wait_for_log(0, "serves clients");
+    processes.kill(0);
+    assert!(!processes.log(0).contains("listens on"), "{}", processes.log(0));
+    // The stored catalog takes precedence over the initial addresses.
+    processes.spawn(0, node(1, other, clients, &[other]));
+    processes.wait_for_log(0, &format!("listens on {other}, but the other nodes connect to it at {listed}"));
+}
+
 /// The tokens that one writer has appended, by their outcome.
 #[derive(Default)]
 struct Outcomes {

@@ -41,6 +41,8 @@ pub(crate) struct ClusterLink {
     /// The size at which a list of entries is continued in another message.
     pub(super) message_bytes: usize,
     addresses: Addresses,
+    /// The address at which this node listens, until it has been compared with the address that the cluster has for this node.
+    unchecked_listen: Mutex<Option<SocketAddr>>,
     view: Mutex<View>,
     pub(super) contacts: Mutex<Contacts>,
     reports: Mutex<BTreeMap<GroupId, Report>>,
@@ -93,6 +95,7 @@ impl ClusterLink {
             config,
             message_bytes: (entry_bytes_max / 4).min(256 << 10),
             addresses,
+            unchecked_listen: Mutex::default(),
             view: Mutex::new(View { head, ..View::default() }),
             contacts: Mutex::default(),
             reports: Mutex::default(),
@@ -273,6 +276,26 @@ impl ClusterLink {
         self.addresses.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 
+    /// Warns if the other nodes have another address than `listen` for this node. A new node learns that address from the catalog.
+    pub(crate) fn expect_address(&self, listen: SocketAddr) {
+        *lock(&self.unchecked_listen) = Some(listen);
+        self.check_address();
+    }
+
+    /// A difference is not an error, because address translation may forward one address to the other.
+    fn check_address(&self) {
+        let node = self.router.local.own;
+        if let Some(listed) = self.address_of(node)
+            && let Some(listen) = lock(&self.unchecked_listen).take()
+            && (listen.port() != listed.port() || listen.ip() != listed.ip() && !listen.ip().is_unspecified())
+        {
+            tracing::warn!(
+                "node {node} listens on {listen}, but the other nodes connect to it at {listed}. Unless that address is \
+                 forwarded, restart the node on {listed}. To change the address, add a node with a new id and remove this node"
+            );
+        }
+    }
+
     /// The nodes that may know the catalog's leader, its members first.
     fn catalog_nodes(&self) -> Arc<[NodeId]> {
         let view = self.view();
@@ -292,6 +315,7 @@ impl ClusterLink {
         let node = &self.router.node;
         let addresses = head.nodes.values().map(|node| (node.spec.id, node.spec.address)).collect();
         *self.addresses.write().unwrap_or_else(PoisonError::into_inner) = addresses;
+        self.check_address();
         let is_new = |id: &&NodeId| applied.as_ref().is_none_or(|old| !old.removed.contains(id));
         head.removed.iter().filter(is_new).filter(|id| **id != node.id()).for_each(|id| node.retire_node(*id));
         node.set_draining(head.nodes.get(&node.id()).is_none_or(|own| own.state != NodeState::Active));
