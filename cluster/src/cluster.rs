@@ -9,7 +9,7 @@ use crate::local::Local;
 use crate::partition::Record;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::Descriptor;
-use crate::router::{Router, check_merge, check_split};
+use crate::router::{OUT_OF_CONTACT, Router, check_merge, check_split};
 use crate::store::PartitionStore;
 use bytes::Bytes;
 use raftyard_node::cores::CoreId;
@@ -252,16 +252,18 @@ impl Cluster {
     /// Returns the state of the catalog. It includes every change that has completed before this call.
     ///
     /// # Errors
-    /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`.
+    /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`, or if it was removed.
     pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
         let link = Arc::clone(&self.link);
         Operation::new(async move {
             let (asked_at, timeout) = (link.router.environment.now(), link.router.config.request_timeout);
             let status = link.wait_for(timeout, |view| {
-                Some(status_of(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?))
+                if let Some(cause) = link.router.removal() {
+                    return Some(Err(RequestError::Failed(cause)));
+                }
+                Some(Ok(status_of(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?)))
             });
-            let problem = "the catalog has no leader, or this node has not been added to the cluster";
-            status.await.ok_or_else(|| RequestError::Unavailable(problem.to_owned()))
+            status.await.unwrap_or_else(|| Err(RequestError::Unavailable(OUT_OF_CONTACT.to_owned())))
         })
     }
 

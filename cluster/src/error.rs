@@ -29,7 +29,7 @@ pub enum RequestError {
     /// The command may have been applied, or may be applied later.
     #[error("the outcome of the command is unknown: {0}")]
     Unknown(String),
-    /// The request cannot succeed, for example because it is too large or this node has stopped. It has had no effect.
+    /// The request cannot succeed, for example because it is too large or this node has stopped or was removed. It has had no effect.
     #[error("the request was rejected: {0}")]
     Failed(String),
 }

@@ -16,6 +16,10 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// The advice for the clients of a node that cannot reach the catalog.
+pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Try another node, and check in its status that this \
+                                         node has been added and has not been removed";
+
 /// A node's means to reach groups. The public handles and the controller share it.
 pub(crate) struct Router {
     pub(crate) node: Node,
@@ -24,7 +28,18 @@ pub(crate) struct Router {
     pub(crate) config: PartitionConfig,
     /// A message makes the node poll the catalog now.
     pub(crate) refresh: (flume::Sender<()>, flume::Receiver<()>),
+    pub(crate) membership: Mutex<Membership>,
     clients: Mutex<Clients>,
+}
+
+/// What this node knows about its own part in a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Membership {
+    #[default]
+    Member,
+    /// The node cannot reach the catalog. A node that was removed while it was down never learns more than this.
+    OutOfContact,
+    Removed,
 }
 
 /// The sessions of this process.
@@ -76,7 +91,7 @@ impl Router {
         config: PartitionConfig,
     ) -> Router {
         let clients = Mutex::new(Clients { nonce: environment.nonce(), created: 0, idle: Vec::new(), stamp: 0 });
-        Router { node, local, environment, config, refresh: flume::bounded(1), clients }
+        Router { node, local, environment, config, refresh: flume::bounded(1), membership: Mutex::default(), clients }
     }
 
     pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
@@ -90,6 +105,16 @@ impl Router {
     pub(crate) fn request_refresh(&self) {
         // If the channel is full, a refresh is already due.
         let _ = self.refresh.0.try_send(());
+    }
+
+    /// Returns the reason why no request can succeed, if this node knows that it was removed.
+    pub(crate) fn removal(&self) -> Option<String> {
+        (*lock(&self.membership) == Membership::Removed).then(|| {
+            format!(
+                "node {} was removed from the cluster; send requests to another node, and stop this node",
+                self.local.own
+            )
+        })
     }
 
     /// Calls the store on a thread that may block.
@@ -299,10 +324,16 @@ impl Attempts<'_> {
     ) -> Result<Bytes, RequestError> {
         let (router, mut was_redirected) = (self.router, false);
         loop {
+            if let Some(cause) = router.removal() {
+                return Err(if self.may_be_applied {
+                    RequestError::Unknown(cause)
+                } else {
+                    RequestError::Failed(cause)
+                });
+            }
             let destination = locate(&router.local.routes());
             let Some((group, node)) = destination.and_then(|to| Some((to.group, self.choose_node(&to)?))) else {
-                self.pause("this node does not know the partition yet; check that it was added to the cluster", None)
-                    .await?;
+                self.pause("this node does not know the partition yet", None).await?;
                 continue;
             };
             let miss = match router.attempt(group, node, payload(node)).await {
@@ -377,7 +408,10 @@ impl Attempts<'_> {
         if continues { Ok(()) } else { Err(self.give_up(cause.to_owned())) }
     }
 
-    fn give_up(&self, cause: String) -> RequestError {
+    fn give_up(&self, mut cause: String) -> RequestError {
+        if *lock(&self.router.membership) == Membership::OutOfContact {
+            cause = format!("{cause}. Also, {OUT_OF_CONTACT}");
+        }
         if self.may_be_applied { RequestError::Unknown(cause) } else { RequestError::Unavailable(cause) }
     }
 }

@@ -10,7 +10,7 @@ use crate::lock;
 use crate::partition::{Members, Record};
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
-use crate::router::{Payload, Router, uncertain};
+use crate::router::{Membership, Payload, Router, uncertain};
 use bytes::Bytes;
 use futures_lite::FutureExt;
 use raftyard_node::{GroupId, NodeId};
@@ -90,6 +90,9 @@ impl ClusterLink {
         addresses: Addresses,
         head: Option<Head>,
     ) -> ClusterLink {
+        if head.as_ref().is_some_and(|head| head.removed.contains(&router.local.own)) {
+            *lock(&router.membership) = Membership::Removed;
+        }
         ClusterLink {
             router,
             config,
@@ -240,10 +243,10 @@ impl ClusterLink {
         }
     }
 
-    /// Polls the catalog's leader for changes.
+    /// Polls the catalog's leader for changes, until this node has seen its own removal.
     pub(super) async fn follow_catalog(&self) {
         let Router { node, environment, refresh, config, .. } = &*self.router;
-        let (mut leader, mut turn, mut applied) = (None, 0, None);
+        let (mut leader, mut turn, mut applied, mut departing) = (None, 0, None, BTreeSet::new());
         loop {
             let (nodes, version, sent_at) = (self.catalog_nodes(), self.view().version, environment.now());
             let target = leader.take().unwrap_or(nodes[turn % nodes.len()]);
@@ -255,10 +258,14 @@ impl ClusterLink {
                     leader = Some(target);
                     self.router.local.routes().set_leader(CATALOG, leader);
                     if let Some(head) = &changes.head {
-                        self.apply_head(head, &mut applied).await;
+                        self.apply_head(head, &mut applied, &mut departing).await;
                     }
+                    self.retire_silent_nodes(&mut departing, &changes.alive);
                     if !self.apply_changes(*changes, sent_at) {
                         continue;
+                    }
+                    if let Some(removal) = self.router.removal() {
+                        return tracing::warn!("{removal}");
                     }
                 }
                 Some(PollReply::NotLeader(known)) => {
@@ -267,8 +274,26 @@ impl ClusterLink {
                 }
                 None => (turn, pause) = (turn + 1, pause / 2),
             }
+            self.note_contact();
             environment.sleep(pause / REFRESHES_MAX).await;
             environment.sleep(pause).or(async { refresh.1.recv_async().await.unwrap_or_default() }).await;
+        }
+    }
+
+    /// Bans the removed nodes that no longer poll. An earlier ban would keep a node from learning that it was removed.
+    fn retire_silent_nodes(&self, departing: &mut BTreeSet<NodeId>, alive: &[NodeId]) {
+        while let Some(node) = departing.iter().copied().find(|node| !alive.contains(node)) {
+            departing.remove(&node);
+            self.addresses.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
+            self.router.node.retire_node(node);
+        }
+    }
+
+    fn note_contact(&self) {
+        let current = if self.is_current() { Membership::Member } else { Membership::OutOfContact };
+        let mut membership = lock(&self.router.membership);
+        if *membership != Membership::Removed {
+            *membership = current;
         }
     }
 
@@ -304,8 +329,9 @@ impl ClusterLink {
         members.iter().chain(addresses.keys().filter(|node| !members.contains(node))).copied().collect()
     }
 
-    /// Passes changes of the nodes to this node's transport, and stores them for the next start.
-    async fn apply_head(&self, head: &Head, applied: &mut Option<Head>) {
+    /// Passes changes of the nodes to this node's transport, and stores them for the next start. `departing` has the removed nodes
+    /// that are not banned yet.
+    async fn apply_head(&self, head: &Head, applied: &mut Option<Head>, departing: &mut BTreeSet<NodeId>) {
         if applied
             .as_ref()
             .is_some_and(|old| (&old.nodes, &old.members, &old.wanted) == (&head.nodes, &head.members, &head.wanted))
@@ -313,11 +339,15 @@ impl ClusterLink {
             return;
         }
         let node = &self.router.node;
-        let addresses = head.nodes.values().map(|node| (node.spec.id, node.spec.address)).collect();
+        let is_new = |id: &&NodeId| applied.as_ref().is_none_or(|old| !old.removed.contains(id));
+        departing.extend(head.removed.iter().filter(is_new).filter(|id| **id != node.id()));
+        let listed = head.nodes.values().map(|node| (node.spec.id, node.spec.address));
+        let addresses = departing.iter().filter_map(|id| Some((*id, self.address_of(*id)?))).chain(listed).collect();
         *self.addresses.write().unwrap_or_else(PoisonError::into_inner) = addresses;
         self.check_address();
-        let is_new = |id: &&NodeId| applied.as_ref().is_none_or(|old| !old.removed.contains(id));
-        head.removed.iter().filter(is_new).filter(|id| **id != node.id()).for_each(|id| node.retire_node(*id));
+        if head.removed.contains(&node.id()) {
+            *lock(&self.router.membership) = Membership::Removed;
+        }
         node.set_draining(head.nodes.get(&node.id()).is_none_or(|own| own.state != NodeState::Active));
         let seen = applied.insert(head.clone()).clone();
         let store = move |local: &crate::local::Local| {

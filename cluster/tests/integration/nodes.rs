@@ -2,7 +2,7 @@
 
 use crate::{config, open, open_all, replicas_on, route, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, Rejection};
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, Rejection, RequestError};
 use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::wait_until;
@@ -29,6 +29,35 @@ fn a_new_node_gets_its_share_and_a_removed_node_keeps_nothing() {
     settled(&nodes[3], "node 1 is removed", |status| status.nodes.len() == 3);
     assert_eq!(nodes[3].add_node(spec(1)).wait(), Err(Rejection::NodeExists(NodeId(1)).into()));
     assert!(stores[1..].iter().all(|store| store.pairs().len() == 8));
+}
+
+#[test]
+fn a_removed_node_sends_its_clients_to_another_node() {
+    let (network, config) = (TestCluster::new(4), config(4, ""));
+    let (mut nodes, stores) = open_all(&network, 4, &config);
+    settled(&nodes[3], "the cluster has started", |_| true);
+    nodes[0].remove_node(NodeId(4)).wait().unwrap();
+    let is_removed = |error| matches!(error, Some(RequestError::Failed(cause)) if cause.contains("was removed"));
+    wait_until("node 4 knows of its removal", || is_removed(nodes[3].status().wait().err()));
+    assert!(is_removed(nodes[3].propose("a", "x").wait().err()));
+    nodes.remove(3).shutdown().unwrap();
+    assert!(is_removed(open(&network, 4, &config, &stores[3]).read("a", "").wait().err()));
+}
+
+#[test]
+fn a_node_that_was_removed_while_it_was_down_names_that_possibility() {
+    let (network, mut config) = (TestCluster::new(4), config(4, ""));
+    let (mut nodes, stores) = open_all(&network, 4, &config);
+    nodes.remove(3).shutdown().unwrap();
+    nodes[0].remove_node(NodeId(4)).wait().unwrap();
+    settled(&nodes[0], "node 4 is removed", |status| status.nodes.len() == 3);
+    // The other nodes ban node 4 a moment later. The cut has the same effect at once.
+    network.cut_off(NodeId(4), true);
+    config.partitions.request_timeout = Duration::from_millis(200);
+    let removed = open(&network, 4, &config, &stores[3]);
+    let has_advice = |error: RequestError| error.to_string().contains("has not been removed");
+    assert!(has_advice(removed.status().wait().unwrap_err()));
+    wait_until("a read has the advice too", || has_advice(removed.read("a", "").wait().unwrap_err()));
 }
 
 #[test]
