@@ -62,6 +62,9 @@ pub struct NodeStatus {
     pub is_alive: bool,
     /// Whether the node has been silent for `down_after`, so that its replicas are being replaced.
     pub is_down: bool,
+    /// The number of the node's replicas, including the catalog's, that have failed, or that are voters and lack their data. The node
+    /// reports this number itself, so it is zero unless the node is alive. The child of a split may count for a moment.
+    pub replicas_missing: usize,
 }
 
 /// A partition of a cluster.
@@ -312,6 +315,7 @@ fn status_of(view: &View, head: &Head) -> ClusterStatus {
         state: node.state,
         is_alive: view.alive.contains(&node.spec.id),
         is_down: node.is_down,
+        replicas_missing: view.replicas_missing.get(&node.spec.id).copied().unwrap_or(0),
     });
     let partitions = view.entries.values().map(|entry| PartitionStatus {
         descriptor: entry.descriptor.clone(),

@@ -100,6 +100,7 @@ fn wait_until(client: &mut Client, goal: &str, holds: impl Fn(usize, &[usize]) -
         let numbers = status
             .split(' ')
             .skip(1)
+            .take_while(|word| !word.starts_with('('))
             .map(|word| word.rsplit(':').next().unwrap_or(word).parse())
             .collect::<Result<Vec<usize>, _>>()?;
         if numbers != shown {

@@ -9,12 +9,12 @@
 //! | `split KEY` | The range of the new partition, which starts at the key |
 //! | `merge KEY` | The range of the key's partition, after it has absorbed its right neighbour |
 //! | `add NODE ADDRESS`, `remove NODE` | Nothing |
-//! | `status` | `settled`, `moving` or `degraded` (a node is silent), the number of partitions, and `NODE:REPLICAS` for each node |
+//! | `status` | `settled`, `moving` or `degraded`, the number of partitions, and `NODE:REPLICAS` for each node. If it is `degraded`, the nodes that are silent or lack data follow in parentheses |
 //!
 //! Spaces and tabs separate the words. A value is the rest of the line without the spaces around it, and may be empty.
 
 use crate::store::{KEY_BYTES_MAX, command, decode_pairs};
-use raftyard_cluster::{Cluster, Descriptor, NodeSpec, OperationError, RequestError};
+use raftyard_cluster::{Cluster, Descriptor, NodeSpec, NodeStatus, OperationError, RequestError};
 use raftyard_node::{Bytes, NodeId};
 use std::error::Error;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -126,12 +126,21 @@ fn status(cluster: &Cluster) -> Result<String, Box<dyn Error>> {
         |node| status.partitions.iter().filter(|partition| partition.members.member_on(node).is_some()).count();
     let nodes: Vec<_> =
         status.nodes.iter().map(|node| format!("{}:{}", node.spec.id, replicas(node.spec.id))).collect();
-    let state = match status.is_settled {
-        _ if status.nodes.iter().any(|node| !node.is_alive) => "degraded",
-        true => "settled",
-        false => "moving",
-    };
-    Ok(format!("{state} {} {}", status.partitions.len(), nodes.join(" ")))
+    let summary = format!("{} {}", status.partitions.len(), nodes.join(" "));
+    let problems: Vec<_> = status.nodes.iter().filter_map(problem).collect();
+    Ok(match status.is_settled {
+        _ if !problems.is_empty() => format!("degraded {summary} ({})", problems.join("; ")),
+        true => format!("settled {summary}"),
+        false => format!("moving {summary}"),
+    })
+}
+
+fn problem(node: &NodeStatus) -> Option<String> {
+    match node.replicas_missing {
+        _ if !node.is_alive => Some(format!("node {} is silent", node.spec.id)),
+        0 => None,
+        missing => Some(format!("node {} lacks {missing} of its replicas", node.spec.id)),
+    }
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -49,7 +49,10 @@ fn mistakes_are_rejected_or_can_be_undone() {
     assert_eq!(client.call("scan 9").unwrap(), "n\u{a0}b=v");
 
     // A node that never starts has no voters, so it can be removed although fewer nodes than replicas remain.
-    for request in [&format!("add 2 {unused}"), "remove 2", "split m", "merge a", "split m"] {
+    client.call(&format!("add 2 {unused}")).unwrap();
+    let is_degraded = |status: &String| status.starts_with("degraded 1 ") && status.ends_with("(node 2 is silent)");
+    eventually("the status names node 2", || client.call("status").ok().filter(is_degraded));
+    for request in ["remove 2", "split m", "merge a", "split m"] {
         client.call(request).unwrap_or_else(|error| panic!("{request}: {error}"));
     }
     eventually("node 2 is gone", || client.call("status").ok().filter(|status| status == "settled 2 1:2"));
@@ -76,6 +79,28 @@ fn a_node_that_restarts_on_another_port_logs_a_warning() {
     // The stored catalog takes precedence over the initial addresses.
     processes.spawn(0, node(1, other, clients, &[other]));
     processes.wait_for_log(0, &format!("listens on {other}, but the other nodes connect to it at {listed}"));
+}
+
+#[test]
+fn the_status_names_a_node_whose_database_was_deleted_until_it_is_restored() {
+    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(6));
+    let (peers, clients) = addresses.split_at(3);
+    (0..3).for_each(|index| processes.spawn(index, node(index + 1, peers[index], clients[index], peers)));
+    let mut client = eventually("node 1 starts", || Client::connect(clients[0]).ok());
+    eventually("a split", || client.call("split m").ok());
+    let mut wait_for =
+        |text: &str| eventually(text, || client.call("status").ok().filter(|status| status.contains(text)));
+    wait_for("settled 2 ");
+    // Without node 2, a write succeeds only if node 3 has the child's log.
+    processes.kill(1);
+    eventually("node 3 acknowledges a write", || Client::connect(clients[0]).ok()?.call("put z 1").ok());
+    processes.restart(1);
+
+    processes.kill(2);
+    std::fs::remove_dir_all(processes.dir().join("3/data")).unwrap();
+    processes.restart(2);
+    wait_for("node 3 lacks 1 of its replicas");
+    wait_for("settled 2 ");
 }
 
 /// The tokens that one writer has appended, by their outcome.

@@ -9,6 +9,7 @@ use futures_util::stream::{self, StreamExt};
 use raftyard_node::calls::Call;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 /// Maximum number of calls that are served concurrently.
@@ -19,7 +20,7 @@ pub(super) enum Message {
     /// The reply is a `bool`.
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a [`PollReply`].
-    Poll { version: u64, cores: u16 },
+    Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
 }
@@ -49,6 +50,8 @@ pub(super) struct Changes {
     pub(super) version: u64,
     /// The nodes that have polled recently.
     pub(super) alive: Vec<NodeId>,
+    /// The number of missing replicas, for each of these nodes that has any.
+    pub(super) replicas_missing: BTreeMap<NodeId, usize>,
 }
 
 impl Controller {
@@ -63,8 +66,8 @@ impl Controller {
             (Ok(Message::Confirm(attempt, confirmation)), _) => {
                 call.reply(encode(&self.confirm(attempt, confirmation).await))
             }
-            (Ok(Message::Poll { version, cores }), Some(cluster)) => {
-                let reply = cluster.serve_poll(call.sender(), version, cores).await;
+            (Ok(Message::Poll { version, cores, replicas_missing }), Some(cluster)) => {
+                let reply = cluster.serve_poll(call.sender(), version, cores, replicas_missing).await;
                 call.reply(encode(&reply));
             }
             (Ok(Message::Mismatch(group, mismatch)), Some(_)) => {

@@ -13,8 +13,14 @@ use std::time::Duration;
 /// A review takes time in proportion to the number of partitions, so each partition adds this much to the pause between reviews.
 const REVIEW_PAUSE_PER_PARTITION: Duration = Duration::from_millis(1);
 
-/// When each node has last polled this node, and its number of cores.
-pub(super) type Contacts = BTreeMap<NodeId, (Duration, u16)>;
+/// The last poll that this node has served for each node.
+pub(super) type Contacts = BTreeMap<NodeId, Contact>;
+
+pub(super) struct Contact {
+    at: Duration,
+    cores: u16,
+    replicas_missing: usize,
+}
 
 /// The state of one period of leadership.
 #[derive(Default)]
@@ -27,7 +33,13 @@ struct Tenure {
 }
 
 impl ClusterLink {
-    pub(super) async fn serve_poll(&self, sender: NodeId, version: u64, cores: u16) -> PollReply {
+    pub(super) async fn serve_poll(
+        &self,
+        sender: NodeId,
+        version: u64,
+        cores: u16,
+        replicas_missing: usize,
+    ) -> PollReply {
         let (router, now) = (&self.router, self.router.environment.now());
         // Nodes delete replicas because of this reply, so it must never be older than an earlier one.
         if let Err(error) = router.node.group(CATALOG).read_barrier(ReadMode::Index).await {
@@ -42,14 +54,17 @@ impl ClusterLink {
             );
         }
         let mut contacts = lock(&self.contacts);
-        contacts.insert(sender, (now, cores));
+        contacts.insert(sender, Contact { at: now, cores, replicas_missing });
         let is_alive = |at: Duration| now.saturating_sub(at) <= router.config.poll_interval * FRESH_FOR;
-        let alive = contacts.iter().filter(|(_, (at, _))| is_alive(*at)).map(|(node, _)| *node).collect();
+        let recent = contacts.iter().filter(|(_, contact)| is_alive(contact.at));
+        let alive = recent.clone().map(|(node, _)| *node).collect();
+        let replicas_missing =
+            recent.map(|(node, contact)| (*node, contact.replicas_missing)).filter(|(_, count)| *count > 0).collect();
         drop(contacts);
         let Some(catalog) = &*router.local.catalog() else { return PollReply::NotLeader(None) };
         let head = (catalog.head.version != version).then(|| catalog.head.clone());
         let (entries, version) = catalog.changes_after(version, self.message_bytes);
-        PollReply::Changes(Box::new(Changes { head, entries, version, alive }))
+        PollReply::Changes(Box::new(Changes { head, entries, version, alive, replicas_missing }))
     }
 
     pub(super) async fn coordinate(&self) {
@@ -89,7 +104,7 @@ impl ClusterLink {
         let changes: Vec<(NodeId, bool)> = {
             let contacts = lock(&self.contacts);
             let has_changed = |node: &NodeRecord| {
-                let heard = contacts.get(&node.spec.id).map(|(at, _)| *at).filter(|at| *at >= tenure.since);
+                let heard = contacts.get(&node.spec.id).map(|contact| contact.at).filter(|at| *at >= tenure.since);
                 let is_silent = now.saturating_sub(heard.unwrap_or(tenure.since)) > self.config.down_after;
                 if node.is_down { heard.is_some() && !is_silent } else { is_silent }
             };
@@ -114,7 +129,7 @@ impl ClusterLink {
         if head.unreviewed.is_none() && (tenure.reviewed_version == Some(head.version) || now < tenure.next_review) {
             return;
         }
-        let cores = lock(&self.contacts).iter().map(|(node, (_, cores))| (*node, *cores)).collect();
+        let cores = lock(&self.contacts).iter().map(|(node, contact)| (*node, contact.cores)).collect();
         let (config, mut ages) = (self.config.clone(), std::mem::take(&mut tenure.ages));
         let planned = self.router.unblock(move |local| {
             let catalog = local.catalog().clone();

@@ -51,6 +51,7 @@ impl Controller {
         let (node, local) = (&self.router.node, &self.router.local);
         let hosted = local.hosted(group);
         if hosted.as_ref().is_some_and(|hosted| hosted.is_detached || hosted.record.phase == Phase::Merged) {
+            self.note_missing(group, false);
             return self.remove(group).await;
         }
         let status = match node.group(group).status().await {
@@ -62,6 +63,11 @@ impl Controller {
         let stored_replica = state.as_ref().and_then(|(_, members)| members.configuration.member_on(local.own));
         let replica = status.as_ref().map(|status| status.replica).or(stored_replica.map(|member| member.replica));
         let placement = self.cluster.as_ref().map_or(Placement::Unknown, |cluster| cluster.placement(group));
+        let has_data = local.activities().get(group).has_data;
+        // This comes before the step, because a restart can wait for several election timeouts.
+        let has_failed = status.as_ref().is_some_and(|status| status.role == RoleName::Failed);
+        let is_absent = (status.is_none() || !has_data) && self.is_routed(group) && placement.has_voter_on(local.own);
+        self.note_missing(group, has_failed || is_absent);
         let standing = match &placement {
             _ if hosted.is_some_and(|hosted| local.routes().is_merged_away(&hosted.record.descriptor)) => {
                 Standing::Obsolete
@@ -86,8 +92,8 @@ impl Controller {
             _ if is_obsolete => return self.remove(group).await,
             (None, Some(state)) => self.adopt(group, state).await,
             (None, None) => self.join(group, &placement, visit).await,
-            (Some(status), _) if status.role == RoleName::Failed => self.restart(group, visit).await,
-            (Some(status), Some(_)) if !local.activities().get(group).has_data => self.reopen_with_data(status).await,
+            (Some(_), _) if has_failed => self.restart(group, visit).await,
+            (Some(status), Some(_)) if !has_data => self.reopen_with_data(status).await,
             (Some(status), Some(_)) => self.lead(status, &placement, visit).await,
             // The replica waits for a snapshot.
             (Some(_), None) => Work::Done,
@@ -100,6 +106,15 @@ impl Controller {
             return Work::Pending;
         }
         if is_reported { work } else { Work::Pending }
+    }
+
+    fn note_missing(&self, group: GroupId, is_missing: bool) {
+        let Some(cluster) = &self.cluster else { return };
+        if is_missing {
+            cluster.view().missing.insert(group);
+        } else {
+            cluster.view().missing.remove(&group);
+        }
     }
 
     /// Creates an initial replica over the data that a split or the bootstrap has stored.
@@ -163,16 +178,20 @@ impl Controller {
             return if may_be_created { Work::Pending } else { Work::Done };
         };
         let range = local.routes().descriptor(group).map(|descriptor| descriptor.range.clone());
-        let may_split_here = range.as_ref().is_some_and(|range| local.table().overlapping(range).next().is_some());
+        let may_split_here = range.is_some_and(|range| local.table().overlapping(&range).next().is_some());
         if !may_split_here || self.waited(visit) >= self.router.config.poll_interval * JOIN_AFTER {
             let result = self.router.node.join_group(group, member.replica).await;
             tracing::debug!(%group, replica = %member.replica, ?result, "joining a group");
-            // The catalog still lists the source of a merge for a moment after this node has removed it and dropped its route.
-            if matches!(result, Err(CreateGroupError::Removed { .. })) && (range.is_some() || group == CATALOG) {
+            if matches!(result, Err(CreateGroupError::Removed { .. })) && self.is_routed(group) {
                 self.report_mismatch(group, members, Mismatch::Removed(member.replica)).await;
             }
         }
         Work::Pending
+    }
+
+    /// The catalog still lists the source of a merge for a moment after this node has removed it, but the routes do not.
+    fn is_routed(&self, group: GroupId) -> bool {
+        group == CATALOG || self.router.local.routes().descriptor(group).is_some()
     }
 
     /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it keeps its term

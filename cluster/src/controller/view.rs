@@ -60,6 +60,9 @@ pub(crate) struct View {
     /// When the last poll that left nothing to fetch was sent.
     pub(crate) complete_at: Option<Duration>,
     pub(crate) alive: Vec<NodeId>,
+    pub(crate) replicas_missing: BTreeMap<NodeId, usize>,
+    /// The groups whose replica on this node has failed, and those that have a voter here whose replica or data is absent.
+    pub(super) missing: BTreeSet<GroupId>,
     /// The groups led by this node in which a learner is catching up.
     pub(super) filling: BTreeSet<GroupId>,
 }
@@ -74,6 +77,12 @@ pub(super) enum Placement {
     Unlisted,
     /// This node has not read the catalog since it started.
     Unknown,
+}
+
+impl Placement {
+    pub(super) fn has_voter_on(&self, node: NodeId) -> bool {
+        matches!(self, Placement::Listed { members, .. } if members.configuration.voters().any(|voter| voter.node == node))
+    }
 }
 
 impl View {
@@ -250,7 +259,8 @@ impl ClusterLink {
         loop {
             let (nodes, version, sent_at) = (self.catalog_nodes(), self.view().version, environment.now());
             let target = leader.take().unwrap_or(nodes[turn % nodes.len()]);
-            let poll = encode(&Message::Poll { version, cores: node.cores() });
+            let replicas_missing = self.view().missing.len();
+            let poll = encode(&Message::Poll { version, cores: node.cores(), replicas_missing });
             let reply = node.call_within(config.poll_interval * FRESH_FOR / 2, target, poll).await;
             let mut pause = config.poll_interval;
             match reply.ok().and_then(|reply| decode(&reply).ok()) {
@@ -363,7 +373,8 @@ impl ClusterLink {
     }
 
     /// Returns whether the copy is complete.
-    fn apply_changes(&self, Changes { head, entries, version, alive }: Changes, sent_at: Duration) -> bool {
+    fn apply_changes(&self, changes: Changes, sent_at: Duration) -> bool {
+        let Changes { head, entries, version, alive, replicas_missing } = changes;
         let (local, mut view, mut affected) = (&self.router.local, self.view(), BTreeSet::new());
         let is_complete = head.as_ref().is_none_or(|head| head.version <= version);
         if let Some(head) = head {
@@ -382,7 +393,7 @@ impl ClusterLink {
             let replaced = view.entries.insert(entry).into_iter().flatten().map(|old| old.descriptor.group);
             affected.extend(replaced.filter(|old| local.activities().is_known(*old)));
         }
-        (view.version, view.alive) = (version, alive);
+        (view.version, view.alive, view.replicas_missing) = (version, alive, replicas_missing);
         if is_complete && view.complete_at.replace(sent_at).is_none() {
             // The visits before the first complete poll have seen no placement.
             let listed =

@@ -2,7 +2,7 @@
 
 use crate::{config, open, open_all, replicas_on, route, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, Rejection, RequestError};
+use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, NodeSpec, Rejection, RequestError};
 use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::wait_until;
@@ -58,6 +58,19 @@ fn a_node_that_was_removed_while_it_was_down_names_that_possibility() {
     let has_advice = |error: RequestError| error.to_string().contains("has not been removed");
     assert!(has_advice(removed.status().wait().unwrap_err()));
     wait_until("a read has the advice too", || has_advice(removed.read("a", "").wait().unwrap_err()));
+}
+
+#[test]
+fn the_status_counts_the_replicas_that_a_node_lacks() {
+    // The only replica of the second partition is on node 2, so nothing can restore it.
+    let (network, mut config) = (TestCluster::new(3), config(3, "hp"));
+    config.replicas = 1;
+    let (nodes, _) = open_all(&network, 3, &config);
+    let missing = |status: &ClusterStatus| status.nodes.iter().map(|node| node.replicas_missing).collect::<Vec<_>>();
+    nodes[0].propose_exactly_once("h", "x").wait().unwrap();
+    settled(&nodes[0], "no replica is missing", |status| missing(status) == [0, 0, 0]);
+    nodes[1].node().remove_group_anyway(route(&nodes[0], "h").group()).wait().unwrap();
+    settled(&nodes[0], "node 2 lacks a replica", |status| missing(status) == [0, 1, 0]);
 }
 
 #[test]

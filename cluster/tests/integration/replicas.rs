@@ -48,4 +48,5 @@ fn a_member_whose_replica_was_removed_is_replaced() {
     nodes[2].node().remove_group_anyway(group).wait().unwrap();
     settled(&nodes[0], "node 3 has a new voter", |status| status.partitions[0].members.member_on(NodeId(3)) != removed);
     wait_until("node 3 has the data again", || !stores[2].pairs().is_empty());
+    settled(&nodes[0], "no replica is missing", |status| status.nodes[2].replicas_missing == 0);
 }
