@@ -6,10 +6,12 @@
 use raftyard::errors::{CreateGroupError, NotProposed, ProposeError, ReadError};
 use raftyard::{Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId};
 use raftyard_partitions_example::{Partition, open_store};
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 /// Number of threads per node that apply commands, in addition to the node's cores.
@@ -45,12 +47,20 @@ fn read(node: &Node, partition: u64, key: &str) -> Result<String, ReadError> {
     }
 }
 
+/// Returns a free loopback address, and a socket that reserves it. The system assigns the port to no other socket while this socket
+/// is open. A node can still listen on the port, because both sockets set `SO_REUSEADDR` and this socket never listens.
+fn reserve_address() -> io::Result<(SocketAddr, OwnedFd)> {
+    let socket = net::socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    net::sockopt::set_socket_reuseaddr(&socket, true)?;
+    net::bind(&socket, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+    Ok((net::getsockname(&socket)?.try_into()?, socket))
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     let partitions: u64 = std::env::args().nth(1).map_or(Ok(2_000), |count| count.parse())?;
-    // Ports below the ephemeral range, where an outgoing connection cannot take one before its node listens.
-    let candidates = (7400..8000).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let addresses = candidates.filter(|address| TcpListener::bind(address).is_ok()).take(3);
-    let peers: BTreeMap<NodeId, SocketAddr> = (1..).map(NodeId).zip(addresses).collect();
+    let reserved = [reserve_address()?, reserve_address()?, reserve_address()?];
+    let peers: BTreeMap<NodeId, SocketAddr> =
+        (1..).map(NodeId).zip(reserved.iter().map(|(address, _)| *address)).collect();
     let mut nodes = Vec::new();
     for (&node, &listen) in &peers {
         let data_dir = std::path::PathBuf::from(format!("data/node-{node}"));

@@ -4,10 +4,10 @@ use clap::{Parser, ValueEnum};
 use futures_util::future::join_all;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, NodeSpec, PartitionStore, Request};
 use raftyard_node::{Bytes, Node, NodeId};
+use raftyard_ranges_example::ports::reserve_addresses;
 use raftyard_ranges_example::store::{Lsm, command};
 use rustix::time::{ClockId, clock_gettime};
 use std::error::Error;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -156,8 +156,7 @@ fn catalog(root: &Path, partitions: u32) -> Result<()> {
 
 /// Starts a cluster in this process, and waits until every partition has a leader and has been measured.
 fn open(root: &Path, nodes: usize, partitions: u32) -> Result<Vec<Cluster>> {
-    let candidates = (7400..8000).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let addresses = candidates.filter(|address| TcpListener::bind(address).is_ok()).take(nodes);
+    let (addresses, _reservations) = reserve_addresses(nodes)?;
     let mut config =
         ClusterConfig::new((1..).map(NodeId).zip(addresses).map(|(id, address)| NodeSpec::new(id, address)));
     config.initial_splits = (1..partitions).map(|partition| key(partition * KEYS_PER_PARTITION)).collect();

@@ -1,9 +1,10 @@
 //! Starts three nodes as separate processes, fills the database, adds a fourth node, and scans all keys.
 
+use raftyard_ranges_example::ports::reserve_addresses;
 use raftyard_ranges_example::protocol::Client;
 use std::error::Error;
 use std::io::{self, BufRead, BufReader};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -27,11 +28,8 @@ impl Drop for Process {
 pub(crate) fn run() -> Result<(), Box<dyn Error>> {
     // The system's temporary directory is often in memory, where the log cannot use direct I/O.
     let root = tempfile::Builder::new().prefix("ranges-demo-").tempdir_in(".")?;
-    // These ports are below the ephemeral range, so no outgoing connection takes one before its node listens.
-    let candidates = (7400..8000).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let addresses: Vec<_> = candidates.filter(|address| TcpListener::bind(address).is_ok()).take(8).collect();
-    let (peers, clients) =
-        addresses.split_at_checked(4).filter(|_| addresses.len() == 8).ok_or("ports 7400 to 7999 are in use")?;
+    let (addresses, _reservations) = reserve_addresses(8)?;
+    let (peers, clients) = addresses.split_at(4);
     let start = |index: usize| start_node(root.path(), index, peers, clients[index]);
     let mut processes = (0..3).map(start).collect::<Result<Vec<_>, _>>()?;
     let mut client = Client::connect(clients[0])?;
