@@ -121,7 +121,9 @@ impl World {
     /// or replaced.
     pub(crate) fn check_restrictions(&mut self, node: usize) -> Result<(), String> {
         let Some(core) = &self.nodes[node].core else { return Ok(()) };
-        let limits: Vec<DiskLoss> = core.replicas().map(raftyard_raft::Raft::limit).collect();
+        // If a crash interrupts the removal of a partition's replica, the replica really has lost its data.
+        let is_checked = |raft: &&raftyard_raft::Raft| !self.has_deleted_partition(node, raft.group());
+        let limits: Vec<DiskLoss> = core.replicas().filter(is_checked).map(raftyard_raft::Raft::limit).collect();
         let now = limits.iter().any(|limit| matches!(limit, DiskLoss::Bound(_)));
         let amnesia = limits.contains(&DiskLoss::Amnesia);
         if (now || amnesia) && !self.nodes[node].corrupted && !self.nodes[node].lost {

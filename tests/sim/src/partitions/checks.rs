@@ -140,6 +140,10 @@ impl World {
         }
     }
 
+    pub(crate) fn has_deleted_partition(&self, node: usize, group: GroupId) -> bool {
+        self.partitions.ownership.deleted.contains(&(node, group))
+    }
+
     /// Checks the replicas of a node after a turn.
     pub(crate) fn check_partition_replicas(&mut self, node: usize) -> Result<(), String> {
         let Some(cores) = self.nodes[node].core.as_ref().filter(|_| !self.nodes[node].lost) else { return Ok(()) };
