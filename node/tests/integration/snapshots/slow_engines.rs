@@ -6,7 +6,7 @@ use raftyard::{
     LogPosition, MemberChange, Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
 };
 use raftyard_testkit::cluster::{Cluster, group_config, member, temp_dir};
-use raftyard_testkit::eventually;
+use raftyard_testkit::{eventually, wait_until};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -102,8 +102,13 @@ fn catch_up_under_writes(voters: &[Node], learner: &Node, disk: &Disk, bytes: us
     let member = member(learner.id().0);
     learner.join_group(GROUP, member.replica).wait().expect("joined");
     let add = |node: &Node| node.group(GROUP).change_membership(vec![MemberChange::AddLearner(member)], "").wait();
-    eventually("new learner", || voters.iter().find_map(|node| add(node).ok()));
     let status = |node: &Node| node.group(GROUP).status().wait().expect("the replica runs");
+    // A snapshot can stall the leader before it reports the result, and a repeated change is then rejected.
+    let has_learner = |node: &Node| {
+        let status = status(node);
+        status.configuration.member_on(member.node).is_some() && status.configuration_index <= status.commit_index
+    };
+    wait_until("the learner is added", || voters.iter().any(|node| has_learner(node) || add(node).is_ok()));
     let started = Instant::now();
     loop {
         let (applied, commit) = (status(learner).applied_index.0, status(&voters[0]).commit_index.0);
