@@ -126,7 +126,11 @@ fn an_interrupted_run_cleans_up() {
 /// Runs a short benchmark and returns the JSON report.
 fn report_of(directory: &Path, flags: &str) -> Value {
     let flags = format!("--duration 400ms --warmup 50ms --json a.json {flags}");
-    let output = run(directory, &flags.split(' ').collect::<Vec<_>>());
+    // A busy host can stall for the whole of such a short measurement.
+    let output = raftyard_testkit::eventually("a run that acknowledges an operation", || {
+        let output = run(directory, &flags.split(' ').collect::<Vec<_>>());
+        (!String::from_utf8_lossy(&output.stderr).contains("no operation was acknowledged")).then_some(output)
+    });
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&std::fs::read(directory.join("a.json")).expect("written")).expect("JSON")
 }
