@@ -461,6 +461,8 @@ impl NodeConfig {
             snapshots_max: self.snapshots_max,
             snapshot_timeout: self.snapshot_timeout,
             leader_handovers_per_second: self.leader_handovers_per_second,
+            // The other delays before a leadership transfer are multiples of the election timeout too.
+            handover_pause: defaults.handover_pause.min(self.election_timeout_max.saturating_mul(30)),
             entry_bytes_max: self.entry_bytes_max,
             log_bytes_max: self.log_bytes_max,
             // Leave space for the largest command and its frame header. Never go below the default, so that nodes with
@@ -510,6 +512,16 @@ mod tests {
     fn the_defaults_are_valid() {
         valid_config().validate().expect("valid");
         valid_config().with_segment_bytes(256 << 10).validate().expect("small segments are valid");
+    }
+
+    #[test]
+    fn short_election_timeouts_shorten_the_pause_after_a_failed_leadership_transfer() {
+        let pause = |election_timeout_max| {
+            let config = NodeConfig { election_timeout_max, ..valid_config() };
+            config.core(CoreConfig::default(), CoreId(0), StoreId(1), 1, &Incarnations::default()).handover_pause
+        };
+        let timeouts = [Duration::from_millis(600), valid_config().election_timeout_max, Duration::from_secs(20)];
+        assert_eq!(timeouts.map(|timeout| pause(timeout).as_secs()), [18, 60, 60]);
     }
 
     #[test]

@@ -305,7 +305,14 @@ impl Leadership {
             return;
         }
         let failures = (failures + known.map_or(0, |known| backoffs.swap_remove(known).failures)).min(FAILURES_MAX);
-        backoffs.push(Backoff { node, failures, until: now.after(least.max(pause * (failures - 1))) });
+        let backoff = least.max(pause * (failures - 1));
+        backoffs.push(Backoff { node, failures, until: now.after(backoff) });
+        if failures > 1 {
+            tracing::info!(
+                %node, core = cx.config.core.0, seconds = backoff.as_secs(),
+                "pausing automatic leadership transfers to a node that failed repeatedly or did not take over a leadership"
+            );
+        }
     }
 
     fn health(&self, cx: &Context, now: Instant, session: Option<&HeartbeatSession>, node: NodeId) -> Health {
