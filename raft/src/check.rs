@@ -87,6 +87,7 @@ impl Raft {
     ///   entries.
     ///
     /// An unknown sender is allowed, because it may have been added or removed without this replica's knowledge.
+    #[inline(always)]
     pub(crate) fn check(&self, from: Sender, message: &Message<'_>) -> Result<(), MessageError> {
         if message.group != self.group {
             return Err(MessageError::WrongGroup(message.group));
@@ -109,6 +110,7 @@ impl Raft {
         self.check_body(message)
     }
 
+    #[inline(always)]
     fn check_body(&self, message: &Message<'_>) -> Result<(), MessageError> {
         match message.body {
             Body::PreVote { last, .. } | Body::Vote { last, .. } => check_position(last, message.term),
@@ -151,6 +153,7 @@ impl Raft {
         }
     }
 
+    #[inline]
     fn check_append(&self, message: &Message<'_>) -> Result<(), MessageError> {
         let Body::Append { previous, commit, entries } = message.body else { return Ok(()) };
         check_position(previous, message.term)?;
@@ -183,8 +186,9 @@ impl Raft {
 
     /// Every leader has all committed entries (Raft paper, section 5.4.3), so it never conflicts with them. Compacted entries can
     /// no longer be compared.
+    #[inline]
     fn check_committed(&self, position: LogPosition) -> Result<(), MessageError> {
-        let comparable = position.index <= self.commit && position.index >= self.log.base().index;
+        let comparable = position.index <= self.commit && !self.log.is_below_base(position.index);
         if !comparable || self.log.contains(position) {
             return Ok(());
         }
@@ -192,6 +196,7 @@ impl Raft {
     }
 
     /// A term has at most one leader (Raft paper, section 5.2, election safety).
+    #[inline]
     fn check_leader(&self, message: &Message<'_>) -> Result<(), MessageError> {
         let (from, term) = (message.from, message.term);
         let follows_another = self.leader != NO_REPLICA && self.leader != from;
@@ -199,10 +204,12 @@ impl Raft {
         if term == self.term && another { Err(MessageError::SecondLeader { from, term }) } else { Ok(()) }
     }
 
+    #[inline]
     fn is_answered_by(&self, message: &Message<'_>) -> bool {
         message.term == self.term && matches!(self.state, State::Leader(_))
     }
 
+    #[inline]
     fn check_in_log(&self, index: LogIndex) -> Result<(), MessageError> {
         let last = self.log.last_index();
         if index > last { Err(MessageError::BeyondLog { index, last }) } else { Ok(()) }

@@ -351,6 +351,7 @@ impl Raft {
     }
 
     /// Returns whether this replica campaigns when its election timer expires.
+    #[inline]
     fn may_campaign(&self) -> bool {
         !self.flags.has(Flag::Quiet) && !self.is_limited() && self.may_lead()
     }

@@ -21,7 +21,7 @@ impl Raft {
         commit: LogIndex,
         entries: impl Iterator<Item = Entry>,
     ) {
-        if previous.index < self.log.base().index {
+        if self.log.is_below_base(previous.index) {
             // Entries below the base are committed, so the leader has them too (Raft paper, section 5.4.3).
             return self.queue_acceptance(self.commit);
         }
@@ -88,6 +88,7 @@ impl Raft {
         }
     }
 
+    #[inline]
     pub(crate) fn commit_to(&mut self, index: LogIndex) {
         assert!(index <= self.log.last_index(), "the commit index is within the log");
         self.commit = self.commit.max(index);

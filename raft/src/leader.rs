@@ -89,7 +89,6 @@ impl Leadership {
         commit: LogIndex,
         settings: &Settings,
     ) -> Option<Next> {
-        let base = log.base().index;
         for (i, peer) in self.peers.iter_mut().enumerate() {
             let slot = if own.is_some_and(|own| i >= usize::from(own)) { i + 1 } else { i };
             if core::mem::take(&mut peer.heartbeat) {
@@ -100,13 +99,14 @@ impl Leadership {
             // The earlier appends may have been lost, and their entries are compacted. A silent peer therefore gets the snapshot
             // without waiting for a reply to them.
             let is_reprobing = peer.probe && peer.mode != Mode::Snapshot;
-            if previous < base && (is_reprobing || peer.may_send(settings)) {
-                peer.sent_snapshot(base);
+            let is_compacted = log.is_below_base(previous);
+            if is_compacted && (is_reprobing || peer.may_send(settings)) {
+                peer.sent_snapshot(log.base().index);
                 return Some(Next::Snapshot { slot });
             }
-            if peer.probe && (previous >= base || peer.mode == Mode::Snapshot) {
+            if peer.probe && (!is_compacted || peer.mode == Mode::Snapshot) {
                 peer.sent_probe();
-                let previous = previous.max(base);
+                let previous = previous.max(log.base().index);
                 return Some(Next::Append { slot, previous, last: previous });
             }
             if peer.next <= log.last_index() && peer.may_send(settings) {
@@ -183,6 +183,7 @@ fn peer_index(own: Option<usize>, slot: usize) -> Option<usize> {
 
 impl Raft {
     /// Records that the peer's durable log matches this log up to `matched`.
+    #[inline]
     pub(crate) fn handle_append_accepted(&mut self, replica: ReplicaId, matched: LogIndex) {
         let Some(peer) = self.peer(replica) else { return };
         // An acknowledgement of committed entries cannot advance the commit index.
@@ -212,6 +213,7 @@ impl Raft {
     }
 
     /// Returns the progress of `replica`, if this replica is the leader and `replica` is one of its peers.
+    #[inline]
     pub(crate) fn peer(&mut self, replica: ReplicaId) -> Option<&mut Progress> {
         let slot = self.configuration.member_index(replica)?;
         match &mut self.state {

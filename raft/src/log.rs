@@ -66,6 +66,13 @@ impl Log {
         self.paged.as_ref().map_or(self.floor, |runs| runs.base())
     }
 
+    /// Whether `index` is below the base. The base of a paged log is in a separate allocation, which is rarely cached. This
+    /// method reads it only for an index that is not in memory.
+    #[inline]
+    pub(crate) fn is_below_base(&self, index: LogIndex) -> bool {
+        index < self.floor.index && index < self.base().index
+    }
+
     /// The position before the first entry in memory.
     pub(crate) fn floor(&self) -> LogPosition {
         self.floor
@@ -102,6 +109,7 @@ impl Log {
     }
 
     /// Position of the last entry, or the base if the log is empty.
+    #[inline]
     pub(crate) fn last(&self) -> LogPosition {
         self.entries.back().map_or(self.floor, Entry::position)
     }
@@ -129,6 +137,7 @@ impl Log {
 
     /// Whether this log has an entry with this index and term. By Log Matching, all earlier entries then match too (Raft paper,
     /// section 5.3).
+    #[inline]
     pub(crate) fn contains(&self, position: LogPosition) -> bool {
         self.term(position.index) == Some(position.term)
     }

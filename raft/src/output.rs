@@ -208,6 +208,7 @@ impl Raft {
     /// many replicas can use this to skip the polls after an input that produced no output. Most acknowledgements produce
     /// none.
     #[must_use]
+    #[inline]
     pub fn has_output(&self) -> bool {
         let replies = self.flags.has(Flag::AcceptanceDue) || self.flags.has(Flag::HeartbeatReplyDue);
         let applies = self.commit.min(self.log.durable()) > self.applied;

@@ -174,6 +174,7 @@ impl Progress {
     }
 
     /// Records that the peer has all entries up to `matched`. Returns whether the match index advanced.
+    #[inline]
     pub(crate) fn accepted(&mut self, matched: LogIndex) -> bool {
         self.silent = false;
         let news = matched > self.matched;

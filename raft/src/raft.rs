@@ -347,6 +347,11 @@ impl Raft {
                 self.handle_append(now, peer, previous, commit, taken);
                 Ok(())
             }
+            Body::AppendAccepted { matched } if message.term == self.term && !self.is_limited() => {
+                self.check(from, message)?;
+                self.handle_append_accepted(message.from, matched);
+                Ok(())
+            }
             _ => self.handle_message(now, from, message.with_entries(entries)),
         }
     }

@@ -109,6 +109,7 @@ impl Raft {
     }
 
     /// Asks the target to campaign once it has the whole log.
+    #[inline]
     pub(crate) fn push_transfer(&mut self) {
         let Some(Transfer { to, asked: false, .. }) = self.rare.as_ref().and_then(|rare| rare.transfer) else { return };
         let last = self.log.last_index();

@@ -102,8 +102,7 @@ impl Instant {
     /// Returns this instant plus `duration`. The result saturates at the maximum, which is 584 years after the origin.
     #[must_use]
     pub const fn after(self, duration: Duration) -> Instant {
-        let nanos = duration.as_nanos();
-        let nanos = if nanos > u64::MAX as u128 { u64::MAX } else { nanos as u64 };
+        let nanos = duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos() as u64);
         Instant(self.0.saturating_add(nanos))
     }
 
