@@ -73,7 +73,7 @@ impl BatchWriter {
     }
 
     /// Adds a message. The data of its entries is copied straight into `out`.
-    #[inline]
+    #[inline(always)]
     pub fn push(&mut self, out: &mut Vec<u8>, message: &Message<'_>) {
         if self.start.is_none() {
             self.start = Some(start_frame(out));
@@ -145,6 +145,7 @@ impl BatchWriter {
 const MESSAGE_BYTES: usize = size_of::<ArchivedWireMessage>() + size_of::<GroupIdentity>();
 const ENTRY_BYTES: usize = size_of::<ArchivedWireEntry>();
 
+#[inline(always)]
 fn wire_body(body: &Body<'_>) -> WireBody {
     match *body {
         Body::PreVote { last, priority } => {

@@ -92,6 +92,12 @@ impl ApplyTracker {
         view.replicas.poll_again(view.cx, &view.links, slot);
     }
 
+    /// Whether any replica of this core has delayed a `TimeoutNow` message.
+    #[inline]
+    pub(in crate::core) fn has_takeovers(&self) -> bool {
+        !self.takeovers.is_empty()
+    }
+
     /// Delivers a delayed `TimeoutNow` message if the state machine is ready. Called after each poll of a replica.
     #[inline]
     pub(in crate::core) fn resume_takeover(
@@ -102,7 +108,7 @@ impl ApplyTracker {
         links: &Links,
         slot: Slot,
     ) {
-        if !self.takeovers.is_empty() {
+        if self.has_takeovers() {
             self.take_over_if_ready(cx, replicas, log, links, slot);
         }
     }

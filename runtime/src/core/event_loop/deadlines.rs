@@ -70,7 +70,7 @@ impl Core {
         let grace = if self.host.cx.behind { self.host.cx.settings.election_timeout_min.as_nanos() } else { 0 };
         let due = Instant(now.0.saturating_sub(u64::try_from(grace).unwrap_or(u64::MAX)));
         for _ in 0..DUE_MAX {
-            let Some(slot) = self.host.replicas.deadlines.pop_due(due) else { break };
+            let Some(slot) = self.host.replicas.pop_due(due) else { break };
             if self.host.replicas.is_idle(slot) {
                 continue;
             }

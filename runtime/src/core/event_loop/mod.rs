@@ -257,7 +257,7 @@ impl Core {
         let next = next
             .chain(self.snapshots.next_deadline(&self.host.cx))
             .chain(self.next_disk_retry())
-            .chain(self.host.replicas.deadlines.next());
+            .chain(self.host.replicas.next_deadline());
         next.chain(self.host.links.next_deadline()).min()
     }
 

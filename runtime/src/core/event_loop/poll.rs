@@ -11,7 +11,7 @@ use crate::core::log::durable::{HeldMessage, Waiting};
 use crate::core::operations::events::report_changes;
 use crate::core::operations::removal::report_former_member;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Body, Durability, Entry, Message, NodeId, Outgoing, Persist, ReplicaId, Term};
+use raftyard_raft::{Body, Durability, Entry, NodeId, Outgoing, Persist, ReplicaId, Term};
 use raftyard_storage::wal::StateChange;
 use std::time::Duration;
 
@@ -25,19 +25,25 @@ const COST_MAX: Duration = Duration::from_millis(10);
 /// all in one turn would delay this core's heartbeats until its peers hold elections, and all groups would change again.
 const POLLED_MAX: usize = 4096;
 
+/// The state that all polls of a turn share.
+struct Turn {
+    /// The remaining part of [`COST_MAX`].
+    budget: Duration,
+    /// Only I/O changes this, and polls perform no I/O.
+    is_disk_full: bool,
+}
+
 impl Core {
-    /// Spends the turn's cost budget on the groups that have waited longest. Returns the remaining budget.
-    fn poll_postponed(&mut self) -> Duration {
-        let mut budget = COST_MAX;
+    /// Spends the turn's cost budget on the groups that have waited longest.
+    fn poll_postponed(&mut self, turn: &mut Turn) {
         for _ in 0..POLLED_MAX {
-            if budget.is_zero() || !self.can_poll_postponed() {
+            if turn.budget.is_zero() || !self.can_poll_postponed() {
                 break;
             }
             let slot = self.host.replicas.postponed.pop_front().expect("a postponed group exists");
             self.host.replicas[slot].postponed = false;
-            self.poll_group(slot, &mut budget);
+            self.poll_group(slot, turn);
         }
-        budget
     }
 
     pub(super) fn can_poll_postponed(&self) -> bool {
@@ -46,7 +52,9 @@ impl Core {
     }
 
     pub(super) fn poll_groups(&mut self) {
-        let (mut polled, mut budget) = (0, self.poll_postponed());
+        let mut turn = Turn { budget: COST_MAX, is_disk_full: self.host.log.wal.is_full() };
+        self.poll_postponed(&mut turn);
+        let mut polled = 0;
         let mut dirty = std::mem::take(&mut self.host.replicas.dirty);
         // On a full disk, the batch may have no space for a long time. Groups that have nothing to record must not wait for it.
         let cramped = self.host.log.wal.is_confined();
@@ -55,11 +63,11 @@ impl Core {
                 break;
             }
             if index.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.replicas.prefetches() {
-                let next = dirty[index..].iter().take(Self::PREFETCH_MAX);
-                self.host.log.wal.prefetch(next.map(|&slot| self.host.replicas[slot].raft.group()));
+                let next = dirty[index..].iter().take(Self::PREFETCH_MAX).map(|&slot| &self.host.replicas[slot].raft);
+                self.host.log.wal.prefetch(next.filter(|raft| raft.may_persist()).map(|raft| raft.group()));
             }
             self.host.replicas[slot].dirty = false;
-            self.poll_group(slot, &mut budget);
+            self.poll_group(slot, &mut turn);
             polled += 1;
         }
         dirty.drain(..polled);
@@ -69,7 +77,7 @@ impl Core {
     }
 
     /// Runs the steps that have work. Most polls need only two or three steps, so each step has a cheap guard.
-    fn poll_group(&mut self, slot: Slot, budget: &mut Duration) {
+    fn poll_group(&mut self, slot: Slot, turn: &mut Turn) {
         let group = &mut self.host.replicas[slot];
         if !group.runs() {
             return;
@@ -78,33 +86,54 @@ impl Core {
         if group.raft.may_persist() {
             self.poll_persist(slot);
         }
-        if self.host.replicas[slot].raft.may_send() {
-            self.poll_messages(slot);
-        }
+        self.poll_messages(slot);
         let group = &self.host.replicas[slot];
         if group.engine.is_some() {
             self.host.feed_engine(slot);
         } else if group.may_apply() {
-            self.apply(slot, budget);
+            self.apply(slot, &mut turn.budget);
         }
-        if self.host.replicas[slot].runs() {
-            evict_applied(&mut self.host.replicas, slot);
-            if self.host.replicas[slot].raft.may_fetch() {
-                self.host.poll_fetches(slot);
-            }
-            self.snapshots.check_log_length(
-                &self.host.cx,
-                &mut self.host.replicas,
-                &self.host.log.wal,
-                &mut self.host.links.snapshot_control(),
-                slot,
-            );
-            if self.host.replicas[slot].stored.queued {
-                self.durability.note_long_log(self.host.cx.now, slot);
+        let group = &mut self.host.replicas[slot];
+        if group.runs() {
+            evict_applied(group);
+            if group.raft.may_fetch() || group.stored.queued || group.is_long(&self.host.cx.config, turn.is_disk_full) {
+                self.maintain_log(slot);
             }
         }
         self.host.replicas[slot].check_leadership(&mut self.host.cx.outputs);
         self.host.replicas.end_poll(&self.host.cx, slot);
+        let group = &self.host.replicas[slot];
+        if group.has_leadership_changed()
+            || group.is_witness
+            || group.is_former_member()
+            || self.host.watch.has_takeovers()
+        {
+            self.update_role(slot);
+        }
+    }
+
+    /// Reads the entries that a replica needs from the disk, and queues its log for compaction if the log is too long.
+    #[cold]
+    fn maintain_log(&mut self, slot: Slot) {
+        if self.host.replicas[slot].raft.may_fetch() {
+            self.host.poll_fetches(slot);
+        }
+        self.snapshots.check_log_length(
+            &self.host.cx,
+            &mut self.host.replicas,
+            &self.host.log.wal,
+            &mut self.host.links.snapshot_control(),
+            slot,
+        );
+        if self.host.replicas[slot].stored.queued {
+            self.durability.note_long_log(self.host.cx.now, slot);
+        }
+    }
+
+    /// Handles a replica that has gained or lost its leadership or its membership, or that may have to pass on or take over a
+    /// leadership.
+    #[cold]
+    fn update_role(&mut self, slot: Slot) {
         self.note_leader(slot);
         if self.host.replicas[slot].is_witness {
             hand_over_as_witness(&mut self.host.cx, &mut self.host.replicas, &self.host.links, slot);
@@ -166,23 +195,21 @@ impl Core {
             // The log must not be reset to a snapshot that the engine does not hold durably yet.
             return;
         }
-        while self.host.log.wal.has_room()
-            || self.host.log.wal.has_room_for(self.host.replicas[slot].raft.next_to_persist())
-        {
+        while let Some(batch_room) = self.room_for_next_record(slot) {
             let room = free_bytes_in_batch(&self.host.cx, &self.host.replicas, &self.host.log.wal, slot);
             let group = &mut self.host.replicas[slot];
             let (id, replica) = (group.raft.group(), group.raft.replica());
             if room == 0 && group.raft.has_to_persist() {
                 return self.admission.wait_for_next_batch(slot);
             }
-            let Some(persist) = group.raft.poll_persist(self.host.log.wal.room_bytes().min(room)) else { return };
+            let Some(persist) = group.raft.poll_persist(batch_room.min(room)) else { return };
             let Persist { base, hard_state, limit, entries, receipt } = persist;
             if base.is_some() || limit.is_some() {
                 let reset = base.is_some();
                 let base = base.map(|b| (b.position, (*b.configuration).clone(), b.configuration_index));
                 // An installed snapshot replaced the log and takes effect with this record, so the record refers to it. In all
                 // other cases the log already knows the snapshot.
-                let snapshot = group.stored.snapshot.filter(|_| reset);
+                let snapshot = group.stored.snapshot().filter(|_| reset);
                 let change = StateChange { base, reset, hard_state, limit, snapshot, identity: None };
                 self.host.log.wal.record_state(id, replica, change);
                 group.stored.reset_due &= !reset;
@@ -205,6 +232,19 @@ impl Core {
         self.host.replicas.poll_again(&mut self.host.cx, &self.host.links, slot);
     }
 
+    /// How many bytes of entries the batch accepts, or `None` if it does not accept the replica's next record.
+    #[inline]
+    fn room_for_next_record(&self, slot: Slot) -> Option<usize> {
+        let wal = &self.host.log.wal;
+        let room = wal.room_bytes();
+        let fits = if wal.is_confined() {
+            wal.has_room() || wal.has_room_for(self.host.replicas[slot].raft.next_to_persist())
+        } else {
+            room > 0
+        };
+        fits.then_some(room)
+    }
+
     fn poll_messages(&mut self, slot: Slot) {
         let released = self.host.log.wal.released();
         let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
@@ -217,12 +257,7 @@ impl Core {
                 continue;
             }
             if let (Durability::AfterPersist, Some(seq)) = (durability, held_until) {
-                let Message { group, from, to, term, body } = message;
-                let body = body.detached().expect("appends are never held");
-                self.host
-                    .log
-                    .durable
-                    .push(seq, Waiting::Message(slot, HeldMessage { group, from, to, term, body, node }));
+                self.host.log.durable.push(seq, Waiting::Message(slot, HeldMessage::new(node, &message)));
                 continue;
             }
             let to = message.to;

@@ -1,7 +1,6 @@
 //! The groups of a core: the table of their replicas, the totals over all of them, and the list of groups to poll.
 
 pub(super) mod control;
-mod deadlines;
 mod freshness;
 pub(super) mod handoff;
 mod index;
@@ -20,17 +19,17 @@ use crate::core::machine::engine::EngineCell;
 use crate::event::Event;
 use crate::group::Failure;
 use crate::request::Unavailable;
-use deadlines::Deadlines;
 use index::GroupIndex;
 use lagging::LaggingFollowers;
 use protocol::ProtocolKey;
-use raftyard_raft::{GroupId, LogIndex};
+use raftyard_raft::{GroupId, Instant, LogIndex};
 use raftyard_storage::wal::BatchSeq;
 use removed::Removed;
 use replica::Replica;
 use rustc_hash::FxHashMap;
 use state::ReplicaState;
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, VecDeque};
 use std::ops::{Index, IndexMut, Range};
 
 /// The entry at which a state machine failed, and how many times in a row.
@@ -53,7 +52,8 @@ pub(super) struct ReplicaTable {
     pub(super) dirty: Vec<Slot>,
     /// Groups whose costly commands or reads wait for the budget of a later turn; each at most once.
     pub(super) postponed: VecDeque<Slot>,
-    pub(super) deadlines: Deadlines,
+    /// The deadlines of the slots, including stale ones. See `scheduling`.
+    deadlines: BinaryHeap<Reverse<(Instant, Slot)>>,
     /// Groups that have just failed, and whose state the other components of the core have yet to drop.
     pub(super) failed: Vec<Slot>,
     /// Groups whose engines are producing a snapshot, or have produced one that is still uncollected. Bounded by `snapshots_max`.
@@ -134,6 +134,7 @@ impl ReplicaTable {
         self.log_bytes -= std::mem::take(&mut before.log_bytes_counted);
         self.reads -= std::mem::take(&mut before.reads_counted) as usize;
         self.proposals -= std::mem::take(&mut before.proposals_counted) as usize;
+        after.scheduled = std::mem::replace(&mut before.scheduled, Instant::NEVER);
         after.dirty = std::mem::take(&mut before.dirty);
         after.watched = std::mem::take(&mut before.watched);
         after.postponed = std::mem::take(&mut before.postponed);

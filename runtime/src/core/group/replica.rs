@@ -42,6 +42,10 @@ pub(super) struct Pending {
 }
 
 /// One group on its core.
+///
+/// A write reads nearly every field, and a core with many groups has to load them from memory first. The struct therefore
+/// occupies nine whole cache lines. Box any state that a write does not need, as `control`, `options` and `engine` do.
+#[repr(align(64))]
 pub(in crate::core) struct Replica {
     pub(in crate::core) raft: Protocol,
     /// The history that the replica belongs to.
@@ -64,6 +68,8 @@ pub(in crate::core) struct Replica {
     pub(super) control: Option<Box<Control>>,
     /// The leader and the term of which the state machine was last notified. A busy engine is notified later.
     pub(super) notified_leader: (Option<NodeId>, Term),
+    /// The time of the slot's valid entry in the core's deadlines, or [`Instant::NEVER`] if there is none.
+    pub(super) scheduled: Instant,
     /// Whether it is on the core's list of groups to poll.
     pub(in crate::core) dirty: bool,
     /// Whether it is on the core's list of groups that wait for the budget of a later turn.
@@ -96,6 +102,8 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) is_departing: bool,
 }
 
+const _: () = assert!(size_of::<Replica>() <= 9 * 64, "box the fields that a write does not need");
+
 impl Replica {
     pub(in crate::core) fn new(raft: Raft, machine: Machine) -> Replica {
         let is_witness = matches!(machine, Machine::None);
@@ -120,6 +128,7 @@ impl Replica {
             reads: Reads::default(),
             control: None,
             notified_leader: (None, Term(0)),
+            scheduled: Instant::NEVER,
             dirty: false,
             postponed: false,
             watched: false,

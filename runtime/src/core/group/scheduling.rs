@@ -1,13 +1,17 @@
 //! Decides whether a replica needs a deadline, and schedules that deadline.
+//!
+//! Only one heap entry per slot is valid: the one that matches the replica's `scheduled` time. Stale entries are skipped when they
+//! reach the top, so postponing a deadline on every heartbeat costs nothing.
 
 use super::ReplicaTable;
 use super::replica::coalescing::HeartbeatListing;
 use crate::core::ids::Slot;
 use raftyard_raft::{Instant, Role};
+use std::cmp::Reverse;
 
 impl ReplicaTable {
     /// Schedules a replica's next deadline, so that it is handled even while the replica waits to be polled.
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn schedule(&mut self, slot: Slot) {
         let group = &self[slot];
         if !group.runs() {
@@ -16,7 +20,38 @@ impl ReplicaTable {
         }
         let deadline = if self.has_coalesced_deadline(slot) { None } else { group.raft.deadline() };
         let at = deadline.unwrap_or(Instant::NEVER).min(group.next_expiry().unwrap_or(Instant::NEVER));
-        self.deadlines.schedule(slot, at);
+        self.schedule_at(slot, at);
+    }
+
+    /// Makes sure that `slot` becomes due at `at` or earlier.
+    #[inline]
+    pub(in crate::core) fn schedule_at(&mut self, slot: Slot, at: Instant) {
+        if at < self[slot].scheduled {
+            self.push_deadline(slot, at);
+        }
+    }
+
+    #[inline(never)]
+    fn push_deadline(&mut self, slot: Slot, at: Instant) {
+        self[slot].scheduled = at;
+        self.deadlines.push(Reverse((at, slot)));
+    }
+
+    /// Removes and returns the next slot that is due at `now`. The caller must schedule the slot's next deadline.
+    pub(in crate::core) fn pop_due(&mut self, now: Instant) -> Option<Slot> {
+        while self.next_deadline()? <= now {
+            let Reverse((at, slot)) = self.deadlines.pop()?;
+            if self[slot].scheduled == at {
+                self[slot].scheduled = Instant::NEVER;
+                return Some(slot);
+            }
+        }
+        None
+    }
+
+    /// The earliest time in the heap. It may belong to a stale entry, but waking up too early is harmless.
+    pub(in crate::core) fn next_deadline(&self) -> Option<Instant> {
+        self.deadlines.peek().map(|&Reverse((at, _))| at)
     }
 
     /// Whether the session replaces the replica's own deadline. The session monitors the leader of a coalesced follower, and the
@@ -33,5 +68,26 @@ impl ReplicaTable {
         replica.coalescing.listed == HeartbeatListing::No
             && replica.next_expiry().is_none()
             && self.has_coalesced_deadline(slot)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing::TestHost;
+
+    #[test]
+    fn only_the_earliest_deadline_of_a_slot_counts() {
+        let mut host = TestHost::new();
+        host.lead_group(1, &[1], &[]);
+        host.lead_group(2, &[1], &[]);
+        let replicas = &mut host.parts.replicas;
+        while replicas.pop_due(Instant::NEVER).is_some() {}
+        for (slot, at) in [(1, 50), (1, 20), (1, 30), (0, 40)] {
+            replicas.schedule_at(slot, Instant(at));
+        }
+        assert_eq!(replicas.next_deadline(), Some(Instant(20)));
+        assert_eq!(replicas.pop_due(Instant(10)), None);
+        assert_eq!([(); 3].map(|()| replicas.pop_due(Instant(60))), [Some(1), Some(0), None]);
     }
 }

@@ -56,7 +56,7 @@ impl Host {
         }
         self.note_hosting_core(remote, message.group);
         if quiet {
-            evict_applied(&mut self.replicas, slot);
+            evict_applied(&mut self.replicas[slot]);
             self.replicas.count_log_bytes(slot);
         }
         !quiet

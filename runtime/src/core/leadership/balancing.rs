@@ -148,13 +148,12 @@ impl Leadership {
     #[inline(always)]
     pub(in crate::core) fn note_leader(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) -> bool {
         let replica = &replicas[slot];
-        let leads = replica.runs() && replica.raft.role() == Role::Leader;
-        let is_current = || replica.raft.configuration_index() == replica.leading.members && !replica.leading.stale;
-        if leads != (replica.leading.since != Instant(0)) || (leads && !is_current()) {
-            self.note_change(cx, replicas, slot, leads);
-            return leads;
+        if !replica.has_leadership_changed() {
+            return false;
         }
-        false
+        let leads = replica.leads();
+        self.note_change(cx, replicas, slot, leads);
+        leads
     }
 
     #[cold]

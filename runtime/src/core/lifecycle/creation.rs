@@ -507,7 +507,7 @@ pub(in crate::core) fn restore_replica(
     }
     replica.stored.base = replica.raft.base().position.index;
     replica.stored.entry_bytes = wal.entry_bytes(group.group);
-    replica.stored.snapshot = group.snapshot;
+    replica.stored.set_snapshot(group.snapshot);
     // If the state machine is ahead of the log, the log is reset to continue from the state machine's position.
     replica.stored.reset_due = replica.raft.base().position != group.base;
     Ok(replica)

@@ -134,7 +134,7 @@ impl Replicas {
             self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
             // Requests that wait for the replica may time out before it is polled.
             if let Some(at) = self.table[slot].next_expiry() {
-                self.table.deadlines.schedule(slot, at);
+                self.table.schedule_at(slot, at);
             }
         }
     }

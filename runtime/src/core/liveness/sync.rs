@@ -61,6 +61,7 @@ impl Heartbeats {
     }
 
     /// Queues a replica that has changed for polling, and for the next heartbeats if it leads.
+    #[inline(always)]
     pub(super) fn mark_dirty(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         self.revalidate(cx, replicas, links, slot);
         if replicas[slot].raft.role() == Role::Leader {
@@ -74,6 +75,7 @@ impl Heartbeats {
     }
 
     /// Queues a group that has changed for the next check by the heartbeats.
+    #[inline]
     pub(super) fn queue_for_heartbeat(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
         let Replica { raft, coalescing, .. } = &mut replicas[slot];
         let leads = raft.role() == Role::Leader;

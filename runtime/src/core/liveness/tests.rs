@@ -47,7 +47,7 @@ fn followers_get_election_deadlines_when_the_leaders_core_goes_silent() {
     let now = follower.pass(timeout / 2);
     follower.send_heartbeats(now);
     assert!(!follower.replicas.is_idle(0) && !follower.replicas.is_idle(1));
-    assert!(follower.replicas.deadlines.next().is_some());
+    assert!(follower.replicas.next_deadline().is_some());
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn idle_leader_steps_down_without_acknowledgements() {
         let now = leader.pass(interval);
         leader.send_heartbeats(now);
         leader.turn();
-        while let Some(slot) = leader.replicas.deadlines.pop_due(now) {
+        while let Some(slot) = leader.replicas.pop_due(now) {
             leader.handle_deadline(now, slot);
         }
         assert!(

@@ -50,8 +50,8 @@ pub(in crate::core) enum Loss {
 /// very many. Doing this step by step avoids dropping a hundred thousand entries at once when the log is compacted,
 /// which would delay every group of the core by milliseconds.
 #[inline]
-pub(in crate::core) fn evict_applied(replicas: &mut ReplicaTable, slot: Slot) {
-    let raft = &mut replicas[slot].raft;
+pub(in crate::core) fn evict_applied(replica: &mut Replica) {
+    let raft = &mut replica.raft;
     let upto = raft.needed_by_none().max(LogIndex(raft.applied().0.saturating_sub(ENTRIES_KEPT)));
     if upto >= raft.first_in_memory() {
         // A leader's log empties after each write, and its buffer is freed when the group becomes idle. A follower's log

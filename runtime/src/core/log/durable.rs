@@ -6,7 +6,7 @@ use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::OpenedMachine;
 use crate::outcome::{CompactError, CreateGroupError};
 use crate::request::{RemoveError, Reply};
-use raftyard_raft::{Body, Configuration, GroupId, Message, NodeId, Receipt, ReplicaId, Term};
+use raftyard_raft::{Body, Configuration, GroupId, LogIndex, Message, NodeId, Receipt, ReplicaId, Term};
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup};
 use std::collections::VecDeque;
 
@@ -14,20 +14,41 @@ use std::collections::VecDeque;
 pub(in crate::core) type CompactReply = Reply<Result<(), CompactError>>;
 
 /// A message without entries that must not be sent before its batch is durable.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(in crate::core) struct HeldMessage {
-    pub(in crate::core) group: GroupId,
-    pub(in crate::core) from: ReplicaId,
+    group: GroupId,
+    from: ReplicaId,
     pub(in crate::core) to: ReplicaId,
-    pub(in crate::core) term: Term,
-    pub(in crate::core) body: Body<'static>,
+    term: Term,
+    body: HeldBody,
     /// The node of the receiver.
     pub(in crate::core) node: NodeId,
 }
 
+/// Nearly all held messages acknowledge an append. Other bodies are larger and are boxed, which keeps the queue compact.
+#[derive(Debug)]
+enum HeldBody {
+    Accepted(LogIndex),
+    Other(Box<Body<'static>>),
+}
+
 impl HeldMessage {
-    pub(in crate::core) const fn message(&self) -> Message<'static> {
-        Message { group: self.group, from: self.from, to: self.to, term: self.term, body: self.body }
+    #[inline]
+    pub(in crate::core) fn new(node: NodeId, message: &Message<'_>) -> HeldMessage {
+        let body = match message.body {
+            Body::AppendAccepted { matched } => HeldBody::Accepted(matched),
+            other => HeldBody::Other(Box::new(other.detached().expect("appends are never held"))),
+        };
+        HeldMessage { group: message.group, from: message.from, to: message.to, term: message.term, body, node }
+    }
+
+    #[inline]
+    pub(in crate::core) fn message(&self) -> Message<'static> {
+        let body = match &self.body {
+            HeldBody::Accepted(matched) => Body::AppendAccepted { matched: *matched },
+            HeldBody::Other(body) => **body,
+        };
+        Message { group: self.group, from: self.from, to: self.to, term: self.term, body }
     }
 }
 
@@ -174,7 +195,10 @@ mod tests {
     fn queue_holds_a_slot_until_its_message_is_released() {
         let (mut queue, body) = (DurableQueue::default(), Body::VoteAnswer { granted: true });
         let (from, to, term, node) = (ReplicaId(1), ReplicaId(2), Term(1), NodeId(2));
-        queue.push(BatchSeq(5), Waiting::Message(3, HeldMessage { group: GroupId(1), from, to, term, body, node }));
+        queue.push(
+            BatchSeq(5),
+            Waiting::Message(3, HeldMessage::new(node, &Message { group: GroupId(1), from, to, term, body })),
+        );
         assert!(queue.holds(3) && !queue.holds(4));
         queue.pop_released(BatchSeq(5));
         assert!(!queue.holds(3));

@@ -139,7 +139,7 @@ impl Snapshots {
                 self.compact_entries(view, slot, durable.position.index.min(applied), None, LogIndex(0));
             }
             Ok(None) => {
-                let saved = group.stored.snapshot.map_or(LogIndex(0), |(position, _)| position.index);
+                let saved = group.stored.snapshot().map_or(LogIndex(0), |(position, _)| position.index);
                 let full = view.wal.is_full();
                 let covers_expired = group.stored.has_expired
                     && saved >= self.expiry.discardable(view, slot)
@@ -189,7 +189,7 @@ impl Snapshots {
         let begins = base.as_ref().map(|b| (b.position, (*b.configuration).clone(), b.configuration_index));
         let change = StateChange { base: begins, snapshot, ..StateChange::default() };
         let seq = view.wal.record_state(raft.group(), raft.replica(), change);
-        stored.snapshot = snapshot.or(stored.snapshot);
+        stored.set_snapshot(snapshot.or(stored.snapshot()));
         if let Some(base) = base {
             let index = base.position.index;
             raft.compact(index).expect("it is applied, above the base, and its members are known");
@@ -274,7 +274,7 @@ impl Snapshots {
         let group = &view.replicas[slot];
         let held = match group.durable() {
             Ok(Some(durable)) => durable.position.index.min(group.raft.applied()),
-            Ok(None) => group.stored.snapshot.map_or(LogIndex(0), |(position, _)| position.index),
+            Ok(None) => group.stored.snapshot().map_or(LogIndex(0), |(position, _)| position.index),
             Err(failed) => {
                 self.fail(&mut view.narrow(), slot, failed);
                 return view.cx.answer(Answer::Compact(request.reply, Err(Unavailable::GroupFailed.into())));
@@ -355,7 +355,7 @@ mod tests {
     fn log_is_not_compacted_if_its_snapshot_is_larger_than_the_gain() {
         let (mut snapshots, mut host) = leader(100);
         let position = LogPosition::default();
-        host.replicas[0].stored.snapshot = Some((position, 1_000_000));
+        host.replicas[0].stored.set_snapshot(Some((position, 1_000_000)));
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(0));
     }
 

@@ -113,7 +113,7 @@ impl Expiry {
         let entries = (replica.raft.last().index.0.saturating_sub(stored.base.0)).max(1);
         let gain = (stored.entry_bytes / entries).saturating_mul(upto.0.saturating_sub(stored.base.0));
         let snapshot_bytes =
-            stored.snapshot.filter(|(position, _)| position.index < upto).map_or(0, |(_, bytes)| bytes);
+            stored.snapshot().filter(|(position, _)| position.index < upto).map_or(0, |(_, bytes)| bytes);
         let gain_min =
             if self.is_index_full(view.wal) { 0 } else { GAIN_BYTES_MIN.min(self.lower_limit() / GAIN_DIVISOR) };
         gain > gain_min.max(snapshot_bytes.saturating_mul(GAIN_PER_SNAPSHOT))

@@ -91,7 +91,7 @@ impl Snapshots {
             reject_request(view.cx, request, CompactError::NoSnapshot);
             return true;
         };
-        if group.stored.snapshot.is_some_and(|(position, _)| position == base.position) {
+        if group.stored.snapshot().is_some_and(|(position, _)| position == base.position) {
             reject_request(view.cx, request, CompactError::NoSnapshot);
             return true;
         }
@@ -117,7 +117,10 @@ impl Snapshots {
             }
             Ok(Snapshot::OnCore(base, source)) => (base, source, false),
             Ok(Snapshot::OfEngine(base, source))
-                if view.replicas[slot].stored.snapshot.is_some_and(|(known, _)| known.index >= base.position.index)
+                if view.replicas[slot]
+                    .stored
+                    .snapshot()
+                    .is_some_and(|(known, _)| known.index >= base.position.index)
                     || request.as_ref().is_some_and(|request| request.index > base.position.index) =>
             {
                 // Either the log has a snapshot by now that is at least as new, or this snapshot was taken for an earlier request

@@ -27,6 +27,20 @@ pub(in crate::core) struct LeaderState {
 }
 
 impl Replica {
+    /// Whether the replica runs and is the leader of its group.
+    #[inline]
+    pub(in crate::core) fn leads(&self) -> bool {
+        self.runs() && self.raft.role() == Role::Leader
+    }
+
+    /// Whether the [`LeaderState`] is out of date, because the replica has gained or lost its leadership, or leads other members.
+    #[inline]
+    pub(in crate::core) fn has_leadership_changed(&self) -> bool {
+        let (leads, known) = (self.leads(), &self.leading);
+        leads != (known.since != Instant(0))
+            || (leads && (known.stale || self.raft.configuration_index() != known.members))
+    }
+
     /// Whether a member has identified itself as a witness.
     pub(in crate::core) fn knows_as_witness(&self, replica: ReplicaId) -> bool {
         let node = self.raft.configuration().node_of(replica);

@@ -16,9 +16,8 @@ pub(in crate::core) struct StoredLog {
     pub(in crate::core) base: LogIndex,
     /// Approximate bytes of its entries in the log.
     pub(in crate::core) entry_bytes: u64,
-    /// Position and size in bytes of the current snapshot of its state machine. Only in-memory state machines have a
-    /// snapshot in the log.
-    pub(in crate::core) snapshot: Option<(LogPosition, u64)>,
+    /// Boxed, because a write does not read it.
+    snapshot: Option<Box<(LogPosition, u64)>>,
     /// The state machine holds a snapshot that replaces the log, and this is not recorded yet. Until it is, the log
     /// must not be compacted.
     pub(in crate::core) reset_due: bool,
@@ -32,6 +31,25 @@ pub(in crate::core) struct StoredLog {
 }
 
 impl StoredLog {
+    /// The state of a log that an installed snapshot replaces. The replacement is not recorded yet.
+    pub(in crate::core) fn reset_to(base: LogIndex, snapshot: Option<(LogPosition, u64)>) -> StoredLog {
+        StoredLog { base, snapshot: snapshot.map(Box::new), reset_due: true, ..StoredLog::default() }
+    }
+
+    /// Position and size in bytes of the current snapshot of the group's state machine. Only in-memory state machines have a
+    /// snapshot in the log.
+    pub(in crate::core) fn snapshot(&self) -> Option<(LogPosition, u64)> {
+        self.snapshot.as_deref().copied()
+    }
+
+    pub(in crate::core) fn set_snapshot(&mut self, snapshot: Option<(LogPosition, u64)>) {
+        self.snapshot = snapshot.map(Box::new);
+    }
+
+    fn snapshot_bytes(&self) -> u64 {
+        self.snapshot().map_or(0, |(_, bytes)| bytes)
+    }
+
     /// Advances the base of a log that ends at `last`, and scales `entry_bytes` accordingly.
     pub(in crate::core) fn begin(&mut self, base: LogIndex, last: LogIndex) {
         let (before, after) = (last.0 - self.base.0, last.0 - base.0);
@@ -58,7 +76,7 @@ impl Replica {
     /// Maximum size of the log while it is held for a peer whose snapshot transfer has earned `allowance` bytes.
     pub(in crate::core) fn held_bytes_max(&self, config: &CoreConfig, allowance: u64) -> u64 {
         let retention = self.retention(config);
-        let threshold = retention.threshold_bytes(self.stored.snapshot.map_or(0, |(_, bytes)| bytes));
+        let threshold = retention.threshold_bytes(self.stored.snapshot_bytes());
         threshold.saturating_add(allowance.max(self.allowance_min(config)))
     }
 
@@ -80,18 +98,12 @@ impl Replica {
     #[inline]
     pub(in crate::core) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
         let stored = &self.stored;
-        let entries = self.raft.applied().0 - stored.base.0;
-        let snapshot_bytes = stored.snapshot.map_or(0, |(_, bytes)| bytes);
-        if entries == 0 || self.is_refused(config) {
-            return false;
-        }
-        if full {
-            return stored.entry_bytes > snapshot_bytes;
-        }
-        if self.is_compacted_manually() {
-            return false;
-        }
-        stored.has_expired || self.exceeds_retention(config)
+        let is_due = if full {
+            stored.entry_bytes > stored.snapshot_bytes()
+        } else {
+            (stored.has_expired || self.exceeds_retention(config)) && !self.is_compacted_manually()
+        };
+        is_due && self.raft.applied() != stored.base && !self.is_refused(config)
     }
 
     /// Whether only the application decides how far the log is compacted, unless the disk is full.
@@ -105,9 +117,12 @@ impl Replica {
     pub(in crate::core) fn exceeds_retention(&self, config: &CoreConfig) -> bool {
         let (stored, retention) = (&self.stored, self.retention(config));
         let entries = self.raft.applied().0 - stored.base.0;
-        let snapshot_bytes = stored.snapshot.map_or(0, |(_, bytes)| bytes);
-        stored.entry_bytes > retention.threshold_bytes(snapshot_bytes)
-            || (entries > retention.entries.saturating_mul(2) && stored.entry_bytes > snapshot_bytes)
+        // A short log is recognised without reading the size of its snapshot, which is in a separate allocation.
+        if stored.entry_bytes <= retention.bytes && entries <= retention.entries {
+            return false;
+        }
+        stored.entry_bytes > retention.threshold_bytes(stored.snapshot_bytes())
+            || (entries > retention.entries.saturating_mul(2) && stored.entry_bytes > stored.snapshot_bytes())
     }
 
     /// Whether the state machine recently declined to produce a snapshot.

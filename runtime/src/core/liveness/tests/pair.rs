@@ -32,7 +32,7 @@ impl Pair {
         for host in [&mut pair.leader, &mut pair.follower] {
             assert!(host.replicas.is_idle(0));
             // A deadline from before the coalescing would hide that a later one was not scheduled.
-            while host.replicas.deadlines.pop_due(Instant::NEVER).is_some() {}
+            while host.replicas.pop_due(Instant::NEVER).is_some() {}
         }
         pair
     }
@@ -195,7 +195,7 @@ pub(super) fn receive_over(host: &mut TestHost, link: LinkId, from: Sender, beat
 /// Handles the deadlines that are due.
 pub(super) fn handle_deadlines(host: &mut TestHost) {
     let now = host.cx.now;
-    while let Some(slot) = host.replicas.deadlines.pop_due(now) {
+    while let Some(slot) = host.replicas.pop_due(now) {
         host.handle_deadline(now, slot);
     }
 }

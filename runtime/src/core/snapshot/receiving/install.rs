@@ -26,12 +26,12 @@ impl Snapshots {
             let Incoming { slot, begin, .. } = &self.receiving.incoming[index];
             let (slot, group, replica, position) = (*slot, begin.group, begin.to, begin.base.position);
             // If the same snapshot arrived before and was not installed, the log already has the members.
-            if replicas[slot].stored.snapshot.is_none_or(|(known, _)| known != position) {
+            if replicas[slot].stored.snapshot().is_none_or(|(known, _)| known != position) {
                 let envelope = empty_envelope(&begin.base);
                 let snapshot = Some((position, envelope.len() as u64));
                 wal.record_chunk(group, replica, position, 0, &envelope);
                 let seq = wal.record_state(group, replica, StateChange { snapshot, ..StateChange::default() });
-                replicas[slot].stored.snapshot = snapshot;
+                replicas[slot].stored.set_snapshot(snapshot);
                 replicas.note_recorded(slot, seq, 0);
             }
             self.receiving.incoming[index].members_in = Some(replicas[slot].last_batch);
@@ -49,11 +49,12 @@ impl Snapshots {
         let taken = before != position && group.raft.base().position == position;
         let installs = taken || planted(Bug::SnapshotUnasked);
         if installs {
-            let recorded = group.stored.snapshot.filter(|(known, _)| *known == position);
+            let recorded = group.stored.snapshot().filter(|(known, _)| *known == position);
             let snapshot = log.map(|log| (position, log.recorded)).or(recorded);
-            let stored = StoredLog { base: position.index, snapshot, reset_due: true, ..StoredLog::default() };
+            let stored = StoredLog::reset_to(position.index, snapshot);
             let queued = group.stored.queued;
-            group.stored = StoredLog { queued, ..stored };
+            group.stored = stored;
+            group.stored.queued = queued;
             let sink = match sink {
                 Sink::OnCore(sink) => sink,
                 Sink::OfEngine(writer) => {

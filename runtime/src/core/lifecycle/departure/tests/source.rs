@@ -83,7 +83,7 @@ fn copy_ends_only_when_no_message_of_the_group_waits_for_the_disk() {
     let (mut lifecycle, mut host) = follower();
     let _moved = pause(&mut lifecycle, &mut host);
     let (from, to, body) = (ReplicaId(1), ReplicaId(2), Body::VoteAnswer { granted: true });
-    let held = HeldMessage { group: GROUP, from, to, term: Term(1), body, node: NodeId(2) };
+    let held = HeldMessage::new(NodeId(2), &raftyard_raft::Message { group: GROUP, from, to, term: Term(1), body });
     let batch = host.log.wal.active_batch();
     host.log.durable.push(batch, Waiting::Message(0, held));
     assert!(advance(&mut lifecycle, &mut host).is_empty());
