@@ -15,8 +15,7 @@ pub fn prefetch<T: ?Sized>(value: &T) {
     for line in 0..bytes.div_ceil(LINE_BYTES) {
         prefetch_line(first.wrapping_add(line * LINE_BYTES));
     }
-    // A value that is not aligned to a line may reach into one more.
-    if align_of_val(value) < bytes.min(LINE_BYTES) {
+    if bytes > align_of_val(value) {
         prefetch_line(first.wrapping_add(bytes - 1));
     }
 }

@@ -29,7 +29,7 @@ const POLLED_MAX: usize = 4096;
 struct Turn {
     /// The remaining part of [`COST_MAX`].
     budget: Duration,
-    /// Only I/O changes this, and polls perform no I/O.
+    /// Recording and fetching entries do not change this.
     is_disk_full: bool,
 }
 
@@ -195,14 +195,14 @@ impl Core {
             // The log must not be reset to a snapshot that the engine does not hold durably yet.
             return;
         }
-        while let Some(batch_room) = self.room_for_next_record(slot) {
+        while let Some(capacity) = self.capacity_for_next_record(slot) {
             let room = free_bytes_in_batch(&self.host.cx, &self.host.replicas, &self.host.log.wal, slot);
             let group = &mut self.host.replicas[slot];
             let (id, replica) = (group.raft.group(), group.raft.replica());
             if room == 0 && group.raft.has_to_persist() {
                 return self.admission.wait_for_next_batch(slot);
             }
-            let Some(persist) = group.raft.poll_persist(batch_room.min(room)) else { return };
+            let Some(persist) = group.raft.poll_persist(capacity.min(room)) else { return };
             let Persist { base, hard_state, limit, entries, receipt } = persist;
             if base.is_some() || limit.is_some() {
                 let reset = base.is_some();
@@ -234,15 +234,15 @@ impl Core {
 
     /// How many bytes of entries the batch accepts, or `None` if it does not accept the replica's next record.
     #[inline]
-    fn room_for_next_record(&self, slot: Slot) -> Option<usize> {
+    fn capacity_for_next_record(&self, slot: Slot) -> Option<usize> {
         let wal = &self.host.log.wal;
-        let room = wal.room_bytes();
+        let capacity = wal.room_bytes();
         let fits = if wal.is_confined() {
             wal.has_room() || wal.has_room_for(self.host.replicas[slot].raft.next_to_persist())
         } else {
-            room > 0
+            capacity > 0
         };
-        fits.then_some(room)
+        fits.then_some(capacity)
     }
 
     fn poll_messages(&mut self, slot: Slot) {

@@ -43,9 +43,9 @@ pub(super) struct Pending {
 
 /// One group on its core.
 ///
-/// A write reads nearly every field, and a core with many groups has to load them from memory first. The struct therefore
-/// occupies nine whole cache lines. Box any state that a write does not need, as `control`, `options` and `engine` do.
-#[repr(align(64))]
+/// A write reads nearly every field, and a core with many groups has to load them from memory first. The struct is therefore
+/// limited to the size of nine cache lines. Box any state that a write does not need, as `control`, `options` and `engine` do.
+/// The struct is not aligned to a line, because the system allocator would then copy the whole table whenever it grows.
 pub(in crate::core) struct Replica {
     pub(in crate::core) raft: Protocol,
     /// The history that the replica belongs to.

@@ -74,7 +74,11 @@ impl ReplicaTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::group::replica::Replica;
+    use crate::core::machine::Machine;
     use crate::core::testing::TestHost;
+    use raftyard_raft::{GroupId, Raft, ReplicaId, Restored};
+    use std::sync::Arc;
 
     #[test]
     fn only_the_earliest_deadline_of_a_slot_counts() {
@@ -89,5 +93,21 @@ mod tests {
         assert_eq!(replicas.next_deadline(), Some(Instant(20)));
         assert_eq!(replicas.pop_due(Instant(10)), None);
         assert_eq!([(); 3].map(|()| replicas.pop_due(Instant(60))), [Some(1), Some(0), None]);
+    }
+
+    #[test]
+    fn deadline_stays_with_its_slot_when_the_replica_leaves() {
+        let (mut source, mut destination) = (TestHost::new(), TestHost::new());
+        source.lead_group(1, &[1], &[]);
+        destination.lead_group(2, &[1], &[]);
+        let (source, destination) = (&mut source.parts.replicas, &mut destination.parts.replicas);
+        while source.pop_due(Instant::NEVER).or(destination.pop_due(Instant::NEVER)).is_some() {}
+        source.schedule_at(0, Instant(20));
+        let members = Arc::clone(source[0].raft.configuration());
+        let placeholder = Raft::new(GroupId(3), ReplicaId(1), Restored::fresh(members), Arc::default(), Instant(0), 1);
+        let moved = source.exchange(0, Replica::new(placeholder.expect("a new replica is valid"), Machine::None));
+        destination.push(moved);
+        destination.schedule_at(1, Instant(30));
+        assert_eq!((source.pop_due(Instant(30)), destination.pop_due(Instant(30))), (Some(0), Some(1)));
     }
 }

@@ -16,7 +16,7 @@ pub(in crate::core) struct StoredLog {
     pub(in crate::core) base: LogIndex,
     /// Approximate bytes of its entries in the log.
     pub(in crate::core) entry_bytes: u64,
-    /// Boxed, because a write does not read it.
+    /// The position and size of the snapshot. They are boxed, because a write does not read them.
     snapshot: Option<Box<(LogPosition, u64)>>,
     /// The state machine holds a snapshot that replaces the log, and this is not recorded yet. Until it is, the log
     /// must not be compacted.
