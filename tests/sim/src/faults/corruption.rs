@@ -122,7 +122,7 @@ impl World {
     pub(crate) fn check_restrictions(&mut self, node: usize) -> Result<(), String> {
         let Some(core) = &self.nodes[node].core else { return Ok(()) };
         // If a crash interrupts the removal of a partition's replica, the replica really has lost its data.
-        let is_checked = |raft: &&raftyard_raft::Raft| !self.has_deleted_partition(node, raft.group());
+        let is_checked = |raft: &&raftyard_raft::Raft| !self.has_deleted_data_of(node, raft);
         let limits: Vec<DiskLoss> = core.replicas().filter(is_checked).map(raftyard_raft::Raft::limit).collect();
         let now = limits.iter().any(|limit| matches!(limit, DiskLoss::Bound(_)));
         let amnesia = limits.contains(&DiskLoss::Amnesia);

@@ -4,8 +4,8 @@ use crate::world::World;
 use bytes::Bytes;
 use raftyard_cluster::simulation::{StoredPartition, stored_partitions};
 use raftyard_cluster::{Descriptor, KeyRange, PartitionStore};
-use raftyard_raft::{GroupId, LogIndex, Raft, ReplicaId, Role, Term};
-use std::collections::{BTreeMap, BTreeSet};
+use raftyard_raft::{GroupId, LogIndex, NodeId, Raft, ReplicaId, Role, Term};
+use std::collections::BTreeMap;
 
 /// What has been observed of the partitions on all nodes.
 #[derive(Debug, Default)]
@@ -18,8 +18,9 @@ pub(super) struct Ownership {
     leaders: BTreeMap<(GroupId, Term), ReplicaId>,
     /// The partitions in each node's store at the last check.
     hosted: BTreeMap<usize, BTreeMap<GroupId, StoredPartition>>,
-    /// The partitions that a node has deleted. Their replicas may outlive their data until the removal is durable.
-    deleted: BTreeSet<(usize, GroupId)>,
+    /// The partitions that a node has deleted. Their replicas may outlive their data until the removal is durable. The value is
+    /// the id of the replica at the last deletion, if the node had a replica.
+    deleted: BTreeMap<(usize, GroupId), Option<ReplicaId>>,
 }
 
 impl Ownership {
@@ -101,10 +102,12 @@ impl World {
 
     fn record_changes(&mut self, node: usize, hosted: &BTreeMap<GroupId, StoredPartition>, is_snapshot: bool) {
         let before = self.partitions.ownership.hosted.remove(&node).unwrap_or_default();
-        for group in before.keys().filter(|group| !hosted.contains_key(group)) {
+        for (group, partition) in before.iter().filter(|(group, _)| !hosted.contains_key(group)) {
             self.coverage.record("partition left a node");
             self.log(|_| format!("node {} deletes partition {group}", node + 1));
-            self.partitions.ownership.deleted.insert((node, *group));
+            let running = self.nodes[node].core.as_ref().and_then(|cores| cores.replica(*group)).map(Raft::replica);
+            let member = partition.members.member_on(NodeId(node as u64 + 1)).map(|member| member.replica);
+            self.partitions.ownership.deleted.insert((node, *group), running.or(member));
         }
         let summary = |partition: &StoredPartition| {
             let StoredPartition { descriptor, members, owns_keys, is_frozen, is_idle, .. } = partition;
@@ -133,15 +136,16 @@ impl World {
         self.partitions.ownership.hosted.insert(node, hosted);
         let deleted = &self.partitions.ownership.deleted;
         let is_excused =
-            |group: GroupId| group == GroupId(1) || deleted.contains(&(node, group)) || self.nodes[node].corrupted;
+            |group: GroupId| group == GroupId(1) || deleted.contains_key(&(node, group)) || self.nodes[node].corrupted;
         match self.failures(node).into_iter().find(|(group, _)| !is_excused(*group)) {
             Some((group, reason)) => Err(format!("node {}: partition {group} fails at startup: {reason}", node + 1)),
             None => Ok(()),
         }
     }
 
-    pub(crate) fn has_deleted_partition(&self, node: usize, group: GroupId) -> bool {
-        self.partitions.ownership.deleted.contains(&(node, group))
+    /// Whether the node has deleted the data of this very replica. A later replica of the same partition has another id.
+    pub(crate) fn has_deleted_data_of(&self, node: usize, raft: &Raft) -> bool {
+        self.partitions.ownership.deleted.get(&(node, raft.group())) == Some(&Some(raft.replica()))
     }
 
     /// Checks the replicas of a node after a turn.
