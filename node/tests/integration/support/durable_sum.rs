@@ -6,7 +6,7 @@ use raftyard::{
     GroupOptions, GroupStatus, LogPosition, MemberChange, Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
 };
 use raftyard_testkit::cluster::group_config;
-use raftyard_testkit::{eventually, holds_within};
+use raftyard_testkit::{eventually, holds_within, wait_until};
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -106,10 +106,22 @@ pub(crate) fn write_command(nodes: &[Node], command: &'static str) -> LogPositio
     LogPosition { index: applied.index, term: applied.term }
 }
 
+/// An attempt with an unknown outcome may have been committed. Its repetition is rejected, so the members are checked too.
 pub(crate) fn change_members(nodes: &[Node], changes: &[MemberChange]) {
-    eventually("the membership change", || {
-        nodes.iter().find_map(|node| node.group(GROUP).change_membership(changes.into(), "").wait().ok())
-    });
+    let is_applied = |node: &Node| {
+        let Ok(status) = node.group(GROUP).status().wait() else { return false };
+        let members = &status.configuration;
+        let has_effect = |change: &MemberChange| match *change {
+            MemberChange::AddVoter(member) => members.is_voter(member.replica),
+            MemberChange::AddLearner(member) => members.node_of(member.replica).is_some(),
+            MemberChange::Remove(replica) => members.node_of(replica).is_none(),
+            _ => false,
+        };
+        let is_final = !members.is_empty() && !members.is_joint() && status.configuration_index <= status.applied_index;
+        is_final && changes.iter().all(has_effect)
+    };
+    let change = |node: &Node| node.group(GROUP).change_membership(changes.into(), "").wait().is_ok();
+    wait_until("the members have changed", || nodes.iter().any(|node| change(node) || is_applied(node)));
 }
 
 /// Returns whether the condition is met within 25 election timeouts.
