@@ -71,8 +71,10 @@ fn pause(root: &Path) -> Result<()> {
             (0..10).try_fold(longest, |longest, _| Ok(longest.max(write()?)))
         })?);
     }
-    let (worst, normal, longest) = (longest.iter().copied().max().unwrap_or_default(), median(normal), median(longest));
+    let [outlier, worst] = [&normal, &longest].map(|times| times.iter().copied().max().unwrap_or_default());
+    let (normal, longest) = (median(normal), median(longest));
     println!("normal write, median:              {normal:.2?}");
+    println!("longest write without a split:     {outlier:.2?} ({:.1} times)", outlier.div_duration_f64(normal));
     println!("longest write per split, median:   {longest:.2?} ({:.1} times)", longest.div_duration_f64(normal));
     println!("longest write of all {SPLITS} splits:    {worst:.2?} ({:.1} times)", worst.div_duration_f64(normal));
     Ok(())
