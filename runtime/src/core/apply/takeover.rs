@@ -98,8 +98,8 @@ impl ApplyTracker {
         !self.takeovers.is_empty()
     }
 
-    /// Delivers a delayed `TimeoutNow` message if the state machine is ready. Called after each poll of a replica.
-    #[inline]
+    /// Delivers a delayed `TimeoutNow` message if the state machine is ready. Called after each poll of a replica
+    /// while any message is delayed.
     pub(in crate::core) fn resume_takeover(
         &mut self,
         cx: &mut Context,
@@ -108,13 +108,6 @@ impl ApplyTracker {
         links: &Links,
         slot: Slot,
     ) {
-        if self.has_takeovers() {
-            self.take_over_if_ready(cx, replicas, log, links, slot);
-        }
-    }
-
-    #[cold]
-    fn take_over_if_ready(&mut self, cx: &mut Context, replicas: &mut Replicas, log: &Log, links: &Links, slot: Slot) {
         let (replica, now) = (&replicas[slot], cx.now);
         if !self.takeovers.get(&slot).is_some_and(|takeover| takeover.mark.is_reached(replica)) {
             return;

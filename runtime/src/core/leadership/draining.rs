@@ -114,7 +114,7 @@ impl Draining {
     fn successor(&self, view: &HandoverView<'_>, slot: Slot) -> Option<Member> {
         let hosted = &view.replicas[slot];
         let (raft, group) = (&hosted.raft, hosted.raft.group());
-        if !hosted.runs() || raft.role() != Role::Leader || raft.transferee().is_some() || hosted.is_departing {
+        if !hosted.leads() || raft.transferee().is_some() || hosted.is_departing {
             return None;
         }
         let configuration = raft.configuration();

@@ -7,14 +7,14 @@ use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Peer, ReplicaId, Role};
+use raftyard_raft::{Peer, ReplicaId};
 use std::cmp::Reverse;
 
 /// Starts a leadership transfer if this replica is a witness and leads. Called after each poll of a replica.
 pub(in crate::core) fn hand_over_as_witness(cx: &mut Context, replicas: &mut Replicas, links: &Links, slot: Slot) {
     let hosted = &replicas[slot];
     let (raft, group) = (&hosted.raft, hosted.raft.group());
-    if !hosted.is_witness || !hosted.runs() || raft.role() != Role::Leader || raft.transferee().is_some() {
+    if !hosted.is_witness || !hosted.leads() || raft.transferee().is_some() {
         return;
     }
     // Until the leader has committed an entry in its term, it does not know which peers have the newest entries.

@@ -12,7 +12,7 @@ use crate::core::operations::limits::slot_for_proposal;
 use crate::core::transport::handles::FrameSender;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use bytes::Bytes;
-use raftyard_raft::{ConfigurationEntry, GroupId, Member, MemberChange, NodeId, ReadState, ReadTicket, Role};
+use raftyard_raft::{ConfigurationEntry, GroupId, Member, MemberChange, NodeId, ReadState, ReadTicket};
 use raftyard_storage::wal::Wal;
 
 /// Maximum number of requests that wait for a response. Further requests are dropped, and their senders repeat them.
@@ -61,8 +61,7 @@ impl Lifecycle {
         let configuration = replica.raft.configuration();
         // The highest id is not final during a membership change. The sender will repeat the request.
         let stable = !configuration.is_joint() && replica.raft.configuration_index() <= replica.raft.commit();
-        let leads = replica.runs() && replica.raft.role() == Role::Leader;
-        if cx.phase != Phase::Running || !leads || !stable {
+        if cx.phase != Phase::Running || !replica.leads() || !stable {
             return false;
         }
         // A node that was removed from the group is not added back.

@@ -499,7 +499,7 @@ impl Liveness<'_> {
         for slot in self.replicas.slots() {
             let raft = &self.replicas[slot].raft;
             // A replica that forms a quorum alone has no follower that could take over.
-            if !self.replicas[slot].runs() || raft.role() != Role::Leader || raft.is_alone() {
+            if !self.replicas[slot].leads() || raft.is_alone() {
                 continue;
             }
             self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);

@@ -63,7 +63,7 @@ impl Replica {
     pub(in crate::core) fn is_replicating_since(&self, last: LogIndex) -> bool {
         let followers = self.raft.configuration().members().len().saturating_sub(1);
         let coalesced = self.coalescing.agreed.count_ones() as usize >= followers;
-        self.runs() && self.raft.role() == Role::Leader && coalesced && self.raft.needed_by_none() > last
+        self.leads() && coalesced && self.raft.needed_by_none() > last
     }
 
     /// The coalesced followers that know this leader's whole log to be committed, as bits by member index.

@@ -31,9 +31,10 @@ pub(in crate::core) struct StoredLog {
 }
 
 impl StoredLog {
-    /// The state of a log that an installed snapshot replaces. The replacement is not recorded yet.
-    pub(in crate::core) fn reset_to(base: LogIndex, snapshot: Option<(LogPosition, u64)>) -> StoredLog {
-        StoredLog { base, snapshot: snapshot.map(Box::new), reset_due: true, ..StoredLog::default() }
+    /// Notes that an installed snapshot replaces the log. The replacement is not recorded yet.
+    pub(in crate::core) fn reset_to(&mut self, base: LogIndex, snapshot: Option<(LogPosition, u64)>) {
+        let snapshot = snapshot.map(Box::new);
+        *self = StoredLog { base, snapshot, reset_due: true, queued: self.queued, ..StoredLog::default() };
     }
 
     /// Position and size in bytes of the current snapshot of the group's state machine. Only in-memory state machines have a

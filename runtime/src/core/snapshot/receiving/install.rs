@@ -3,7 +3,6 @@
 use super::{Incoming, Installing, note_installed, notify_protocol, reminder_interval, send_snapshot_answer};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::group::replica::retention::StoredLog;
 use crate::core::ids::Slot;
 use crate::core::machine::MachineFailed;
 use crate::core::machine::envelope::empty_envelope;
@@ -51,10 +50,7 @@ impl Snapshots {
         if installs {
             let recorded = group.stored.snapshot().filter(|(known, _)| *known == position);
             let snapshot = log.map(|log| (position, log.recorded)).or(recorded);
-            let stored = StoredLog::reset_to(position.index, snapshot);
-            let queued = group.stored.queued;
-            group.stored = stored;
-            group.stored.queued = queued;
+            group.stored.reset_to(position.index, snapshot);
             let sink = match sink {
                 Sink::OnCore(sink) => sink,
                 Sink::OfEngine(writer) => {
