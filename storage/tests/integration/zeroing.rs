@@ -84,6 +84,22 @@ impl Log {
         panic!("the log does not zero-fill");
     }
 
+    /// Writes batches without a gap: each entry is recorded while the previous batch is in flight.
+    fn write_without_gaps(&mut self, batches: usize) {
+        self.record(100);
+        for _ in 0..batches {
+            let in_flight: Vec<_> = std::iter::from_fn(|| self.poll()).collect();
+            self.record(100);
+            in_flight.into_iter().for_each(|(id, op)| self.execute(id, op));
+        }
+        self.settle();
+    }
+
+    /// Returns the sizes of the chunks that were zero-filled since the last call.
+    fn take_chunk_sizes(&mut self) -> Vec<u64> {
+        self.writes.drain(..).filter(|(.., mode)| mode.is_none()).map(|(_, range, _)| range.end - range.start).collect()
+    }
+
     fn zeroed_bytes(&self) -> u64 {
         self.writes.iter().filter(|(.., mode)| mode.is_none()).map(|(_, range, _)| range.end - range.start).sum()
     }
@@ -114,6 +130,33 @@ fn small_batches_are_written_to_zero_filled_blocks_and_nothing_else_is_zero_fill
     // The first segment, which takes a quarter of the batches, was zero-filled when the log was opened.
     assert!(on_zeroes > 720 && linked < 50, "{on_zeroes} batches on zeroes, {linked} with a linked fsync");
     log.assert_all_entries_survive_a_crash();
+}
+
+#[test]
+fn chunks_are_large_only_while_the_batches_leave_no_gaps() {
+    let mut log =
+        Log::new(WalConfig { reserve_segments: 0, ..WalConfig::new(fixture::WAL).with_segment_bytes(4 << 20) });
+    while log.wal.segment() == segment(1) {
+        log.write(100);
+    }
+    log.writes.clear();
+    log.write_without_gaps(400);
+    let sizes = log.take_chunk_sizes();
+    assert!(sizes.len() < 15 && sizes.iter().sum::<u64>() >= 400 * 4096, "{sizes:?}");
+    (0..300).for_each(|_| log.write(100));
+    let sizes = log.take_chunk_sizes();
+    assert!(sizes.len() > 20 && sizes[1..].iter().all(|bytes| *bytes <= 32 << 10), "{sizes:?}");
+    log.assert_all_entries_survive_a_crash();
+}
+
+#[test]
+fn batches_above_32_kib_are_written_only_once_with_the_default_settings() {
+    let mut log = Log::new(WalConfig::new(fixture::WAL).with_segment_bytes(1 << 20));
+    (0..60).for_each(|_| log.write(40_000));
+    let before = (log.zeroed_bytes(), log.wal.batch_bytes());
+    (0..100).for_each(|_| log.write(40_000));
+    let (zeroed, written) = (log.zeroed_bytes() - before.0, log.wal.batch_bytes() - before.1);
+    assert!(zeroed < written / 20, "{zeroed} bytes of zeroes for {written} bytes of batches");
 }
 
 #[test]

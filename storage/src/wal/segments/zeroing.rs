@@ -5,7 +5,9 @@
 //! blocks at once. It also doubles the bytes that reach the disk, so it pays only for small batches.
 //!
 //! Zero-filling uses small chunks and prefers the gaps between batches, because the next fsync has to flush the zeroes
-//! too. It must never overwrite a batch. Two rules ensure this:
+//! too. A saturated log has no gaps, so every chunk delays a batch. It uses larger chunks, which delay fewer batches.
+//!
+//! Zero-filling must never overwrite a batch. Two rules ensure this:
 //!
 //! 1. A chunk starts at or after the end of the last submitted batch.
 //! 2. A batch that would reach or pass a chunk in flight waits for that chunk. This includes a batch that starts the next
@@ -17,9 +19,14 @@ use std::ops::Range;
 
 /// A chunk holds about this many batches. One of them pays for the chunk's metadata.
 const CHUNK_BATCHES: u64 = 8;
+/// A chunk of a saturated log holds about this many batches.
+const SATURATED_CHUNK_BATCHES: u64 = 64;
+/// Above this average size of the batches, writing their bytes twice costs as much as the metadata does.
+const BATCH_BYTES_MAX: u64 = 32 << 10;
 /// The smallest chunk is this fraction of [`WalConfig::zero_chunk_bytes`].
 const SMALLEST_CHUNK_DIVISOR: u64 = 8;
 /// The number of chunks that are kept ahead of the batches. Below half of this, zero-filling does not wait for a gap.
+/// Only one of them has the larger size of a saturated log.
 const LEAD_CHUNKS: u64 = 4;
 /// The number of batches that the moving average of their size covers.
 const MEAN_BATCHES: u64 = 8;
@@ -35,12 +42,15 @@ pub(super) struct Zeroing {
     /// Whether a batch was submitted since the last chunk. An idle log therefore does no I/O.
     due: bool,
     batch_bytes_mean: u64,
+    /// One bit for each of the latest batches, which is set if the log was idle before that batch. The lowest bit is for
+    /// the next batch.
+    gaps: u16,
 }
 
 impl Zeroing {
     /// Creates the state for a segment whose blocks are all written.
     pub(super) fn new() -> Zeroing {
-        Zeroing { filled: u64::MAX, synced: u64::MAX, in_flight: None, due: false, batch_bytes_mean: 0 }
+        Zeroing { filled: u64::MAX, synced: u64::MAX, in_flight: None, due: false, batch_bytes_mean: 0, gaps: u16::MAX }
     }
 
     /// Notes that another segment became active. `is_blank` is true if its blocks have never been written.
@@ -60,6 +70,7 @@ impl Zeroing {
     /// A write with `RWF_DSYNC` that overwrites blocks may skip the filesystem's fsync, so the log does not rely on it.
     pub(super) fn handle_batch(&mut self, batch: Range<u64>) -> bool {
         self.due = true;
+        self.gaps <<= 1;
         self.batch_bytes_mean = (self.batch_bytes_mean * (MEAN_BATCHES - 1) + (batch.end - batch.start)) / MEAN_BATCHES;
         let needs_fsync = self.synced < self.filled && self.synced < batch.end;
         if needs_fsync {
@@ -71,15 +82,19 @@ impl Zeroing {
     /// Returns the chunk to zero-fill now. `unused` is the part of the segment after all batches, including the active
     /// batch. `is_idle` is true in a gap between batches.
     pub(super) fn poll(&mut self, config: &WalConfig, unused: Range<u64>, is_idle: bool) -> Option<Range<u64>> {
+        self.gaps |= u16::from(is_idle);
         if !self.due || self.filled >= unused.end || self.in_flight.is_some() {
             return None;
         }
         let (mean, chunk_max) = (self.batch_bytes_mean, config.zero_chunk_bytes);
-        if mean > chunk_max / 2 || config.mode == WriteMode::Volatile {
+        if mean > BATCH_BYTES_MAX.min(chunk_max / 2) || config.mode == WriteMode::Volatile {
             return None;
         }
-        let chunk = whole_blocks((CHUNK_BATCHES * mean).clamp(chunk_max / SMALLEST_CHUNK_DIVISOR, chunk_max));
-        let lead = chunk * if is_idle { LEAD_CHUNKS } else { LEAD_CHUNKS / 2 };
+        let chunk_of =
+            |batches: u64| whole_blocks((batches * mean).clamp(chunk_max / SMALLEST_CHUNK_DIVISOR, chunk_max));
+        let chunk = chunk_of(if self.is_saturated() { SATURATED_CHUNK_BATCHES } else { CHUNK_BATCHES });
+        let lead_chunks = if is_idle { LEAD_CHUNKS } else { LEAD_CHUNKS / 2 };
+        let lead = chunk + (lead_chunks - 1) * chunk_of(CHUNK_BATCHES);
         if self.filled >= unused.start + lead {
             return None;
         }
@@ -88,6 +103,11 @@ impl Zeroing {
         self.due = false;
         self.in_flight = (start < unused.end).then(|| start..unused.end.min(start + chunk));
         self.in_flight.clone()
+    }
+
+    /// Whether most of the latest batches followed their predecessor without a gap.
+    const fn is_saturated(&self) -> bool {
+        self.gaps.count_ones() < u16::BITS / 2
     }
 
     /// Notes that the chunk in flight has completed. If it failed, the rest of the segment is not zero-filled.
