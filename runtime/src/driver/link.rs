@@ -2,6 +2,7 @@
 //! connection is dialled or accepted until its `LinkDown`.
 
 use super::addresses::Addresses;
+use super::outgoing::{Outgoing, SHARED_BYTES_MIN};
 use super::ring::ConnectionIndex;
 use super::state::Driver;
 use super::{clock, socket};
@@ -161,9 +162,20 @@ impl Driver {
         }
     }
 
+    /// Lets the core leave large entries out of its send buffers. With TLS, the core keeps copying them, because
+    /// a session encrypts one contiguous buffer.
+    pub(super) fn share_large_entries(&mut self) {
+        #[cfg(feature = "tls")]
+        if self.tls.is_some() {
+            return;
+        }
+        self.core.share_entries(SHARED_BYTES_MIN);
+    }
+
     /// Sends a buffer, and returns the buffer if it was sent immediately. Otherwise the core gets the buffer back when
     /// the send completes. The buffer is dropped if the connection closes first.
     pub(super) fn send(&mut self, link: LinkId, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+        let shared = self.core.take_shared(link);
         // The link may have closed while the core was filling the buffer. The core has been notified, or will be in
         // this turn.
         let Some(&Link::Connected { index, .. }) = self.links.links.get(&link) else { return Ok(None) };
@@ -171,7 +183,7 @@ impl Driver {
         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(index)) {
             return tls.send(&mut self.ring, index, buffer);
         }
-        self.ring.queue_send(index, buffer)
+        self.ring.queue_send(index, Outgoing::new(buffer, shared))
     }
 
     /// Closes a link after the send in flight has completed.

@@ -17,6 +17,7 @@ pub(crate) mod local;
 pub mod memory;
 mod notifier;
 mod opening;
+mod outgoing;
 mod pace;
 mod polling;
 mod ring;

@@ -2,6 +2,7 @@
 //! receive on each connection. The log's device uses the same ring, so a single system call submits sends and disk
 //! operations, and sleeps until any operation completes. This file owns the memory of all operations except the disk's.
 
+use super::outgoing::Outgoing;
 use super::socket;
 use io_uring::types::Fd;
 #[cfg(feature = "executor")]
@@ -58,8 +59,8 @@ struct Connection {
     connecting: bool,
     /// Whether a receive is in flight.
     receiving: bool,
-    /// The buffer that is being sent, and how much of it was sent. A send is in flight as long as this is set.
-    sending: Option<(Vec<u8>, usize)>,
+    /// The bytes that are being sent. A send is in flight as long as this is set.
+    sending: Option<Outgoing>,
     /// Whether either side has closed the connection. No new operation is started after that.
     closed: bool,
 }
@@ -162,35 +163,39 @@ impl Ring {
 
     /// Sends a buffer, and returns the buffer if the kernel accepted all of it. Otherwise [`Event::Sent`] returns the
     /// buffer later. The buffer is dropped if the connection closes first.
-    pub(super) fn send(&mut self, index: ConnectionIndex, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+    pub(super) fn send(&mut self, index: ConnectionIndex, bytes: impl Into<Outgoing>) -> io::Result<Option<Vec<u8>>> {
         let Some(connection) = self.connection(index).filter(|connection| !connection.closed) else { return Ok(None) };
         assert!(connection.sending.is_none(), "a connection has at most one send in flight");
-        let flags = rustix::net::SendFlags::DONTWAIT | rustix::net::SendFlags::NOSIGNAL;
-        let sent = match rustix::net::send(&connection.socket, &buffer, flags) {
-            Ok(sent) if sent == buffer.len() => return Ok(Some(buffer)),
-            Ok(sent) => sent,
-            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => 0,
-            Err(_) => {
-                // The receive in flight will fail and report that the connection has closed.
-                self.close(index);
-                return Ok(None);
-            }
-        };
-        connection.sending = Some((buffer, sent));
+        let mut outgoing = bytes.into();
+        if outgoing.send_now(&connection.socket).is_err() {
+            // The receive in flight will fail and report that the connection has closed.
+            self.close(index);
+            return Ok(None);
+        }
+        if outgoing.bytes_left() == 0 {
+            return Ok(Some(outgoing.into_buffer()));
+        }
+        connection.sending = Some(outgoing);
         self.send_rest(index)?;
         Ok(None)
     }
 
     /// Like [`send`](Ring::send), but the send usually waits for the next [`flush`](Ring::flush), which covers all
     /// connections and the disk with one system call.
-    pub(super) fn queue_send(&mut self, index: ConnectionIndex, buffer: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
-        // The completion of a queued send would signal the eventfd, and wake the thread for nothing.
-        if self.notifies {
-            return self.send(index, buffer);
+    pub(super) fn queue_send(
+        &mut self,
+        index: ConnectionIndex,
+        bytes: impl Into<Outgoing>,
+    ) -> io::Result<Option<Vec<u8>>> {
+        let outgoing = bytes.into();
+        // The completion of a queued send would signal the eventfd, and wake the thread for nothing. A queued send also
+        // covers only one slice.
+        if self.notifies || !outgoing.is_contiguous() {
+            return self.send(index, outgoing);
         }
         let Some(connection) = self.connection(index).filter(|connection| !connection.closed) else { return Ok(None) };
         assert!(connection.sending.is_none(), "a connection has at most one send in flight");
-        connection.sending = Some((buffer, 0));
+        connection.sending = Some(outgoing);
         self.queued.push(index);
         self.send_rest(index).map(|()| None)
     }
@@ -219,8 +224,8 @@ impl Ring {
             let index = Some(index_of(data)).filter(|index| data & KIND == SEND && flushed.contains(index))?;
             let connection = connections[index.0 as usize].as_mut().filter(|connection| !connection.closed)?;
             let sending = &mut connection.sending;
-            let (buffer, _) = sending.take_if(|(buffer, sent)| usize::try_from(outcome) == Ok(buffer.len() - *sent))?;
-            Some((at, (index, buffer)))
+            let outgoing = sending.take_if(|outgoing| usize::try_from(outcome) == Ok(outgoing.bytes_left()))?;
+            Some((at, (index, outgoing.into_buffer())))
         })?;
         completions.remove(at);
         self.in_flight -= 1;
@@ -360,18 +365,23 @@ impl Ring {
 
     fn sent(&mut self, index: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
         let connection = self.connection(index).expect("a slot is not freed while a send is in flight");
-        let (buffer, sent) = connection.sending.take().expect("a completed send was in flight");
-        let sent = sent + usize::try_from(outcome).unwrap_or(0);
+        let mut outgoing = connection.sending.take().expect("a completed send was in flight");
+        outgoing.advance(usize::try_from(outcome).unwrap_or(0));
         let again = outcome > 0 || -outcome == errno::EINTR || -outcome == errno::EAGAIN;
-        if connection.closed || !again {
+        let mut is_broken = connection.closed || !again;
+        if !is_broken && !outgoing.is_contiguous() && outgoing.bytes_left() > 0 {
+            // The ring sends one slice at a time, but the socket may have space for many.
+            is_broken = outgoing.send_now(&connection.socket).is_err();
+        }
+        if is_broken {
             // The connection is broken. The receive in flight reports that, unless the receive has already completed.
             self.close(index);
             self.free_if_closed(index, each);
-        } else if sent < buffer.len() {
-            connection.sending = Some((buffer, sent));
+        } else if outgoing.bytes_left() > 0 {
+            connection.sending = Some(outgoing);
             return self.send_rest(index);
         } else {
-            each(Event::Sent(index, buffer));
+            each(Event::Sent(index, outgoing.into_buffer()));
         }
         Ok(())
     }
@@ -424,8 +434,7 @@ impl Ring {
 
     fn send_rest(&mut self, index: ConnectionIndex) -> io::Result<()> {
         let connection = self.connection(index).expect("a send is in flight");
-        let (buffer, sent) = connection.sending.as_ref().expect("a send is in flight");
-        let rest = &buffer[*sent..];
+        let rest = connection.sending.as_ref().expect("a send is in flight").next_slice();
         let len = u32::try_from(rest.len()).unwrap_or(u32::MAX);
         let fd = Fd(connection.socket.as_raw_fd());
         let entry = opcode::Send::new(fd, rest.as_ptr(), len).flags(MSG_NOSIGNAL).build();
@@ -436,8 +445,8 @@ impl Ring {
     fn push(&mut self, entry: squeue::Entry) -> io::Result<()> {
         // SAFETY: every entry points into heap memory that this ring owns and keeps until it has seen the entry's
         // completion. That memory is the eventfd's eight-byte buffer, the alarm's duration, a connection's receive
-        // buffer, or a send buffer. A receive buffer is moved out of its connection only between two receives. A
-        // connection owns its send buffer while the send is in flight. A connection's slot is freed only when none of
+        // buffer, or an `Outgoing`. A receive buffer is moved out of its connection only between two receives. A
+        // connection owns its `Outgoing` while the send is in flight. A connection's slot is freed only when none of
         // its operations is in flight, and `drop` either waits for all operations or leaks their buffers. The ring owns
         // the descriptors in the same way. No entry is linked.
         unsafe { self.ring.push(&entry) }?;
@@ -573,6 +582,50 @@ mod tests {
         }
         let (received, _) = reader.join().expect("no panic").expect("all bytes arrive");
         assert!(received[3..] == large && returned == Some(large));
+    }
+
+    #[test]
+    fn shared_entries_arrive_in_order_through_a_socket_that_is_full() {
+        use crate::wire::BatchWriter;
+        use raftyard_raft::{Body, Entry, EntryKind, GroupId, LogIndex, LogPosition, Message, ReplicaId, Term};
+        let write = |sizes: &[usize], mut writer: BatchWriter| {
+            let mut buffer = Vec::new();
+            for (number, size) in sizes.iter().enumerate() {
+                let data = (number..number + size).map(|at| (at % 251) as u8).collect();
+                let entries = [Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, data }];
+                let body =
+                    Body::Append { previous: LogPosition::default(), commit: LogIndex(0), entries: (&entries, &[]) };
+                let (from, to) = (ReplicaId(1), ReplicaId(2));
+                writer.push(&mut buffer, &Message { group: GroupId(1), from, to, term: Term(1), body });
+            }
+            writer.finish(&mut buffer);
+            (buffer, writer.take_shared().unwrap_or_default())
+        };
+        let notifier = Notifier::new().expect("an eventfd");
+        let mut ring = Ring::new(notifier.as_fd(), None).expect("a ring");
+        // The last case has more slices than one system call accepts.
+        for sizes in [vec![200], [700_000, 30, 100, 0].repeat(4), [100, 7].repeat(1500)] {
+            let (own, mut other) = std::os::unix::net::UnixStream::pair().expect("sockets");
+            let index = ring.open(own.into()).expect("the ring works");
+            let (expected, _) = write(&sizes, BatchWriter::default());
+            let (buffer, shared) = write(&sizes, BatchWriter::sharing(100));
+            let mut returned = ring.queue_send(index, Outgoing::new(buffer.clone(), shared)).expect("the ring works");
+            let mut received = vec![0; expected.len()];
+            let reader =
+                std::thread::spawn(move || io::Read::read_exact(&mut other, &mut received).map(|()| (received, other)));
+            while returned.is_none() {
+                ring.wait(Duration::from_secs(1)).expect("the ring works");
+                let sent = |event: Event<'_>| match event {
+                    Event::Sent(_, buffer) => returned = Some(buffer),
+                    Event::Ended(of) => assert_ne!(of, index),
+                    event => panic!("{event:?}"),
+                };
+                ring.events(sent).expect("the ring works");
+            }
+            ring.close(index);
+            let (received, _) = reader.join().expect("no panic").expect("all bytes arrive");
+            assert!(received == expected && returned == Some(buffer), "{} entries", sizes.len());
+        }
     }
 
     #[test]

@@ -245,6 +245,7 @@ fn serve(
         stopping: false,
         lost: None,
     };
+    driver.share_large_entries();
     drop(report.send(Ok(Stage::Serves(Ready { mailbox, address }))));
     // After a panic the core's state may be inconsistent, so the core must not serve further requests.
     if catch_unwind(AssertUnwindSafe(|| driver.run())).is_err() {

@@ -4,7 +4,8 @@
 //! From wire version 7 on, the body starts with the [`GroupIdentity`] of each message's sender. rkyv finds its root at
 //! the end of the body, so the layout of the messages is the same with and without the identities.
 
-use super::frame::{Frame, FrameError, FrameKind, finish_frame, start_frame};
+use super::frame::{Frame, FrameError, FrameKind, finish_frame, finish_shared_frame, start_frame};
+use super::shared::SharedEntries;
 use crate::identity::GroupIdentity;
 use bytes::Bytes;
 use raftyard_raft::{Body, Entry, EntryKind, GroupId, Instant, LogIndex, LogPosition, Message, ReplicaId, Term};
@@ -57,16 +58,56 @@ struct WireEntry {
 }
 
 /// Collects messages into one frame at the end of a send buffer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct BatchWriter {
     batch: WireBatch,
     /// Where the open frame starts in the send buffer.
     start: Option<usize>,
     /// The body of the open frame, which so far contains only the identities.
     scratch: AlignedVec,
+    /// Entries of at least this size go into `shared` instead of the send buffer.
+    shared_bytes_min: usize,
+    shared: SharedEntries,
+    /// The part of `shared` that belongs to the open frame.
+    open_shared_bytes: usize,
+}
+
+impl Default for BatchWriter {
+    fn default() -> BatchWriter {
+        BatchWriter::sharing(usize::MAX)
+    }
 }
 
 impl BatchWriter {
+    /// Creates a writer that leaves entries of at least `bytes_min` bytes out of the send buffer. The caller must send
+    /// the buffer together with the result of [`take_shared`](BatchWriter::take_shared).
+    pub(crate) fn sharing(bytes_min: usize) -> BatchWriter {
+        BatchWriter {
+            batch: WireBatch::default(),
+            start: None,
+            scratch: AlignedVec::new(),
+            shared_bytes_min: bytes_min,
+            shared: SharedEntries::default(),
+            open_shared_bytes: 0,
+        }
+    }
+
+    /// Changes the size from which later entries are left out of the send buffer.
+    pub(crate) const fn share_from(&mut self, bytes_min: usize) {
+        self.shared_bytes_min = bytes_min;
+    }
+
+    /// Returns the size of the entries that were left out of the send buffer.
+    pub(crate) const fn shared_bytes(&self) -> usize {
+        self.shared.bytes()
+    }
+
+    /// Takes the entries that were left out of the send buffer, if there are any. No frame may be open.
+    pub(crate) fn take_shared(&mut self) -> Option<SharedEntries> {
+        assert!(self.start.is_none(), "a buffer is sent only with complete frames");
+        (!self.shared.is_empty()).then(|| std::mem::take(&mut self.shared))
+    }
+
     /// Adds the identity of the last message's sender. Call it after every message of a frame, or after none.
     pub fn push_identity(&mut self, identity: GroupIdentity) {
         self.scratch.extend_from_slice(&identity.to_bytes());
@@ -80,7 +121,12 @@ impl BatchWriter {
         }
         if let Body::Append { entries, .. } = message.body {
             for entry in entries.0.iter().chain(entries.1) {
-                out.extend_from_slice(&entry.data);
+                if entry.data.len() < self.shared_bytes_min {
+                    out.extend_from_slice(&entry.data);
+                } else {
+                    self.open_shared_bytes += entry.data.len();
+                    self.shared.push(out.len(), &entry.data);
+                }
                 self.batch.entries.push(WireEntry {
                     term: entry.term.0,
                     len: u32::try_from(entry.data.len()).expect("entry_bytes_max is below 4 GiB"),
@@ -101,7 +147,8 @@ impl BatchWriter {
     #[must_use]
     pub fn open_bytes(&self, out: &[u8]) -> usize {
         let Some(start) = self.start else { return 0 };
-        out.len() - start + self.batch.messages.len() * MESSAGE_BYTES + self.batch.entries.len() * ENTRY_BYTES + 64
+        let written = out.len() - start + self.open_shared_bytes;
+        written + self.batch.messages.len() * MESSAGE_BYTES + self.batch.entries.len() * ENTRY_BYTES + 64
     }
 
     /// Returns an upper estimate of the bytes that `message` adds to a frame.
@@ -126,7 +173,10 @@ impl BatchWriter {
         let scratch = std::mem::take(&mut self.scratch);
         let body = rkyv::api::high::to_bytes_in::<_, Failure>(&self.batch, scratch)
             .expect("serialising integers into a vector cannot fail");
-        finish_frame(out, start, FrameKind::Messages, &body);
+        match std::mem::take(&mut self.open_shared_bytes) {
+            0 => finish_frame(out, start, FrameKind::Messages, &body),
+            bytes => finish_shared_frame(out, start, &self.shared, bytes, &body),
+        }
         self.scratch = body;
         self.scratch.clear();
         self.batch.messages.clear();
@@ -136,6 +186,7 @@ impl BatchWriter {
     /// Drops the open frame, because its connection has closed.
     pub fn abandon(&mut self) {
         self.start = None;
+        (self.shared, self.open_shared_bytes) = (SharedEntries::default(), 0);
         self.scratch.clear();
         self.batch.messages.clear();
         self.batch.entries.clear();
@@ -494,6 +545,40 @@ mod tests {
             assert!(*data == vec![n as u8; sizes[n]], "the data of append {n}");
         }
         received.into_iter().map(|(shared, _)| shared).collect()
+    }
+
+    #[test]
+    fn sharing_entries_does_not_change_the_bytes_on_the_wire() {
+        let entry = |(index, size): (u64, &usize)| Entry {
+            term: Term(2),
+            index: LogIndex(index),
+            kind: EntryKind::Command,
+            data: Bytes::from(vec![index as u8; *size]),
+        };
+        let frames: [&[&[usize]]; 4] = [&[&[50, 60], &[0, 5]], &[&[3]], &[&[7, 40, 0, 9], &[70]], &[&[], &[20]]];
+        let write = |mut writer: BatchWriter| {
+            let (mut out, mut estimates) = (Vec::new(), Vec::new());
+            for appends in frames {
+                for sizes in appends {
+                    let entries: Vec<Entry> = (6..).zip(*sizes).map(entry).collect();
+                    let body = Body::Append { previous: position(5, 2), commit: LogIndex(4), entries: (&entries, &[]) };
+                    let (from, to) = (ReplicaId(2), ReplicaId(3));
+                    writer.push(&mut out, &Message { group: GroupId(1), from, to, term: Term(2), body });
+                    estimates.push(writer.open_bytes(&out));
+                }
+                writer.finish(&mut out);
+            }
+            let shared = writer.take_shared().unwrap_or_default();
+            (shared.bytes(), (shared.slices(&out).collect::<Vec<_>>().concat(), estimates))
+        };
+        let (_, copied) = write(BatchWriter::default());
+        for (bytes_min, shared_bytes) in [(1, 264), (20, 240), (70, 70), (71, 0)] {
+            assert_eq!(
+                write(BatchWriter::sharing(bytes_min)),
+                (shared_bytes, copied.clone()),
+                "from {bytes_min} bytes"
+            );
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ mod handshake;
 mod heartbeat;
 mod redirect;
 mod replacement;
+mod shared;
 mod snapshot;
 
 pub(crate) use apply_report::ApplyReport;
@@ -26,6 +27,7 @@ pub use handshake::{Hello, Introduction, Purpose, Refusal, Welcome};
 pub use heartbeat::{Bucket, CoalescedGroup, CoreHeartbeat, HeartbeatPart};
 pub use redirect::Redirect;
 pub use replacement::{ReplacementAnswer, ReplacementRequest};
+pub use shared::SharedEntries;
 pub use snapshot::{SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, TransferState};
 
 // The former names. Re-exports keep `use Said::*` working, which type aliases would not.

@@ -31,7 +31,7 @@ use crate::core::lifecycle::Lifecycle;
 use crate::core::lifecycle::departure::announce_moved_groups;
 use crate::core::lifecycle::restoring::SnapshotLoader;
 use crate::core::machine::opening::MachineError;
-use crate::core::port::{Input, Output};
+use crate::core::port::{Input, LinkId, Output};
 use crate::core::readers::following::Following;
 use crate::core::snapshot::Snapshots;
 use crate::core::status::StatusQueries;
@@ -39,6 +39,7 @@ use crate::core::tracer::Tracer;
 use crate::group::{Responses, StateMachineFactory};
 use crate::request::{Reply, Request};
 use crate::trace::Trace;
+use crate::wire::SharedEntries;
 use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
 use raftyard_storage::wal::{Recovered, Wal, WalError};
 use std::sync::Arc;
@@ -311,6 +312,19 @@ impl Core {
     /// depends on this clock.
     pub fn measure_with(&mut self, clock: fn() -> Instant) {
         self.admission.measure_with(clock);
+    }
+
+    /// Makes the core leave the data of entries with at least `bytes_min` bytes out of its send buffers, which saves one copy
+    /// per follower. The driver must then call [`take_shared`](Core::take_shared) for **every** [`Output::Send`], in the order
+    /// of the outputs. The bytes on the wire are the same either way.
+    pub fn share_entries(&mut self, bytes_min: usize) {
+        self.host.links.share_entries(bytes_min);
+    }
+
+    /// Returns the entries that were left out of the buffer of the latest [`Output::Send`] for `link`. The driver sends
+    /// [`SharedEntries::slices`] instead of that buffer.
+    pub fn take_shared(&mut self, link: LinkId) -> SharedEntries {
+        self.host.links.take_shared(link)
     }
 
     /// Lets the core write timestamps of proposals to `trace`. The core's behaviour never depends on this clock.

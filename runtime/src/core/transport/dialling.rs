@@ -108,7 +108,7 @@ impl Links {
             state: DialState::BackingOff { until: Instant(0) },
             backoff: BACKOFF_MIN,
             decoder: Decoder::default(),
-            writer: BatchWriter::default(),
+            writer: BatchWriter::sharing(self.shared_bytes_min),
             sends_identities: false,
             buffer: Vec::new(),
             spare: None,

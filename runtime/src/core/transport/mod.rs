@@ -22,7 +22,8 @@ use crate::core::config::CoreConfig;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::Output;
 use crate::wire::{
-    BatchReader, BatchWriter, Decoder, FrameKind, Hello, Introduction, Purpose, WIRE_VERSION_NEWEST, format_descriptor,
+    BatchReader, BatchWriter, Decoder, FrameKind, Hello, Introduction, Purpose, SharedEntries, WIRE_VERSION_NEWEST,
+    format_descriptor,
 };
 use accepted::Received;
 use peers::Peer;
@@ -126,6 +127,11 @@ pub(super) struct Links {
     /// The newest wire version that this core uses.
     wire_version: u8,
     send_buffer_bytes_max: usize,
+    /// Entries of at least this size are not copied into the send buffers.
+    shared_bytes_min: usize,
+    /// The entries that belong to the buffers in the output queue. They stay here if their link closes first, so that the
+    /// driver never sends an incomplete frame.
+    shared: VecDeque<(LinkId, SharedEntries)>,
     frame_bytes_max: usize,
     /// The message layout that a peer must have.
     pub(super) format: u32,
@@ -180,6 +186,8 @@ impl Links {
             introduction: Introduction::new(config.start, config.names, opened_at).encode(),
             wire_version: WIRE_VERSION_NEWEST,
             send_buffer_bytes_max: config.send_buffer_bytes_max,
+            shared_bytes_min: usize::MAX,
+            shared: VecDeque::new(),
             frame_bytes_max: config.frame_bytes_max,
             format: format_descriptor(),
             reader: BatchReader::default(),

@@ -4,7 +4,9 @@ use super::{DialState, Links, OutLink};
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::identity::GroupIdentity;
-use crate::wire::{BatchWriter, FrameKind, HEADER_BYTES, HeartbeatPart, Purpose, finish_frame, start_frame};
+use crate::wire::{
+    BatchWriter, FrameKind, HEADER_BYTES, HeartbeatPart, Purpose, SharedEntries, finish_frame, start_frame,
+};
 use raftyard_raft::{GroupId, Message, NodeId};
 use raftyard_storage::incarnations::LogMark;
 use std::collections::VecDeque;
@@ -23,7 +25,7 @@ impl Links {
         }
         let bytes = BatchWriter::bytes_of(message);
         let open = out.writer.open_bytes(&out.buffer);
-        let waiting = out.buffer.len() + open;
+        let waiting = out.buffered_bytes() + open;
         // An entry from a node with higher limits may be larger than the whole buffer. One such message is allowed at a time.
         if waiting + bytes > self.send_buffer_bytes_max
             && (bytes <= self.send_buffer_bytes_max || waiting > self.send_buffer_bytes_max)
@@ -111,13 +113,13 @@ impl Links {
     /// The bytes that wait in the send buffer for messages to a core.
     pub(in crate::core) fn waiting_bytes(&self, node: NodeId, core: CoreId) -> usize {
         let out = self.out_by_place.get(&(node, core, Purpose::Messages)).map(|&index| &self.out[index]);
-        out.map_or(0, |out| out.buffer.len() + out.writer.open_bytes(&out.buffer))
+        out.map_or(0, |out| out.buffered_bytes() + out.writer.open_bytes(&out.buffer))
     }
 
     fn put_in_order(&mut self, index: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
         let out = &mut self.out[index];
         let bytes = payload.len() + body.len();
-        let room = out.buffer.len() + out.writer.open_bytes(&out.buffer) + bytes < self.send_buffer_bytes_max;
+        let room = out.buffered_bytes() + out.writer.open_bytes(&out.buffer) + bytes < self.send_buffer_bytes_max;
         if !matches!(out.state, DialState::Up { .. }) || !room {
             return false;
         }
@@ -131,12 +133,27 @@ impl Links {
         for out in &mut self.out {
             if let Some(mut spare) = out.spare.take_if(|_| !out.buffer.is_empty()) {
                 out.writer.finish(&mut out.buffer);
+                out.sent_bytes += out.buffered_bytes() as u64;
+                if let Some(shared) = out.writer.take_shared() {
+                    self.shared.push_back((out.link, shared));
+                }
                 spare.clear();
                 let buffer = std::mem::replace(&mut out.buffer, spare);
-                out.sent_bytes += buffer.len() as u64;
                 outputs.push_back(Output::Send { link: out.link, buffer });
             }
         }
+    }
+
+    /// Leaves entries of at least `bytes_min` bytes out of the send buffers from now on.
+    pub(in crate::core) fn share_entries(&mut self, bytes_min: usize) {
+        // An entry without data would not count towards its frame.
+        self.shared_bytes_min = bytes_min.max(1);
+        self.out.iter_mut().for_each(|out| out.writer.share_from(self.shared_bytes_min));
+    }
+
+    /// Takes the entries that belong to the buffer that the driver has just received for `link`.
+    pub(in crate::core) fn take_shared(&mut self, link: LinkId) -> SharedEntries {
+        self.shared.pop_front_if(|(of, _)| *of == link).map(|(_, shared)| shared).unwrap_or_default()
     }
 
     /// The driver returns a buffer that was sent.
@@ -146,6 +163,13 @@ impl Links {
             buffer = Vec::new();
         }
         self.out[index].spare = Some(buffer);
+    }
+}
+
+impl OutLink {
+    /// The size of the send buffer, including the entries that were not copied into it.
+    const fn buffered_bytes(&self) -> usize {
+        self.buffer.len() + self.writer.shared_bytes()
     }
 }
 

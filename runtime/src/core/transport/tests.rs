@@ -93,6 +93,39 @@ fn messages_are_sent_only_to_verified_peers_and_one_buffer_at_a_time() {
     assert!(matches!(outputs.pop_front(), Some(Output::Send { .. })));
 }
 
+/// Sends an append with one entry of `bytes` bytes to node 2.
+fn send_append(links: &mut Links, bytes: usize) -> bool {
+    use raftyard_raft::{Entry, EntryKind, LogPosition};
+    let entries = [Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, data: vec![7; bytes].into() }];
+    let body = Body::Append { previous: LogPosition::default(), commit: LogIndex(0), entries: (&entries, &[]) };
+    links.send(NodeId(2), Default::default(), &Message { body, ..heartbeat() })
+}
+
+#[test]
+fn shared_entries_count_towards_the_limit_of_the_send_buffer() {
+    let accepted = [1, usize::MAX].map(|bytes_min| {
+        let mut host = TestHost::with(|config| config.send_buffer_bytes_max = 1 << 20);
+        host.connect(2);
+        host.links.share_entries(bytes_min);
+        (0..100).take_while(|_| send_append(&mut host.links, 100_000)).count()
+    });
+    assert_eq!(accepted, [10, 10]);
+}
+
+#[test]
+fn closing_a_link_drops_only_the_shared_entries_that_were_not_flushed() {
+    let (mut links, mut outputs, link) = links();
+    links.set_cores(NodeId(2), 1);
+    links.share_entries(100);
+    links.handle_dial_established(Instant(0), link);
+    assert!(send_append(&mut links, 1000));
+    links.flush(&mut outputs);
+    assert!(send_append(&mut links, 2000));
+    links.close(Instant(0), link, false, &mut outputs);
+    assert_eq!(links.take_shared(link).bytes(), 1000);
+    assert_eq!(links.waiting_bytes(NodeId(2), CoreId(0)), 0);
+}
+
 #[test]
 fn send_fails_when_the_buffer_is_full() {
     let mut host = TestHost::with(|config| config.send_buffer_bytes_max = 500);

@@ -220,6 +220,8 @@ impl SimNode {
             if let Some(bytes) = shape.index_limit {
                 opened_core.set_index_limit(bytes);
             }
+            // The commands are small, so the limit is low. Some nodes share every entry, some a few, and some none.
+            opened_core.share_entries([1, 64, usize::MAX][self.id.0 as usize % 3]);
             if self.old {
                 opened_core.limit_wire_version(OLD_WIRE_VERSION);
             }

@@ -70,7 +70,13 @@ impl World {
         }
         let mut outputs = Vec::new();
         for position in (0..count).filter(takes_turn) {
-            while let Some(output) = core.cores[position].poll_output() {
+            while let Some(mut output) = core.cores[position].poll_output() {
+                if let Output::Send { link, buffer } = &mut output {
+                    let shared = core.cores[position].take_shared(*link);
+                    if !shared.is_empty() {
+                        *buffer = shared.slices(buffer).collect::<Vec<_>>().concat();
+                    }
+                }
                 outputs.push((position, output));
             }
         }
