@@ -1,0 +1,102 @@
+//! Measures a lower bound for replicated, durable writes on this host. The threads, sockets and disk writes are those of
+//! `raftyard bench`, but there is no protocol and no group, and all writes in flight move in one lock-step round.
+//! `cargo run --release -p raftyard-benches --bin floor -- --help`
+
+mod node;
+
+use clap::Parser;
+use node::{Node, RECORD_HEADER_BYTES};
+use raftyard_benches::log::Failure;
+use rustix::time::{ClockId, clock_gettime};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+/// Maximum size of the values of one round.
+const ROUND_BYTES_MAX: usize = 16 << 20;
+
+/// Measures the least work that replicated, durable writes need on this host
+#[derive(Debug, Parser)]
+#[command(name = "floor")]
+struct Options {
+    /// Number of nodes, each of which is one thread
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
+    nodes: u16,
+    /// Number of writes in each round
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]
+    concurrency: u32,
+    /// Size of each value
+    #[arg(long, value_name = "BYTES", default_value_t = 128)]
+    value_bytes: u32,
+    /// Start this many rounds per second, instead of starting each round when the previous one has completed
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// Duration of the measurement
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    seconds: u64,
+    /// Directory for the temporary files
+    #[arg(long, value_name = "PATH", default_value = ".")]
+    dir: PathBuf,
+}
+
+fn main() -> ExitCode {
+    match run(&Options::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("floor: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(options: &Options) -> Result<(), Failure> {
+    let (writes, nodes) = (options.concurrency as usize, usize::from(options.nodes));
+    let record_bytes = RECORD_HEADER_BYTES + options.value_bytes as usize;
+    if writes.saturating_mul(record_bytes) > ROUND_BYTES_MAX {
+        return Err("a round may have at most 16 MiB; lower --concurrency or --value-bytes".into());
+    }
+    let shares: Vec<usize> = (0..nodes).map(|node| (writes + node) / nodes * record_bytes).collect();
+    let dir = tempfile::tempdir_in(&options.dir)?;
+    let (completed, completions) = mpsc::channel();
+    let mut requests = Vec::new();
+    for mut node in Node::connect(dir.path(), &shares)? {
+        let (sender, rounds) = mpsc::channel::<Vec<u8>>();
+        let completed = completed.clone();
+        requests.push(sender);
+        std::thread::spawn(move || rounds.iter().try_for_each(|values| completed.send(node.replicate(&values))));
+    }
+    let round = || -> Result<(), Failure> {
+        for (node, bytes) in requests.iter().zip(&shares) {
+            node.send(vec![7; *bytes])?;
+        }
+        Ok(completions.iter().take(nodes).collect::<Result<(), _>>()?)
+    };
+
+    let (started, cpu_before) = (Instant::now(), cpu_time());
+    let mut latencies = Vec::new();
+    while started.elapsed().as_secs() < options.seconds {
+        // As in `raftyard bench`, the latency of a paced write starts when the write is due.
+        let paced = |rate| started + Duration::from_secs(latencies.len() as u64) / rate;
+        let due = options.rate.map_or_else(Instant::now, paced);
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        round()?;
+        latencies.push(due.elapsed());
+    }
+    let total = (latencies.len() * writes) as f64;
+    let (per_second, cpu_us) = (total / started.elapsed().as_secs_f64(), micros(cpu_time() - cpu_before) / total);
+    latencies.sort_unstable();
+    let [p50, p99] = [50, 99].map(|percent| micros(latencies[latencies.len() * percent / 100]));
+    println!("{:>12}{:>20}{:>12}{:>12}", "writes/s", "CPU per write, us", "p50, us", "p99, us");
+    println!("{per_second:>12.0}{cpu_us:>20.2}{p50:>12.0}{p99:>12.0}");
+    Ok(())
+}
+
+/// The CPU time of all threads of this process, including their time in the kernel.
+fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+}
+
+fn micros(duration: Duration) -> f64 {
+    duration.as_secs_f64() * 1e6
+}
