@@ -1,6 +1,9 @@
-//! Measures a lower bound for replicated, durable writes on this host. The threads, sockets and disk writes are those of
-//! `raftyard bench`, but there is no protocol and no group, and all writes in flight move in one lock-step round.
-//! `cargo run --release -p raftyard-benches --bin floor -- --help`
+//! Measures replicated, durable writes without Raft. The threads, sockets and disk writes are those of `raftyard bench`, but
+//! there is no protocol and no group, and all writes in flight move in one lock-step round.
+//!
+//! The CPU time per write estimates the least that any implementation needs. The latency is such an estimate only for one
+//! node, because a round waits for all nodes and not for a majority.
+//! `cargo run --release -p raftyard-benches --bin bare -- --help`
 
 mod node;
 
@@ -16,9 +19,9 @@ use std::time::{Duration, Instant};
 /// Maximum size of the values of one round.
 const ROUND_BYTES_MAX: usize = 16 << 20;
 
-/// Measures the least work that replicated, durable writes need on this host
+/// Measures replicated, durable writes without Raft
 #[derive(Debug, Parser)]
-#[command(name = "floor")]
+#[command(name = "bare")]
 struct Options {
     /// Number of nodes, each of which is one thread
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=7))]
@@ -44,7 +47,7 @@ fn main() -> ExitCode {
     match run(&Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("floor: {error}");
+            eprintln!("bare: {error}");
             ExitCode::FAILURE
         }
     }
@@ -57,10 +60,11 @@ fn run(options: &Options) -> Result<(), Failure> {
         return Err("a round may have at most 16 MiB; lower --concurrency or --value-bytes".into());
     }
     let shares: Vec<usize> = (0..nodes).map(|node| (writes + node) / nodes * record_bytes).collect();
-    let dir = tempfile::tempdir_in(&options.dir)?;
     let (completed, completions) = mpsc::channel();
     let mut requests = Vec::new();
-    for mut node in Node::connect(dir.path(), &shares)? {
+    for mut node in
+        Node::connect(&options.dir, &shares).map_err(|error| format!("{}: {error}", options.dir.display()))?
+    {
         let (sender, rounds) = mpsc::channel::<Vec<u8>>();
         let completed = completed.clone();
         requests.push(sender);
@@ -75,11 +79,14 @@ fn run(options: &Options) -> Result<(), Failure> {
 
     let (started, cpu_before) = (Instant::now(), cpu_time());
     let mut latencies = Vec::new();
-    while started.elapsed().as_secs() < options.seconds {
+    loop {
         // As in `raftyard bench`, the latency of a paced write starts when the write is due.
         let paced = |rate| started + Duration::from_secs(latencies.len() as u64) / rate;
         let due = options.rate.map_or_else(Instant::now, paced);
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        if !latencies.is_empty() && started.elapsed().as_secs() >= options.seconds {
+            break;
+        }
         round()?;
         latencies.push(due.elapsed());
     }

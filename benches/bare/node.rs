@@ -1,16 +1,16 @@
-//! One node of the lower bound. In each round, it sends its values to its peers, makes everyone's values durable with one
+//! One node without Raft. In each round, it sends its values to its peers, makes everyone's values durable with one
 //! write, and exchanges acknowledgements. It checksums the data when it sends, receives and writes it.
 
 use crc32c::crc32c;
 use raftyard_storage::aligned::AlignedBuf;
 use raftyard_storage::io::BLOCK_BYTES;
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, fcntl_setfl};
 use std::fs::File;
 use std::hint::black_box;
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -39,11 +39,12 @@ impl Node {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let batch_bytes = shares.iter().sum::<usize>().next_multiple_of(BLOCK_BYTES);
         let mut nodes: Vec<Node> = Vec::new();
-        for (number, bytes) in shares.iter().enumerate() {
-            let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
-            let path = dir.join(number.to_string());
-            let file = File::options().write(true).create_new(true).custom_flags(flags).open(path)?;
+        for bytes in shares {
+            // The file has no name, so nothing remains if the program is interrupted.
+            let file = tempfile::tempfile_in(dir)?;
+            fcntl_setfl(&file, OFlags::DIRECT)?;
             file.write_all_at(&AlignedBuf::zeroed(FILE_BYTES), 0)?;
+            file.sync_all()?;
             let start = nodes.last().map_or(0, |previous| previous.own.end);
             let (own, batch) = (start..start + bytes, AlignedBuf::zeroed(batch_bytes));
             let mut node = Node { file, offset: 0, batch, own, peers: Vec::new() };
@@ -83,6 +84,7 @@ impl Node {
             self.offset = 0;
         }
         self.file.write_all_at(&self.batch, self.offset as u64)?;
+        self.file.sync_data()?;
         self.offset += self.batch.len();
         Ok(())
     }
