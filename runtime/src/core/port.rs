@@ -123,6 +123,8 @@ pub enum Output {
         aggregate: Aggregate,
     },
     /// Write the whole buffer to the connection, then report [`Input::Sent`]. A link has at most one send in flight.
+    /// After [`share_entries`](crate::Core::share_entries), the buffer is complete only with the result of
+    /// [`take_shared`](crate::Core::take_shared).
     Send {
         /// The connection.
         link: LinkId,

@@ -25,7 +25,7 @@ impl Outgoing {
         Outgoing { buffer, shared, sent: 0 }
     }
 
-    /// Whether the buffer alone holds all bytes.
+    /// Whether all bytes are in the buffer.
     pub(super) const fn is_contiguous(&self) -> bool {
         self.shared.is_empty()
     }

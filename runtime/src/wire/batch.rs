@@ -113,7 +113,7 @@ impl BatchWriter {
         self.scratch.extend_from_slice(&identity.to_bytes());
     }
 
-    /// Adds a message. The data of its entries is copied straight into `out`.
+    /// Adds a message. The data of its entries is copied straight into `out`, unless this writer shares it.
     #[inline(always)]
     pub fn push(&mut self, out: &mut Vec<u8>, message: &Message<'_>) {
         if self.start.is_none() {

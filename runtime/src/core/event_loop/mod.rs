@@ -315,8 +315,8 @@ impl Core {
     }
 
     /// Makes the core leave the data of entries with at least `bytes_min` bytes out of its send buffers, which saves one copy
-    /// per follower. The driver must then call [`take_shared`](Core::take_shared) for **every** [`Output::Send`], in the order
-    /// of the outputs. The bytes on the wire are the same either way.
+    /// per follower. The driver must then call [`take_shared`](Core::take_shared) for **every** [`Output::Send`] that it
+    /// executes, before the next [`end_turn`](Core::end_turn). The bytes on the wire are the same either way.
     pub fn share_entries(&mut self, bytes_min: usize) {
         self.host.links.share_entries(bytes_min);
     }

@@ -129,9 +129,9 @@ pub(super) struct Links {
     send_buffer_bytes_max: usize,
     /// Entries of at least this size are not copied into the send buffers.
     shared_bytes_min: usize,
-    /// The entries that belong to the buffers in the output queue. They stay here if their link closes first, so that the
-    /// driver never sends an incomplete frame.
-    shared: VecDeque<(LinkId, SharedEntries)>,
+    /// The entries that belong to the buffers in the output queue, of which each link has at most one. They stay here if
+    /// their link closes first, so that the driver never sends an incomplete frame.
+    shared: FxHashMap<LinkId, SharedEntries>,
     frame_bytes_max: usize,
     /// The message layout that a peer must have.
     pub(super) format: u32,
@@ -187,7 +187,7 @@ impl Links {
             wire_version: WIRE_VERSION_NEWEST,
             send_buffer_bytes_max: config.send_buffer_bytes_max,
             shared_bytes_min: usize::MAX,
-            shared: VecDeque::new(),
+            shared: FxHashMap::default(),
             frame_bytes_max: config.frame_bytes_max,
             format: format_descriptor(),
             reader: BatchReader::default(),

@@ -130,12 +130,18 @@ impl Links {
 
     /// Hands the send buffers to the driver, one at a time for each connection.
     pub(in crate::core) fn flush(&mut self, outputs: &mut VecDeque<Output>) {
+        if !self.shared.is_empty() {
+            // A driver need not take the entries of a send that it drops because the link has closed.
+            let is_queued =
+                |of: &LinkId| outputs.iter().any(|output| matches!(output, Output::Send { link, .. } if link == of));
+            self.shared.retain(|link, _| is_queued(link));
+        }
         for out in &mut self.out {
             if let Some(mut spare) = out.spare.take_if(|_| !out.buffer.is_empty()) {
                 out.writer.finish(&mut out.buffer);
                 out.sent_bytes += out.buffered_bytes() as u64;
                 if let Some(shared) = out.writer.take_shared() {
-                    self.shared.push_back((out.link, shared));
+                    self.shared.insert(out.link, shared);
                 }
                 spare.clear();
                 let buffer = std::mem::replace(&mut out.buffer, spare);
@@ -146,14 +152,14 @@ impl Links {
 
     /// Leaves entries of at least `bytes_min` bytes out of the send buffers from now on.
     pub(in crate::core) fn share_entries(&mut self, bytes_min: usize) {
-        // An entry without data would not count towards its frame.
+        // Empty entries are never shared, because a writer treats zero shared bytes as no shared entries.
         self.shared_bytes_min = bytes_min.max(1);
         self.out.iter_mut().for_each(|out| out.writer.share_from(self.shared_bytes_min));
     }
 
     /// Takes the entries that belong to the buffer that the driver has just received for `link`.
     pub(in crate::core) fn take_shared(&mut self, link: LinkId) -> SharedEntries {
-        self.shared.pop_front_if(|(of, _)| *of == link).map(|(_, shared)| shared).unwrap_or_default()
+        self.shared.remove(&link).unwrap_or_default()
     }
 
     /// The driver returns a buffer that was sent.

@@ -127,6 +127,21 @@ fn closing_a_link_drops_only_the_shared_entries_that_were_not_flushed() {
 }
 
 #[test]
+fn shared_entries_of_a_dropped_send_are_freed_and_do_not_affect_other_links() {
+    let (mut links, mut outputs, link) = links();
+    links.set_cores(NodeId(2), 1);
+    links.share_entries(100);
+    links.handle_dial_established(Instant(0), link);
+    links.shared.insert(LinkId::dialled(999), SharedEntries::default());
+    assert!(send_append(&mut links, 1000));
+    links.flush(&mut outputs);
+    // The send is still in the queue.
+    links.flush(&mut outputs);
+    assert_eq!(links.take_shared(link).bytes(), 1000);
+    assert!(links.shared.is_empty());
+}
+
+#[test]
 fn send_fails_when_the_buffer_is_full() {
     let mut host = TestHost::with(|config| config.send_buffer_bytes_max = 500);
     host.connect(2);

@@ -19,14 +19,14 @@ use std::ops::Range;
 
 /// A chunk holds about this many batches. One of them pays for the chunk's metadata.
 const CHUNK_BATCHES: u64 = 8;
-/// A chunk of a saturated log holds about this many batches.
+/// A chunk of a saturated log holds about this many batches, unless that exceeds [`WalConfig::zero_chunk_bytes`].
 const SATURATED_CHUNK_BATCHES: u64 = 64;
 /// Above this average size of the batches, writing their bytes twice costs as much as the metadata does.
 const BATCH_BYTES_MAX: u64 = 32 << 10;
 /// The smallest chunk is this fraction of [`WalConfig::zero_chunk_bytes`].
 const SMALLEST_CHUNK_DIVISOR: u64 = 8;
 /// The number of chunks that are kept ahead of the batches. Below half of this, zero-filling does not wait for a gap.
-/// Only one of them has the larger size of a saturated log.
+/// In a saturated log, only one of these chunks is large.
 const LEAD_CHUNKS: u64 = 4;
 /// The number of batches that the moving average of their size covers.
 const MEAN_BATCHES: u64 = 8;
