@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 
 const LOG_TARGET: &str = "raftyard::serve::membership::opening";
 
-/// The size of the applied entries that all groups of a core retain, unless the operator has changed `retain_bytes`.
+/// The size of the applied entries that all groups of a core retain, unless the operator has raised `retain_bytes`.
 const RETAIN_BYTES_PER_CORE: u64 = 256 << 20;
 
 /// How long a new member waits for the other members to learn about it.
@@ -150,8 +150,7 @@ impl Membership {
             ..options.node.clone()
         };
         let mut further = NodeOptions::default();
-        let has_default_retention = options.node.retain_bytes == NodeConfig::default().retain_bytes;
-        further.retain_bytes_per_core = has_default_retention.then_some(RETAIN_BYTES_PER_CORE);
+        further.retain_bytes_per_core = retention_budget(options.node.retain_bytes);
         further.resolver = Some(Arc::clone(&self.resolver) as _);
         further.busy_poll = options.busy_poll;
         further.wal_dirs.clone_from(&options.wal_dirs);
@@ -337,5 +336,21 @@ fn check_groups(node: &Node, options: &Options, listed: &BTreeSet<Id>) -> Result
         // A replica whose data was lost has an empty member list.
         found if found.is_empty() || found == *listed => Ok(Some(slots)),
         found => Err(ServeError::Nodes { listed: list(listed), found: list(found) }),
+    }
+}
+
+/// Returns the budget of each core for a given `retain_bytes`.
+fn retention_budget(retain_bytes: u64) -> Option<u64> {
+    (retain_bytes <= NodeConfig::default().retain_bytes).then_some(RETAIN_BYTES_PER_CORE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_raising_the_retention_of_groups_removes_the_budget_of_a_core() {
+        let budgets = [1, 8 << 20, 16 << 20, 32 << 20].map(retention_budget);
+        assert_eq!(budgets, [Some(256 << 20), Some(256 << 20), Some(256 << 20), None]);
     }
 }
