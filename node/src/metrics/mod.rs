@@ -84,6 +84,7 @@ pub fn core_families(health: &Health) -> Vec<Family> {
     each("wal_file_bytes", "Size of the log's files.", |core| Gauge(core.disk.file_bytes));
     each("wal_live_bytes", "Size of the log records that are still needed.", |core| Gauge(core.disk.live_bytes));
     each("wal_memory_bytes", "Size of the log entries held in memory.", |core| Gauge(core.load.log_bytes as u64));
+    each("wal_index_bytes", "Memory of the log's index.", |core| Gauge(core.disk.index_bytes));
     each("wal_write_duration_seconds", "Time taken to make a batch durable.", |core| histogram(&core.disk.writes));
     each(
         "proposal_duration_seconds",

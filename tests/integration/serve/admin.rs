@@ -162,6 +162,8 @@ fn requests_are_counted_and_the_number_of_series_does_not_depend_on_groups() {
         assert_eq!(metric(node.admin, r#"raftyard_requests_total{kind="write",outcome="ok"}"#), Some(2.0));
         assert_eq!(metric(node.admin, r#"raftyard_request_duration_seconds_count{kind="read"}"#), Some(1.0));
         assert!(metric(node.admin, r#"raftyard_wal_write_duration_seconds_sum{core="0"}"#) > Some(0.0));
+        let index_bytes = |core| metric(node.admin, &format!(r#"raftyard_wal_index_bytes{{core="{core}"}}"#));
+        wait_until("the index has entries", || index_bytes(0).zip(index_bytes(1)).is_some_and(|(a, b)| a + b > 0.0));
         get(node.admin, "/metrics").1.lines().count()
     });
     assert_eq!(lines[0], lines[1]);
