@@ -173,13 +173,13 @@ impl Job {
         }
     }
 
-    /// Returns the command if it is a plain `SET` that needs no reservation and that `accepts` accepts.
-    pub(super) fn into_plain_set(self, accepts: impl Fn(&Draft) -> bool) -> Result<Draft, Job> {
+    /// Returns the command and its reservation if it is a plain `SET` that `accepts` accepts.
+    pub(super) fn into_plain_set(self, accepts: impl Fn(&Draft) -> bool) -> Result<(Draft, Reservation), Job> {
         match self.work {
             Work::Direct { draft, route: Route::Write, reservation, .. }
-                if draft.is_plain_set() && reservation.is_empty() && accepts(&draft) =>
+                if draft.is_plain_set() && reservation.is_only_for_data() && accepts(&draft) =>
             {
-                Ok(draft)
+                Ok((draft, reservation))
             }
             work => Err(Job { work, ..self }),
         }
@@ -208,9 +208,9 @@ impl Running {
         Running(State::Task(Box::pin(std::future::ready(Err(failure)))))
     }
 
-    /// Proposes a write that was admitted without a reservation.
-    pub(super) fn write(store: &Store, draft: Draft) -> Running {
-        Running::send(store, draft, Route::Write, Reservation::default())
+    /// Proposes a write that has been admitted.
+    pub(super) fn write(store: &Store, draft: Draft, reservation: Reservation) -> Running {
+        Running::send(store, draft, Route::Write, reservation)
     }
 
     fn send(store: &Store, draft: Draft, route: Route, mut reservation: Reservation) -> Running {

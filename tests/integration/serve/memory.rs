@@ -1,6 +1,7 @@
 //! The memory limit.
 
 use crate::program::{PROGRAM, raftyard};
+use crate::serve::harness::http::metric;
 use crate::serve::harness::{Cluster, SingleNode, send_to};
 use raftyard_testkit::wait_until;
 use std::io::{Read, Write};
@@ -62,6 +63,19 @@ fn a_full_node_serves_reads_and_deletes() {
         let replies = node.request(&(requests.replace(';', "\r\n") + "\r\n"));
         assert_eq!(replies.lines().last(), Some(last_reply), "{requests}: {replies}");
     }
+}
+
+#[test]
+fn pipelined_sets_share_log_entries_and_stop_at_a_small_limit() {
+    let node = SingleNode::start_with_settings("groups = 1\ncores = 1\nmaxmemory = \"2mb\"");
+    let set = |key: usize| format!("SET {{k}}{key} {key:0500}\r\n");
+    assert_eq!(node.request(&(0..640).map(set).collect::<String>()), "+OK\r\n".repeat(640));
+    let appended = |unit| metric(node.admin, &format!(r#"raftyard_wal_appended_{unit}_total{{core="0"}}"#));
+    wait_until("the metrics include the writes", || appended("bytes") > Some(640.0 * 500.0));
+    assert!(appended("entries") < Some(320.0), "{:?}", appended("entries"));
+
+    assert!(node.request(&(640..5000).map(set).collect::<String>()).ends_with(OOM));
+    assert!((2 * MIB - 50_000..=2 * MIB).contains(&info(node.address, "used_memory_dataset")));
 }
 
 #[test]

@@ -278,8 +278,18 @@ impl Reservation {
         Reservation(Some(Box::new(Permits { permits, proposed_to: None })))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_none()
+    /// Whether it holds nothing, or only memory for data. All groups of a node reserve that memory from one semaphore.
+    pub(super) fn is_only_for_data(&self) -> bool {
+        self.0.as_ref().is_none_or(|held| matches!(held.permits, [None, None, Some(_), None]))
+    }
+
+    /// Adds the reservation of another command of the same proposal. Both must be [only for data](Self::is_only_for_data).
+    pub(super) fn absorb(&mut self, mut other: Reservation) {
+        assert!(self.is_only_for_data() && other.is_only_for_data(), "other permits cannot be combined");
+        match self.0.as_mut().and_then(|held| held.permits[2].as_mut()) {
+            Some(own) => other.0.iter_mut().filter_map(|held| held.permits[2].take()).for_each(|it| own.absorb(it)),
+            None => *self = other,
+        }
     }
 
     /// Notes that the command is being proposed. From now on, dropping the reservation does not release it immediately,
@@ -351,6 +361,19 @@ mod tests {
         }
         account.abandoned().clear();
         assert!(admission.try_admit(&account, &large).is_some());
+    }
+
+    #[test]
+    fn a_combined_reservation_holds_the_memory_of_all_its_commands_until_it_is_settled() {
+        let (admission, account) = node(Setting::Bytes(1 << 20));
+        let write = call(&["setrange", "k", "5000", "x"]);
+        let reservations = admit_all(&admission, &account, &write);
+        let (admitted, mut combined) = (reservations.len(), Reservation::default());
+        assert!((2..1000).contains(&admitted), "{admitted}");
+        reservations.into_iter().chain([Reservation::default()]).for_each(|reservation| combined.absorb(reservation));
+        assert!(admission.try_admit(&account, &write).is_none());
+        combined.settle();
+        assert_eq!(admit_all(&admission, &account, &write).len(), admitted);
     }
 
     #[test]

@@ -64,6 +64,14 @@ impl Semaphore {
     }
 }
 
+impl Permit {
+    /// Takes over the amount of another permit of the same semaphore.
+    pub(super) fn absorb(&mut self, mut other: Permit) {
+        assert!(Arc::ptr_eq(&self.semaphore, &other.semaphore), "both permits belong to one semaphore");
+        self.amount += std::mem::take(&mut other.amount);
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         *self.semaphore.in_flight() -= self.amount;
