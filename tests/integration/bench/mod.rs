@@ -172,6 +172,14 @@ fn open_loop_reports_stages_that_add_up_and_hardware_baselines() {
 }
 
 #[test]
+fn long_run_has_a_retention_budget_by_default() {
+    let scratch = scratch_dir();
+    let output = run(scratch.path(), &["--long", "--groups", "2", "--duration", "200ms", "--warmup", "100ms"]);
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("67,108,864 B retained per core"), "{output:?}");
+}
+
+#[test]
 fn long_run_compacts_its_logs_and_compares_the_last_period_with_the_first() {
     let scratch = scratch_dir();
     let flags = "--long --groups 2 --duration 1s --warmup 200ms --retain-bytes 1 --json a.json --html a.html";

@@ -101,6 +101,7 @@ impl Cluster {
         let addresses = (1..).map(NodeId).zip(listen).collect::<std::collections::BTreeMap<_, _>>();
         let mut options = NodeOptions::default();
         options.trace = trace.cloned();
+        options.retain_bytes_per_core = args.retain_bytes_per_core();
         options.busy_poll = Duration::from_micros(args.busy_poll_us.into());
         #[cfg(feature = "tls")]
         if args.tls {

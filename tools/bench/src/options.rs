@@ -308,11 +308,12 @@ impl BenchArgs {
 
     /// Fills in the settings that `--long` implies, so that the report shows them.
     pub(super) fn apply_long_defaults(&mut self) {
-        if self.long {
-            let share = LONG_RETAIN_BYTES_PER_CORE / u64::from(self.groups.div_ceil(self.cores_per_node.into()));
-            self.retain_bytes.get_or_insert(share.min(NodeConfig::default().retain_bytes));
-            self.no_pause = true;
-        }
+        self.no_pause |= self.long;
+    }
+
+    /// The retention budget of each core. Only a long run without `--retain-bytes` has a budget.
+    pub(super) fn retain_bytes_per_core(&self) -> Option<u64> {
+        (self.long && self.retain_bytes.is_none()).then_some(LONG_RETAIN_BYTES_PER_CORE)
     }
 
     /// The exponent of a zipfian load. The default is the value that YCSB uses.

@@ -47,6 +47,7 @@ impl Config {
             (args.rate.is_some() || args.sweep.is_some()).then(|| format!("at most {} in flight", args.concurrency)),
             (args.stages > 0).then(|| format!("stages traced for 1 write in {}", args.stages)),
             args.retain_bytes.map(|bytes| format!("{} B retained per group", thousands(bytes))),
+            args.retain_bytes_per_core().map(|bytes| format!("{} B retained per core", thousands(bytes))),
             args.long.then(|| "long run".to_owned()),
             Some(format!("{} s, seed {}", args.duration.as_secs_f64(), args.seed)),
         ];
