@@ -172,6 +172,14 @@ fn open_loop_reports_stages_that_add_up_and_hardware_baselines() {
 }
 
 #[test]
+fn report_warns_if_the_paced_baseline_cannot_keep_up() {
+    let scratch = scratch_dir();
+    let flags = "--nodes 1 --groups 2 --rate 5000000 --duration 100ms --warmup 50ms --no-pause";
+    let output = run(scratch.path(), &flags.split(' ').collect::<Vec<_>>());
+    assert!(String::from_utf8_lossy(&output.stdout).contains("the paced writes did not reach"), "{output:?}");
+}
+
+#[test]
 fn long_run_has_a_retention_budget_by_default() {
     let scratch = scratch_dir();
     let output = run(scratch.path(), &["--long", "--groups", "2", "--duration", "200ms", "--warmup", "100ms"]);

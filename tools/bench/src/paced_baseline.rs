@@ -37,6 +37,14 @@ pub(super) struct PacedBaseline {
     pub(super) durable_write_us: Quantiles,
 }
 
+impl PacedBaseline {
+    /// Whether the writers fell so far behind their schedule that their writes were not paced. Random arrivals vary a
+    /// little from the offered rate too.
+    pub(super) fn has_missed_its_pace(&self) -> bool {
+        self.achieved_per_s < 0.8 * f64::from(self.offered_per_s)
+    }
+}
+
 /// Measures the paced baseline at several moments, and pools the samples.
 pub(super) struct PacedMeter {
     files: Vec<File>,

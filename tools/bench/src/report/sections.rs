@@ -205,6 +205,10 @@ impl Report {
                 &format!("the hypervisor stole {steal:.1} % of the CPU time, which may have inflated the tail latency"),
             ),
             (
+                self.paced_floor.is_some_and(|it| it.has_missed_its_pace()),
+                "the paced writes did not reach the rate of the load, so the ratios to them are not reliable",
+            ),
+            (
                 sweep.is_some_and(|it| !it.saturated),
                 "no knee (saturation point) was found: even the highest rate was sustained; pass higher rates to \
                  --sweep",
