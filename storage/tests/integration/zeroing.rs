@@ -85,11 +85,11 @@ impl Log {
     }
 
     /// Writes batches without a gap: each entry is recorded while the previous batch is in flight.
-    fn write_without_gaps(&mut self, batches: usize) {
-        self.record(100);
+    fn write_without_gaps(&mut self, batches: usize, bytes: usize) {
+        self.record(bytes);
         for _ in 0..batches {
             let in_flight: Vec<_> = std::iter::from_fn(|| self.poll()).collect();
-            self.record(100);
+            self.record(bytes);
             in_flight.into_iter().for_each(|(id, op)| self.execute(id, op));
         }
         self.settle();
@@ -133,19 +133,22 @@ fn small_batches_are_written_to_zero_filled_blocks_and_nothing_else_is_zero_fill
 }
 
 #[test]
-fn chunks_are_large_only_while_the_batches_leave_no_gaps() {
+fn chunks_are_large_only_while_batches_of_several_blocks_leave_no_gaps() {
     let mut log =
         Log::new(WalConfig { reserve_segments: 0, ..WalConfig::new(fixture::WAL).with_segment_bytes(4 << 20) });
     while log.wal.segment() == segment(1) {
         log.write(100);
     }
     log.writes.clear();
-    log.write_without_gaps(400);
+    log.write_without_gaps(200, 100);
     let sizes = log.take_chunk_sizes();
-    assert!(sizes.len() < 15 && sizes.iter().sum::<u64>() >= 400 * 4096, "{sizes:?}");
-    (0..300).for_each(|_| log.write(100));
+    assert!(sizes.len() > 20 && sizes.iter().all(|bytes| *bytes <= 32 << 10), "{sizes:?}");
+    log.write_without_gaps(200, 6000);
     let sizes = log.take_chunk_sizes();
-    assert!(sizes.len() > 20 && sizes[1..].iter().all(|bytes| *bytes <= 32 << 10), "{sizes:?}");
+    assert!(sizes.len() < 15 && sizes.iter().sum::<u64>() >= 200 * 8192, "{sizes:?}");
+    (0..150).for_each(|_| log.write(6000));
+    let sizes = log.take_chunk_sizes();
+    assert!(sizes.len() > 10 && sizes[1..].iter().all(|bytes| *bytes <= 64 << 10), "{sizes:?}");
     log.assert_all_entries_survive_a_crash();
 }
 

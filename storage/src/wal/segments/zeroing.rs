@@ -21,6 +21,8 @@ use std::ops::Range;
 const CHUNK_BATCHES: u64 = 8;
 /// A chunk of a saturated log holds about this many batches, unless that exceeds [`WalConfig::zero_chunk_bytes`].
 const SATURATED_CHUNK_BATCHES: u64 = 64;
+/// A log whose batches are smaller on average has only a few writers, whose p99 latency a large chunk would double.
+const SATURATED_BATCH_BYTES_MIN: u64 = 6 << 10;
 /// Above this average size of the batches, writing their bytes twice costs as much as the metadata does.
 const BATCH_BYTES_MAX: u64 = 32 << 10;
 /// The smallest chunk is this fraction of [`WalConfig::zero_chunk_bytes`].
@@ -105,9 +107,9 @@ impl Zeroing {
         self.in_flight.clone()
     }
 
-    /// Whether most of the latest batches followed their predecessor without a gap.
+    /// Whether the log has many writers, and most of its latest batches followed their predecessor without a gap.
     const fn is_saturated(&self) -> bool {
-        self.gaps.count_ones() < u16::BITS / 2
+        self.batch_bytes_mean >= SATURATED_BATCH_BYTES_MIN && self.gaps.count_ones() < u16::BITS / 2
     }
 
     /// Notes that the chunk in flight has completed. If it failed, the rest of the segment is not zero-filled.
