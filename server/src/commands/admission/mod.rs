@@ -366,7 +366,7 @@ mod tests {
     #[test]
     fn a_combined_reservation_holds_the_memory_of_all_its_commands_until_it_is_settled() {
         let (admission, account) = node(Setting::Bytes(1 << 20));
-        let write = call(&["setrange", "k", "5000", "x"]);
+        let write = call(&["hset", "k", "field", &"x".repeat(5000)]);
         let reservations = admit_all(&admission, &account, &write);
         let (admitted, mut combined) = (reservations.len(), Reservation::default());
         assert!((2..1000).contains(&admitted), "{admitted}");
