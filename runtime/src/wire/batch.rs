@@ -4,7 +4,7 @@
 //! From wire version 7 on, the body starts with the [`GroupIdentity`] of each message's sender. rkyv finds its root at
 //! the end of the body, so the layout of the messages is the same with and without the identities.
 
-use super::frame::{Frame, FrameError, FrameKind, finish_frame, finish_shared_frame, start_frame};
+use super::frame::{Frame, FrameError, FrameKind, finish_shared_frame, start_frame};
 use super::shared::SharedEntries;
 use crate::identity::GroupIdentity;
 use bytes::Bytes;
@@ -173,10 +173,8 @@ impl BatchWriter {
         let scratch = std::mem::take(&mut self.scratch);
         let body = rkyv::api::high::to_bytes_in::<_, Failure>(&self.batch, scratch)
             .expect("serialising integers into a vector cannot fail");
-        match std::mem::take(&mut self.open_shared_bytes) {
-            0 => finish_frame(out, start, FrameKind::Messages, &body),
-            bytes => finish_shared_frame(out, start, &self.shared, bytes, &body),
-        }
+        let shared_bytes = std::mem::take(&mut self.open_shared_bytes);
+        finish_shared_frame(out, start, FrameKind::Messages, &self.shared, shared_bytes, &body);
         self.scratch = body;
         self.scratch.clear();
         self.batch.messages.clear();
@@ -572,7 +570,7 @@ mod tests {
             (shared.bytes(), (shared.slices(&out).collect::<Vec<_>>().concat(), estimates))
         };
         let (_, copied) = write(BatchWriter::default());
-        for (bytes_min, shared_bytes) in [(1, 264), (20, 240), (70, 70), (71, 0)] {
+        for (bytes_min, shared_bytes) in [(0, 264), (1, 264), (20, 240), (70, 70), (71, 0)] {
             assert_eq!(
                 write(BatchWriter::sharing(bytes_min)),
                 (shared_bytes, copied.clone()),

@@ -130,26 +130,18 @@ pub fn start_frame(out: &mut Vec<u8>) -> usize {
 /// Completes the frame that starts at `start` by appending `body` and filling in the header. The frame must already contain
 /// its payload.
 pub fn finish_frame(out: &mut Vec<u8>, start: usize, kind: FrameKind, body: &[u8]) {
-    write_header_and_body(out, start, kind, 0, body);
-    let crc = crc32c::crc32c(&out[start..]);
-    out[start + CRC_AT..start + HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
+    finish_shared_frame(out, start, kind, &SharedEntries::default(), 0, body);
 }
 
-/// Like [`finish_frame`], for a batch of messages of whose payload `shared_bytes` bytes are in `shared` instead of `out`.
+/// Like [`finish_frame`], but `shared_bytes` bytes of the payload are in `shared` instead of `out`.
 pub(super) fn finish_shared_frame(
     out: &mut Vec<u8>,
     start: usize,
+    kind: FrameKind,
     shared: &SharedEntries,
     shared_bytes: usize,
     body: &[u8],
 ) {
-    write_header_and_body(out, start, FrameKind::Messages, shared_bytes, body);
-    let crc = shared.slices_from(out, start).fold(0, crc32c::crc32c_append);
-    out[start + CRC_AT..start + HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
-}
-
-/// Completes a frame, except for its checksum.
-fn write_header_and_body(out: &mut Vec<u8>, start: usize, kind: FrameKind, shared_bytes: usize, body: &[u8]) {
     let payload_len = out.len() - start - HEADER_BYTES + shared_bytes;
     out.extend_from_slice(body);
     let header = &mut out[start..start + HEADER_BYTES];
@@ -161,6 +153,8 @@ fn write_header_and_body(out: &mut Vec<u8>, start: usize, kind: FrameKind, share
     let check = header_check(header);
     header[CHECK_AT..CHECK_AT + 2].copy_from_slice(&check.to_le_bytes());
     header[CRC_AT..].fill(0);
+    let crc = shared.slices_from(out, start).fold(0, crc32c::crc32c_append);
+    out[start + CRC_AT..start + HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
 impl<'a> Frame<'a> {

@@ -152,9 +152,8 @@ impl Links {
 
     /// Leaves entries of at least `bytes_min` bytes out of the send buffers from now on.
     pub(in crate::core) fn share_entries(&mut self, bytes_min: usize) {
-        // Empty entries are never shared, because a writer treats zero shared bytes as no shared entries.
-        self.shared_bytes_min = bytes_min.max(1);
-        self.out.iter_mut().for_each(|out| out.writer.share_from(self.shared_bytes_min));
+        self.shared_bytes_min = bytes_min;
+        self.out.iter_mut().for_each(|out| out.writer.share_from(bytes_min));
     }
 
     /// Takes the entries that belong to the buffer that the driver has just received for `link`.

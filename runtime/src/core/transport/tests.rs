@@ -93,6 +93,15 @@ fn messages_are_sent_only_to_verified_peers_and_one_buffer_at_a_time() {
     assert!(matches!(outputs.pop_front(), Some(Output::Send { .. })));
 }
 
+/// Like `links`, but the connection is up, and entries of 100 bytes or more are shared.
+fn links_that_share_entries() -> (Links, VecDeque<Output>, LinkId) {
+    let (mut links, outputs, link) = links();
+    links.set_cores(NodeId(2), 1);
+    links.share_entries(100);
+    links.handle_dial_established(Instant(0), link);
+    (links, outputs, link)
+}
+
 /// Sends an append with one entry of `bytes` bytes to node 2.
 fn send_append(links: &mut Links, bytes: usize) -> bool {
     use raftyard_raft::{Entry, EntryKind, LogPosition};
@@ -114,10 +123,7 @@ fn shared_entries_count_towards_the_limit_of_the_send_buffer() {
 
 #[test]
 fn closing_a_link_drops_only_the_shared_entries_that_were_not_flushed() {
-    let (mut links, mut outputs, link) = links();
-    links.set_cores(NodeId(2), 1);
-    links.share_entries(100);
-    links.handle_dial_established(Instant(0), link);
+    let (mut links, mut outputs, link) = links_that_share_entries();
     assert!(send_append(&mut links, 1000));
     links.flush(&mut outputs);
     assert!(send_append(&mut links, 2000));
@@ -128,10 +134,7 @@ fn closing_a_link_drops_only_the_shared_entries_that_were_not_flushed() {
 
 #[test]
 fn shared_entries_of_a_dropped_send_are_freed_and_do_not_affect_other_links() {
-    let (mut links, mut outputs, link) = links();
-    links.set_cores(NodeId(2), 1);
-    links.share_entries(100);
-    links.handle_dial_established(Instant(0), link);
+    let (mut links, mut outputs, link) = links_that_share_entries();
     links.shared.insert(LinkId::dialled(999), SharedEntries::default());
     assert!(send_append(&mut links, 1000));
     links.flush(&mut outputs);
