@@ -2,5 +2,6 @@
 //! protocol's benchmark is `cargo bench -p raftyard-raft`.
 
 pub mod count;
+pub mod cpu;
 pub mod log;
 pub mod memory;

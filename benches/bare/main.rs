@@ -9,8 +9,8 @@ mod node;
 
 use clap::Parser;
 use node::{Node, RECORD_HEADER_BYTES};
+use raftyard_benches::cpu::cpu_time;
 use raftyard_benches::log::Failure;
-use rustix::time::{ClockId, clock_gettime};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::mpsc;
@@ -97,11 +97,6 @@ fn run(options: &Options) -> Result<(), Failure> {
     println!("{:>12}{:>20}{:>12}{:>12}", "writes/s", "CPU per write, us", "p50, us", "p99, us");
     println!("{per_second:>12.0}{cpu_us:>20.2}{p50:>12.0}{p99:>12.0}");
     Ok(())
-}
-
-/// The CPU time of all threads of this process, including their time in the kernel.
-fn cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 fn micros(duration: Duration) -> f64 {

@@ -7,6 +7,7 @@ use raftyard::{
     Bytes, Commands, Configuration, GroupConfig, GroupId, Member, Node, NodeConfig, NodeId, ReplicaId, Responses,
     StateMachine, Term,
 };
+use raftyard_benches::cpu::cpu_time;
 use raftyard_benches::memory::resident_bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, VecDeque};
@@ -158,11 +159,7 @@ fn respond(node: &Node, leading: &Shared, request: Request, nodes: u64) -> Resul
             serde_json::to_string(&times)?
         }
         Request::Usage => {
-            let cpu = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-            serde_json::to_string(&Usage {
-                cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
-                resident_bytes: resident_bytes()?,
-            })?
+            serde_json::to_string(&Usage { cpu_seconds: cpu_time().as_secs_f64(), resident_bytes: resident_bytes()? })?
         }
     })
 }

@@ -1,6 +1,7 @@
 //! The measurements of one side in one round, and their aggregation.
 
 use hdrhistogram::Histogram;
+use raftyard_benches::cpu::cpu_time;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 
@@ -131,12 +132,6 @@ pub(crate) fn wait_for_quiet(patience: Duration) {
 
 fn cpus() -> u32 {
     std::thread::available_parallelism().map_or(1, |cpus| u32::try_from(cpus.get()).unwrap_or(u32::MAX))
-}
-
-/// CPU time of all threads of this process, user and kernel, as `getrusage` would report it.
-fn cpu_time() -> Duration {
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
 }
 
 /// Total busy time of all CPUs since boot, at the coarse resolution of kernel ticks.
