@@ -2,7 +2,11 @@
 //! print the pause that a move causes (`cargo test -p raftyard-node --release --test integration moves:: -- --nocapture`).
 
 use crate::support::echo::echo_cluster;
-use raftyard::{CoreId, GroupConfig, GroupHandle, GroupId, MoveError, Node, NodeId, NotProposed, ProposeError};
+use raftyard::cores::default_core_of;
+use raftyard::{
+    CoreId, GroupConfig, GroupHandle, GroupId, Member, MemberChange, MoveError, Node, NodeId, NotProposed,
+    ProposeError, ReplicaId,
+};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::eventually;
 use std::collections::BTreeSet;
@@ -173,5 +177,42 @@ fn groups_are_redistributed_when_the_core_count_changes() {
         let used_cores: BTreeSet<CoreId> = groups().map(|group| cluster.node(1).core_of(group)).collect();
         assert_eq!(used_cores.len(), usize::from(cores));
         cluster.stop(1);
+    }
+}
+
+/// The log of the previous core keeps the record of the removal. A new replica on that core would never hear from its leader.
+#[test]
+fn a_removed_group_can_be_joined_again_after_the_number_of_cores_has_changed() {
+    let group = (1..).map(GroupId).find(|group| default_core_of(*group, 2) != default_core_of(*group, 3));
+    let (mut cluster, group) = (start(2), group.expect("most groups move"));
+    cluster.create_group(&group_config(group, &[1], &[2]));
+    propose(&cluster, group);
+    cluster.node(2).remove_group_anyway(group).wait().expect("the replica is removed");
+    cluster.stop(2);
+    cluster.config_mut(2).cores = 3;
+    cluster.start(2);
+
+    assert!(cluster.node(2).join_group(group, ReplicaId(2)).wait().is_err(), "the id is used up");
+    cluster.node(2).join_group(group, ReplicaId(3)).wait().expect("the id is new");
+    let changes = [
+        MemberChange::Remove(ReplicaId(2)),
+        MemberChange::AddLearner(Member { replica: ReplicaId(3), node: NodeId(2) }),
+    ];
+    cluster.group(1, group).change_membership(changes.into(), "").wait().expect("node 1 is the only voter");
+    eventually("contact with the leader", || cluster.group(2, group).status().wait().ok()?.leader);
+    assert_eq!(cluster.node(2).core_of(group), default_core_of(group, 3));
+}
+
+#[test]
+fn a_group_that_was_moved_and_removed_returns_to_its_default_core_with_its_id_used_up() {
+    let mut cluster = start_with_group(1);
+    let home = cluster.node(1).core_of(GROUP);
+    cluster.node(1).move_group(GROUP, CoreId(1 - home.0)).wait().expect("the group moves");
+    cluster.node(1).remove_group_anyway(GROUP).wait().expect("the replica is removed");
+    for replica in [1, 2].map(ReplicaId) {
+        cluster.stop(1);
+        cluster.start(1);
+        assert_eq!(cluster.node(1).join_group(GROUP, replica).wait().is_ok(), replica == ReplicaId(2));
+        assert_eq!(cluster.node(1).core_of(GROUP), home);
     }
 }

@@ -8,7 +8,7 @@ use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{Recovered, Settled, StateChange, Wal, WalConfig, WalError, move_groups};
 use raftyard_testkit::Rng;
 use raftyard_testkit::wal::{config, configuration, entry};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A disk that stops working after `left` operations, to simulate a crash.
 struct CrashingDisk {
@@ -457,6 +457,51 @@ fn copy_does_not_become_the_owner_when_its_arrival_is_lost() {
     flush(&mut node.disk, first).unwrap();
     lose(&mut node.disk, &[arrival, behind]);
     assert_eq!(holders(&mut node), [(1, REPLICA)]);
+}
+
+/// Builds a node whose groups have moved from the first log to the second log, and were removed there.
+fn moved_and_removed(groups: &BTreeSet<GroupId>) -> Node {
+    let mut node = node(7);
+    node.disk.left = u64::MAX;
+    let mut wals = node.open().unwrap();
+    let [first, second] = wals.get_disjoint_mut([0, 1]).unwrap();
+    groups.iter().for_each(|group| _ = first.record_creation(*group, REPLICA, &configuration()));
+    flush(&mut node.disk, first).unwrap();
+    move_groups(&mut node.disk, first, second, groups).unwrap();
+    groups.iter().for_each(|group| _ = second.record_removal(*group, REPLICA));
+    flush(&mut node.disk, second).unwrap();
+    node.disk.disk.kill(&mut || 0);
+    node
+}
+
+#[track_caller]
+fn assert_removed_at_home(home: &Wal, group: GroupId) {
+    assert_eq!(home.moved_to(group), None);
+    assert!(!home.may_create(group, REPLICA) && home.may_create(group, ReplicaId(REPLICA.0 + 1)));
+}
+
+#[test]
+fn removed_groups_return_to_their_home_log_even_on_a_full_disk() {
+    let groups = (1..=200).map(GroupId).collect();
+    let mut node = moved_and_removed(&groups);
+    let used = node.disk.disk.used();
+    node.disk.disk.set_capacity(used);
+    let logs = start(&mut node.disk).unwrap();
+    groups.iter().for_each(|group| assert_removed_at_home(&logs[0].0, *group));
+}
+
+/// The next batch has an echo of the removal, which does not clear the pointer to the second log.
+#[test]
+fn removed_group_returns_to_its_home_log_again_if_that_record_is_lost() {
+    let mut node = moved_and_removed(&[GROUP].into());
+    let (mut home, ..) = start(&mut node.disk).unwrap().remove(0);
+    let removal = newest(&node.disk, &home);
+    for other in [2, 3].map(GroupId) {
+        home.record_creation(other, REPLICA, &configuration());
+        flush(&mut node.disk, &mut home).unwrap();
+    }
+    lose(&mut node.disk, &[removal]);
+    assert_removed_at_home(&start(&mut node.disk).unwrap()[0].0, GROUP);
 }
 
 /// Checks that the tests above detect the planted bugs.

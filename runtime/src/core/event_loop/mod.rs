@@ -157,7 +157,7 @@ impl Core {
             observe(group.group);
             core.open_group(group, &mut *load, recovered.promise, now)?;
         }
-        announce_moved_groups(&mut core.host.cx, &core.host.replicas, &core.host.log.wal);
+        announce_moved_groups(&mut core.host.cx, &core.host.replicas);
         core.host.links.dial_all(now, &mut core.host.cx.outputs);
         Ok(core)
     }

@@ -563,11 +563,11 @@ fn is_drained(replicas: &ReplicaTable, log: &Log, slot: Slot) -> bool {
         && !log.durable.holds(slot)
 }
 
-/// Announces the groups that are here although their ids map to another core, and those that were removed here.
-pub(in crate::core) fn announce_moved_groups(cx: &mut Context, replicas: &ReplicaTable, wal: &Wal) {
+/// Announces the groups that are here although their ids map to another core. Removed groups are not announced, because several
+/// logs may have their removal. Startup has returned them to their default cores, where peers look for them.
+pub(in crate::core) fn announce_moved_groups(cx: &mut Context, replicas: &ReplicaTable) {
     let (core, cores) = (cx.config.core, cx.config.cores);
-    let all = replicas.index.keys().copied().chain(wal.removed());
-    let elsewhere = all.filter(|group| core_of(*group, cores) != core);
+    let elsewhere = replicas.index.keys().copied().filter(|group| core_of(*group, cores) != core);
     cx.outputs.extend(elsewhere.map(Output::Placed));
 }
 

@@ -1,6 +1,7 @@
 //! Blocking use of a log while no core is running on it: during startup, and while groups are moved before startup.
 
 use super::{Closing, Wal};
+use crate::format::record::RECORD_OVERHEAD_BYTES_MAX;
 use crate::io::{Disk, WalId};
 use crate::wal::batch::StateChange;
 use crate::wal::config::WalConfig;
@@ -178,7 +179,10 @@ impl Wal {
     /// Records corrections. They are not durable until the log is flushed.
     fn correct(&mut self, disk: &mut dyn Disk, corrections: &[Correction]) -> Result<(), WalError> {
         for correction in corrections {
-            self.ensure_space(disk)?;
+            // A correction has at most two small records. On a full disk, a batch for each would fill the last segment.
+            if !self.has_room_for(RECORD_OVERHEAD_BYTES_MAX) {
+                self.flush(disk)?;
+            }
             match *correction {
                 Correction::MovedIn(group, replica) => _ = self.record_moved_in(group, replica),
                 Correction::MovedOut(group, Away { replica, epoch, to }) => {

@@ -87,6 +87,9 @@ impl Reconciliation<'_> {
 
     /// Records the location of groups that are in another log but whose requests reach this log. Also records removals
     /// that happened in another log.
+    ///
+    /// A removed group returns to its home log, which gets the removal, and no log points to another log for it afterwards.
+    /// Otherwise, requests and peers could choose different logs for the group's next replica.
     pub(crate) fn redirect(&self, index: &Index, home: &dyn Fn(GroupId) -> WalId) -> Vec<Correction> {
         let corrections = self.settled.all().into_iter().filter_map(|(group, outcome)| {
             // Requests for a group also reach a log that has a removal of the group.
@@ -98,7 +101,14 @@ impl Reconciliation<'_> {
                 {
                     Some(Correction::Elsewhere(group, Away { replica, epoch: epoch.max(1), to }))
                 }
-                Outcome::Removed(highest) if removed => tombstone(index, group, highest),
+                Outcome::Removed(highest) => match index.away.get(&group) {
+                    // The record also clears the pointer, so it is needed even if this log knows of the removal.
+                    Some(away) if away.replica <= highest => Some(Correction::Tombstone(group, highest)),
+                    away => {
+                        let is_home = home(group) == self.wal && !planted(Bug::RemovalsLeftBehind);
+                        tombstone(index, group, highest).filter(|_| removed || is_home && away.is_none())
+                    }
+                },
                 _ => None,
             }
         });
