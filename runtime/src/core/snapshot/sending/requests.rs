@@ -187,9 +187,16 @@ impl Snapshots {
         let (receiver, raft) = (request.receiver, &view.replicas[request.receiver.slot].raft);
         let (slot, group) = (receiver.slot, raft.group());
         let Some(base) = raft.base_at(raft.applied()) else { return false };
+        // The engine may have taken a snapshot for a request that has ended since. A new member must not start from that
+        // snapshot, because it would apply commands that were committed before it was added.
+        let applied = base.position.index;
+        let predates_receiver =
+            |base: &Base| base.position.index < applied && base.configuration.node_of(receiver.to).is_none();
         let (base, source) = match request_snapshot(view.cx, view.replicas, slot, base) {
             Ok(Snapshot::OnCore(base, source)) => (base, source),
-            Ok(Snapshot::OfEngine(base, source)) if is_compacted_past(view.replicas, slot, base.position.index) => {
+            Ok(Snapshot::OfEngine(base, source))
+                if is_compacted_past(view.replicas, slot, base.position.index) || predates_receiver(&base) =>
+            {
                 view.cx.jobs.discard(group, source);
                 return false;
             }
