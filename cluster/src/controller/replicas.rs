@@ -88,7 +88,7 @@ impl Controller {
         };
         let is_obsolete = standing == Standing::Obsolete;
         let work = match (&status, state) {
-            _ if is_obsolete && !local.may_drop_children(group) => return Work::Pending,
+            _ if is_obsolete && !local.may_remove(group) => return Work::Pending,
             _ if is_obsolete => return self.remove(group).await,
             (None, Some(state)) => self.adopt(group, state).await,
             (None, None) => self.join(group, &placement, visit).await,

@@ -4,7 +4,7 @@
 //! sessions, and continues with the application's snapshot. The catalog has an empty header, and its whole state takes the place of
 //! the sessions.
 
-use super::{Hosted, Local, Transaction};
+use super::{Hosted, Local, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode, encode};
 use crate::lock;
@@ -55,10 +55,7 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     };
     let range = &record.descriptor.range;
     local.routes().learn_record(&record);
-    let shrinks = local
-        .hosted(group)
-        .is_some_and(|own| range.end.as_ref().is_some_and(|end| own.record.descriptor.range.contains(end)));
-    if !can_install(local, &record) || shrinks && !local.may_drop_children(group) {
+    if !can_install(local, &record) || !may_drop_keys_after(local, &record) {
         return Ok(Offer::Later);
     }
     let mut reservations = lock(&local.reservations);
@@ -75,14 +72,35 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     Ok(Offer::Accept(Box::new(sink)))
 }
 
-/// Whether a snapshot would overwrite no other partition's keys, except those of the source that it has absorbed.
+/// Whether a snapshot would overwrite no other partition's keys, except those of the sources that it has absorbed.
 fn can_install(local: &Local, record: &Record) -> bool {
     let table = local.table();
     let is_absorbed = table.get(record.group()).is_some_and(|own| own.record.phase == Phase::Merged);
+    let sources = absorbed_sources(&table, record);
     let is_free = table
         .overlapping(&record.descriptor.range)
-        .all(|other| other == record.group() || Some(other) == record.absorbed);
+        .all(|other| other == record.group() || sources.contains(&Some(other)));
     !is_absorbed && (is_free || planted(Bug::OverlapAccepted))
+}
+
+/// Whether the keys after a snapshot's range may be deleted. They belong to the children of splits that the snapshot skips.
+fn may_drop_keys_after(local: &Local, record: &Record) -> bool {
+    let Some(end) = &record.descriptor.range.end else { return true };
+    let loses_keys = |group: &GroupId| {
+        local.hosted(*group).is_some_and(|own| own.record.descriptor.range.end.as_ref().is_none_or(|own| own > end))
+    };
+    let sources = absorbed_sources(&local.table(), record);
+    (!loses_keys(&record.group()) || local.may_drop_children(record.group()))
+        && sources.into_iter().flatten().filter(loses_keys).all(|source| local.may_drop_absorbed(source))
+}
+
+/// The sources that the installation of a snapshot marks as merged, from left to right.
+///
+/// The snapshot names only its last source. A node that was restored from an older disk may have skipped more merges. Its controller
+/// removes their sources, except for the source that the local replica pins, because only the snapshot can release that pin.
+fn absorbed_sources(table: &Table, record: &Record) -> [Option<GroupId>; 2] {
+    let pinned = table.source_of(record.group()).filter(|source| record.descriptor.supersedes(source));
+    [pinned.map(|source| source.group), record.absorbed]
 }
 
 struct Source {
@@ -189,9 +207,11 @@ fn install(
     if let Some(own) = own.filter(|_| !planted(Bug::SkippedSplitKeepsData)) {
         extend(&mut replaced, &own.record.descriptor.range);
     }
-    let source = record.absorbed.and_then(|source| transaction.get(source));
-    let source = source.filter(|source| source.record.phase != Phase::Merged && !planted(Bug::SnapshotKeepsSource));
-    if let Some(source) = source {
+    let sources = absorbed_sources(&transaction.local.table(), &record);
+    for source in sources.into_iter().flatten().filter(|_| !planted(Bug::SnapshotKeepsSource)) {
+        let Some(source) = transaction.get(source).filter(|source| source.record.phase != Phase::Merged) else {
+            continue;
+        };
         let range = &source.record.descriptor.range;
         if range.overlaps(&replaced) || replaced.end.as_ref() == Some(&range.start) {
             extend(&mut replaced, range);
@@ -211,33 +231,4 @@ fn extend(range: &mut KeyRange, other: &KeyRange) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::partition::Members;
-    use crate::range::Descriptor;
-    use crate::testing::MemoryStore;
-    use raftyard_node::NodeId;
-    use raftyard_node::store::Store;
-    use raftyard_node::testing::TestCluster;
-
-    #[test]
-    fn a_snapshot_that_skips_a_split_waits_until_the_child_has_a_leader() {
-        let (local, _) = Local::load(NodeId(1), true, Box::new(MemoryStore::default())).unwrap();
-        let descriptor = Descriptor { group: GroupId(2), range: KeyRange::default(), generation: 1, next: None };
-        let before =
-            Record::new(descriptor, Members::initial(TestCluster::new(3).group_of_all(GroupId(2)).configuration), 1);
-        let [parent, child] = before.split(1, &"m".into(), GroupId(3), NodeId(2)).unwrap();
-        let create = |transaction: &mut Transaction<'_>| {
-            transaction.create(before);
-            Ok(())
-        };
-        local.write(create).unwrap();
-        let is_deferred =
-            |record: &Record| matches!(local.offer(record.group(), &encode(record)).unwrap(), Offer::Later);
-        assert!(is_deferred(&parent), "the child is unknown");
-        assert!(is_deferred(&child), "the local parent covers the child");
-        assert!(is_deferred(&parent), "the child has no leader");
-        local.on_leader_change(child.group(), Some(NodeId(2)));
-        assert!(!is_deferred(&parent));
-    }
-}
+mod tests;

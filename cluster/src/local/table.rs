@@ -1,7 +1,7 @@
 //! The records of the local partitions, as they were last committed to the store.
 
 use crate::partition::{Phase, Record};
-use crate::range::KeyRange;
+use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogPosition;
@@ -46,6 +46,12 @@ impl Table {
     pub(crate) fn is_pinned(&self, group: GroupId) -> bool {
         let Some(Phase::Frozen(attempt)) = self.get(group).map(|source| source.record.phase) else { return false };
         self.get(attempt.target).is_some_and(|target| target.record.phase == Phase::Merging(attempt))
+    }
+
+    /// The local partition that a target is about to absorb.
+    pub(super) fn source_of(&self, target: GroupId) -> Option<&Descriptor> {
+        let Phase::Merging(attempt) = self.get(target)?.record.phase else { return None };
+        self.get(attempt.source).map(|source| &source.record.descriptor)
     }
 
     /// Replaces or removes a partition. Returns whether anything but its position and its horizon has changed.

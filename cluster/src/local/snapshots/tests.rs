@@ -1,0 +1,102 @@
+use super::*;
+use crate::partition::{Attempt, Members};
+use crate::range::Descriptor;
+use crate::store::PartitionStore;
+use crate::testing::MemoryStore;
+use raftyard_node::NodeId;
+use raftyard_node::entries::{LogIndex, LogPosition, Term};
+use raftyard_node::store::Store;
+use raftyard_node::testing::TestCluster;
+
+/// A node of a `Cluster` that has these partitions.
+fn node_with(node: u64, records: &[&Record]) -> Arc<Local> {
+    let (local, _) = Local::load(NodeId(node), true, Box::new(MemoryStore::default())).unwrap();
+    let create = |transaction: &mut Transaction<'_>| {
+        records.iter().for_each(|record| transaction.create(Record::clone(record)));
+        Ok(())
+    };
+    local.write(create).unwrap();
+    local
+}
+
+/// A partition on nodes 1 to 3 that has all keys.
+fn only_partition() -> Record {
+    let descriptor = Descriptor { group: GroupId(2), range: KeyRange::default(), generation: 1, next: None };
+    Record::new(descriptor, Members::initial(TestCluster::new(3).group_of_all(GroupId(2)).configuration), 1)
+}
+
+fn split(parent: &Record, key: &'static str, child: u64) -> [Record; 2] {
+    parent.split(parent.descriptor.generation, &key.into(), GroupId(child), NodeId(2)).unwrap()
+}
+
+/// Returns the target and the source just before their merge commits.
+fn freeze(target: &Record, source: &Record) -> [Record; 2] {
+    let generation = source.descriptor.generation;
+    let attempt = Attempt { target: target.group(), index: LogIndex(5), source: source.group(), generation };
+    [target.with_phase(Phase::Merging(attempt)), source.freeze(attempt).unwrap()]
+}
+
+fn is_deferred(local: &Local, record: &Record) -> bool {
+    matches!(local.offer(record.group(), &encode(record)).unwrap(), Offer::Later)
+}
+
+/// Installs a snapshot without data.
+fn install_empty(local: &Local, record: &Record) {
+    let sessions = encode(&Vec::<(ClientId, LastCommand)>::new());
+    let mut source = Source::new(&sessions, Some(MemoryStore::default().snapshot(&record.descriptor.range).unwrap()));
+    let Offer::Accept(mut sink) = local.offer(record.group(), &encode(record)).unwrap() else {
+        panic!("the snapshot was not accepted");
+    };
+    while let Some(chunk) = source.next(1024).unwrap() {
+        sink.write(&chunk).unwrap();
+    }
+    let position = LogPosition { index: LogIndex(20), term: Term(2) };
+    sink.finish(&Base { position, ..Base::initial(Arc::clone(&record.members.configuration)) }).unwrap();
+}
+
+#[test]
+fn a_snapshot_that_skips_a_split_waits_until_the_child_has_a_leader() {
+    let [parent, child] = split(&only_partition(), "m", 3);
+    let local = node_with(1, &[&only_partition()]);
+    assert!(is_deferred(&local, &parent), "the child is unknown");
+    assert!(is_deferred(&local, &child), "the local parent covers the child");
+    assert!(is_deferred(&local, &parent), "the child has no leader");
+    local.on_leader_change(child.group(), Some(NodeId(2)));
+    assert!(!is_deferred(&local, &parent));
+}
+
+#[test]
+fn a_snapshot_that_skips_two_merges_releases_the_pinned_source() {
+    let [left, rest] = split(&only_partition(), "h", 3);
+    let [middle, right] = split(&rest, "p", 4);
+    let [target, source] = freeze(&left, &middle);
+    let local = node_with(1, &[&target, &source, &right]);
+    install_empty(&local, &left.absorb(&middle).absorb(&right));
+    let phases = [2, 3, 4].map(|group| local.hosted(GroupId(group)).unwrap().record.phase);
+    assert_eq!(phases, [Phase::Serving, Phase::Merged, Phase::Merged]);
+}
+
+#[test]
+fn a_snapshot_that_skips_an_aborted_merge_keeps_the_source() {
+    let [left, right] = split(&only_partition(), "h", 3);
+    let [target, source] = freeze(&left, &right);
+    let local = node_with(1, &[&target, &source]);
+    install_empty(&local, &left);
+    assert_eq!(local.hosted(source.group()).unwrap().record.phase, source.phase);
+}
+
+#[test]
+fn a_replica_that_lags_behind_a_merge_and_a_split_keeps_its_data_until_the_child_has_a_leader() {
+    for key in ["p", "h"] {
+        let [left, right] = split(&only_partition(), "h", 3);
+        let [target, source] = freeze(&left, &right);
+        let local = node_with(1, &[&target, &source]);
+        let [parent, child] = split(&left.absorb(&right), key, 4);
+        local.on_leader_change(parent.group(), Some(NodeId(2)));
+        assert!(is_deferred(&local, &parent), "the child is unknown");
+        assert!(is_deferred(&local, &child), "the source covers the child");
+        assert!(is_deferred(&local, &parent) && !local.may_remove(parent.group()), "the child has no leader");
+        local.on_leader_change(child.group(), Some(NodeId(2)));
+        assert!(!is_deferred(&local, &parent) && local.may_remove(parent.group()));
+    }
+}
