@@ -63,7 +63,7 @@ pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, Writ
 pub mod simulation {
     pub use crate::cluster::PreparedCluster;
     pub use crate::environment::{BoxFuture, Environment};
-    pub use crate::local::{StoredPartition, stored_partitions};
+    pub use crate::local::{StoredPartition, stored_catalog_members, stored_partitions};
 }
 
 /// Locks a mutex whose data stays valid if a thread panics.

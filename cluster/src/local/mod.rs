@@ -12,7 +12,7 @@ mod table;
 mod transaction;
 
 pub(crate) use activity::Activities;
-pub use records::{StoredPartition, stored_partitions};
+pub use records::{StoredPartition, stored_catalog_members, stored_partitions};
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;
 

@@ -90,6 +90,13 @@ pub struct StoredPartition {
     pub is_idle: bool,
 }
 
+/// Returns the members of the catalog, if a node's records contain a replica of it.
+pub fn stored_catalog_members(records: &[(Bytes, Bytes)]) -> io::Result<Option<Arc<Configuration>>> {
+    let head_key = encode(&Key::CatalogHead);
+    let head = records.iter().find(|(key, _)| *key == head_key).map(|(_, value)| decode::<Head>(value));
+    Ok(head.transpose()?.map(|head| head.members.configuration))
+}
+
 /// Decodes the partitions in a node's records.
 pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
     let describe = |Hosted { record, position, .. }: &Hosted| StoredPartition {

@@ -42,6 +42,8 @@ pub(crate) struct Net {
     pub(crate) unreliable_until: Instant,
     /// Until this time, most frames are affected.
     pub(crate) chaotic_until: Instant,
+    /// Whether the network has no latency spikes.
+    pub(crate) is_steady: bool,
     accepted: u64,
 }
 
@@ -77,7 +79,7 @@ impl Net {
     /// Picks the arrival time of bytes that are sent to `side` now.
     pub(crate) fn arrival(&mut self, now: Instant, position: usize, side: usize, rng: &mut Rng) -> Instant {
         let ends = self.connections[position].ends;
-        let delay = if rng.chance(2) { rng.micros(5_000, 150_000) } else { rng.micros(30, 2_000) };
+        let delay = if rng.chance(2) && !self.is_steady { rng.micros(5_000, 150_000) } else { rng.micros(30, 2_000) };
         let slow = self.slow.get(&(ends[1 - side].node, ends[side].node)).copied().unwrap_or_default();
         let connection = &mut self.connections[position];
         let at = now.after(delay + slow).max(Instant(connection.arrives[side].0 + 1));

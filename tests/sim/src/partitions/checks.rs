@@ -2,10 +2,12 @@
 
 use crate::world::World;
 use bytes::Bytes;
-use raftyard_cluster::simulation::{StoredPartition, stored_partitions};
+use raftyard_cluster::simulation::{StoredPartition, stored_catalog_members, stored_partitions};
 use raftyard_cluster::{Descriptor, KeyRange, PartitionStore};
 use raftyard_raft::{GroupId, LogIndex, NodeId, Raft, ReplicaId, Role, Term};
 use std::collections::BTreeMap;
+
+pub(super) const CATALOG: GroupId = GroupId(1);
 
 /// What has been observed of the partitions on all nodes.
 #[derive(Debug, Default)]
@@ -18,7 +20,9 @@ pub(super) struct Ownership {
     leaders: BTreeMap<(GroupId, Term), ReplicaId>,
     /// The partitions in each node's store at the last check.
     hosted: BTreeMap<usize, BTreeMap<GroupId, StoredPartition>>,
-    /// The partitions that a node has deleted. Their replicas may outlive their data until the removal is durable. The value is
+    /// The nodes whose stores had the catalog at the last check, each with its replica according to that catalog.
+    catalog_hosts: BTreeMap<usize, Option<ReplicaId>>,
+    /// The groups that a node has deleted. Their replicas may outlive their data until the removal is durable. The value is
     /// the id of the replica at the last deletion, if the node had a replica.
     deleted: BTreeMap<(usize, GroupId), Option<ReplicaId>>,
 }
@@ -81,6 +85,7 @@ impl World {
         let Some(is_snapshot) = store.take_unchecked() else { return Ok(()) };
         let (hosted, mut pairs) = (self.stored_partitions(node), store.current().pairs());
         self.record_changes(node, &hosted, is_snapshot);
+        self.record_catalog(node, &store.records().expect("the store is in memory"));
         // A node with a new disk bootstraps again, and its peers ignore it.
         let owners: Vec<_> =
             hosted.values().filter(|partition| partition.owns_keys && !self.nodes[node].lost).collect();
@@ -104,10 +109,8 @@ impl World {
         let before = self.partitions.ownership.hosted.remove(&node).unwrap_or_default();
         for (group, partition) in before.iter().filter(|(group, _)| !hosted.contains_key(group)) {
             self.coverage.record("partition left a node");
-            self.log(|_| format!("node {} deletes partition {group}", node + 1));
-            let running = self.nodes[node].core.as_ref().and_then(|cores| cores.replica(*group)).map(Raft::replica);
             let member = partition.members.member_on(NodeId(node as u64 + 1)).map(|member| member.replica);
-            self.partitions.ownership.deleted.insert((node, *group), running.or(member));
+            self.record_deletion(node, *group, member);
         }
         let summary = |partition: &StoredPartition| {
             let StoredPartition { descriptor, members, owns_keys, is_frozen, is_idle, .. } = partition;
@@ -130,13 +133,31 @@ impl World {
         }
     }
 
+    fn record_catalog(&mut self, node: usize, records: &[(Bytes, Bytes)]) {
+        let hosts = &mut self.partitions.ownership.catalog_hosts;
+        if let Some(members) = stored_catalog_members(records).expect("the records are valid") {
+            let member = members.member_on(NodeId(node as u64 + 1)).map(|member| member.replica);
+            // The replica may have applied its own removal.
+            let known = hosts.entry(node).or_default();
+            *known = member.or(*known);
+        } else if let Some(member) = hosts.remove(&node) {
+            self.record_deletion(node, CATALOG, member);
+        }
+    }
+
+    /// `member` is the node's replica according to the deleted data.
+    fn record_deletion(&mut self, node: usize, group: GroupId, member: Option<ReplicaId>) {
+        self.log(|_| format!("node {} deletes group {group}", node + 1));
+        let running = self.nodes[node].core.as_ref().and_then(|cores| cores.replica(group)).map(Raft::replica);
+        self.partitions.ownership.deleted.insert((node, group), running.or(member));
+    }
+
     /// Checks that a node whose disks are intact has the data of all its replicas after a restart.
     pub(super) fn check_started(&mut self, node: usize) -> Result<(), String> {
         let hosted = self.stored_partitions(node);
         self.partitions.ownership.hosted.insert(node, hosted);
         let deleted = &self.partitions.ownership.deleted;
-        let is_excused =
-            |group: GroupId| group == GroupId(1) || deleted.contains_key(&(node, group)) || self.nodes[node].corrupted;
+        let is_excused = |group: GroupId| deleted.contains_key(&(node, group)) || self.nodes[node].corrupted;
         match self.failures(node).into_iter().find(|(group, _)| !is_excused(*group)) {
             Some((group, reason)) => Err(format!("node {}: partition {group} fails at startup: {reason}", node + 1)),
             None => Ok(()),

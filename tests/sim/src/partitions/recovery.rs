@@ -1,5 +1,6 @@
 //! Checks that a cluster settles after the storm, and that it has then kept every write and no leftovers.
 
+use super::checks::CATALOG;
 use super::workload::Task;
 use super::{KEYS, node_spec};
 use crate::world::World;
@@ -104,7 +105,7 @@ impl World {
                 return Err(format!("node {id} stores {stored:?} instead of {expected:?}"));
             }
             let replicas: BTreeSet<GroupId> =
-                cores.replicas().map(Raft::group).filter(|group| *group != GroupId(1)).collect();
+                cores.replicas().map(Raft::group).filter(|group| *group != CATALOG).collect();
             if !replicas.iter().eq(stored.keys()) || !self.failures(node).is_empty() {
                 return Err(format!(
                     "node {id} runs {replicas:?} for {expected:?}, and has the failures {:?}",
@@ -152,6 +153,9 @@ impl World {
             task.request(1, true).await;
             Some(pause)
         };
+        // Two latency spikes in a row would take as long as an election timeout. The pause lets the earlier spikes pass.
+        self.net.is_steady = true;
+        self.run(self.now.after(Duration::from_millis(200)))?;
         let policy = self.shape.cluster.as_ref().expect("the nodes run a cluster");
         let is_quiet = policy.merge_bytes == 0 && self.nodes.iter().all(|node| !node.corrupted);
         match self.run_task(node, probe)?.flatten() {
