@@ -6,6 +6,7 @@
 
 mod activity;
 mod apply;
+mod children;
 mod records;
 mod snapshots;
 mod table;
@@ -115,49 +116,6 @@ impl Local {
         let result = change(&mut transaction)?;
         transaction.end()?;
         Ok(result)
-    }
-
-    /// Whether a lagging replica of `group` may delete the keys that have gone to other partitions since.
-    ///
-    /// This node may have acknowledged a split that it has not applied, and may have the only copy of the child's keys that is left.
-    /// The keys therefore stay until each of their partitions that has a member here is seen to have a leader.
-    fn may_drop_children(&self, group: GroupId) -> bool {
-        let Some(Hosted { record, .. }) =
-            self.hosted(group).filter(|hosted| self.has_catalog && hosted.record.phase != Phase::Merged)
-        else {
-            return true;
-        };
-        let (range, mut next) = (&record.descriptor.range, Some(record.descriptor.range.start.clone()));
-        while let Some(key) = next.filter(|key| range.contains(key)) {
-            let routes = self.routes();
-            let Some((owner, destination)) = routes.descriptor_of(&key).cloned().zip(routes.locate_key(&key)) else {
-                return false;
-            };
-            drop(routes);
-            if owner.group != group
-                && destination.nodes.contains(&self.own)
-                && !self.activities().get(owner.group).has_leader
-            {
-                return false;
-            }
-            next = owner.range.end;
-        }
-        true
-    }
-
-    /// Like [`may_drop_children`](Self::may_drop_children), for a source that is known to be absorbed on other nodes. The routes list
-    /// the source as the owner of its keys until they have a newer owner of its first key.
-    fn may_drop_absorbed(&self, source: GroupId) -> bool {
-        let unmerged = self.hosted(source).filter(|hosted| self.has_catalog && hosted.record.phase != Phase::Merged);
-        unmerged.is_none_or(|hosted| self.routes().is_merged_away(&hosted.record.descriptor))
-            && self.may_drop_children(source)
-    }
-
-    /// Whether an obsolete replica may be removed. If it lags behind a merge, its log may also have writes to the source's keys.
-    pub(crate) fn may_remove(&self, group: GroupId) -> bool {
-        let source = self.table().source_of(group).cloned();
-        let absorbed = source.filter(|source| self.routes().is_merged_away(source));
-        self.may_drop_children(group) && absorbed.is_none_or(|source| self.may_drop_children(source.group))
     }
 
     /// Deletes the data of a group whose replica does not run, unless a merge may still need it.

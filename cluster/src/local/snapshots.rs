@@ -91,7 +91,11 @@ fn may_drop_keys_after(local: &Local, record: &Record) -> bool {
     };
     let sources = absorbed_sources(&local.table(), record);
     (!loses_keys(&record.group()) || local.may_drop_children(record.group()))
-        && sources.into_iter().flatten().filter(loses_keys).all(|source| local.may_drop_absorbed(source))
+        && sources
+            .into_iter()
+            .flatten()
+            .filter(loses_keys)
+            .all(|source| local.may_drop_absorbed(source, record.group()))
 }
 
 /// The sources that the installation of a snapshot marks as merged, from left to right.

@@ -135,7 +135,7 @@ impl Node {
         for _ in 0..steps {
             let group = GroupId(1 + self.random.below(4));
             let Some(at) = wals.iter().position(|wal| wal.describe(group).is_some()) else {
-                // Create the group in the log that last held it.
+                // Create the group in a log that has its removal.
                 let replica =
                     self.groups.get(&group).map_or(ReplicaId(3), |reported| ReplicaId(reported.replica.0 + 1));
                 let at = wals.iter().position(|wal| wal.removed().any(|removed| removed == group)).unwrap_or_default();

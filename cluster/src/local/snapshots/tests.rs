@@ -92,11 +92,20 @@ fn a_replica_that_lags_behind_a_merge_and_a_split_keeps_its_data_until_the_child
         let [target, source] = freeze(&left, &right);
         let local = node_with(1, &[&target, &source]);
         let [parent, child] = split(&left.absorb(&right), key, 4);
-        local.on_leader_change(parent.group(), Some(NodeId(2)));
-        assert!(is_deferred(&local, &parent), "the child is unknown");
+        assert!(is_deferred(&local, &parent) && !local.may_remove(parent.group()), "the child is unknown");
         assert!(is_deferred(&local, &child), "the source covers the child");
         assert!(is_deferred(&local, &parent) && !local.may_remove(parent.group()), "the child has no leader");
         local.on_leader_change(child.group(), Some(NodeId(2)));
         assert!(!is_deferred(&local, &parent) && local.may_remove(parent.group()));
     }
+}
+
+#[test]
+fn an_obsolete_target_that_lags_behind_its_merge_does_not_wait_for_its_own_leader() {
+    let [left, right] = split(&only_partition(), "h", 3);
+    let [target, source] = freeze(&left, &right);
+    let local = node_with(1, &[&target, &source]);
+    assert!(local.may_remove(target.group()), "the merge may have been aborted");
+    local.routes().learn_record(&left.absorb(&right));
+    assert!(local.may_remove(target.group()));
 }
