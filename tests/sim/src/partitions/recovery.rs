@@ -4,7 +4,6 @@ use super::checks::CATALOG;
 use super::workload::Task;
 use super::{KEYS, node_spec};
 use crate::world::World;
-use raftyard_cluster::simulation::Environment;
 use raftyard_cluster::{ClusterStatus, NodeState};
 use raftyard_raft::{GroupId, NodeId, Raft};
 use raftyard_testkit::Rng;
@@ -16,7 +15,7 @@ use std::time::Duration;
 /// The time limit for the cluster to settle.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// A new child must have a leader sooner than this, which is just below the election timeout.
-const SPLIT_PAUSE_MAX: Duration = Duration::from_millis(290);
+const SPLIT_PAUSE_MAX: Duration = Duration::from_millis(280);
 
 impl World {
     pub(super) fn check_cluster_recovers(&mut self) -> Result<(), String> {
@@ -139,30 +138,25 @@ impl World {
 
     /// Splits the first partition of a healthy cluster, and checks that the child serves without an election timeout.
     fn check_split_pause(&mut self, node: usize) -> Result<(), String> {
-        let probe = async |mut task: Task| {
-            let (left, right) = (task.cluster.route(&[0])?, task.cluster.route(&[1])?);
-            (left == right && task.request(1, true).await).then_some(())?;
-            let (_, child) = task.cluster.split(&left, vec![1]).await.ok()?;
-            let (start, handle) = (task.clock.now(), task.cluster.node().group(child.group()));
-            while task.clock.now() - start <= SPLIT_PAUSE_MAX
-                && handle.status().await.ok().and_then(|status| status.leader).is_none()
-            {
-                task.clock.sleep(Duration::from_millis(1)).await;
-            }
-            let pause = task.clock.now() - start;
-            task.request(1, true).await;
-            Some(pause)
-        };
         // Two latency spikes in a row would take as long as an election timeout. The pause lets the earlier spikes pass.
         self.net.is_steady = true;
         self.run(self.now.after(Duration::from_millis(200)))?;
+        let split = async |mut task: Task| {
+            let (left, right) = (task.cluster.route(&[0])?, task.cluster.route(&[1])?);
+            (left == right && task.request(1, true).await).then_some(())?;
+            task.cluster.split(&left, vec![1]).await.ok().map(|(_, child)| child.group())
+        };
+        let Some(child) = self.run_task(node, split)?.flatten() else { return Ok(()) };
+        // The partition may be moving away from the node that has split it, so the leader is looked up on all nodes.
+        let end = self.now.after(SPLIT_PAUSE_MAX);
+        while self.leader(child).is_none() && self.now < end {
+            self.run(self.now.after(Duration::from_millis(1)))?;
+        }
         let policy = self.shape.cluster.as_ref().expect("the nodes run a cluster");
         let is_quiet = policy.merge_bytes == 0 && self.nodes.iter().all(|node| !node.corrupted);
-        match self.run_task(node, probe)?.flatten() {
-            Some(pause) if is_quiet && pause > SPLIT_PAUSE_MAX => {
-                Err(format!("the child of a split has no leader after {pause:?}"))
-            }
-            _ => Ok(()),
+        if is_quiet && self.leader(child).is_none() {
+            return Err(format!("the child of a split has no leader after {SPLIT_PAUSE_MAX:?}"));
         }
+        self.run_task(node, async |mut task: Task| task.request(1, true).await).map(drop)
     }
 }
