@@ -7,12 +7,12 @@
 
 use super::{OperatorError, recover};
 use crate::archive::{self, Manifest, Origin};
+use crate::layout::Layout;
 use crate::machine::Machine;
 use crate::membership::DataDir;
 use crate::membership::recovery::has_state;
 use crate::slots::Slots;
 use raftyard_node::entries::{LogIndex, LogPosition};
-use raftyard_node::errors::WalError;
 use raftyard_node::files::create_dir_durably;
 use raftyard_node::offline::StoppedNode;
 use raftyard_node::settings::NodeConfig;
@@ -28,6 +28,8 @@ use std::time::{Duration, Instant};
 /// How long a group may apply no entry. A replica first waits until the leases that it granted have expired.
 const STALL_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const STOPPED_IN_RESHARDING: &str = "the node stopped during a resharding: keep a copy of the directory, then start the \
+                                     node and run `raftyard cluster recover`";
 
 /// The term and the index of a log entry.
 type Position = (u64, u64);
@@ -38,7 +40,7 @@ struct Survivor {
     _locked: DataDir,
     stopped: StoppedNode,
     uid: u64,
-    slots: Slots,
+    layout: Layout,
 }
 
 /// The state of a survivor's replica on disk.
@@ -63,8 +65,8 @@ struct Salvage<'a> {
 /// Writes the newest replica of each group to `directory`. The manifest lists the groups that are incomplete.
 pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, OperatorError> {
     let survivors = data_dirs.iter().map(|path| Survivor::open(path)).collect::<Result<Vec<_>, _>>()?;
-    let first = &survivors[0];
-    if let Some(other) = survivors.iter().find(|other| (other.uid, other.slots) != (first.uid, first.slots)) {
+    let (first, slots) = (&survivors[0], survivors[0].layout.current);
+    if let Some(other) = survivors.iter().find(|other| (other.uid, other.layout.current) != (first.uid, slots)) {
         let (first, other) = (first.path.display(), other.path.display());
         return Err(OperatorError::Refused(format!(
             "{first} and {other} belong to different clusters, or one of them has missed a resharding"
@@ -78,7 +80,7 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, O
         .and_then(|()| create_dir_durably(&salvage.scratch))
         .map_err(OperatorError::file(directory))?;
     let missing = survivors.iter().try_for_each(|survivor| salvage.read(survivor));
-    let missing = missing.and_then(|()| salvage.write_missing(first.slots));
+    let missing = missing.and_then(|()| salvage.write_missing(slots));
     salvage.progress.clear();
     let cleaned = fs::remove_dir_all(&salvage.scratch).map_err(OperatorError::file(&salvage.scratch));
     origin.missing_groups = missing.and_then(|missing| cleaned.map(|()| missing))?;
@@ -86,7 +88,7 @@ pub(super) fn run(data_dirs: &[PathBuf], directory: &Path) -> Result<Manifest, O
     let sum = |group_index| {
         archive::copy(&mut File::open(directory.join(archive::file_name(group_index)))?, &mut [io::sink()])
     };
-    let sums = (0..usize::from(first.slots.groups())).map(sum).collect::<io::Result<_>>();
+    let sums = (0..usize::from(slots.groups())).map(sum).collect::<io::Result<_>>();
     Ok(Manifest::new(sums.map_err(OperatorError::file(directory))?, origin))
 }
 
@@ -117,19 +119,23 @@ impl Survivor {
         let locked = DataDir::open(path).map_err(|error| OperatorError::Refused(error.to_string()))?;
         let (uid, layout) = locked.cluster().map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
         if layout.next.is_some() {
-            let remedy = "keep a copy of the directory, then start the node and run `raftyard cluster recover`";
-            return Err(failed_in(path, format!("the node stopped during a resharding: {remedy}")));
+            return Err(failed_in(path, STOPPED_IN_RESHARDING));
         }
         let stopped = StoppedNode::open(path).map_err(|error| failed_in(path, error))?.ok_or_else(no_member)?;
-        Ok(Survivor { path: path.to_owned(), _locked: locked, stopped, uid, slots: layout.current })
+        Ok(Survivor { path: path.to_owned(), _locked: locked, stopped, uid, layout })
     }
 
     /// Reads all logs, and returns the replicas by the index of their group.
-    fn examine(&self) -> Result<BTreeMap<usize, Replica>, WalError> {
+    fn examine(&self) -> Result<BTreeMap<usize, Replica>, OperatorError> {
+        let replicas = self.stopped.replicas().map_err(|error| failed_in(&self.path, error))?;
+        // A node that cannot save `cluster.json` still takes part in a resharding, and its old groups then lack the moved keys.
+        if replicas.iter().any(|stored| self.layout.predates(stored.group)) {
+            return Err(failed_in(&self.path, STOPPED_IN_RESHARDING));
+        }
         let position = |position: LogPosition| (position.term.0, position.index.0);
-        let replicas = self.stopped.replicas()?.into_iter().filter_map(|stored| {
+        let replicas = replicas.into_iter().filter_map(|stored| {
             let replica = Replica { last: position(stored.last_intact), lost: stored.lost_up_to.map(position) };
-            Some((self.slots.index_of(stored.group)?, replica))
+            Some((self.layout.current.index_of(stored.group)?, replica))
         });
         Ok(replicas.collect())
     }
@@ -137,7 +143,7 @@ impl Survivor {
 
 impl Salvage<'_> {
     fn read(&mut self, survivor: &Survivor) -> Result<(), OperatorError> {
-        let replicas = survivor.examine().map_err(|error| failed_in(&survivor.path, error))?;
+        let replicas = survivor.examine()?;
         for (group_index, replica) in &replicas {
             let lost = self.lost.entry(*group_index).or_default();
             *lost = replica.lost.unwrap_or_default().max(*lost);
@@ -151,7 +157,7 @@ impl Salvage<'_> {
         let node = NodeBuilder::from_settings(config, Default::default())
             .open(|group| Machine::of_group(group, None, None))
             .map_err(|error| failed_in(&survivor.path, error))?;
-        let exported = self.export_newer(&node, survivor.slots, &replicas);
+        let exported = self.export_newer(&node, survivor.layout.current, &replicas);
         let closed = node.shutdown();
         exported.and_then(|()| Ok(closed?)).map_err(|error| failed_in(&survivor.path, error))?;
         fs::remove_dir_all(&copy).map_err(OperatorError::file(&copy))

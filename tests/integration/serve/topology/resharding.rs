@@ -59,6 +59,8 @@ fn all_kinds_of_keys_survive_more_and_fewer_groups_a_restart_and_a_backup() {
     (0..8).for_each(|_| client.append::<_, _, ()>("large", &large).expect("written"));
     let script: String = cluster.connect(0).request("SCRIPT LOAD return");
 
+    let layout_path = cluster.dir().join("raftyard-1/cluster.json");
+    let first_layout = std::fs::read(&layout_path).expect("the node has saved its layout");
     let preview = cluster.cluster_command(1, "reshard --groups 21 --dry-run", 0);
     assert!(
         preview.contains("groups 16 -> 21, replicas per group 3, replicas to create 63, replicas to delete 48"),
@@ -80,6 +82,12 @@ fn all_kinds_of_keys_survive_more_and_fewer_groups_a_restart_and_a_backup() {
     (0..3).for_each(|index| cluster.kill(index));
     assert_eq!(cluster.stored_groups(0), 3, "the old groups were deleted");
     assert!(cluster.run("backup rescued --data-dir raftyard-1 --data-dir raftyard-2").status.success());
+    // A node that failed to save its layout has groups that the file does not list.
+    let last_layout = std::fs::read(&layout_path).expect("the file exists");
+    std::fs::write(&layout_path, first_layout).expect("written");
+    let outdated = cluster.run("backup outdated --data-dir raftyard-1");
+    assert!(String::from_utf8_lossy(&outdated.stderr).contains("stopped during a resharding"), "{outdated:?}");
+    std::fs::write(&layout_path, last_layout).expect("written");
     (0..3).for_each(|index| cluster.start_node(index));
     cluster.wait_until_serving();
     let fourth = cluster.start_joining_node();
