@@ -104,6 +104,10 @@ impl Core {
         introduction: Introduction,
     ) -> Result<(), LinkError> {
         if let Err(refusal) = self.host.links.check_hello(&self.host.cx, hello) {
+            // A core that is stopping or has failed adds no peers, so it does not know whether the node is a stranger.
+            if refusal == Refusal::Stranger && self.host.cx.phase != Phase::Running {
+                return Err(LinkError::NotRunning { node: hello.node });
+            }
             self.host.links.reply(&mut self.host.cx, link, FrameKind::Refusal, |body| refusal.write(body));
             return Err(LinkError::Refused { node: hello.node, refusal });
         }

@@ -17,6 +17,8 @@ pub(in crate::core) enum LinkError {
     Busy { node: NodeId },
     #[error("this core's log has failed, so it accepts no messages from node {node}")]
     LogFailed { node: NodeId },
+    #[error("this core is stopping or its log has failed, so it does not add node {node} as a peer")]
+    NotRunning { node: NodeId },
     #[error(
         "node {node} runs on an older copy of its data directory; this node will report the rollback to node {node} \
          when node {node} next connects"

@@ -1,13 +1,16 @@
 //! Accepting and rejecting connections. Each rejection gives the peer the reason, but is logged only once.
 
-use crate::harness::{DialResponse, SingleCore, config, frames};
+use crate::harness::{DialResponse, EIO, SingleCore, config, frames};
 use raftyard_raft::NodeId;
 use raftyard_runtime::CoreConfig;
+use raftyard_runtime::core::Directory;
 use raftyard_runtime::core::port::{CoreId, Input, LinkId};
 use raftyard_runtime::request::Request;
 use raftyard_runtime::wire::{Frame, FrameKind, Hello, Introduction, Purpose, Refusal};
 use raftyard_storage::incarnations::BootIds;
+use raftyard_storage::sim::FaultTarget;
 use raftyard_storage::wal::{BatchSeq, StoreId};
+use std::sync::Arc;
 use std::time::Duration;
 
 const PEER: NodeId = NodeId(2);
@@ -60,6 +63,22 @@ fn an_unknown_node_is_rejected_every_time_but_logged_once() {
         sim.advance(Duration::from_secs(1));
     }
     assert_eq!(sim.notices.len(), 1);
+}
+
+/// The first of several cores keeps accepting connections after its log has failed. The rejection would tell the operator
+/// to change settings that are correct.
+#[test]
+fn a_core_that_cannot_add_peers_does_not_report_a_known_node_as_unknown() {
+    let directory = Directory(Some(Arc::new(|node| node == PEER)));
+    let mut sim = SingleCore::new(CoreConfig { cores: 2, peers: Vec::new(), directory, ..config() });
+    sim.create_group(1, 1).expect("a new group");
+    sim.disk().inject_fault(FaultTarget::Write, 0, EIO);
+    let _unknown = sim.propose(1, b"x");
+    sim.settle();
+    let (notices, link) = (sim.notices.len(), sim.accept());
+    sim.receive(link, &hello(5));
+    assert!(sim.peer().closed.contains(&link));
+    assert_eq!((sim.peer().received.len(), sim.notices.len()), (0, notices));
 }
 
 #[test]
