@@ -10,6 +10,7 @@ mod merging;
 mod mismatches;
 mod planning;
 mod replicas;
+mod schedule;
 mod view;
 
 pub(crate) use view::{Addresses, ClusterLink, View};
@@ -21,16 +22,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::Event;
-use std::collections::{BTreeMap, BTreeSet};
+use schedule::Schedule;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-
-/// Maximum number of groups that are looked at concurrently.
-const VISITS_MAX: usize = 256;
-/// Maximum number of groups with pending work that are looked at again per poll interval.
-const RETRIES_MAX: usize = 1024;
 
 pub(crate) struct Controller {
     router: Arc<Router>,
@@ -59,19 +55,6 @@ enum Work {
     Pending,
 }
 
-/// The groups that are being visited, or wait for a visit.
-#[derive(Default)]
-struct Schedule {
-    /// Groups that have changed. The highest id goes first, because the child of a split has a new id and writers wait for it.
-    changed: BTreeSet<GroupId>,
-    /// Groups that have changed during their current visit.
-    changed_again: BTreeSet<GroupId>,
-    visiting: BTreeSet<GroupId>,
-    pending: BTreeMap<GroupId, Visit>,
-    /// The pending group that was retried last.
-    cursor: GroupId,
-}
-
 impl Controller {
     pub(crate) const fn new(router: Arc<Router>, cluster: Option<Arc<ClusterLink>>) -> Controller {
         Controller { router, cluster }
@@ -97,18 +80,20 @@ impl Controller {
             while let Poll::Ready(Some((group, visit))) = visits.poll_next_unpin(context) {
                 schedule.finish(group, visit);
             }
-            if !schedule.pending.is_empty()
+            if schedule.has_pending()
                 && timer.get_or_insert_with(|| environment.sleep(interval)).poll_unpin(context).is_ready()
             {
                 timer = None;
                 schedule.retry();
                 // These groups hold up all other moves, so they do not wait for their turn.
-                self.cluster.iter().for_each(|cluster| schedule.changed.extend(&cluster.view().filling));
+                if let Some(cluster) = &self.cluster {
+                    cluster.view().filling.iter().for_each(|group| schedule.note_change(*group));
+                }
                 context.waker().wake_by_ref();
             }
             let mut woken = self.router.local.activities().take_woken(context.waker());
             while let Some(group) = woken.pop_first() {
-                schedule.changed.insert(group);
+                schedule.note_change(group);
             }
             while let Some((group, visit)) = schedule.start() {
                 let mut visit = visit.unwrap_or_else(|| Visit { since: environment.now(), ..Visit::default() });
@@ -152,34 +137,5 @@ impl Controller {
 
     fn waited(&self, visit: &Visit) -> Duration {
         self.router.environment.now().saturating_sub(visit.since)
-    }
-}
-
-impl Schedule {
-    fn start(&mut self) -> Option<(GroupId, Option<Visit>)> {
-        while self.visiting.len() < VISITS_MAX {
-            let group = self.changed.pop_last()?;
-            if self.visiting.insert(group) {
-                return Some((group, self.pending.remove(&group)));
-            }
-            self.changed_again.insert(group);
-        }
-        None
-    }
-
-    fn finish(&mut self, group: GroupId, pending: Option<Visit>) {
-        self.visiting.remove(&group);
-        self.pending.extend(pending.map(|visit| (group, visit)));
-        if self.changed_again.remove(&group) {
-            self.changed.insert(group);
-        }
-    }
-
-    fn retry(&mut self) {
-        let (after, before) = (self.pending.range(self.cursor..), self.pending.range(..self.cursor));
-        for (group, _) in after.chain(before).take(RETRIES_MAX) {
-            self.changed.insert(*group);
-            self.cursor = *group;
-        }
     }
 }
