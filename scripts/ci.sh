@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Runs all CI checks: formatting, lints, tests, documentation, and the supported feature and target combinations.
-# A check that needs a missing tool is skipped with a message. If CI is set, the script fails instead, unless the tool is
-# listed in RAFTYARD_CI_OPTIONAL.
-# Usage: scripts/ci.sh
+# Runs all CI checks: formatting, lints, tests, documentation, and the main feature combinations. With --all-builds, it also
+# checks the other feature combinations and the other platforms.
+# A check that needs a missing tool is skipped with a message. If CI is set, the script fails instead.
+# Usage: scripts/ci.sh [--all-builds]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -19,7 +19,7 @@ step() {
 
 # Reports that a check cannot run because the given tool is missing.
 skip() {
-    if [[ -v CI && " ${RAFTYARD_CI_OPTIONAL:-} " != *" $1 "* ]]; then
+    if [[ -v CI ]]; then
         echo "$1 is not installed, and CI must not skip checks" >&2
         exit 1
     fi
@@ -44,6 +44,26 @@ run_independent_checks() {
     step bash scripts/instructions.sh
 }
 
+# Each of these builds compiles the workspace again, which does not fit into the 45 minutes that CI has on two cores.
+check_other_builds() {
+    # The synchronous core, without the executor that drives it.
+    step cargo check -p raftyard-runtime --no-default-features --locked
+    # The beacon without the command line.
+    step cargo check -p raftyard --lib --no-default-features --features beacon --locked
+    # The command line and the beacon, without the server.
+    step cargo check -p raftyard --bin raftyard --no-default-features --features beacon,cli --locked
+    # TLS without the server.
+    step cargo check -p raftyard --lib --no-default-features --features tls --locked
+    # The library must compile for other platforms. Install them with `rustup target add`.
+    for target in x86_64-unknown-linux-musl aarch64-unknown-linux-gnu; do
+        if [[ -d $(rustc --print sysroot)/lib/rustlib/$target ]]; then
+            step cargo check -p raftyard --lib --no-default-features --locked --target "$target"
+        else
+            skip "$target"
+        fi
+    done
+}
+
 step cargo fmt --all --check
 # The check for advisories is not included, because it downloads a database. Run it with `cargo deny check advisories`.
 if command -v cargo-deny >/dev/null; then
@@ -63,26 +83,11 @@ trap 'kill -- "-$independent_checks" 2>/dev/null || true' EXIT
 
 step cargo clippy --workspace --all-targets --features raftyard-benches/rival,raftyard-benches/criterion --locked -- -D warnings
 RUSTDOCFLAGS="-D warnings" step cargo doc --workspace --no-deps --locked
-# The synchronous core, without the executor that drives it.
-step cargo check -p raftyard-runtime --no-default-features --locked
 # Only the command line, as in the README's quick start.
 step cargo check -p raftyard --bin raftyard --no-default-features --features cli --locked
-# The beacon without the command line.
-step cargo check -p raftyard --lib --no-default-features --features beacon --locked
-# The command line and the beacon, without the server.
-step cargo check -p raftyard --bin raftyard --no-default-features --features beacon,cli --locked
-# TLS without the server.
-step cargo check -p raftyard --lib --no-default-features --features tls --locked
 # The library as another program links it, without the command line's and the beacon's crates.
 step cargo check -p raftyard --lib --no-default-features --locked
-# The library must compile for other platforms. Install them with `rustup target add`.
-for target in x86_64-unknown-linux-musl aarch64-unknown-linux-gnu; do
-    if [[ -d $(rustc --print sysroot)/lib/rustlib/$target ]]; then
-        step cargo check -p raftyard --lib --no-default-features --locked --target "$target"
-    else
-        skip "$target"
-    fi
-done
+[[ ${1:-} != --all-builds ]] || check_other_builds
 tree=$(cargo tree -p raftyard --no-default-features --edges normal --prefix none --locked)
 for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml tracing-subscriber tonic prost tokio hyper rustls mlua crc16 comfy-table humantime raft raft-engine slog; do
     if grep -q "^$crate " <<<"$tree"; then

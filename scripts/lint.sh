@@ -24,6 +24,11 @@ check_gofmt() {
 }
 
 # Checks that the ignore file excludes no tracked file from the image build. Git interprets its patterns in the same way.
+rival_sources_checksum() {
+    find "$rivals" -name target -prune -o \( -name "*.go" -o -name "*.rs" -o -name "go.*" -o -name "Cargo.*" \) -print0 |
+        LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -d " " -f 1
+}
+
 check_dockerignore() {
     local pattern
     while read -r pattern; do
@@ -42,8 +47,16 @@ step "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" tests/lifecycle
 step "$tools/bin/mypy" --strict --no-site-packages --ignore-missing-imports --cache-dir "$tools/mypy-cache" tests/clients/drivers
 step python3 scripts/chart.py --check
 step cargo fmt --check --manifest-path "$rivals/openraft/Cargo.toml"
-step cargo clippy --locked --manifest-path "$rivals/openraft/Cargo.toml" --target-dir "$tools/cargo" -- -D warnings
 [[ ! -e .git ]] || step check_dockerignore examples/deploy/Dockerfile.dockerignore
 step check_gofmt "$rivals"
-CGO_ENABLED=0 step go -C "$rivals" vet ./...
+
+# The next two linters compile the rivals and all their dependencies, which takes about eight minutes of CPU time. The rivals use
+# no code of this workspace, so the linters run only if the rivals' sources differ from those that last passed.
+checksum=$(rival_sources_checksum)
+if [[ $checksum != "$(cat "$rivals/linted.sha256" 2>/dev/null)" ]]; then
+    step cargo clippy --locked --manifest-path "$rivals/openraft/Cargo.toml" --target-dir "$tools/cargo" -- -D warnings
+    CGO_ENABLED=0 step go -C "$rivals" vet ./...
+    echo "$checksum" >"$rivals/linted.sha256"
+    echo "== the rivals have passed; commit $rivals/linted.sha256"
+fi
 echo "== lints passed"
