@@ -23,12 +23,12 @@ check_gofmt() {
     gofmt -d "$1" | diff /dev/null -
 }
 
-# Checks that the ignore file excludes no tracked file from the image build. Git interprets its patterns in the same way.
 rival_sources_checksum() {
     find "$rivals" -name target -prune -o \( -name "*.go" -o -name "*.rs" -o -name "go.*" -o -name "Cargo.*" \) -print0 |
         LC_ALL=C sort -z | xargs -0 sha256sum | sha256sum | cut -d " " -f 1
 }
 
+# Checks that the ignore file excludes no tracked file from the image build. Git interprets its patterns in the same way.
 check_dockerignore() {
     local pattern
     while read -r pattern; do
