@@ -241,13 +241,19 @@ impl Raft {
         self.count_vote(self.replica);
     }
 
-    /// Moves to a later term, in which this replica has not voted. Drops the replies that were pending in the old term.
+    /// Moves to a later term, in which this replica has not voted. Drops the replies that were pending in the old term, except
+    /// for the pre-votes that it has granted for even later terms. A candidate's next pre-vote request can overtake its vote
+    /// request, which waits for the disk, and without the reply that candidate would wait for an election timeout.
     pub(crate) fn enter_term(&mut self, term: Term) {
         assert!(term > self.term, "terms never go back");
         self.term = term;
         self.vote = ReplicaId(0);
         self.flags.set(Flag::HardChanged);
+        let mut replies = self.rare.as_mut().map(|rare| core::mem::take(&mut rare.replies)).unwrap_or_default();
+        replies
+            .retain(|reply| matches!(*reply, QueuedReply::PreVote { granted: true, term: asked, .. } if asked > term));
         self.forget_leader();
+        replies.into_iter().for_each(|reply| self.queue_reply(reply));
     }
 
     /// Becomes a follower. A running election timer continues, because only contact with a leader or a granted vote resets it.

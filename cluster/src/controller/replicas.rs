@@ -149,11 +149,13 @@ impl Controller {
     async fn campaign(&self, parent: GroupId, child: GroupId) {
         let (handle, mut backoff) = (self.router.node.group(child), self.router.backoff(CAMPAIGN_TIMEOUT));
         while backoff.pause().await {
-            match handle.status().await {
-                Ok(status) if status.leader.is_none() && status.term <= INITIAL_POSITION.term => {
+            match handle.status().await.map(|status| (status.role, status.term <= INITIAL_POSITION.term)) {
+                // A repeated campaign may have replaced an election that had just started, so a pre-vote can be in a later term.
+                Ok((RoleName::PreCandidate, _) | (RoleName::Follower, true)) => {
                     self.announce_commit(parent);
                     let _ = handle.campaign().await;
                 }
+                Ok((RoleName::Candidate, _)) | Err(Unavailable::Overloaded(_)) => {}
                 _ => return,
             }
         }
