@@ -469,8 +469,9 @@ impl Task for Submitted {
 
     fn run_batch(batch: Vec<Submitted>) {
         let (jobs, mailboxes): (Vec<_>, Vec<_>) = batch.into_iter().map(|task| (task.job, task.mailbox)).unzip();
-        for (done, mailbox) in Job::run_batch(jobs).into_iter().zip(mailboxes) {
-            drop(mailbox.post(Request::Done(done)));
+        let mut results = Job::run_batch(jobs).into_iter().map(Request::Done);
+        for same_core in mailboxes.chunk_by(Arc::ptr_eq) {
+            same_core[0].post_all(results.by_ref().take(same_core.len()));
         }
     }
 }

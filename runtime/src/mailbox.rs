@@ -250,7 +250,13 @@ impl Mailbox {
         if self.closed.load(Ordering::Acquire) {
             return Err(request);
         }
-        self.urgent.lock().unwrap_or_else(PoisonError::into_inner).push_back(request);
+        self.post_all([request]);
+        Ok(())
+    }
+
+    /// [Posts](Mailbox::post) several requests with one wake-up. They are dropped if the core has stopped.
+    pub(crate) fn post_all(&self, requests: impl IntoIterator<Item = Request>) {
+        self.urgent.lock().unwrap_or_else(PoisonError::into_inner).extend(requests);
         self.is_urgent.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.closed.load(Ordering::Relaxed) {
@@ -258,7 +264,6 @@ impl Mailbox {
         } else {
             self.wake_if_asleep();
         }
-        Ok(())
     }
 
     /// For the core: it is about to check the queue, so senders need not wake it.

@@ -7,11 +7,15 @@
 use crate::core::jobs::Lane;
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
+use std::collections::hash_map::Entry;
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
 /// No further job is added to a batch that has reached this size.
 const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Maximum number of jobs in a batch. If one batch took all writes in flight, the cores and the clients would be idle while
+/// the store applies it, and the store would be idle while they produce the next batch.
+const BATCH_JOBS_MAX: usize = 256;
 
 /// A job of the pool. It must not panic.
 pub(crate) trait Task: Send + Sized + 'static {
@@ -42,14 +46,19 @@ struct Queue<T> {
 }
 
 struct State<T> {
-    /// The queued jobs of each lane. A lane has an entry while it waits for a thread or runs on a thread.
+    /// The lanes whose first job is running, or is in `ready` or `batchable`. Each has the jobs that follow that job.
     lanes: FxHashMap<Lane, VecDeque<T>>,
-    /// The lanes that wait for a thread. `None` stands for the next batch.
-    ready: VecDeque<Option<Lane>>,
-    /// The lanes that wait for the next batch.
-    batchable: VecDeque<Lane>,
+    /// The jobs that wait for a thread. `None` stands for the next batch.
+    ready: VecDeque<Option<(Lane, T)>>,
+    /// The jobs that wait for the next batch.
+    batchable: VecDeque<(Lane, T)>,
     /// Whether a batch is running, or is listed in `ready`.
     has_batch: bool,
+    /// The number of threads that wait for `news` and have not been notified. A notification is a system call even if no thread
+    /// waits. A spurious wake-up makes this number too high, which is harmless.
+    sleeping: usize,
+    /// Whether a caller may be waiting for `idle`.
+    is_stopping: bool,
     ended: bool,
 }
 
@@ -57,8 +66,8 @@ impl<T: Task> Threads<T> {
     /// Starts the threads. If no thread can be started, jobs run on the caller's thread, as they do when `count` is 0.
     pub(crate) fn new(count: usize) -> Threads<T> {
         let (lanes, ready, batchable) = Default::default();
-        let state = Mutex::new(State { lanes, ready, batchable, has_batch: false, ended: false });
-        let queue = Arc::new(Queue { state, news: Condvar::new(), idle: Condvar::new() });
+        let state = State { lanes, ready, batchable, has_batch: false, sleeping: 0, is_stopping: false, ended: false };
+        let queue = Arc::new(Queue { state: Mutex::new(state), news: Condvar::new(), idle: Condvar::new() });
         let started = (0..count).take_while(|number| {
             let queue = Arc::clone(&queue);
             let thread = std::thread::Builder::new().name(format!("raftyard-apply-{number}"));
@@ -77,11 +86,12 @@ impl<T: Task> Threads<T> {
             return task.run();
         }
         let mut state = self.queue.lock();
-        if let Some(waiting) = state.lanes.get_mut(&lane) {
-            return waiting.push_back(task);
+        match state.lanes.entry(lane) {
+            Entry::Occupied(waiting) => return waiting.into_mut().push_back(task),
+            Entry::Vacant(vacant) => _ = vacant.insert(VecDeque::new()),
         }
-        state.lanes.insert(lane, VecDeque::from([task]));
-        let needs_thread = state.schedule(lane);
+        let needs_thread = state.schedule(lane, task) && state.sleeping > 0;
+        state.sleeping -= usize::from(needs_thread);
         drop(state);
         if needs_thread {
             self.queue.news.notify_one();
@@ -90,12 +100,17 @@ impl<T: Task> Threads<T> {
 
     /// Drops the jobs that have not started, and waits for the running jobs to finish.
     pub(crate) fn stop(&self) {
-        let forgotten: Vec<_> = self.queue.lock().lanes.values_mut().map(std::mem::take).collect();
+        let forgotten = self.queue.lock().take_queued();
+        // Another caller may be waiting for a lane that no longer exists.
+        self.queue.idle.notify_all();
         // Drop the jobs outside the lock, because dropping a job may also drop the values that it owns, such as an
         // engine.
         drop(forgotten);
-        let state = self.queue.idle.wait_while(self.queue.lock(), |state| !state.lanes.is_empty());
-        drop(state.unwrap_or_else(PoisonError::into_inner));
+        let mut state = self.queue.lock();
+        while !state.lanes.is_empty() {
+            state.is_stopping = true;
+            state = self.queue.idle.wait(state).unwrap_or_else(PoisonError::into_inner);
+        }
     }
 }
 
@@ -121,30 +136,30 @@ impl<T: Task> Queue<T> {
                 if state.ended {
                     return;
                 }
+                state.sleeping += 1;
                 state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
             let mut scheduled = 0;
-            if let Some(lane) = next {
-                let task = state.pop(lane);
+            if let Some((lane, task)) = next {
                 drop(state);
-                task.into_iter().for_each(T::run);
+                task.run();
                 state = self.lock();
-                scheduled += usize::from(state.schedule(lane));
+                scheduled += usize::from(state.advance(lane));
             } else {
                 let (lanes, batch) = state.take_batch();
                 drop(state);
                 T::run_batch(batch);
                 state = self.lock();
-                scheduled += lanes.into_iter().filter(|lane| state.schedule(*lane)).count();
+                scheduled += lanes.into_iter().filter(|lane| state.advance(*lane)).count();
                 state.has_batch = false;
                 scheduled += usize::from(state.schedule_batch());
             }
             // This thread continues immediately, so one of the scheduled jobs needs no other thread.
-            if scheduled > 1 {
+            if scheduled > 1 && std::mem::take(&mut state.sleeping) > 0 {
                 self.news.notify_all();
             }
-            if state.lanes.is_empty() {
+            if state.lanes.is_empty() && std::mem::take(&mut state.is_stopping) {
                 self.idle.notify_all();
             }
         }
@@ -152,26 +167,24 @@ impl<T: Task> Queue<T> {
 }
 
 impl<T: Task> State<T> {
-    fn pop(&mut self, lane: Lane) -> Option<T> {
-        self.lanes.get_mut(&lane)?.pop_front()
+    /// Schedules the next job of a lane whose job has finished, or removes the lane. Returns whether `ready` has grown.
+    fn advance(&mut self, lane: Lane) -> bool {
+        let Entry::Occupied(mut waiting) = self.lanes.entry(lane) else { return false };
+        let Some(task) = waiting.get_mut().pop_front() else {
+            waiting.remove();
+            return false;
+        };
+        self.schedule(lane, task)
     }
 
-    /// Queues a lane behind the other lanes, or removes it if it has no jobs. Returns whether `ready` has grown.
-    fn schedule(&mut self, lane: Lane) -> bool {
-        match self.lanes.get(&lane).and_then(VecDeque::front).map(T::batch_bytes) {
-            None => {
-                self.lanes.remove(&lane);
-                false
-            }
-            Some(None) => {
-                self.ready.push_back(Some(lane));
-                true
-            }
-            Some(Some(_)) => {
-                self.batchable.push_back(lane);
-                self.schedule_batch()
-            }
+    /// Queues the first job of a lane after the jobs of the other lanes. Returns whether `ready` has grown.
+    fn schedule(&mut self, lane: Lane, task: T) -> bool {
+        if task.batch_bytes().is_none() {
+            self.ready.push_back(Some((lane, task)));
+            return true;
         }
+        self.batchable.push_back((lane, task));
+        self.schedule_batch()
     }
 
     fn schedule_batch(&mut self) -> bool {
@@ -184,16 +197,25 @@ impl<T: Task> State<T> {
     }
 
     fn take_batch(&mut self) -> (Vec<Lane>, Vec<T>) {
-        let (mut lanes, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
-        while bytes < BATCH_BYTES_MAX
-            && let Some(lane) = self.batchable.pop_front()
-        {
-            let task = self.pop(lane);
-            bytes += task.as_ref().and_then(T::batch_bytes).unwrap_or(0);
-            lanes.push(lane);
-            batch.extend(task);
+        let mut bytes = 0;
+        let fits = |(_, task): &&(Lane, T)| {
+            let has_space = bytes < BATCH_BYTES_MAX;
+            bytes += task.batch_bytes().unwrap_or(0);
+            has_space
+        };
+        let count = self.batchable.iter().take(BATCH_JOBS_MAX).take_while(fits).count();
+        self.batchable.drain(..count).unzip()
+    }
+
+    /// Removes the jobs that have not started. Only the lanes of running jobs remain.
+    fn take_queued(&mut self) -> Vec<T> {
+        let mut queued: Vec<T> = self.lanes.values_mut().flat_map(std::mem::take).collect();
+        self.has_batch &= self.ready.iter().all(Option::is_some);
+        for (lane, task) in self.ready.drain(..).flatten().chain(self.batchable.drain(..)) {
+            self.lanes.remove(&lane);
+            queued.push(task);
         }
-        (lanes, batch)
+        queued
     }
 }
 
@@ -258,6 +280,22 @@ mod tests {
     }
 
     #[test]
+    fn a_batch_has_a_bounded_number_of_jobs() {
+        let threads = Threads::new(2);
+        let ((batches, started), (finish, may_finish)) = (mpsc::channel(), flume::unbounded());
+        let submit = |number| {
+            let (batches, may_finish) = (batches.clone(), may_finish.clone());
+            threads.run(Lane::of(GroupId(number)), Part { number, bytes: 1, batches, may_finish });
+        };
+        submit(0);
+        assert_eq!(started.recv(), Ok(vec![0]));
+        (1..=BATCH_JOBS_MAX as u64 + 3).for_each(submit);
+        drop(finish);
+        assert_eq!(started.recv().map(|batch| batch.len()), Ok(BATCH_JOBS_MAX));
+        assert_eq!(started.recv().map(|batch| batch.len()), Ok(3));
+    }
+
+    #[test]
     fn lanes_keep_their_order_and_do_not_block_each_other() {
         let threads = Threads::<Work>::new(2);
         let (say, hear) = mpsc::channel();
@@ -292,7 +330,8 @@ mod tests {
         threads.run(Lane::of(GroupId(1)), Box::new(first));
         for number in 0..10 {
             let say = say.clone();
-            threads.run(Lane::of(GroupId(1)), Box::new(move || say.send(number).expect("somebody hears")));
+            let lane = Lane::of(GroupId(1 + number % 2));
+            threads.run(lane, Box::new(move || say.send(number).expect("somebody hears")));
         }
         drop(say);
         began.recv().expect("it begins");

@@ -7,7 +7,7 @@ use super::machine::engine::{EngineCell, EngineResult, EngineWork};
 use super::machine::store::{StoreWork, apply_together};
 use super::machine::{MachineFailed, OpenedMachine, contain};
 use crate::store::SharedStore;
-use raftyard_raft::{Base, GroupId, Instant, LogIndex};
+use raftyard_raft::{Base, Entry, GroupId, Instant, LogIndex};
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
 use std::cell::RefCell;
@@ -38,7 +38,12 @@ pub struct Job {
 enum Work {
     Call(Box<dyn FnOnce() -> Done + Send>),
     /// Entries for a store, which may apply them together with the entries of other groups.
-    Store(Slot, Box<StoreWork>),
+    Store {
+        slot: Slot,
+        /// The size of the entries. The core computes it while the entries are in its cache.
+        bytes: usize,
+        work: Box<StoreWork>,
+    },
 }
 
 impl Job {
@@ -59,7 +64,7 @@ impl Job {
     pub fn run(self) -> Done {
         match self.work {
             Work::Call(call) => call(),
-            Work::Store(..) => Job::run_batch(vec![self]).pop().expect("each job has a result"),
+            Work::Store { .. } => Job::run_batch(vec![self]).pop().expect("each job has a result"),
         }
     }
 
@@ -68,7 +73,7 @@ impl Job {
     pub fn batch_bytes(&self) -> Option<usize> {
         match &self.work {
             Work::Call(_) => None,
-            Work::Store(_, work) => Some(work.bytes()),
+            Work::Store { bytes, .. } => Some(*bytes),
         }
     }
 
@@ -79,7 +84,7 @@ impl Job {
     #[must_use]
     pub fn run_batch(jobs: Vec<Job>) -> Vec<Done> {
         let parts = jobs.into_iter().map(|job| match job.work {
-            Work::Store(slot, work) => (slot, *work),
+            Work::Store { slot, work, .. } => (slot, *work),
             Work::Call(_) => panic!("the job cannot be part of a batch"),
         });
         let (slots, works): (Vec<_>, Vec<_>) = parts.unzip();
@@ -174,7 +179,9 @@ impl Jobs {
         let store = self.0.borrow().store.clone();
         match store {
             Some(store) if !work.entries.is_empty() => {
-                self.push(lane, Work::Store(slot, Box::new(StoreWork { store, group: lane.0, cell, work })));
+                let bytes = work.entries.iter().map(Entry::cost).sum();
+                let work = Box::new(StoreWork { store, group: lane.0, cell, work });
+                self.push(lane, Work::Store { slot, bytes, work });
             }
             _ => self.give(lane, move || {
                 let result = cell.call(|engine| work.finish(engine, None));

@@ -3,7 +3,7 @@
 use super::engine::{EngineCell, EngineResult, EngineWork};
 use super::{MachineFailed, contain};
 use crate::store::SharedStore;
-use raftyard_raft::{Entry, GroupId};
+use raftyard_raft::GroupId;
 use std::sync::Arc;
 
 /// The input of a job that has entries for a store.
@@ -12,12 +12,6 @@ pub(in crate::core) struct StoreWork {
     pub(in crate::core) group: GroupId,
     pub(in crate::core) cell: EngineCell,
     pub(in crate::core) work: EngineWork,
-}
-
-impl StoreWork {
-    pub(in crate::core) fn bytes(&self) -> usize {
-        self.work.entries.iter().map(Entry::cost).sum()
-    }
 }
 
 /// Applies all entries, and then does the rest of each group's work. If the store fails, every group fails.
