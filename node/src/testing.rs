@@ -20,6 +20,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+pub use raftyard_runtime::store::{JournaledStore, StoreJournal};
+
 /// A cluster of in-memory nodes, together with their disks and their network.
 ///
 /// Each node has one core. [`new`](TestCluster::new) uses short timeouts and small limits, and
@@ -180,7 +182,7 @@ impl TestCluster {
     /// complete. You can then [open](TestCluster::open) the node again.
     ///
     /// Unlike in a real power failure, an engine finishes the call that it is executing. The engine then receives no
-    /// further calls.
+    /// further calls. Use a [`StoreJournal`] to drop the unsynced writes of a store as well.
     ///
     /// # Examples
     ///

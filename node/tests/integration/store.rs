@@ -7,7 +7,7 @@ use raftyard::machine::{Base, SnapshotSource};
 use raftyard::requests::MemberChange;
 use raftyard::status::RoleName;
 use raftyard::store::{GroupBatch, Offer, Snapshot, Store, StoreSink};
-use raftyard::testing::TestCluster;
+use raftyard::testing::{StoreJournal, TestCluster};
 use raftyard::{Bytes, Configuration, GroupConfig, GroupId, Member, Node, NodeId, ReadMode, ReplicaId};
 use raftyard_testkit::{eventually, wait_until};
 use std::collections::BTreeMap;
@@ -258,4 +258,27 @@ fn a_group_of_a_store_can_be_exported_and_imported() {
     node.import_group(alone(GroupId(2)), directory.path().join("export")).wait().unwrap();
     assert_eq!(eventually("a write", || node.group(GroupId(2)).propose("b").wait().ok()).response, "ab");
     assert_eq!(store.state().headers, [b"header"]);
+}
+
+#[test]
+fn a_journal_drops_the_unsynced_writes_and_the_log_replays_them() {
+    let (cluster, journal) = (TestCluster::new(1), StoreJournal::default());
+    let recover = || Arc::new(journal.recover(Recorder::default()).unwrap());
+    let start = |store| cluster.builder(NodeId(1)).open_store(store).unwrap();
+    let node = start(recover());
+    [GROUP, GroupId(2)].into_iter().for_each(|group| create(&node, group));
+    let directory = tempfile::tempdir().unwrap();
+    node.group(GROUP).export(directory.path().join("export")).wait().unwrap();
+    node.import_group(alone(GroupId(3)), directory.path().join("export")).wait().unwrap();
+    // The removal syncs the store.
+    node.remove_group_anyway(GroupId(2)).wait().unwrap();
+    node.group(GROUP).propose("b").wait().unwrap();
+    assert_eq!(journal.unsynced(), 1);
+    cluster.lose_power(node);
+
+    let store = recover();
+    let data: Vec<_> = store.inner().state().groups.iter().map(|(group, (_, data))| (group.0, data.clone())).collect();
+    assert_eq!(data, [(1, b"a".to_vec()), (3, b"a".to_vec())]);
+    let node = start(store);
+    assert_eq!(eventually("a write", || node.group(GROUP).propose("c").wait().ok()).response, "abc");
 }

@@ -1,8 +1,10 @@
 //! One store for all groups of a node.
 
+mod journal;
 mod shared;
 mod snapshot;
 
+pub use journal::{JournaledStore, StoreJournal};
 pub(crate) use shared::{SharedStore, StoreEngines};
 pub(crate) use snapshot::Declined;
 pub use snapshot::{Offer, Snapshot, StoreSink};

@@ -1,0 +1,176 @@
+//! Drops the unsynced writes of any [`Store`] in a test, by replaying its synced writes into a new store.
+
+use super::{GroupBatch, Offer, Snapshot, Store, StoreSink};
+use crate::consistency::Checksum;
+use crate::group::Responses;
+use bytes::Bytes;
+use raftyard_raft::{Base, Configuration, Entry, GroupId, LogIndex, LogPosition, NodeId};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Records the writes to one node's [`Store`] in memory, so that a test can simulate a power failure.
+///
+/// Open the node with the result of [`recover`](StoreJournal::recover). After `TestCluster::lose_power`, call `recover` again with
+/// a new store. That store then has only the writes that a sync had covered.
+#[derive(Clone, Debug, Default)]
+pub struct StoreJournal(Arc<Mutex<Calls>>);
+
+#[derive(Debug, Default)]
+struct Calls {
+    all: Vec<(GroupId, Call)>,
+    /// The number of calls that a sync has covered.
+    synced: usize,
+}
+
+#[derive(Debug)]
+enum Call {
+    Open,
+    Apply(Vec<Entry>),
+    Install { header: Vec<u8>, data: Vec<u8>, base: Base },
+    Destroy,
+}
+
+impl StoreJournal {
+    /// Replays the synced writes into `store`, forgets the other writes, and records the later ones. `store` must be in the same
+    /// state at each call, which is usually empty. The node that used the previous store must have stopped.
+    ///
+    /// # Errors
+    /// Returns the errors of the store. Also returns an error if the store does not accept a snapshot that it has accepted before.
+    pub fn recover<S: Store>(&self, store: S) -> io::Result<JournaledStore<S>> {
+        let Calls { all, synced } = &mut *self.lock();
+        all.truncate(*synced);
+        all.iter().try_for_each(|(group, call)| call.replay(*group, &store))?;
+        Ok(JournaledStore { store, journal: self.clone() })
+    }
+
+    /// Returns the number of writes that a power failure would lose now. Each group of a batch counts as one write.
+    #[must_use]
+    pub fn unsynced(&self) -> usize {
+        let calls = self.lock();
+        calls.all[calls.synced..].iter().filter(|(_, call)| !matches!(call, Call::Open)).count()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Calls> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Holds the lock during the write, so that a sync cannot miss a write that is already visible.
+    fn record<T>(&self, group: GroupId, call: Call, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let mut calls = self.lock();
+        write().inspect(|_| calls.all.push((group, call)))
+    }
+}
+
+impl Call {
+    fn replay(&self, group: GroupId, store: &impl Store) -> io::Result<()> {
+        match self {
+            Call::Open => store.open(group).map(drop),
+            Call::Apply(entries) => {
+                let mut result = Ok(Responses::default());
+                store.apply(&mut [GroupBatch { group, entries, result: &mut result }])?;
+                result.map(drop)
+            }
+            Call::Install { header, data, base } => {
+                let Offer::Accept(mut sink) = store.offer(group, header)? else {
+                    return Err(io::Error::other(format!(
+                        "the store has not accepted a snapshot of group {group} again"
+                    )));
+                };
+                sink.write(data)?;
+                sink.finish(base)
+            }
+            Call::Destroy => store.destroy(group),
+        }
+    }
+}
+
+/// A store whose writes are recorded in a [`StoreJournal`].
+#[derive(Debug)]
+pub struct JournaledStore<S> {
+    store: S,
+    journal: StoreJournal,
+}
+
+impl<S> JournaledStore<S> {
+    /// Returns your store. The journal does not record writes that you make through this reference.
+    pub const fn inner(&self) -> &S {
+        &self.store
+    }
+}
+
+impl<S: Store> Store for JournaledStore<S> {
+    fn open(&self, group: GroupId) -> io::Result<LogPosition> {
+        self.journal.record(group, Call::Open, || self.store.open(group))
+    }
+
+    fn members(&self, group: GroupId) -> io::Result<Option<(Configuration, LogIndex)>> {
+        self.store.members(group)
+    }
+
+    fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+        let mut calls = self.journal.lock();
+        self.store.apply(batch)?;
+        let applied = batch.iter().filter(|part| part.result.is_ok());
+        calls.all.extend(applied.map(|part| (part.group, Call::Apply(part.entries.to_vec()))));
+        Ok(())
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        let covered = self.journal.lock().all.len();
+        self.store.sync()?;
+        let mut calls = self.journal.lock();
+        calls.synced = calls.synced.max(covered);
+        Ok(())
+    }
+
+    fn read(&self, group: GroupId, query: &Bytes) -> io::Result<Bytes> {
+        self.store.read(group, query)
+    }
+
+    fn snapshot(&self, group: GroupId) -> io::Result<Option<Snapshot>> {
+        self.store.snapshot(group)
+    }
+
+    fn offer(&self, group: GroupId, header: &[u8]) -> io::Result<Offer> {
+        Ok(match self.store.offer(group, header)? {
+            Offer::Accept(sink) => {
+                let (journal, header) = (self.journal.clone(), header.to_vec());
+                Offer::Accept(Box::new(Sink { sink, journal, group, header, data: Vec::new() }))
+            }
+            declined => declined,
+        })
+    }
+
+    fn destroy(&self, group: GroupId) -> io::Result<()> {
+        self.journal.record(group, Call::Destroy, || self.store.destroy(group))
+    }
+
+    fn checksum(&self, group: GroupId) -> io::Result<Option<Checksum>> {
+        self.store.checksum(group)
+    }
+
+    fn on_leader_change(&self, group: GroupId, leader: Option<NodeId>) {
+        self.store.on_leader_change(group, leader);
+    }
+}
+
+/// Sends no reply to the sender, because a replay needs all of the snapshot's data.
+struct Sink {
+    sink: Box<dyn StoreSink>,
+    journal: StoreJournal,
+    group: GroupId,
+    header: Vec<u8>,
+    data: Vec<u8>,
+}
+
+impl StoreSink for Sink {
+    fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.data.extend_from_slice(chunk);
+        self.sink.write(chunk)
+    }
+
+    fn finish(self: Box<Self>, base: &Base) -> io::Result<()> {
+        let Sink { sink, journal, group, header, data } = *self;
+        journal.record(group, Call::Install { header, data, base: base.clone() }, || sink.finish(base))
+    }
+}
