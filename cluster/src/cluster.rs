@@ -1,12 +1,11 @@
 //! A node of a cluster that places, routes, splits and merges its partitions automatically.
 
-use crate::catalog::{Catalog, Command, Entry, Head, NodeChange, NodeState, Usage, bootstrap};
+use crate::catalog::{Catalog, Command, Head, NodeChange, NodeState, Usage, bootstrap};
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::{Addresses, ClusterLink, Controller, View};
 use crate::environment::{BoxFuture, Environment, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::Local;
-use crate::partition::Record;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::Descriptor;
 use crate::router::{OUT_OF_CONTACT, Router, check_merge, check_split};
@@ -348,18 +347,7 @@ impl PreparedCluster {
         let (local, seen_head) = Local::load(own, true, Box::new(store))?;
         local.write(|transaction| {
             if transaction.is_store_new() && config.initial_nodes.iter().any(|node| node.id == own) {
-                let catalog = bootstrap(&config);
-                let is_member = |entry: &&Entry| entry.members.configuration.member_on(own).is_some();
-                for Entry { descriptor, members, .. } in catalog.entries.values().filter(is_member) {
-                    transaction.create(Record::new(
-                        descriptor.clone(),
-                        members.clone(),
-                        config.partitions.sessions_max,
-                    ));
-                }
-                transaction.store_seen_head(&catalog.head);
-                let hosts_catalog = catalog.head.wanted.contains(&own);
-                transaction.replace_catalog(hosts_catalog.then_some(catalog));
+                transaction.bootstrap(bootstrap(&config), config.partitions.sessions_max);
             }
             Ok(())
         })?;

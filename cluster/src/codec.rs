@@ -11,6 +11,11 @@ use std::io;
 const VERSION: u8 = 1;
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    // Most values are positions, record keys and short replies. An exact copy of those needs only one small allocation.
+    let mut small = [VERSION; 32];
+    if let Ok(length) = postcard::to_slice(value, &mut small[1..]).map(|written| written.len()) {
+        return Bytes::copy_from_slice(&small[..=length]);
+    }
     let mut bytes = Vec::with_capacity(256);
     bytes.push(VERSION);
     postcard::to_extend(value, bytes).expect("all values have a known length").into()

@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// Maximum number of nodes in a cluster.
 pub(crate) const NODES_MAX: usize = 256;
+/// Maximum number of replicas of a partition. A group needs space for as many learners as voters while it moves.
+pub(crate) const REPLICAS_MAX: usize = Configuration::MEMBERS_MAX / 2;
 /// Maximum length of a zone's name.
 pub(crate) const ZONE_BYTES_MAX: usize = 128;
 const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -162,9 +164,8 @@ pub(crate) fn check_zone(zone: &str) -> Result<(), String> {
 }
 
 pub(crate) fn check_replicas(replicas: usize) -> Result<(), String> {
-    // A group needs room for as many learners as voters while it moves.
-    let max = Configuration::MEMBERS_MAX / 2;
-    (1..=max).contains(&replicas).then_some(()).ok_or_else(|| format!("replicas must be from 1 to {max}"))
+    let problem = || format!("replicas must be from 1 to {REPLICAS_MAX}");
+    (1..=REPLICAS_MAX).contains(&replicas).then_some(()).ok_or_else(problem)
 }
 
 fn check_duration(name: &str, value: Duration) -> Result<(), OpenError> {

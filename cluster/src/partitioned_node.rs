@@ -202,12 +202,19 @@ impl PartitionedNode {
         self.node
     }
 
-    /// Stops the node, and blocks until it has stopped. The store is dropped when the last [`Operation`] is dropped.
+    /// Stops the node, blocks until it has stopped, and syncs the store. The store is dropped when the last [`Operation`] is
+    /// dropped.
     ///
     /// # Errors
-    /// Returns the errors of [`Node::shutdown`].
+    /// Returns the errors of [`Node::shutdown`]. A failed sync is only logged, because the node's log still has the writes.
     pub fn shutdown(self) -> Result<(), CoreLost> {
-        self.into_node().shutdown()
+        let local = Arc::clone(&self.router.local);
+        self.into_node().shutdown()?;
+        // A restart would replay the unsynced writes from the log, but a recovery reads only the store.
+        if let Err(error) = local.sync() {
+            tracing::warn!(%error, "cannot sync the store, so it may lack the latest writes until the node restarts");
+        }
+        Ok(())
     }
 }
 

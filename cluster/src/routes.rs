@@ -5,7 +5,7 @@ use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
-use std::collections::BTreeMap;
+use rustc_hash::FxHashMap;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Destination {
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     partitions: RangeMap<Route>,
-    leaders: BTreeMap<GroupId, NodeId>,
+    leaders: FxHashMap<GroupId, NodeId>,
 }
 
 impl Routes {

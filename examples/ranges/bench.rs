@@ -16,8 +16,9 @@ type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 const ROUNDS: usize = 5;
 const SPLITS: u32 = 41;
-const IN_FLIGHT: u32 = 1024;
 const ROUND: Duration = Duration::from_secs(2);
+/// The number of partitions for the throughput.
+const PARTITIONS: u32 = 1000;
 /// Each initial partition has this many keys.
 const KEYS_PER_PARTITION: u32 = 1000;
 
@@ -32,6 +33,9 @@ struct Arguments {
     /// The number of partitions of the large catalog
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     partitions: u32,
+    /// The number of writes in flight for the throughput
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4096))]
+    in_flight: u32,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -48,7 +52,7 @@ fn main() -> Result<()> {
     let (arguments, root) = (Arguments::parse(), tempfile::Builder::new().prefix("ranges-bench-").tempdir_in(".")?);
     match arguments.measurement {
         Measurement::Pause => pause(root.path()),
-        Measurement::Throughput => throughput(root.path()),
+        Measurement::Throughput => throughput(root.path(), arguments.in_flight),
         Measurement::Catalog => catalog(root.path(), arguments.partitions),
     }
 }
@@ -80,49 +84,68 @@ fn pause(root: &Path) -> Result<()> {
     Ok(())
 }
 
-fn throughput(root: &Path) -> Result<()> {
-    const PARTITIONS: u32 = 1000;
+fn throughput(root: &Path, in_flight: u32) -> Result<()> {
     let (nodes, alone) = (open(&root.join("cluster"), 1, PARTITIONS)?, Lsm::open(&root.join("alone"))?);
-    let spread = |number: u32| key(number.wrapping_mul(2_654_435_761) % (PARTITIONS * KEYS_PER_PARTITION));
-    let mut rates = [Vec::new(), Vec::new(), Vec::new()];
+    // Without a shared batch, each partition syncs its own share of the writes in flight.
+    let engine_setups = [
+        ("one sync per partition's batch", in_flight.div_ceil(PARTITIONS), true),
+        ("one sync for all writes in flight", in_flight, true),
+        ("no sync", in_flight, false),
+    ];
+    let (mut cluster_rates, mut engine_rates) = (Vec::new(), engine_setups.map(|_| Vec::new()));
     for round in 1..=ROUNDS {
         eprintln!("round {round} of {ROUNDS}");
-        let (start, cluster) = (Instant::now(), &nodes[0]);
-        let writer = async |first: u32| {
-            let mut writes = 0;
-            while start.elapsed() < ROUND {
-                cluster.propose(spread(first + writes * IN_FLIGHT), put()).await?;
-                writes += 1;
-            }
-            Result::Ok(writes)
-        };
-        let writes =
-            futures_lite::future::block_on(join_all((0..IN_FLIGHT).map(writer))).into_iter().sum::<Result<u32>>()?;
-        rates[0].push((f64::from(writes) / start.elapsed().as_secs_f64()) as u64);
-        // Without a shared batch, each partition has about one of the writes in flight.
-        for (rates, batch_size) in rates[1..].iter_mut().zip([IN_FLIGHT.div_ceil(PARTITIONS), IN_FLIGHT]) {
-            let (start, mut writes, range) = (Instant::now(), 0, KeyRange::default());
-            while start.elapsed() < ROUND {
-                let mut batch = alone.begin()?;
-                (writes..writes + batch_size)
-                    .try_for_each(|number| batch.apply(Request::new(&spread(number), &put(), &range)).map(drop))?;
-                batch.commit(&[]).and_then(|()| alone.sync())?;
-                writes += batch_size;
-            }
-            rates.push((f64::from(writes) / start.elapsed().as_secs_f64()) as u64);
+        cluster_rates.push(cluster_rate(&nodes[0], in_flight)?);
+        for (rates, (_, batch_size, syncs)) in engine_rates.iter_mut().zip(engine_setups) {
+            rates.push(engine_rate(&alone, batch_size, syncs)?);
         }
     }
-    let [cluster, separate, shared] = rates.map(median);
-    println!("Cluster:                                    {cluster:7} writes/s");
-    println!(
-        "engine alone, one sync per partition batch: {separate:7} writes/s (Cluster: {:.2} times)",
-        cluster as f64 / separate as f64
-    );
-    println!(
-        "engine alone, one sync per {IN_FLIGHT} writes:     {shared:7} writes/s (Cluster: {:.2} times)",
-        cluster as f64 / shared as f64
-    );
+    let cluster = median(cluster_rates);
+    println!("{:48} {cluster:7} writes/s", "Cluster");
+    for (rate, (setup, ..)) in engine_rates.map(median).into_iter().zip(engine_setups) {
+        println!("engine alone, {setup:34} {rate:7} writes/s (Cluster: {:.2} times)", cluster as f64 / rate as f64);
+    }
     Ok(())
+}
+
+/// Returns the writes per second of one round.
+fn cluster_rate(cluster: &Cluster, in_flight: u32) -> Result<u64> {
+    let start = Instant::now();
+    let writer = async |first: u32| {
+        let mut writes = 0;
+        while start.elapsed() < ROUND {
+            cluster.propose(spread(first + writes * in_flight), put()).await?;
+            writes += 1;
+        }
+        Result::Ok(writes)
+    };
+    let writes =
+        futures_lite::future::block_on(join_all((0..in_flight).map(writer))).into_iter().sum::<Result<u32>>()?;
+    Ok((f64::from(writes) / start.elapsed().as_secs_f64()) as u64)
+}
+
+/// Returns the writes per second of one round.
+fn engine_rate(store: &Lsm, batch_size: u32, syncs: bool) -> Result<u64> {
+    let (start, mut writes, range) = (Instant::now(), 0, KeyRange::default());
+    while start.elapsed() < ROUND {
+        let mut batch = store.begin()?;
+        (writes..writes + batch_size)
+            .try_for_each(|number| batch.apply(Request::new(&spread(number), &put(), &range)).map(drop))?;
+        batch.commit(&[])?;
+        if syncs {
+            store.sync()?;
+        }
+        writes += batch_size;
+    }
+    let rate = (f64::from(writes) / start.elapsed().as_secs_f64()) as u64;
+    // The next round must not pay for these writes.
+    store.sync()?;
+    Ok(rate)
+}
+
+/// Maps consecutive numbers to keys in different partitions.
+fn spread(number: u32) -> Bytes {
+    key(number.wrapping_mul(2_654_435_761) % (PARTITIONS * KEYS_PER_PARTITION))
 }
 
 fn catalog(root: &Path, partitions: u32) -> Result<()> {

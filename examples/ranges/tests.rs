@@ -1,6 +1,10 @@
 //! Runs the database as separate processes. `scripts/splits.sh` runs the crash test for much longer.
 
+use raftyard_cluster::recovery::{RecoveryPlan, Survivor};
+use raftyard_cluster::{ClusterConfig, NodeSpec};
+use raftyard_node::NodeId;
 use raftyard_ranges_example::protocol::Client;
+use raftyard_ranges_example::store::Lsm;
 use raftyard_testkit::processes::ProcessCluster;
 use raftyard_testkit::{Rng, eventually, free_addresses};
 use std::collections::BTreeSet;
@@ -101,6 +105,32 @@ fn the_status_names_a_node_whose_database_was_deleted_until_it_is_restored() {
     processes.restart(2);
     wait_for("node 3 lacks 1 of its replicas");
     wait_for("settled 2 ");
+}
+
+#[test]
+fn the_database_of_one_survivor_is_recovered_and_its_old_log_is_rejected() {
+    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(6));
+    let (peers, clients) = addresses.split_at(3);
+    (0..3).for_each(|index| processes.spawn(index, node(index + 1, peers[index], clients[index], peers)));
+    let call = |request| eventually(request, || Client::connect(clients[0]).ok()?.call(request).ok());
+    // Node 1 leads the partition, so it applies each write before it responds.
+    ["put a 1", "put z 2", "split m"].into_iter().for_each(|request| drop(call(request)));
+    processes.kill_together(&[0, 1, 2]);
+
+    let (new_id, dir) = (NodeId(4), processes.dir().join("4"));
+    std::fs::rename(processes.dir().join("1"), &dir).unwrap();
+    let (store, config) =
+        (Lsm::open(&dir.join("data")).unwrap(), ClusterConfig::new([NodeSpec::new(new_id, peers[0])]));
+    let plan = RecoveryPlan::new(&config, [Survivor::inspect(new_id, &store).unwrap()]).unwrap();
+    plan.apply(new_id, &store).unwrap();
+    drop(store);
+
+    processes.spawn(0, node(4, peers[0], clients[0], peers));
+    assert!(!processes.wait_for_exit(0).success());
+    std::fs::remove_dir_all(dir.join("log")).unwrap();
+    processes.restart(0);
+    assert_eq!(call("scan 9"), "a=1\tz=2");
+    eventually("the cluster settles", || Some(call("status")).filter(|status| status == "settled 2 4:2"));
 }
 
 /// The tokens that one writer has appended, by their outcome.

@@ -150,4 +150,5 @@ pub enum Bug {
     SnapshotKeepsSource = 195,
     GenerationIgnored = 196,
     MergeNotResumed = 197,
+    RecoveryIgnoresGeneration = 198,
 }

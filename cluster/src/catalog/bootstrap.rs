@@ -6,48 +6,70 @@ use crate::config::{ClusterConfig, NodeSpec};
 use crate::partition::{INITIAL_POSITION, Members};
 use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
-use raftyard_node::{Configuration, GroupId, Member, ReplicaId};
+use raftyard_node::{Configuration, GroupId, Member, NodeId, ReplicaId};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Everything that determines the first catalog of a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    /// The nodes, in an order that alternates between zones.
+    pub(crate) ring: Vec<NodeSpec>,
+    pub(crate) removed: BTreeSet<NodeId>,
+    pub(crate) replicas: usize,
+    /// Determines the replica ids, which are part of a group's identity. Nodes with different checksums therefore reject each
+    /// other, instead of applying one log to different initial states.
+    pub(crate) checksum: u32,
+    pub(crate) generation: u64,
+    /// The ranges in ascending order, each with its nodes. The first node is the preferred leader.
+    pub(crate) partitions: Vec<(KeyRange, Vec<NodeId>)>,
+}
 
 /// Places the groups round-robin. The placement review improves on this once the cluster runs.
 pub(crate) fn bootstrap(config: &ClusterConfig) -> Catalog {
-    let ring = alternate_zones(&config.initial_nodes);
-    // Replica ids are part of a group's identity. Nodes whose settings differ therefore reject each other, instead of applying one
-    // log to different initial states.
-    let settings = encode(&(&ring, &config.initial_splits, config.replicas, config.partitions.sessions_max));
-    let first_replica = u64::from(crc32c::crc32c(&settings) % 1_000_000) * 100 + 1;
-    let members = |first: usize, replicas: usize| {
-        let nodes = ring.iter().cycle().skip(first % ring.len()).take(replicas.min(ring.len()));
-        let voters: Vec<Member> = nodes
-            .zip(first_replica..)
-            .map(|(node, replica)| Member { replica: ReplicaId(replica), node: node.id })
-            .collect();
-        let leader = voters[0].node;
-        Members::initial(Configuration::new(voters).expect("the settings are valid").preferring(leader))
+    let (ring, splits, replicas) = (alternate_zones(&config.initial_nodes), &config.initial_splits, config.replicas);
+    let checksum = crc32c::crc32c(&encode(&(&ring, splits, replicas, config.partitions.sessions_max)));
+    let partition = |(index, start): (usize, &Bytes)| {
+        (KeyRange { start: start.clone(), end: splits.get(index).cloned() }, round_robin(&ring, index, replicas))
     };
-    let (splits, group) = (&config.initial_splits, |index: usize| GroupId(CATALOG.0 + 1 + index as u64));
-    let entries = std::iter::once(&Bytes::new())
-        .chain(splits)
-        .enumerate()
-        .map(|(index, start)| {
-            let range = KeyRange { start: start.clone(), end: splits.get(index).cloned() };
+    let partitions = std::iter::once(&Bytes::new()).chain(splits).enumerate().map(partition).collect();
+    Origin { ring, removed: BTreeSet::new(), replicas, checksum, generation: 1, partitions }.catalog()
+}
+
+impl Origin {
+    pub(crate) fn catalog(&self) -> Catalog {
+        let group = |index: usize| GroupId(CATALOG.0 + 1 + index as u64);
+        let entry = |(index, (range, nodes)): (usize, &(KeyRange, Vec<NodeId>))| {
             let next = range.end.is_some().then(|| group(index + 1));
-            let descriptor = Descriptor { group: group(index), range, generation: 1, next };
-            Entry { version: index as u64 + 1, ..Entry::new(descriptor, members(index, config.replicas)) }
-        })
-        .collect::<Vec<_>>();
-    let members = members(0, Head::catalog_replicas(config.replicas));
-    let head = Head {
-        version: entries.len() as u64,
-        unreviewed: Some(0),
-        next_group: group(entries.len()).0,
-        replicas: config.replicas,
-        nodes: ring.iter().map(|spec| (spec.id, NodeRecord::new((*spec).clone()))).collect(),
-        removed: BTreeSet::new(),
-        wanted: members.configuration.members().iter().map(|member| member.node).collect(),
-        members,
-    };
-    Catalog::new(INITIAL_POSITION, head, entries)
+            let descriptor =
+                Descriptor { group: group(index), range: range.clone(), generation: self.generation, next };
+            Entry { version: index as u64 + 1, ..Entry::new(descriptor, self.members(nodes)) }
+        };
+        let entries: Vec<Entry> = self.partitions.iter().enumerate().map(entry).collect();
+        let members = self.members(&round_robin(&self.ring, 0, Head::catalog_replicas(self.replicas)));
+        let head = Head {
+            version: entries.len() as u64,
+            unreviewed: Some(0),
+            next_group: group(entries.len()).0,
+            replicas: self.replicas,
+            nodes: self.ring.iter().map(|spec| (spec.id, NodeRecord::new(spec.clone()))).collect(),
+            removed: self.removed.clone(),
+            wanted: members.configuration.members().iter().map(|member| member.node).collect(),
+            members,
+        };
+        Catalog::new(INITIAL_POSITION, head, entries)
+    }
+
+    fn members(&self, nodes: &[NodeId]) -> Members {
+        let ids = (u64::from(self.checksum % 1_000_000) * 100 + 1..).map(ReplicaId);
+        let voters = nodes.iter().zip(ids).map(|(node, replica)| Member { replica, node: *node }).collect();
+        Members::initial(Configuration::new(voters).expect("the nodes are valid").preferring(nodes[0]))
+    }
+}
+
+/// Returns `count` consecutive nodes of the ring, or all of its nodes if it has fewer.
+pub(crate) fn round_robin(ring: &[NodeSpec], first: usize, count: usize) -> Vec<NodeId> {
+    ring.iter().cycle().skip(first % ring.len()).take(count.min(ring.len())).map(|node| node.id).collect()
 }
 
 impl Head {
@@ -58,7 +80,7 @@ impl Head {
 }
 
 /// Orders the nodes so that neighbours are in different zones where possible, whatever order the settings list them in.
-fn alternate_zones(nodes: &[NodeSpec]) -> Vec<&NodeSpec> {
+pub(crate) fn alternate_zones(nodes: &[NodeSpec]) -> Vec<NodeSpec> {
     let mut ring: Vec<&NodeSpec> = nodes.iter().collect();
     ring.sort_by_key(|node| node.id);
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
@@ -67,13 +89,12 @@ fn alternate_zones(nodes: &[NodeSpec]) -> Vec<&NodeSpec> {
         .map(|node| (*counts.entry(&node.zone).and_modify(|count| *count += 1).or_default(), node))
         .collect();
     ranked.sort_by_key(|(rank, node)| (*rank, &node.zone));
-    ranked.into_iter().map(|(_, node)| node).collect()
+    ranked.into_iter().map(|(_, node)| node.clone()).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard_node::NodeId;
 
     #[test]
     fn only_nodes_with_the_same_settings_start_with_the_same_members() {

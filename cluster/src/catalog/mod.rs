@@ -6,7 +6,7 @@
 mod bootstrap;
 mod nodes;
 
-pub(crate) use bootstrap::bootstrap;
+pub(crate) use bootstrap::{Origin, alternate_zones, bootstrap, round_robin};
 pub use nodes::NodeState;
 pub(crate) use nodes::{NodeChange, NodeRecord};
 

@@ -264,6 +264,7 @@ impl ClusterLink {
             let reply = node.call_within(config.poll_interval * FRESH_FOR / 2, target, poll).await;
             let mut pause = config.poll_interval;
             match reply.ok().and_then(|reply| decode(&reply).ok()) {
+                Some(PollReply::Changes(changes)) if self.is_foreign(&changes) => turn += 1,
                 Some(PollReply::Changes(changes)) => {
                     leader = Some(target);
                     self.router.local.routes().set_leader(CATALOG, leader);
@@ -288,6 +289,13 @@ impl ClusterLink {
             environment.sleep(pause / REFRESHES_MAX).await;
             environment.sleep(pause).or(async { refresh.1.recv_async().await.unwrap_or_default() }).await;
         }
+    }
+
+    /// Whether the changes come from the cluster from which this node's cluster was recovered. That cluster has other groups with the
+    /// same ids, so its catalog could make this node delete its data. Within one cluster, the set of removed nodes only grows.
+    fn is_foreign(&self, changes: &Changes) -> bool {
+        let view = self.view();
+        view.head.as_ref().zip(changes.head.as_ref()).is_some_and(|(known, new)| !known.removed.is_subset(&new.removed))
     }
 
     /// Bans the removed nodes that no longer poll. An earlier ban would keep a node from learning that it was removed.

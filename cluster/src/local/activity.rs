@@ -1,7 +1,8 @@
 //! What the local replicas have done recently, and which of them need the controller's attention. None of this is stored.
 
 use raftyard_node::GroupId;
-use std::collections::{BTreeMap, BTreeSet};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ pub(crate) struct Activity {
 
 #[derive(Debug, Default)]
 pub(crate) struct Activities {
-    groups: BTreeMap<GroupId, Activity>,
+    groups: FxHashMap<GroupId, Activity>,
     /// The groups that had requests in this window or in the last one.
     busy: BTreeSet<GroupId>,
     woken: BTreeSet<GroupId>,

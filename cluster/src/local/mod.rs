@@ -13,6 +13,7 @@ mod table;
 mod transaction;
 
 pub(crate) use activity::Activities;
+pub(crate) use records::{Loaded, load as load_records};
 pub use records::{StoredPartition, stored_catalog_members, stored_partitions};
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;
@@ -60,8 +61,12 @@ impl Local {
     ) -> io::Result<(Arc<Local>, Option<Head>)> {
         let loaded = records::load(store.records()?)?;
         if let Some(owner) = loaded.owner.filter(|owner| *owner != own) {
+            let remedy = match loaded.recovery {
+                Some(_) => "after a recovery, start the node with its new id and an empty log directory",
+                None => "use this node's own store, or apply the recovery plan if this is the node's new id",
+            };
             return Err(io::Error::other(format!(
-                "the store belongs to node {owner}, but this is node {own}; use this node's own store"
+                "the store belongs to node {owner}, but this is node {own}; {remedy}"
             )));
         }
         let mut routes = Routes::default();

@@ -30,22 +30,25 @@ pub(crate) enum Key {
     CatalogEntry(GroupId),
     /// `Head`. Every node stores a copy, which has the addresses that it needs after a restart.
     SeenHead,
+    /// `u32`. The checksum of the recovery plan that has rewritten this store.
+    Recovery,
 }
 
 #[derive(Default)]
-pub(super) struct Loaded {
-    pub(super) owner: Option<NodeId>,
-    pub(super) table: Table,
+pub(crate) struct Loaded {
+    pub(crate) owner: Option<NodeId>,
+    pub(crate) table: Table,
     pub(super) sessions: BTreeMap<GroupId, Sessions>,
-    pub(super) catalog: Option<Catalog>,
-    pub(super) seen_head: Option<Head>,
+    pub(crate) catalog: Option<Catalog>,
+    pub(crate) seen_head: Option<Head>,
+    pub(crate) recovery: Option<u32>,
 }
 
 pub(super) fn encode_position(position: LogPosition) -> Bytes {
     encode(&(position.index, position.term))
 }
 
-pub(super) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
+pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     let (mut loaded, mut positions) = (Loaded::default(), BTreeMap::new());
     let (mut partitions, mut head, mut entries) = (Vec::new(), None, Vec::new());
     for (key, value) in records {
@@ -59,6 +62,7 @@ pub(super) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
+            Key::Recovery => loaded.recovery = Some(decode(&value)?),
         }
     }
     let position = |group| match positions.get(&group) {

@@ -5,6 +5,7 @@ use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogPosition;
+use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(crate) struct Hosted {
 
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    partitions: BTreeMap<GroupId, Hosted>,
+    partitions: FxHashMap<GroupId, Hosted>,
     /// The partitions that own keys, by their first key.
     owners: BTreeMap<Bytes, GroupId>,
 }
@@ -30,6 +31,7 @@ impl Table {
         self.partitions.get(&group)
     }
 
+    /// All partitions, in no particular order.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Hosted> {
         self.partitions.values()
     }
@@ -57,8 +59,10 @@ impl Table {
     /// Replaces or removes a partition. Returns whether anything but its position and its horizon has changed.
     pub(super) fn set(&mut self, group: GroupId, hosted: Option<Hosted>) -> bool {
         if let (Some(old), Some(new)) = (self.partitions.get_mut(&group), &hosted)
-            && (&old.record.descriptor, &old.record.members, old.record.phase, old.is_detached)
-                == (&new.record.descriptor, &new.record.members, new.record.phase, new.is_detached)
+            && old.is_detached == new.is_detached
+            && (Arc::ptr_eq(&old.record, &new.record)
+                || (&old.record.descriptor, &old.record.members, old.record.phase)
+                    == (&new.record.descriptor, &new.record.members, new.record.phase))
         {
             old.clone_from(new);
             return false;

@@ -105,6 +105,17 @@ impl<'a> Transaction<'a> {
         self.partitions.get(&group).cloned().unwrap_or_else(|| self.local.hosted(group))
     }
 
+    /// Stores this node's part of a new cluster.
+    pub(crate) fn bootstrap(&mut self, catalog: Catalog, sessions_max: u32) {
+        let own = self.local.own;
+        for entry in catalog.entries.values().filter(|entry| entry.members.configuration.member_on(own).is_some()) {
+            self.create(Record::new(entry.descriptor.clone(), entry.members.clone(), sessions_max));
+        }
+        self.store_seen_head(&catalog.head);
+        let hosts_catalog = catalog.head.wanted.contains(&own);
+        self.replace_catalog(hosts_catalog.then_some(catalog));
+    }
+
     /// Stores a partition that a split or the bootstrap has created.
     pub(crate) fn create(&mut self, record: Record) {
         self.put(Hosted { record: Arc::new(record), position: INITIAL_POSITION, is_detached: false });
@@ -203,6 +214,10 @@ impl<'a> Transaction<'a> {
         let entries =
             changed.into_iter().map(|group| (Key::CatalogEntry(group), catalog.entries.get(group).map(encode)));
         self.records.extend(entries);
+    }
+
+    pub(crate) fn store_recovery(&mut self, plan_checksum: u32) {
+        self.records.insert(Key::Recovery, Some(encode(&plan_checksum)));
     }
 
     pub(crate) fn store_seen_head(&mut self, head: &Head) {

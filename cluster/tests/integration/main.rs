@@ -3,6 +3,7 @@
 mod nodes;
 mod operations;
 mod partitioned_node;
+mod recovery;
 mod replicas;
 
 use raftyard_cluster::testing::MemoryStore;

@@ -297,6 +297,8 @@ registry! {
     GenerationIgnored: simulator,
     /// Merge trap 8: a new leader does not resume a merge.
     MergeNotResumed: simulator,
+    /// A recovery chooses the copy of a key by its applied index only.
+    RecoveryIgnoresGeneration: simulator,
 }
 
 #[cfg(test)]

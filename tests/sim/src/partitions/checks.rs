@@ -102,7 +102,8 @@ impl World {
             return Err(format!("node {}: key {key:?} belongs to none of its partitions", node + 1));
         }
         self.partitions.ownership.hosted.insert(node, hosted);
-        self.partitions.ownership.check_owners()
+        self.partitions.ownership.check_owners()?;
+        self.maybe_rehearse_recovery(node)
     }
 
     fn record_changes(&mut self, node: usize, hosted: &BTreeMap<GroupId, StoredPartition>, is_snapshot: bool) {

@@ -27,6 +27,11 @@ pub(super) struct Started {
 }
 
 impl History {
+    /// Records a value that a key has before the clients start.
+    pub(super) fn preload(&mut self, key: u8, value: Bytes) {
+        self.seen.insert(key, value);
+    }
+
     pub(super) fn start(&mut self, key: u8, is_write: bool) -> Started {
         self.writes += u16::from(is_write);
         let write = is_write.then(|| Bytes::copy_from_slice(&self.writes.to_le_bytes()));

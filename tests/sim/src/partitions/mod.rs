@@ -7,6 +7,7 @@ mod checks;
 mod executor;
 mod history;
 mod recovery;
+mod settling;
 mod store;
 mod workload;
 
@@ -24,6 +25,7 @@ use raftyard_node::Node;
 use raftyard_raft::{Instant, NodeId};
 use raftyard_runtime::request::ReadMode;
 use raftyard_testkit::Rng;
+use recovery::Rehearsals;
 use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
@@ -56,6 +58,10 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "store lost unsynced writes",
     "batch of several groups",
     "replica closed",
+    "started from a recovery",
+    "recovery rehearsed",
+    "recovery used part of a copy",
+    "recovery found no copy",
 ];
 
 /// The state that a world has if its nodes run a `Cluster`.
@@ -63,6 +69,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
 pub(crate) struct Partitions {
     shared: Rc<RefCell<Shared>>,
     ownership: Ownership,
+    rehearsals: Rehearsals,
     /// The running process of each node.
     processes: Vec<Option<Process>>,
 }
@@ -120,7 +127,9 @@ impl World {
             ..Shape::random(&mut rng)
         };
         shape.cluster = Some(random_config(&mut rng, shape.leases));
-        World::with_shape(shape, rng, tracing)
+        let mut world = World::stopped(shape, rng, tracing);
+        world.prepare_recoveries(seed);
+        world.start_nodes()
     }
 
     pub(crate) fn run_partition_phases(&mut self) -> Result<(), String> {

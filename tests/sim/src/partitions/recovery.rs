@@ -1,162 +1,145 @@
-//! Checks that a cluster settles after the storm, and that it has then kept every write and no leftovers.
+//! Recoveries from the stores of an old cluster.
+//!
+//! During every storm, the simulator rehearses recoveries on copies of the stores, which it takes at different times and so in the
+//! middle of splits, merges and moves. Some schedules also start from a recovery, so that a recovered cluster meets all faults.
 
-use super::checks::CATALOG;
-use super::workload::Task;
 use super::{KEYS, node_spec};
 use crate::world::World;
-use raftyard_cluster::{ClusterStatus, NodeState};
-use raftyard_raft::{GroupId, NodeId, Raft};
+use bytes::Bytes;
+use raftyard_cluster::recovery::{Condition, RecoveryError, RecoveryPlan, Survivor};
+use raftyard_cluster::simulation::{PreparedCluster, stored_partitions};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{ClusterConfig, KeyRange, PartitionStore, Request};
+use raftyard_raft::NodeId;
 use raftyard_testkit::Rng;
-use std::cell::RefCell;
-use std::collections::BTreeSet;
-use std::rc::Rc;
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-/// The time limit for the cluster to settle.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// A new child must have a leader sooner than this, which is just below the election timeout.
-const SPLIT_PAUSE_MAX: Duration = Duration::from_millis(280);
+/// Recoveries have their own random stream, so that a rehearsal does not change the schedule.
+const RECOVERIES_STREAM: u64 = 5;
+/// The nodes of the other cluster in a recovery have ids above this number.
+const OTHER_IDS: u64 = 100;
+/// On average, one in this many checks of a store also copies that store and rehearses a recovery.
+const CHECKS_PER_REHEARSAL: u64 = 100;
+/// The value of every key in an old cluster. No client writes it.
+const OLD_VALUE: Bytes = Bytes::from_static(&[0xff, 0xff]);
+
+pub(super) struct Rehearsals {
+    rng: Rng,
+    /// A copy of each node's store from some earlier time.
+    backups: BTreeMap<usize, MemoryStore>,
+}
+
+impl Default for Rehearsals {
+    fn default() -> Rehearsals {
+        Rehearsals { rng: Rng::new(0), backups: BTreeMap::new() }
+    }
+}
 
 impl World {
-    pub(super) fn check_cluster_recovers(&mut self) -> Result<(), String> {
-        // The operations that the storm has started end within their timeouts.
-        self.run(self.now.after(Duration::from_secs(1)))?;
-        let (end, mut last) = (self.now.after(SETTLE_TIMEOUT), Err("the catalog has not responded".to_owned()));
-        while last.is_err() && self.now < end {
-            self.run(self.now.after(Duration::from_millis(300)))?;
-            if let Some(status) = self.repair_nodes()? {
-                last = self.check_settled(&status).map(|()| status);
+    /// Seeds the rehearsals. In some schedules, also gives the initial nodes the recovered stores of an old cluster.
+    pub(super) fn prepare_recoveries(&mut self, seed: u64) {
+        let mut rng = Rng::stream(seed, RECOVERIES_STREAM);
+        if rng.chance(10) {
+            self.start_from_recovery(&mut rng);
+        }
+        self.partitions.rehearsals.rng = rng;
+    }
+
+    fn start_from_recovery(&mut self, rng: &mut Rng) {
+        let config = self.shape.cluster.clone().expect("the nodes run a cluster");
+        let mut old = config.clone();
+        // The fourth node is lost.
+        old.initial_nodes = (1..=4).map(|id| node_spec(NodeId(OTHER_IDS + id))).collect();
+        old.replicas = 1 + rng.index(3);
+        let stores: Vec<_> = self.nodes[..3].iter().map(|node| node.machines.lock().store.clone()).collect();
+        for (spec, store) in old.initial_nodes.iter().zip(&stores) {
+            drop(PreparedCluster::new(spec.id, 4 << 10, old.clone(), store.clone()).expect("the settings are valid"));
+            for (key, range) in owned_keys(store) {
+                let mut batch = store.begin().expect("the store is in memory");
+                let written = batch.apply(Request::new(&vec![key].into(), &OLD_VALUE, &range));
+                written.and_then(|_| batch.commit(&[])).expect("the store is in memory");
+                self.partitions.shared.borrow_mut().history.preload(key, OLD_VALUE);
             }
         }
-        let status = last.map_err(|reason| format!("did not settle within {SETTLE_TIMEOUT:?}: {reason}"))?;
+        let plan = recover(&config, &stores).expect("the first node has a partition");
+        self.log(|_| format!("the cluster starts from a recovery: {plan}"));
+        self.coverage.record("started from a recovery");
+    }
+
+    /// Called after a write to a node's store. Recovers copies of some stores, and checks that no key loses its newest value.
+    pub(super) fn maybe_rehearse_recovery(&mut self, node: usize) -> Result<(), String> {
+        let Rehearsals { rng, backups, .. } = &mut self.partitions.rehearsals;
+        if rng.below(CHECKS_PER_REHEARSAL) > 0 {
+            return Ok(());
+        }
+        let mut stores = Vec::new();
+        // A node with a new disk has bootstrapped another cluster.
+        for (index, survivor) in self.nodes.iter().enumerate().filter(|(_, survivor)| !survivor.lost) {
+            let current = survivor.machines.lock().store.current().copy();
+            if rng.chance(60) {
+                stores.push(backups.get(&index).filter(|_| rng.chance(50)).unwrap_or(&current).copy());
+            }
+            if index == node {
+                backups.insert(index, current);
+            }
+        }
+        stores.retain(|store| store.records().is_ok_and(|records| !records.is_empty()));
+        if stores.is_empty() {
+            return Ok(());
+        }
+        let (before, ranges): (Vec<_>, Vec<_>) = stores.iter().map(|store| (store.pairs(), owned_keys(store))).unzip();
+        let config = ClusterConfig::new((1..=stores.len() as u64).map(|id| node_spec(NodeId(2 * OTHER_IDS + id))));
+        let plan = match recover(&config, &stores) {
+            Err(RecoveryError::NoData) if before.iter().all(BTreeMap::is_empty) => return Ok(()),
+            result => result.map_err(|error| format!("a recovery has failed: {error}"))?,
+        };
+        self.coverage.record("recovery rehearsed");
         for key in 1..=KEYS {
-            let partition = status.partitions.iter().find(|partition| partition.descriptor.range().contains(&[key]));
-            let node = partition.expect("the partitions cover all keys").wanted[0].0 as usize - 1;
-            let value = self.nodes[node].machines.lock().store.current().pairs().remove(&[key][..]).unwrap_or_default();
-            self.partitions.shared.borrow().history.check(key, &value)?;
-        }
-        self.check_split_pause(status.partitions[0].wanted[0].0 as usize - 1)
-    }
-
-    /// Runs a task on a node until it ends. Returns `None` if the node stops first.
-    fn run_task<T: 'static>(
-        &mut self,
-        node: usize,
-        task: impl AsyncFnOnce(Task) -> T + 'static,
-    ) -> Result<Option<T>, String> {
-        let (rng, shared) = (Rng::new(self.rng.next_u64()), Rc::clone(&self.partitions.shared));
-        let Some(process) = &mut self.partitions.processes[node] else { return Ok(None) };
-        let result = Rc::new(RefCell::new(None));
-        let (context, slot) = (
-            Task { cluster: Rc::clone(&process.cluster), shared, clock: process.executor.environment(), rng },
-            Rc::clone(&result),
-        );
-        process.executor.spawn(async move { drop(slot.replace(Some(task(context).await))) });
-        while Rc::strong_count(&result) > 1 {
-            self.run(self.now.after(Duration::from_millis(10)))?;
-        }
-        Ok(result.take())
-    }
-
-    /// Acts as the operator: adds the spare nodes, and removes a node whose disk is lost. Returns the status.
-    fn repair_nodes(&mut self) -> Result<Option<ClusterStatus>, String> {
-        let lost = self.nodes.iter().find(|node| node.lost).map(|node| node.id);
-        let (node, spares) = (self.rng.index(self.nodes.len()), 4..=self.nodes.len() as u64);
-        if Some(self.nodes[node].id) == lost || Some(self.nodes[node].id) == self.partitions.shared.borrow().leaving {
-            return Ok(None);
-        }
-        let repair = async move |Task { cluster, .. }| {
-            let status = cluster.status().await.ok()?;
-            let state = |id| status.nodes.iter().find(|node| node.spec.id == id).map(|node| node.state);
-            for spare in spares.map(NodeId).filter(|spare| state(*spare).is_none() && Some(*spare) != lost) {
-                // This is rejected if the node was removed.
-                let _ = cluster.add_node(node_spec(spare)).await;
-            }
-            if let Some(lost) = lost.filter(|lost| state(*lost).is_some_and(|state| state != NodeState::Leaving)) {
-                for node in status.nodes.iter().filter(|node| node.state == NodeState::Drained) {
-                    let _ = cluster.activate_node(node.spec.id).await;
-                }
-                let _ = cluster.remove_node(lost).await;
-            }
-            Some(status)
-        };
-        Ok(self.run_task(node, repair)?.flatten())
-    }
-
-    /// Checks that the nodes have exactly the replicas and the data that the catalog lists, and that all replicas have caught up.
-    fn check_settled(&self, status: &ClusterStatus) -> Result<(), String> {
-        if !status.is_settled || status.partitions.iter().any(|partition| partition.wanted.len() != 3) {
-            return Err(format!("the catalog is not settled: {status:?}"));
-        }
-        for listed in &status.nodes {
-            let (id, node) = (listed.spec.id, listed.spec.id.0 as usize - 1);
-            let Some(cores) =
-                self.nodes[node].core.as_ref().filter(|_| listed.state != NodeState::Leaving && !self.nodes[node].lost)
+            // Writes only append, so the longest value is the newest.
+            let newest = before.iter().filter_map(|pairs| pairs.get(&[key][..])).max_by_key(|value| value.len());
+            let old_ranges: Vec<&KeyRange> = ranges.iter().filter_map(|ranges| ranges.get(&key)).collect();
+            let [partition] =
+                plan.ranges().filter(|partition| partition.range.contains(&[key])).collect::<Vec<_>>()[..]
             else {
-                return Err(format!("node {id} is down, or has not been removed"));
+                return Err(format!("after a recovery, key {key} does not have exactly one partition: {plan:?}"));
             };
-            let expected = status.partitions.iter().filter(|partition| partition.wanted.contains(&id));
-            let expected: Vec<_> = expected.map(|partition| &partition.descriptor).collect();
-            let stored = self.stored_partitions(node);
-            let is_expected =
-                stored.values().all(|partition| partition.is_idle && expected.contains(&&partition.descriptor));
-            if !is_expected || stored.len() != expected.len() {
-                return Err(format!("node {id} stores {stored:?} instead of {expected:?}"));
-            }
-            let replicas: BTreeSet<GroupId> =
-                cores.replicas().map(Raft::group).filter(|group| *group != CATALOG).collect();
-            if !replicas.iter().eq(stored.keys()) || !self.failures(node).is_empty() {
+            if (partition.condition == Condition::Lost) != old_ranges.is_empty() {
                 return Err(format!(
-                    "node {id} runs {replicas:?} for {expected:?}, and has the failures {:?}",
-                    self.failures(node)
+                    "a recovery reports {partition:?}, but the copies of key {key} are {old_ranges:?}"
                 ));
+            } else if old_ranges.is_empty() {
+                self.coverage.record("recovery found no copy");
+            } else if !old_ranges.contains(&partition.range) {
+                self.coverage.record("recovery used part of a copy");
             }
-            cores.replicas().try_for_each(|raft| self.check_caught_up(node, raft))?;
-            let leader_position =
-                |group: &GroupId| Some(self.stored_partitions(self.leader(*group)?.0).remove(group)?.position.index);
-            let is_applying = self.nodes[node].jobs.is_busy();
-            if is_applying && stored.iter().any(|(group, own)| leader_position(group) != Some(own.position.index)) {
-                return Err(format!("the store of node {id} lags"));
+            for (spec, store) in config.initial_nodes.iter().zip(&stores) {
+                let is_member = partition.nodes.contains(&spec.id);
+                let (value, is_owner) = (store.pairs().remove(&[key][..]), owned_keys(store).contains_key(&key));
+                if (value.as_ref(), is_owner) != (newest.filter(|_| is_member), is_member) {
+                    return Err(format!(
+                        "after a recovery, node {} has {value:?} for key {key} of {partition:?}, whose newest value was {newest:?}",
+                        spec.id
+                    ));
+                }
             }
         }
         Ok(())
     }
+}
 
-    fn check_caught_up(&self, node: usize, raft: &Raft) -> Result<(), String> {
-        let group = raft.group();
-        let Some((_, leader)) = self.leader(group) else { return Err(format!("group {group} has no leader")) };
-        let is_member = leader.configuration().node_of(raft.replica()) == Some(self.nodes[node].id);
-        if !is_member || raft.applied() != leader.last().index || self.nodes[node].jobs.slow_until >= self.now {
-            return Err(format!(
-                "group {group}: replica {} on node {} lags or is not a member",
-                raft.replica(),
-                node + 1
-            ));
-        }
-        Ok(())
-    }
+/// Recovers the stores, which are in the order of `initial_nodes`.
+fn recover(config: &ClusterConfig, stores: &[impl PartitionStore]) -> Result<RecoveryPlan, RecoveryError> {
+    let survivors = || config.initial_nodes.iter().map(|node| node.id).zip(stores);
+    let inspected = survivors().map(|(id, store)| Survivor::inspect(id, store)).collect::<Result<Vec<_>, _>>()?;
+    let plan = RecoveryPlan::new(config, inspected)?;
+    survivors().try_for_each(|(id, store)| plan.apply(id, store))?;
+    Ok(plan)
+}
 
-    /// Splits the first partition of a healthy cluster, and checks that the child serves without an election timeout.
-    fn check_split_pause(&mut self, node: usize) -> Result<(), String> {
-        // Two latency spikes in a row would take as long as an election timeout. The pause lets the earlier spikes pass.
-        self.net.is_steady = true;
-        self.run(self.now.after(Duration::from_millis(200)))?;
-        let split = async |mut task: Task| {
-            let (left, right) = (task.cluster.route(&[0])?, task.cluster.route(&[1])?);
-            (left == right && task.request(1, true).await).then_some(())?;
-            task.cluster.split(&left, vec![1]).await.ok().map(|(_, child)| child.group())
-        };
-        let Some(child) = self.run_task(node, split)?.flatten() else { return Ok(()) };
-        // The partition may be moving away from the node that has split it, so the leader is looked up on all nodes.
-        let end = self.now.after(SPLIT_PAUSE_MAX);
-        while self.leader(child).is_none() && self.now < end {
-            self.run(self.now.after(Duration::from_millis(1)))?;
-        }
-        let policy = self.shape.cluster.as_ref().expect("the nodes run a cluster");
-        let is_quiet = policy.merge_bytes == 0 && self.nodes.iter().all(|node| !node.corrupted);
-        if is_quiet && self.leader(child).is_none() {
-            return Err(format!("the child of a split has no leader after {SPLIT_PAUSE_MAX:?}"));
-        }
-        self.run_task(node, async |mut task: Task| task.request(1, true).await).map(drop)
-    }
+/// The keys that belong to a store's partitions, each with its partition's range.
+fn owned_keys(store: &impl PartitionStore) -> BTreeMap<u8, KeyRange> {
+    let partitions = store.records().and_then(stored_partitions).expect("the records are valid");
+    let ranges =
+        partitions.iter().filter(|partition| partition.owns_keys).map(|partition| partition.descriptor.range());
+    ranges.flat_map(|range| (1..=KEYS).filter(|key| range.contains(&[*key])).map(|key| (key, range.clone()))).collect()
 }

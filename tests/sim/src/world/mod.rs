@@ -88,7 +88,12 @@ impl World {
     }
 
     /// Starts the nodes and the groups of `shape`.
-    pub(crate) fn with_shape(shape: Shape, mut rng: Rng, tracing: bool) -> Result<World, String> {
+    pub(crate) fn with_shape(shape: Shape, rng: Rng, tracing: bool) -> Result<World, String> {
+        World::stopped(shape, rng, tracing).start_nodes()
+    }
+
+    /// Creates a world whose nodes have not started yet.
+    pub(crate) fn stopped(shape: Shape, mut rng: Rng, tracing: bool) -> World {
         let nodes = (1..=shape.node_count() as u64).map(|id| SimNode::new(NodeId(id), &shape, &mut rng)).collect();
         let mut world = World {
             clients: Clients::new(shape.clients, &mut rng),
@@ -121,10 +126,14 @@ impl World {
         if world.shape.stresses_restarts && world.shape.cluster.is_none() {
             world.plan_single_groups();
         }
-        for node in 0..world.nodes.len() {
-            world.start(node)?;
+        world
+    }
+
+    pub(crate) fn start_nodes(mut self) -> Result<World, String> {
+        for node in 0..self.nodes.len() {
+            self.start(node)?;
         }
-        Ok(world)
+        Ok(self)
     }
 
     pub(crate) fn schedule(&mut self, at: Instant, event: Event) {

@@ -1,0 +1,82 @@
+//! Builds a new cluster from the stores that are left of an old one. Use it if a partition or the catalog has permanently lost its
+//! majority, or to restore a backup. **It can lose acknowledged writes.**
+//!
+//! The procedure runs while all nodes are stopped:
+//!
+//! 1. On each surviving node, call [`Survivor::inspect`] with a new node id, and collect the results in one place.
+//! 2. Call [`RecoveryPlan::new`] once, and read the plan. It chooses the newest copy of every key.
+//! 3. On each node, call [`RecoveryPlan::apply`]. This is the only step that changes anything.
+//! 4. Start each node with its new id and an empty log directory. The cluster then replicates the partitions again.
+//!
+//! `docs/library/partitions.md` has the whole procedure and an example.
+
+mod coverage;
+mod plan;
+mod survivor;
+
+pub use plan::{Condition, RecoveredRange, RecoveryPlan};
+pub use survivor::Survivor;
+
+use crate::codec::{decode, encode};
+use bytes::Bytes;
+use raftyard_node::NodeId;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::io;
+
+/// Why a step of a recovery has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The store returned an error, or contains invalid records. It is safe to repeat the step.
+    #[error("cannot use the store: {0}")]
+    Store(#[from] io::Error),
+    /// A setting is invalid, or `initial_nodes` does not match the survivors.
+    #[error("{0}")]
+    Config(String),
+    /// The old cluster has used this id.
+    #[error("node id {0} was used before the recovery; give each survivor an id that the cluster has never used")]
+    NodeIdUsed(NodeId),
+    /// Two survivors have a store of this old node.
+    #[error("two of the stores belong to the old node {0}; use only one store of each node")]
+    DuplicateStore(NodeId),
+    /// The store has never been used by a node.
+    #[error("the store is empty; check the directory, and add empty nodes with add_node after the recovery")]
+    EmptyStore,
+    /// The stores of these two old nodes belong to different clusters.
+    #[error(
+        "the stores of nodes {0} and {1} belong to different clusters, because of an earlier recovery; apply that recovery's plan \
+         to all of its nodes, leave one of the stores out, or start again from copies of the stores"
+    )]
+    DifferentClusters(NodeId, NodeId),
+    /// No survivor has a partition.
+    #[error("none of the stores has a partition; check that you have opened the right directories")]
+    NoData,
+    /// The plan does not list this new node id.
+    #[error("node {0} is not part of the plan; pass the new id with which this store was inspected")]
+    UnknownNode(NodeId),
+    /// The store is not in the state in which it was inspected for this new node id. Nothing was changed.
+    #[error(
+        "this is not the store that was inspected for node {0}, or it has changed since; check the directory, or inspect all \
+         stores again and make a new plan"
+    )]
+    StoreChanged(NodeId),
+    /// The bytes were not produced by `to_bytes` of the same type.
+    #[error("the {0} is corrupt or incomplete, or is another kind of file; copy it again as binary data")]
+    Corrupt(&'static str),
+}
+
+/// Encodes a value for another host, followed by a CRC32C of its kind and its bytes.
+fn seal(kind: &str, value: &impl Serialize) -> Bytes {
+    let bytes = encode(value);
+    [&bytes[..], &checksum(kind, &bytes).to_le_bytes()].concat().into()
+}
+
+fn unseal<T: DeserializeOwned>(kind: &'static str, bytes: &[u8]) -> Result<T, RecoveryError> {
+    let intact = bytes.split_last_chunk().filter(|(bytes, stored)| checksum(kind, bytes).to_le_bytes() == **stored);
+    intact.and_then(|(bytes, _)| decode(bytes).ok()).ok_or(RecoveryError::Corrupt(kind))
+}
+
+fn checksum(kind: &str, bytes: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(kind.as_bytes()), bytes)
+}

@@ -1,0 +1,245 @@
+//! Chooses the newest copy of every key, and rewrites a store so that it bootstraps the new cluster with those copies.
+
+use super::coverage::Unclaimed;
+use super::survivor::{Inventory, StoredReplica, Survivor};
+use super::{RecoveryError, checksum, seal, unseal};
+use crate::catalog::{Origin, alternate_zones, round_robin};
+use crate::codec::encode;
+use crate::config::{ClusterConfig, NodeSpec, REPLICAS_MAX};
+use crate::local::{Local, load_records};
+use crate::range::KeyRange;
+use crate::store::{PartitionStore, RecordChange};
+use crate::testing::MemoryStore;
+use bytes::Bytes;
+use raftyard_node::NodeId;
+use raftyard_raft::planted::{Bug, planted};
+use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::{fmt, io};
+
+const KIND: &str = "recovery plan";
+/// The bits of a generation above this many identify the recovery that has created the cluster, and are zero in any other cluster.
+/// The generations of two clusters cannot be compared.
+const GENERATION_BITS: u32 = 32;
+
+/// The partitions of a recovered cluster, and the nodes that have their data. Print the plan to see what may be lost.
+#[derive(Clone, Debug)]
+pub struct RecoveryPlan(Plan);
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Plan {
+    origin: Origin,
+    /// The condition of each partition in `origin`.
+    conditions: Vec<Condition>,
+    sessions_max: u32,
+    /// The checksum of each store's inventory, by the new id of its node.
+    stores: BTreeMap<NodeId, u32>,
+}
+
+/// A partition of the recovered cluster.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct RecoveredRange<'a> {
+    /// The partition's keys.
+    pub range: &'a KeyRange,
+    /// The new ids of the nodes that keep their copy of the keys. All other nodes delete their copies.
+    pub nodes: &'a [NodeId],
+    /// How much of the old partition has survived.
+    pub condition: Condition,
+}
+
+/// How much of a partition has survived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Condition {
+    /// A majority of the voters that the newest copy lists have survived. The copy has all acknowledged writes if the partition
+    /// had a leader among the survivors when they were shut down. A backup, or a store after a crash, may lack the latest writes.
+    Majority,
+    /// The newest copy may lack acknowledged writes.
+    Minority,
+    /// No copy has survived. The partition starts empty.
+    Lost,
+}
+
+impl RecoveryPlan {
+    /// Plans a recovery. `config` has the settings of the new cluster. Its `initial_nodes` must list exactly the new ids of the
+    /// survivors, which may keep their addresses. Its `initial_splits` are ignored.
+    ///
+    /// All stores must come from the same cluster. Raftyard detects only the stores that an earlier recovery has separated. Leave out
+    /// the store of a node that has lost its disk and was started again, because that node has bootstrapped another cluster.
+    ///
+    /// # Errors
+    /// Returns an error if the settings are invalid or do not match the survivors, if a new id has been used, if two stores belong to
+    /// the same old node or to different clusters, or if no store has a partition.
+    pub fn new(
+        config: &ClusterConfig,
+        survivors: impl IntoIterator<Item = Survivor>,
+    ) -> Result<RecoveryPlan, RecoveryError> {
+        config.validate().map_err(|error| RecoveryError::Config(error.to_string()))?;
+        let mut inventories: Vec<Inventory> = survivors.into_iter().map(|survivor| survivor.0).collect();
+        inventories.sort_by_key(|inventory| inventory.new_id);
+        let removed = check_ids(config, &inventories)?;
+        check_same_cluster(&inventories)?;
+        let (ring, sessions_max) = (alternate_zones(&config.initial_nodes), config.partitions.sessions_max);
+        let (partitions, conditions) = choose_copies(&inventories, &ring, config.replicas).into_iter().unzip();
+        let stores = inventories.iter().map(|inventory| (inventory.new_id, inventory.checksum())).collect();
+        let checksum = checksum(KIND, &encode(&(&ring, config.replicas, sessions_max, &stores)));
+        let generation = u64::from(checksum >> 1 | 1) << GENERATION_BITS;
+        let origin = Origin { ring, removed, replicas: config.replicas, checksum, generation, partitions };
+        Ok(RecoveryPlan(Plan { origin, conditions, sessions_max, stores }))
+    }
+
+    /// Returns the partitions of the recovered cluster, in the order of their keys. They cover all keys.
+    pub fn ranges(&self) -> impl Iterator<Item = RecoveredRange<'_>> {
+        let partitions = self.0.origin.partitions.iter().zip(&self.0.conditions);
+        partitions.map(|((range, nodes), &condition)| RecoveredRange { range, nodes, condition })
+    }
+
+    /// Rewrites the store of the stopped node that has the new id `node`, in one atomic and durable write. This **deletes the
+    /// store's copies that the plan has not chosen**, and the store can no longer be used in the old cluster. Applying the same
+    /// plan again has no effect.
+    ///
+    /// # Errors
+    /// Returns an error if the plan does not list the node, if the store has changed since it was inspected, or if it fails.
+    pub fn apply(&self, node: NodeId, store: &impl PartitionStore) -> Result<(), RecoveryError> {
+        let inspected = *self.0.stores.get(&node).ok_or(RecoveryError::UnknownNode(node))?;
+        let records = store.records()?;
+        let loaded = load_records(records.clone())?;
+        if (loaded.owner, loaded.recovery) == (Some(node), Some(self.0.origin.checksum)) {
+            return Ok(store.sync()?);
+        }
+        if Inventory::new(node, &loaded).is_none_or(|inventory| inventory.checksum() != inspected) {
+            return Err(RecoveryError::StoreChanged(node));
+        }
+        let mut changes: BTreeMap<Bytes, Option<Bytes>> = records.into_iter().map(|(key, _)| (key, None)).collect();
+        changes.extend(self.initial_records(node)?.into_iter().map(|(key, value)| (key, Some(value))));
+        let (mut batch, mut foreign) = (store.begin()?, Unclaimed::all());
+        for own in self.ranges().filter(|own| own.nodes.contains(&node) && own.condition != Condition::Lost) {
+            foreign.claim(own.range);
+        }
+        foreign.into_ranges().try_for_each(|range| batch.clear(&range))?;
+        batch.commit(&changes.into_iter().map(|(key, value)| RecordChange { key, value }).collect::<Vec<_>>())?;
+        Ok(store.sync()?)
+    }
+
+    /// Encodes the plan, so that you can copy it to each node.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
+        seal(KIND, &self.0)
+    }
+
+    /// Decodes the result of [`to_bytes`](RecoveryPlan::to_bytes).
+    ///
+    /// # Errors
+    /// Returns [`RecoveryError::Corrupt`] if the bytes have changed.
+    pub fn from_bytes(bytes: &[u8]) -> Result<RecoveryPlan, RecoveryError> {
+        unseal(KIND, bytes).map(RecoveryPlan)
+    }
+
+    /// Returns the records that the node would write if it bootstrapped the new cluster with an empty store.
+    fn initial_records(&self, node: NodeId) -> io::Result<Vec<(Bytes, Bytes)>> {
+        let (local, _) = Local::load(node, true, Box::new(MemoryStore::default()))?;
+        local.write(|transaction| {
+            transaction.bootstrap(self.0.origin.catalog(), self.0.sessions_max);
+            transaction.store_recovery(self.0.origin.checksum);
+            Ok(())
+        })?;
+        local.store.records()
+    }
+}
+
+/// Shows the number of partitions, and one line for each partition without a majority.
+impl fmt::Display for RecoveryPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let count = |condition| self.ranges().filter(|partition| partition.condition == condition).count();
+        let [majority, minority, lost] = [Condition::Majority, Condition::Minority, Condition::Lost].map(count);
+        write!(
+            f,
+            "Partitions with a surviving majority: {majority}, with a minority: {minority}, without a copy: {lost}"
+        )?;
+        if majority > 0 {
+            write!(
+                f,
+                "\nA majority has all acknowledged writes only if it had a leader and was then shut down cleanly"
+            )?;
+        }
+        self.ranges().try_for_each(|RecoveredRange { range, condition, .. }| match condition {
+            Condition::Majority => Ok(()),
+            Condition::Minority => write!(f, "\n{range} may lose acknowledged writes"),
+            Condition::Lost => write!(f, "\n{range} loses all of its data"),
+        })
+    }
+}
+
+/// Checks the ids of the survivors, which are sorted. Returns the ids of the old cluster.
+fn check_ids(config: &ClusterConfig, inventories: &[Inventory]) -> Result<BTreeSet<NodeId>, RecoveryError> {
+    let listed: BTreeSet<u64> = config.initial_nodes.iter().map(|node| node.id.0).collect();
+    let new_ids: Vec<u64> = inventories.iter().map(|inventory| inventory.new_id.0).collect();
+    if !listed.iter().eq(&new_ids) {
+        let listed = Vec::from_iter(listed);
+        return Err(RecoveryError::Config(format!(
+            "initial_nodes has the ids {listed:?}, but the survivors have the new ids {new_ids:?}; list each survivor once"
+        )));
+    }
+    let used: BTreeSet<NodeId> = inventories.iter().flat_map(|inventory| &inventory.used_ids).copied().collect();
+    if let Some(inventory) = inventories.iter().find(|inventory| used.contains(&inventory.new_id)) {
+        return Err(RecoveryError::NodeIdUsed(inventory.new_id));
+    }
+    let mut seen = BTreeSet::new();
+    match inventories.iter().map(|inventory| inventory.old_id).find(|id| !seen.insert(*id)) {
+        Some(id) => Err(RecoveryError::DuplicateStore(id)),
+        None => Ok(used),
+    }
+}
+
+/// Checks that there is at least one replica, and that all replicas descend from the same bootstrap or recovery.
+fn check_same_cluster(inventories: &[Inventory]) -> Result<(), RecoveryError> {
+    let cluster_of = |inventory: &Inventory| {
+        Some((inventory.old_id, inventory.replicas.first()?.descriptor.generation >> GENERATION_BITS))
+    };
+    let mut clusters = inventories.iter().filter_map(cluster_of);
+    let (first, cluster) = clusters.next().ok_or(RecoveryError::NoData)?;
+    match clusters.find(|(_, other)| *other != cluster) {
+        Some((node, _)) => Err(RecoveryError::DifferentClusters(first, node)),
+        None => Ok(()),
+    }
+}
+
+/// Returns ranges that cover all keys, in ascending order.
+///
+/// A key's partition gets a higher generation whenever the key changes its group, so the generation and the applied index order all
+/// copies of a key. An outdated replica therefore contributes only those keys of which no newer copy has survived.
+fn choose_copies(
+    inventories: &[Inventory],
+    ring: &[NodeSpec],
+    replicas: usize,
+) -> Vec<((KeyRange, Vec<NodeId>), Condition)> {
+    let (mut copies, mut hosts) = (BTreeMap::new(), BTreeSet::new());
+    for inventory in inventories {
+        for replica @ StoredReplica { descriptor, applied, .. } in &inventory.replicas {
+            let generation = if planted(Bug::RecoveryIgnoresGeneration) { 0 } else { descriptor.generation };
+            let version = Reverse((generation, *applied, descriptor.group));
+            copies.entry(version).or_insert((replica, Vec::new())).1.push(inventory.new_id);
+            hosts.insert((descriptor.group, Some(inventory.old_id)));
+        }
+    }
+    let (mut unclaimed, mut chosen) = (Unclaimed::all(), Vec::new());
+    for (StoredReplica { descriptor, members, .. }, mut nodes) in copies.into_values() {
+        let configuration = &members.configuration;
+        let has_majority =
+            configuration.has_quorum(|id| hosts.contains(&(descriptor.group, configuration.node_of(id))));
+        // This spreads the leaders.
+        let first = chosen.len() % nodes.len();
+        nodes.rotate_left(first);
+        nodes.truncate(REPLICAS_MAX);
+        for range in unclaimed.claim(&descriptor.range) {
+            let is_current = has_majority && range == descriptor.range;
+            chosen.push(((range, nodes.clone()), if is_current { Condition::Majority } else { Condition::Minority }));
+        }
+    }
+    let lost = unclaimed.into_ranges().enumerate();
+    chosen.extend(lost.map(|(index, range)| ((range, round_robin(ring, index, replicas)), Condition::Lost)));
+    chosen.sort_by(|((left, _), _), ((right, _), _)| left.start.cmp(&right.start));
+    chosen
+}

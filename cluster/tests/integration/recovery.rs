@@ -1,0 +1,186 @@
+//! Building a new cluster from the stores of an old one.
+
+use crate::{config, open, open_all, replicas_on, route, settled, spec};
+use raftyard_cluster::recovery::{Condition, RecoveryError, RecoveryPlan, Survivor};
+use raftyard_cluster::testing::{Journal, MemoryStore};
+use raftyard_cluster::{Cluster, ClusterConfig, PartitionStore, Rejection};
+use raftyard_node::NodeId;
+use raftyard_node::testing::TestCluster;
+use raftyard_testkit::wait_until;
+use std::time::Duration;
+
+fn config_of(ids: impl IntoIterator<Item = u64>) -> ClusterConfig {
+    let mut config = config(0, "");
+    config.initial_nodes = ids.into_iter().map(spec).collect();
+    config
+}
+
+fn plan(stores: &[(u64, &MemoryStore)]) -> Result<RecoveryPlan, RecoveryError> {
+    let inspect =
+        |(id, store): &(u64, &MemoryStore)| Survivor::from_bytes(&Survivor::inspect(NodeId(*id), *store)?.to_bytes());
+    let survivors = stores.iter().map(inspect).collect::<Result<Vec<_>, _>>()?;
+    RecoveryPlan::from_bytes(&RecoveryPlan::new(&config_of(stores.iter().map(|(id, _)| *id)), survivors)?.to_bytes())
+}
+
+fn recover(stores: &[(u64, &MemoryStore)]) -> RecoveryPlan {
+    let plan = plan(stores).expect("the survivors are valid");
+    stores.iter().for_each(|(id, store)| plan.apply(NodeId(*id), *store).expect("the store is unchanged"));
+    plan
+}
+
+fn append(cluster: &Cluster, keys: &str, text: &'static str) {
+    keys.chars().for_each(|key| drop(cluster.propose_exactly_once(key.to_string(), text).wait().expect("a write")));
+}
+
+fn values(cluster: &Cluster, keys: &str) -> Vec<bytes::Bytes> {
+    keys.chars().map(|key| cluster.read(key.to_string(), "").wait().expect("a read")).collect()
+}
+
+/// Returns the stores of a stopped cluster of three nodes, in which every node has the values "1" for the keys a, k and z.
+fn stopped_cluster(network: &TestCluster, config: &ClusterConfig) -> Vec<MemoryStore> {
+    let (nodes, stores) = open_all(network, 3, config);
+    append(&nodes[0], "akz", "1");
+    let copies = || stores.iter().map(|store| store.pairs().len()).sum::<usize>();
+    wait_until("all replicas have the writes", || copies() == 3 * config.replicas);
+    nodes.into_iter().for_each(|node| node.shutdown().expect("the node stops"));
+    stores
+}
+
+#[test]
+fn a_single_survivor_becomes_a_cluster_that_grows_and_bans_the_old_nodes() {
+    let (network, old_config) = (TestCluster::new(6), config(3, "hp"));
+    let stores = stopped_cluster(&network, &old_config);
+    let plan = recover(&[(4, &stores[0])]);
+    assert!(plan.ranges().all(|partition| partition.condition == Condition::Minority));
+    assert!(plan.to_string().contains("\n\"h\"..\"p\" may lose acknowledged writes"), "{plan}");
+
+    let error = Cluster::open(network.builder(NodeId(1)), old_config.clone(), stores[0].clone()).unwrap_err();
+    assert!(error.to_string().contains("start the node with its new id"), "{error}");
+    let recovered = open(&network, 4, &config_of([4]), &stores[0]);
+    let returned = [2, 3].map(|id| open(&network, id, &old_config, &stores[id as usize - 1]));
+    append(&returned[0], "k", "old");
+    append(&recovered, "k", "2");
+    assert_eq!(recovered.add_node(spec(2)).wait(), Err(Rejection::NodeExists(NodeId(2)).into()));
+    let added = [5, 6].map(|id| {
+        recovered.add_node(spec(id)).wait().unwrap();
+        open(&network, id, &config_of([4]), &MemoryStore::default())
+    });
+    settled(&added[1], "every partition has three replicas", |status| {
+        replicas_on(status, 5) + replicas_on(status, 6) == 6
+    });
+    recovered.merge(&route(&recovered, "a"), &route(&recovered, "k")).wait().unwrap();
+    recovered.shutdown().unwrap();
+    assert_eq!(values(&added[0], "akz"), ["1", "12", "1"]);
+}
+
+#[test]
+fn a_range_without_a_copy_is_reported_and_starts_empty() {
+    let (network, mut config) = (TestCluster::new(5), config(3, "hp"));
+    config.replicas = 1;
+    let stores = stopped_cluster(&network, &config);
+    let plan = recover(&[(4, &stores[0]), (5, &stores[2])]);
+    let expected = "Partitions with a surviving majority: 2, with a minority: 0, without a copy: 1\n\
+                    A majority has all acknowledged writes only if it had a leader and was then shut down cleanly\n\
+                    \"h\"..\"p\" loses all of its data";
+    assert_eq!(plan.to_string(), expected);
+    let nodes = [(4, 0), (5, 2)].map(|(id, old)| open(&network, id, &config_of([4, 5]), &stores[old]));
+    append(&nodes[1], "akz", "2");
+    assert_eq!(values(&nodes[0], "akz"), ["12", "2", "12"]);
+}
+
+#[test]
+fn backups_from_different_times_give_each_key_its_newest_copy() {
+    let network = TestCluster::new(5);
+    let (nodes, stores) = open_all(&network, 3, &config(3, ""));
+    append(&nodes[0], "az", "1");
+    wait_until("node 1 has the writes", || stores[0].pairs().len() == 2);
+    let early = stores[0].copy();
+    nodes[0].split(&route(&nodes[0], "a"), "m").wait().unwrap();
+    append(&nodes[0], "az", "2");
+    wait_until("node 2 has the writes", || stores[1].pairs().values().filter(|value| **value == "12").count() == 2);
+    let late = stores[1].copy();
+    drop(nodes);
+
+    let survivors = [(4, &early), (5, &late)];
+    assert!(recover(&survivors).ranges().all(|partition| partition.nodes == [NodeId(5)]));
+    assert!(early.pairs().is_empty());
+    let nodes = survivors.map(|(id, store)| open(&network, id, &config_of([4, 5]), store));
+    settled(&nodes[0], "the partitions are replicated", |status| replicas_on(status, 4) == 2);
+    assert_eq!(values(&nodes[0], "az"), ["12", "12"]);
+}
+
+#[test]
+fn stores_that_a_recovery_has_separated_cannot_be_recovered_together() {
+    let stores = stopped_cluster(&TestCluster::new(3), &config(3, ""));
+    recover(&[(4, &stores[0])]);
+    recover(&[(5, &stores[1])]);
+    for (store, id) in [(&stores[1], 5), (&stores[2], 3)] {
+        let error = plan(&[(6, &stores[0]), (7, store)]).unwrap_err();
+        assert!(matches!(error, RecoveryError::DifferentClusters(NodeId(4), other) if other.0 == id), "{error}");
+    }
+    assert!(recover(&[(6, &stores[0])]).ranges().all(|partition| partition.condition == Condition::Majority));
+}
+
+#[test]
+fn a_recovered_node_ignores_the_catalog_of_the_old_cluster() {
+    let (network, mut config) = (TestCluster::new(7), config(5, "hp"));
+    let (mut old, stores) = open_all(&network, 5, &config);
+    append(&old[0], "akz", "1");
+    wait_until("all replicas have the writes", || stores.iter().map(|store| store.pairs().len()).sum::<usize>() == 9);
+    old.truncate(3);
+    let plan = recover(&[(6, &stores[3]), (7, &stores[4])]);
+    let before = stores[3].pairs();
+    // Node 6 has the old settings, and its own catalog has no leader without node 7.
+    config.partitions.request_timeout = Duration::from_secs(2);
+    let status = open(&network, 6, &config, &stores[3]).status().wait();
+    assert!(status.is_err(), "{plan}: {status:?}");
+    assert_eq!(stores[3].pairs(), before, "{plan}");
+}
+
+#[test]
+fn mistakes_are_rejected_and_change_nothing() {
+    let (network, config) = (TestCluster::new(3), config(3, "hp"));
+    let stores = stopped_cluster(&network, &config);
+    let before = (stores[0].records().unwrap(), stores[0].pairs());
+    let error = |survivors: &[(u64, &MemoryStore)]| plan(survivors).unwrap_err();
+    assert!(matches!(error(&[(3, &stores[0])]), RecoveryError::NodeIdUsed(NodeId(3))));
+    assert!(matches!(error(&[(4, &stores[0]), (5, &stores[0])]), RecoveryError::DuplicateStore(NodeId(1))));
+    assert!(matches!(error(&[(4, &stores[0]), (5, &MemoryStore::default())]), RecoveryError::EmptyStore));
+    let survivor = Survivor::inspect(NodeId(4), &stores[0]).unwrap();
+    for (ids, count) in [(4..6, 1), (5..6, 1), (4..5, 2), (4..5, 0)] {
+        let result = RecoveryPlan::new(&config_of(ids), vec![survivor.clone(); count]);
+        assert!(matches!(result, Err(RecoveryError::Config(_))), "{result:?}");
+    }
+
+    let both = plan(&[(4, &stores[0]), (5, &stores[1])]).unwrap();
+    let bytes = both.to_bytes();
+    for wrong in [&bytes[..bytes.len() - 1], &[&bytes[..], b"\n"].concat(), &survivor.to_bytes(), b""] {
+        assert!(matches!(RecoveryPlan::from_bytes(wrong), Err(RecoveryError::Corrupt(_))));
+    }
+    assert!(matches!(both.apply(NodeId(1), &stores[0]), Err(RecoveryError::UnknownNode(NodeId(1)))));
+    assert!(matches!(both.apply(NodeId(5), &stores[0]), Err(RecoveryError::StoreChanged(NodeId(5)))));
+    assert_eq!((stores[0].records().unwrap(), stores[0].pairs()), before);
+
+    let restarted = [2, 3].map(|id| open(&network, id, &config, &stores[id as usize - 1]));
+    append(&restarted[0], "a", "2");
+    wait_until("node 2 has the write", || stores[1].pairs()[&b"a"[..]] == "12");
+    drop(restarted);
+    assert!(matches!(both.apply(NodeId(5), &stores[1]), Err(RecoveryError::StoreChanged(NodeId(5)))));
+
+    let alone = recover(&[(4, &stores[0])]);
+    alone.apply(NodeId(4), &stores[0]).unwrap();
+    assert!(matches!(both.apply(NodeId(4), &stores[0]), Err(RecoveryError::StoreChanged(NodeId(4)))));
+    assert_eq!(stores[0].pairs(), before.1);
+}
+
+#[test]
+fn a_shutdown_and_a_recovery_leave_no_unsynced_writes() {
+    let (network, journal) = (TestCluster::new(2), Journal::default());
+    let store = || journal.recover(MemoryStore::default()).unwrap();
+    let cluster = Cluster::open(network.builder(NodeId(1)), config(1, ""), store()).unwrap();
+    append(&cluster, "a", "1");
+    cluster.shutdown().unwrap();
+    let plan = RecoveryPlan::new(&config_of([2]), [Survivor::inspect(NodeId(2), &store()).unwrap()]).unwrap();
+    plan.apply(NodeId(2), &store()).unwrap();
+    assert_eq!(values(&Cluster::open(network.builder(NodeId(2)), config_of([2]), store()).unwrap(), "a"), ["1"]);
+}
