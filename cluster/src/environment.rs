@@ -1,6 +1,7 @@
 //! Time and threads. All other code reaches them through [`Environment`], so that the simulator can run it deterministically.
 
 use futures_lite::future::block_on;
+use raftyard_node::Pending;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
@@ -79,7 +80,10 @@ impl<T> Operation<T> {
 
     /// Blocks this thread until the result is available. Do not call this on an async executor.
     pub fn wait(self) -> T {
-        block_on(self.0)
+        let result = block_on(self.0);
+        // The operation has awaited replies from the node, which marks this thread as an executor's. Dropping a node on such a thread
+        // does not wait for it to stop. A blocking wait removes the mark.
+        Pending::ready(result).wait()
     }
 }
 

@@ -43,7 +43,7 @@ impl<T> Pending<T> {
 
     /// Wraps a result that is already available.
     ///
-    /// This constructor exists for `raftyard-beacon`, and is not part of the stable API.
+    /// This constructor exists for `raftyard-beacon` and `raftyard-cluster`, and is not part of the stable API.
     #[doc(hidden)]
     pub fn ready(result: T) -> Pending<T> {
         Pending { state: State::Ready(result), lost: || unreachable!("the result is known") }

@@ -98,3 +98,14 @@ fn a_power_failure_drops_unsynced_writes_and_the_log_restores_them() {
     assert_eq!(recovered.pairs()[&b"z"[..]], "1");
     assert_eq!(open(&MemoryStore::default()).read("z", "").wait().unwrap(), "12");
 }
+
+#[test]
+fn dropping_a_cluster_after_a_blocking_wait_stops_its_node() {
+    let (network, store) = (TestCluster::new(1), MemoryStore::default());
+    let cluster = crate::open(&network, 1, &config(1, ""), &store);
+    let group = cluster.node().group(route(&cluster, "a").group());
+    cluster.propose("a", "1").wait().unwrap();
+    drop(cluster);
+    let status = futures_lite::future::block_on(futures_lite::future::poll_once(group.status()));
+    assert!(matches!(status, Some(Err(_))), "{status:?}");
+}
