@@ -6,7 +6,7 @@ use crate::controller::Controller;
 use crate::environment::{BoxFuture, Environment, Host, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::Local;
-use crate::partition::{Members, Phase, Record};
+use crate::partition::{Members, Record};
 use crate::range::{Descriptor, KeyRange};
 use crate::router::{Router, check_merge, check_split};
 use crate::store::PartitionStore;
@@ -150,11 +150,7 @@ impl PartitionedNode {
     /// Returns the partitions whose data is on this node, in the order of their keys.
     #[must_use]
     pub fn local_partitions(&self) -> Vec<Descriptor> {
-        let table = self.router.local.table();
-        let owners = table.values().filter(|hosted| hosted.record.phase != Phase::Merged);
-        let mut partitions: Vec<_> = owners.map(|hosted| hosted.record.descriptor.clone()).collect();
-        partitions.sort_by(|left, right| left.range.start.cmp(&right.range.start));
-        partitions
+        self.router.local.table().owners().map(|hosted| hosted.record.descriptor.clone()).collect()
     }
 
     /// Splits a partition, and returns both parts. The keys from `key` on move to the new group `child`, which has the same members.

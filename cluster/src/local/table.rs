@@ -36,6 +36,11 @@ impl Table {
         self.partitions.values()
     }
 
+    /// The partitions that own keys, in the order of their keys.
+    pub(crate) fn owners(&self) -> impl Iterator<Item = &Hosted> {
+        self.owners.values().map(|group| &self.partitions[group])
+    }
+
     /// The partitions that own a key in `range`.
     pub(crate) fn overlapping<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = GroupId> + 'a {
         let before = self.owners.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();

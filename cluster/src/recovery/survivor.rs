@@ -1,9 +1,9 @@
-//! What a recovery needs to know about one store.
+//! Describes the partitions and the node ids in one store, as the input of a recovery plan.
 
 use super::{RecoveryError, checksum, seal, unseal};
 use crate::codec::encode;
 use crate::local::{Hosted, Loaded, load_records};
-use crate::partition::{Members, Phase};
+use crate::partition::Members;
 use crate::range::Descriptor;
 use crate::store::PartitionStore;
 use bytes::Bytes;
@@ -71,9 +71,7 @@ impl Inventory {
             members: record.members.clone(),
             applied: position.index,
         };
-        let owners = loaded.table.values().filter(|hosted| hosted.record.phase != Phase::Merged);
-        let mut replicas: Vec<StoredReplica> = owners.map(describe).collect();
-        replicas.sort_by(|left, right| left.descriptor.range.start.cmp(&right.descriptor.range.start));
+        let replicas: Vec<StoredReplica> = loaded.table.owners().map(describe).collect();
         let heads = loaded.seen_head.iter().chain(loaded.catalog.as_ref().map(|catalog| &catalog.head));
         let listed = heads.flat_map(|head| head.nodes.keys().chain(&head.removed)).copied();
         let members = replicas.iter().flat_map(|replica| replica.members.nodes());
