@@ -68,7 +68,7 @@ impl World {
 
     /// Called after a write to a node's store. Recovers copies of some stores, and checks that no key loses its newest value.
     pub(super) fn maybe_rehearse_recovery(&mut self, node: usize) -> Result<(), String> {
-        let Rehearsals { rng, backups, .. } = &mut self.partitions.rehearsals;
+        let Rehearsals { rng, backups } = &mut self.partitions.rehearsals;
         if rng.below(CHECKS_PER_REHEARSAL) > 0 {
             return Ok(());
         }
@@ -87,13 +87,15 @@ impl World {
         if stores.is_empty() {
             return Ok(());
         }
-        let (before, ranges): (Vec<_>, Vec<_>) = stores.iter().map(|store| (store.pairs(), owned_keys(store))).unzip();
+        let contents = || -> (Vec<_>, Vec<_>) { stores.iter().map(|store| (store.pairs(), owned_keys(store))).unzip() };
+        let (before, ranges) = contents();
         let config = ClusterConfig::new((1..=stores.len() as u64).map(|id| node_spec(NodeId(2 * OTHER_IDS + id))));
         let plan = match recover(&config, &stores) {
             Err(RecoveryError::NoData) if before.iter().all(BTreeMap::is_empty) => return Ok(()),
             result => result.map_err(|error| format!("a recovery has failed: {error}"))?,
         };
         self.coverage.record("recovery rehearsed");
+        let (after, owned) = contents();
         for key in 1..=KEYS {
             // Writes only append, so the longest value is the newest.
             let newest = before.iter().filter_map(|pairs| pairs.get(&[key][..])).max_by_key(|value| value.len());
@@ -112,10 +114,10 @@ impl World {
             } else if !old_ranges.contains(&partition.range) {
                 self.coverage.record("recovery used part of a copy");
             }
-            for (spec, store) in config.initial_nodes.iter().zip(&stores) {
+            for (spec, (pairs, owned)) in config.initial_nodes.iter().zip(after.iter().zip(&owned)) {
                 let is_member = partition.nodes.contains(&spec.id);
-                let (value, is_owner) = (store.pairs().remove(&[key][..]), owned_keys(store).contains_key(&key));
-                if (value.as_ref(), is_owner) != (newest.filter(|_| is_member), is_member) {
+                let (value, is_owner) = (pairs.get(&[key][..]), owned.contains_key(&key));
+                if (value, is_owner) != (newest.filter(|_| is_member), is_member) {
                     return Err(format!(
                         "after a recovery, node {} has {value:?} for key {key} of {partition:?}, whose newest value was {newest:?}",
                         spec.id
