@@ -39,9 +39,10 @@ run_independent_checks() {
     step bash scripts/lint.sh
     # The simulator must find these planted bugs, and must pass without them. One build serves both runs.
     step bash scripts/bugs.sh 1,3,4,5,170,171,180,184,188,192 0..2000
-    step target/planted/release/raftyard-sim sim --seeds 0..1000
-    step target/planted/release/raftyard-sim sim --partitions --seeds 0..100
     step bash scripts/instructions.sh
+    # These runs overlap with the tests, which run real clusters. They must use only the CPU time that the tests leave idle.
+    step nice -n 19 target/planted/release/raftyard-sim sim --seeds 0..1000
+    step nice -n 19 target/planted/release/raftyard-sim sim --partitions --seeds 0..100
 }
 
 # Each of these builds compiles the workspace again, which does not fit into the 45 minutes that CI has on two cores.
@@ -96,14 +97,6 @@ for crate in glommio-ng mimalloc cc clap indicatif hdrhistogram serde_json toml 
     fi
 done
 step cargo test --workspace --locked --no-run
-
-# The tests run real clusters, so they get the CPUs to themselves.
-status=0
-wait "$independent_checks" || status=$?
-trap - EXIT
-cat target/independent-checks.log
-((status == 0)) || exit "$status"
-
 step cargo test --workspace --locked
 # Check the metrics and the example files with the tools that read them.
 for tool in promtool systemd-analyze; do
@@ -124,4 +117,10 @@ fi
 RAFTYARD_TEST_ENGINES=1 step cargo test --workspace --locked --test core -- --skip driver::
 # Test the beacon against Python members, using the binary that the tests built.
 step bash scripts/beacon.sh python target/debug/raftyard
+
+status=0
+wait "$independent_checks" || status=$?
+trap - EXIT
+cat target/independent-checks.log
+((status == 0)) || exit "$status"
 echo "== all passed"
