@@ -282,3 +282,37 @@ fn a_journal_drops_the_unsynced_writes_and_the_log_replays_them() {
     let node = start(store);
     assert_eq!(eventually("a write", || node.group(GROUP).propose("c").wait().ok()).response, "abc");
 }
+
+#[test]
+fn a_journal_rejects_a_store_that_already_has_the_data() {
+    let (cluster, journal, first) = (TestCluster::new(1), StoreJournal::default(), Recorder::default());
+    let reused = Recorder { state: Arc::clone(&first.state), ..Recorder::default() };
+    let store = Arc::new(journal.recover(first).unwrap());
+    let node = cluster.builder(NodeId(1)).open_store(store.clone()).unwrap();
+    create(&node, GROUP);
+    store.sync().unwrap();
+    cluster.lose_power(node);
+
+    let error = journal.recover(reused).err().unwrap().to_string();
+    assert!(error.starts_with("the store opens group 1 at index 2 instead of 0"), "{error}");
+}
+
+#[test]
+fn a_journal_counts_a_write_as_synced_if_the_sync_starts_while_the_write_is_in_flight() {
+    let (cluster, journal) = (TestCluster::new(1), StoreJournal::default());
+    let store = Arc::new(journal.recover(Recorder::default()).unwrap());
+    let node = cluster.builder(NodeId(1)).open_store(store.clone()).unwrap();
+    create(&node, GROUP);
+    let (gate, batches) = (store.inner().gate.write().unwrap(), store.inner().state().batches.len());
+    let write = node.group(GROUP).propose("b");
+    wait_until("the write has started", || store.inner().state().batches.len() > batches);
+    std::thread::scope(|scope| {
+        let sync = scope.spawn(|| store.sync().unwrap());
+        // This gives a sync that does not wait for the write the time to finish.
+        let write = write.wait_timeout(Duration::from_millis(100)).unwrap_err();
+        drop(gate);
+        sync.join().unwrap();
+        write.wait().unwrap();
+    });
+    assert_eq!(journal.unsynced(), 0);
+}

@@ -24,7 +24,7 @@ struct Calls {
 
 #[derive(Debug)]
 enum Call {
-    Open,
+    Open(LogPosition),
     Apply(Vec<Entry>),
     Install { header: Vec<u8>, data: Vec<u8>, base: Base },
     Destroy,
@@ -35,7 +35,8 @@ impl StoreJournal {
     /// state at each call, which is usually empty. The node that used the previous store must have stopped.
     ///
     /// # Errors
-    /// Returns the errors of the store. Also returns an error if the store does not accept a snapshot that it has accepted before.
+    /// Returns the errors of the store. Also returns an error if the store does not behave as it did before: it opens a group at
+    /// another position, or does not accept a snapshot.
     pub fn recover<S: Store>(&self, store: S) -> io::Result<JournaledStore<S>> {
         let Calls { all, synced } = &mut *self.lock();
         all.truncate(*synced);
@@ -47,7 +48,7 @@ impl StoreJournal {
     #[must_use]
     pub fn unsynced(&self) -> usize {
         let calls = self.lock();
-        calls.all[calls.synced..].iter().filter(|(_, call)| !matches!(call, Call::Open)).count()
+        calls.all[calls.synced..].iter().filter(|(_, call)| !matches!(call, Call::Open(_))).count()
     }
 
     fn lock(&self) -> MutexGuard<'_, Calls> {
@@ -55,16 +56,22 @@ impl StoreJournal {
     }
 
     /// Holds the lock during the write, so that a sync cannot miss a write that is already visible.
-    fn record<T>(&self, group: GroupId, call: Call, write: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    fn record(&self, group: GroupId, call: Call, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut calls = self.lock();
-        write().inspect(|_| calls.all.push((group, call)))
+        write().map(|()| calls.all.push((group, call)))
     }
 }
 
 impl Call {
     fn replay(&self, group: GroupId, store: &impl Store) -> io::Result<()> {
         match self {
-            Call::Open => store.open(group).map(drop),
+            Call::Open(recorded) => match store.open(group)? {
+                position if position == *recorded => Ok(()),
+                position => Err(io::Error::other(format!(
+                    "the store opens group {group} at index {} instead of {}: pass a store that is in its original state",
+                    position.index, recorded.index
+                ))),
+            },
             Call::Apply(entries) => {
                 let mut result = Ok(Responses::default());
                 store.apply(&mut [GroupBatch { group, entries, result: &mut result }])?;
@@ -100,7 +107,8 @@ impl<S> JournaledStore<S> {
 
 impl<S: Store> Store for JournaledStore<S> {
     fn open(&self, group: GroupId) -> io::Result<LogPosition> {
-        self.journal.record(group, Call::Open, || self.store.open(group))
+        let mut calls = self.journal.lock();
+        self.store.open(group).inspect(|position| calls.all.push((group, Call::Open(*position))))
     }
 
     fn members(&self, group: GroupId) -> io::Result<Option<(Configuration, LogIndex)>> {
