@@ -344,6 +344,29 @@ mod tests {
     }
 
     #[test]
+    fn stop_wakes_another_caller_that_waits_for_a_job_that_it_drops() {
+        // The test takes the steps of the only worker thread.
+        let mut threads = Threads::<Work>::new(0);
+        threads.count = 1;
+        let (threads, [running, queued]) = (Arc::new(threads), [1, 2].map(|group| Lane::of(GroupId(group))));
+        threads.run(running, Box::new(|| ()));
+        threads.queue.lock().ready.clear();
+        let (first, (stopped, has_stopped)) = (Arc::clone(&threads), mpsc::channel());
+        std::thread::spawn(move || {
+            first.stop();
+            stopped.send(())
+        });
+        while !threads.queue.lock().is_stopping {
+            std::thread::yield_now();
+        }
+        threads.run(queued, Box::new(|| ()));
+        threads.queue.lock().advance(running);
+
+        threads.stop();
+        assert_eq!(has_stopped.recv_timeout(std::time::Duration::from_secs(30)), Ok(()));
+    }
+
+    #[test]
     fn queued_jobs_complete_after_the_pool_is_dropped() {
         let threads = Threads::<Work>::new(1);
         let (say, hear) = mpsc::channel();
