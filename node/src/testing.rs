@@ -20,6 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+pub use raftyard_runtime::engine::{EngineJournal, JournaledEngines};
 pub use raftyard_runtime::store::{JournaledStore, StoreJournal};
 
 /// A cluster of in-memory nodes, together with their disks and their network.
@@ -182,7 +183,7 @@ impl TestCluster {
     /// complete. You can then [open](TestCluster::open) the node again.
     ///
     /// Unlike in a real power failure, an engine finishes the call that it is executing. The engine then receives no
-    /// further calls. Use a [`StoreJournal`] to drop the unsynced writes of a store as well.
+    /// further calls. Use a [`StoreJournal`] or an [`EngineJournal`] to drop your storage's unsynced writes as well.
     ///
     /// # Examples
     ///

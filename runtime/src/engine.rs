@@ -1,6 +1,10 @@
 //! State machines that may block, such as storage engines. They run on separate threads, so that a core never waits for
 //! them.
 
+mod journal;
+
+pub use journal::{EngineJournal, JournaledEngines};
+
 use crate::consistency::Checksum;
 use crate::core::jobs::Job;
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};

@@ -15,6 +15,7 @@ mod busy_polling;
 mod calls;
 mod consistency_checks;
 mod crashes;
+mod engine_journal;
 mod engines;
 mod events;
 mod forwarding;
