@@ -72,3 +72,9 @@ fn partitions_survive_a_few_storms_deterministically() {
     }
     assert_eq!(run(0), run(0));
 }
+
+/// In this schedule a node is killed while it removes a replica whose snapshot did not list it as a member.
+#[test]
+fn an_interrupted_removal_is_not_reported_as_data_loss() {
+    run_partitions(1228, false).unwrap_or_else(|violation| panic!("{violation}"));
+}

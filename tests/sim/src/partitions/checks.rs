@@ -25,6 +25,9 @@ pub(super) struct Ownership {
     /// The groups that a node has deleted. Their replicas may outlive their data until the removal is durable. The value is
     /// the id of the replica at the last deletion, if the node had a replica.
     deleted: BTreeMap<(usize, GroupId), Option<ReplicaId>>,
+    /// The replica that last ran over a node's data of a partition. The data does not name that replica if it is from a snapshot
+    /// that is older than the replica's membership.
+    last_replicas: BTreeMap<(usize, GroupId), ReplicaId>,
 }
 
 impl Ownership {
@@ -101,9 +104,15 @@ impl World {
         if let Some((key, _)) = pairs.pop_first().filter(|_| !self.nodes[node].lost) {
             return Err(format!("node {}: key {key:?} belongs to none of its partitions", node + 1));
         }
-        self.partitions.ownership.hosted.insert(node, hosted);
+        self.record_hosted(node, hosted);
         self.partitions.ownership.check_owners()?;
         self.maybe_rehearse_recovery(node)
+    }
+
+    fn record_hosted(&mut self, node: usize, hosted: BTreeMap<GroupId, StoredPartition>) {
+        let running = hosted.keys().filter_map(|group| self.nodes[node].core.as_ref()?.replica(*group));
+        self.partitions.ownership.last_replicas.extend(running.map(|raft| ((node, raft.group()), raft.replica())));
+        self.partitions.ownership.hosted.insert(node, hosted);
     }
 
     fn record_changes(&mut self, node: usize, hosted: &BTreeMap<GroupId, StoredPartition>, is_snapshot: bool) {
@@ -150,13 +159,14 @@ impl World {
     fn record_deletion(&mut self, node: usize, group: GroupId, member: Option<ReplicaId>) {
         self.log(|_| format!("node {} deletes group {group}", node + 1));
         let running = self.nodes[node].core.as_ref().and_then(|cores| cores.replica(group)).map(Raft::replica);
-        self.partitions.ownership.deleted.insert((node, group), running.or(member));
+        let last = self.partitions.ownership.last_replicas.remove(&(node, group));
+        self.partitions.ownership.deleted.insert((node, group), running.or(member).or(last));
     }
 
     /// Checks that a node whose disks are intact has the data of all its replicas after a restart.
     pub(super) fn check_started(&mut self, node: usize) -> Result<(), String> {
         let hosted = self.stored_partitions(node);
-        self.partitions.ownership.hosted.insert(node, hosted);
+        self.record_hosted(node, hosted);
         let deleted = &self.partitions.ownership.deleted;
         let is_excused = |group: GroupId| deleted.contains_key(&(node, group)) || self.nodes[node].corrupted;
         match self.failures(node).into_iter().find(|(group, _)| !is_excused(*group)) {
