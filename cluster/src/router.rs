@@ -10,6 +10,7 @@ use crate::partition::{ClientId, Command, KEY_BYTES_MAX, Members, Phase, Query, 
 use crate::range::Descriptor;
 use crate::routes::{Destination, Routes};
 use bytes::Bytes;
+use futures_lite::FutureExt;
 use raftyard_node::errors::{ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable};
 use raftyard_node::{Configuration, GroupId, Node, NodeId, ReadMode};
 use std::io;
@@ -355,6 +356,7 @@ impl Attempts<'_> {
                 MissKind::Permanent => return Err(RequestError::Unknown(miss.cause)),
                 MissKind::Unknown if !self.is_repeatable => return Err(RequestError::Unknown(miss.cause)),
                 _ if miss.leader.is_some() && !std::mem::replace(&mut was_redirected, true) => {}
+                _ if miss.retry_after.is_none() => self.pause_until_elected(group, &miss.cause).await?,
                 _ => self.pause(&miss.cause, miss.retry_after).await?,
             }
         }
@@ -406,6 +408,18 @@ impl Attempts<'_> {
         }
         let continues = self.backoff.pause_at_least(retry_after.unwrap_or_default()).await;
         if continues { Ok(()) } else { Err(self.give_up(cause.to_owned())) }
+    }
+
+    /// Pauses, but continues as soon as this node's replica of the group learns of a leader.
+    async fn pause_until_elected(&mut self, group: GroupId, cause: &str) -> Result<(), RequestError> {
+        let Some(election) = self.router.local.activities().watch_election(group) else {
+            return self.pause(cause, None).await;
+        };
+        let elected = async {
+            election.recv_async().await.unwrap_or_default();
+            Ok(())
+        };
+        self.pause(cause, None).or(elected).await
     }
 
     fn give_up(&self, mut cause: String) -> RequestError {

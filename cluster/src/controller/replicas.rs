@@ -141,6 +141,8 @@ impl Controller {
         local.activities().note_adopted(group);
         if let Some(parent) = led_parent {
             self.campaign(parent, group).await;
+            // A follower learns only of the commits of entries that it has acknowledged, so the slowest one may have missed it.
+            self.announce_commit(parent);
         }
         Work::Pending
     }

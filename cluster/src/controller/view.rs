@@ -232,6 +232,8 @@ impl ClusterLink {
 
     pub(super) async fn send_reports(&self) {
         while self.has_reports.1.recv_async().await.is_ok() {
+            // One entry then reports both halves of a split, and its writes do not compete with the child's election.
+            self.router.environment.sleep(self.router.config.poll_interval / REFRESHES_MAX).await;
             loop {
                 let batch =
                     take_message(self.message_bytes, || lock(&self.reports).pop_first().map(|(_, report)| report));

@@ -33,6 +33,8 @@ pub(crate) struct Activities {
     busy: BTreeSet<GroupId>,
     woken: BTreeSet<GroupId>,
     controller: Option<Waker>,
+    /// The channels of the replicas whose leader a request is waiting for. Nothing is sent: dropping a sender wakes all receivers.
+    elections: FxHashMap<GroupId, (flume::Sender<()>, flume::Receiver<()>)>,
 }
 
 impl Activities {
@@ -58,6 +60,12 @@ impl Activities {
     pub(crate) fn take_woken(&mut self, controller: &Waker) -> BTreeSet<GroupId> {
         self.controller = Some(controller.clone());
         std::mem::take(&mut self.woken)
+    }
+
+    /// If this node has a replica of the group that knows no leader, returns a channel that closes when that is no longer the case.
+    pub(crate) fn watch_election(&mut self, group: GroupId) -> Option<flume::Receiver<()>> {
+        self.groups.get(&group).filter(|activity| !activity.has_leader)?;
+        Some(self.elections.entry(group).or_insert_with(|| flume::bounded(0)).1.clone())
     }
 
     /// Ends a window of load measurement. A leader is measured after `bytes_step` of writes, when its writes stop, and when its
@@ -113,6 +121,9 @@ impl Activities {
     pub(super) fn note_leader(&mut self, group: GroupId, has_leader: bool, leads: bool) {
         let activity = self.groups.entry(group).or_default();
         (activity.has_leader, activity.leads) = (has_leader, leads);
+        if has_leader {
+            self.elections.remove(&group);
+        }
         self.wake(group);
     }
 
@@ -126,5 +137,36 @@ impl Activities {
 
     pub(super) fn remove(&mut self, group: GroupId) {
         self.groups.remove(&group);
+        self.elections.remove(&group);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GROUP: GroupId = GroupId(3);
+
+    #[test]
+    fn a_request_that_waits_for_an_election_wakes_when_a_leader_is_known() {
+        let mut activities = Activities::default();
+        assert!(activities.watch_election(GROUP).is_none(), "a node without a replica would never wake the request");
+        activities.note_split(GroupId(2), GROUP);
+        let elections = [(); 2].map(|()| activities.watch_election(GROUP).unwrap());
+        activities.note_opened(GROUP, true);
+        activities.note_leader(GROUP, false, false);
+        assert!(!elections.iter().any(flume::Receiver::is_disconnected));
+        activities.note_leader(GROUP, true, false);
+        assert!(elections.iter().all(flume::Receiver::is_disconnected));
+        assert!(activities.watch_election(GROUP).is_none());
+    }
+
+    #[test]
+    fn a_request_that_waits_for_an_election_wakes_when_the_replica_is_removed() {
+        let mut activities = Activities::default();
+        activities.note_opened(GROUP, true);
+        let election = activities.watch_election(GROUP).unwrap();
+        activities.remove(GROUP);
+        assert!(election.is_disconnected());
     }
 }
