@@ -7,6 +7,7 @@
 mod activity;
 mod apply;
 mod children;
+mod positions;
 mod records;
 mod snapshots;
 mod table;

@@ -1,12 +1,13 @@
 //! The keys of the records in the application's store, and reading the records at startup.
 
+use super::positions::StoredPositions;
 use super::{Hosted, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
-use crate::codec::{corrupt, decode, encode};
+use crate::codec::{decode, encode};
 use crate::partition::{ClientId, Phase, Record, Sessions};
 use crate::range::Descriptor;
 use bytes::Bytes;
-use raftyard_node::entries::{LogIndex, LogPosition, Term};
+use raftyard_node::entries::LogPosition;
 use raftyard_node::{Configuration, GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ pub(crate) enum Key {
     Owner,
     /// `(Record, bool)`. The flag is `Hosted::is_detached`.
     Partition(GroupId),
-    /// `(LogIndex, Term)`. It is separate from the partition's record, because every batch writes it.
+    /// `(LogIndex, Term)`. It is separate from the partition's record, because it changes with every command.
     Position(GroupId),
     /// `LastCommand`.
     Session(GroupId, ClientId),
@@ -32,6 +33,8 @@ pub(crate) enum Key {
     SeenHead,
     /// `u32`. The checksum of the recovery plan that has rewritten this store.
     Recovery,
+    /// The positions of a block of partitions, as `positions.rs` describes.
+    Positions(u64),
 }
 
 #[derive(Default)]
@@ -49,13 +52,14 @@ pub(super) fn encode_position(position: LogPosition) -> Bytes {
 }
 
 pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
-    let (mut loaded, mut positions) = (Loaded::default(), BTreeMap::new());
+    let (mut loaded, mut positions) = (Loaded::default(), StoredPositions::default());
     let (mut partitions, mut head, mut entries) = (Vec::new(), None, Vec::new());
     for (key, value) in records {
         match decode(&key)? {
             Key::Owner => loaded.owner = Some(decode(&value)?),
             Key::Partition(_) => partitions.push(decode::<(Arc<Record>, bool)>(&value)?),
-            Key::Position(group) => positions.extend([(group, decode::<(LogIndex, Term)>(&value)?)]),
+            Key::Position(group) => positions.read_position(group, &value)?,
+            Key::Positions(block) => positions.read_block(block, &value)?,
             Key::Session(group, client) => {
                 loaded.sessions.entry(group).or_default().insert(client, decode(&value)?);
             }
@@ -65,15 +69,12 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::Recovery => loaded.recovery = Some(decode(&value)?),
         }
     }
-    let position = |group| match positions.get(&group) {
-        Some(&(index, term)) => Ok(LogPosition { index, term }),
-        None => Err(corrupt(&format!("the position of group {group} is missing"))),
-    };
     for (record, is_detached) in partitions {
         let group = record.group();
-        loaded.table.set(group, Some(Hosted { record, position: position(group)?, is_detached }));
+        loaded.table.set(group, Some(Hosted { record, position: positions.get(group)?, is_detached }));
     }
-    loaded.catalog = head.map(|head| io::Result::Ok(Catalog::new(position(CATALOG)?, head, entries))).transpose()?;
+    loaded.catalog =
+        head.map(|head| io::Result::Ok(Catalog::new(positions.get(CATALOG)?, head, entries))).transpose()?;
     Ok(loaded)
 }
 

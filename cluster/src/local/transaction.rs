@@ -1,7 +1,7 @@
 //! Atomic writes to the store. Changes to partitions become visible to other threads only when the store has committed them.
 
 use super::records::{self, Key, encode_position};
-use super::{Hosted, Local};
+use super::{Hosted, Local, positions};
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::encode;
 use crate::lock;
@@ -68,7 +68,7 @@ impl<'a> Transaction<'a> {
 
     /// Writes the changes so far, and starts a new batch.
     pub(super) fn commit(&mut self) -> io::Result<()> {
-        if self.batch.is_none() && self.records.is_empty() {
+        if self.batch.is_none() && self.records.is_empty() && self.partitions.is_empty() {
             return Ok(());
         }
         let batch = self.batch.take().map_or_else(|| self.local.store.begin(), Ok)?;
@@ -80,6 +80,7 @@ impl<'a> Transaction<'a> {
         if !std::mem::replace(&mut self.writer.has_owner, true) {
             self.records.insert(Key::Owner, Some(encode(&self.local.own)));
         }
+        positions::store(&self.local.table(), &self.partitions, &mut self.records);
         let records = std::mem::take(&mut self.records).into_iter();
         write(&records.map(|(key, value)| RecordChange { key: encode(&key), value }).collect::<Vec<_>>())?;
         let (mut table, mut changed) = (self.local.table(), Vec::new());
@@ -129,9 +130,7 @@ impl<'a> Transaction<'a> {
 
     /// Stores a partition whose record has not changed.
     pub(super) fn advance(&mut self, hosted: Hosted) {
-        let group = hosted.record.group();
-        self.records.insert(Key::Position(group), Some(encode_position(hosted.position)));
-        self.partitions.insert(group, Some(hosted));
+        self.partitions.insert(hosted.record.group(), Some(hosted));
     }
 
     pub(super) fn detach(&mut self, group: GroupId) {
@@ -158,7 +157,7 @@ impl<'a> Transaction<'a> {
                 self.clear(&record.descriptor.range)?;
             }
             self.clear_sessions(group);
-            self.records.extend([(Key::Partition(group), None), (Key::Position(group), None)]);
+            self.records.insert(Key::Partition(group), None);
             self.partitions.insert(group, None);
         }
         self.local.activities().remove(group);

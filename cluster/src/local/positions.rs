@@ -1,0 +1,102 @@
+//! Stores the applied positions of the partitions.
+//!
+//! Every write must store the position of each partition that it touches. With one record per partition, a busy node would write as
+//! many records as keys. A write that touches several partitions of one *block* of consecutive group ids therefore stores a single
+//! record with the positions of that whole block.
+//!
+//! A partition's position is the higher one of its own record and its block's record. Neither may ever be above the true position,
+//! so both are rewritten when a partition is deleted or its position decreases.
+
+use super::records::{Key, encode_position};
+use super::{Hosted, Table};
+use crate::codec::{corrupt, decode, encode};
+use bytes::Bytes;
+use raftyard_node::GroupId;
+use raftyard_node::entries::{LogIndex, LogPosition, Term};
+use std::collections::BTreeMap;
+use std::io;
+
+/// The number of group ids in a block. It is part of the stored format.
+const BLOCK_GROUPS: u64 = 32;
+/// The number of changed positions from which the record of their block is cheaper than their own records.
+const PACKED_MIN: usize = 3;
+
+/// The positions in a block, each with the offset of its group id.
+type Block = Vec<(u8, LogIndex, Term)>;
+
+/// Adds the records that store the positions in `changes`, where `None` is a deletion. `table` has the state before the changes.
+pub(super) fn store(
+    table: &Table,
+    changes: &BTreeMap<GroupId, Option<Hosted>>,
+    records: &mut BTreeMap<Key, Option<Bytes>>,
+) {
+    let position_of = |hosted: &Option<Hosted>| hosted.as_ref().map(|hosted| hosted.position);
+    let changes: Vec<_> = changes.iter().map(|(group, hosted)| (*group, position_of(hosted))).collect();
+    let order = |position: LogPosition| (position.index, position.term);
+    let decreases = |&(group, new): &(GroupId, Option<LogPosition>)| {
+        new.is_none_or(|new| table.get(group).is_some_and(|old| order(new) < order(old.position)))
+    };
+    for changes in changes.chunk_by(|(left, _), (right, _)| block_of(*left) == block_of(*right)) {
+        let has_decrease = changes.iter().any(decreases);
+        if has_decrease || changes.len() < PACKED_MIN {
+            records.extend(changes.iter().map(|(group, new)| (Key::Position(*group), new.map(encode_position))));
+        }
+        if has_decrease || changes.len() >= PACKED_MIN {
+            let number = block_of(changes[0].0);
+            let block = pack(table, number, changes);
+            records.insert(Key::Positions(number), (!block.is_empty()).then(|| encode(&block)));
+        }
+    }
+}
+
+const fn block_of(group: GroupId) -> u64 {
+    group.0 / BLOCK_GROUPS
+}
+
+/// Returns the positions of a block after `changes`, which are sorted and belong to that block.
+fn pack(table: &Table, number: u64, changes: &[(GroupId, Option<LogPosition>)]) -> Block {
+    let mut changes = changes.iter().peekable();
+    let entry = |offset: u64| {
+        let group = GroupId(number * BLOCK_GROUPS + offset);
+        let position = match changes.next_if(|(changed, _)| *changed == group) {
+            Some((_, new)) => (*new)?,
+            None => table.get(group)?.position,
+        };
+        Some((offset as u8, position.index, position.term))
+    };
+    (0..BLOCK_GROUPS).filter_map(entry).collect()
+}
+
+/// Collects the positions from the records of a store, in any order.
+#[derive(Default)]
+pub(super) struct StoredPositions(BTreeMap<GroupId, (LogIndex, Term)>);
+
+impl StoredPositions {
+    pub(super) fn read_position(&mut self, group: GroupId, value: &[u8]) -> io::Result<()> {
+        decode(value).map(|position| self.raise(group, position))
+    }
+
+    pub(super) fn read_block(&mut self, number: u64, value: &[u8]) -> io::Result<()> {
+        for (offset, index, term) in decode::<Block>(value)? {
+            let first = number.checked_mul(BLOCK_GROUPS).filter(|_| u64::from(offset) < BLOCK_GROUPS);
+            let first = first.ok_or_else(|| corrupt("a block of positions has an invalid group id"))?;
+            self.raise(GroupId(first + u64::from(offset)), (index, term));
+        }
+        Ok(())
+    }
+
+    pub(super) fn get(&self, group: GroupId) -> io::Result<LogPosition> {
+        match self.0.get(&group) {
+            Some(&(index, term)) => Ok(LogPosition { index, term }),
+            None => Err(corrupt(&format!("the position of group {group} is missing"))),
+        }
+    }
+
+    fn raise(&mut self, group: GroupId, position: (LogIndex, Term)) {
+        let known = self.0.entry(group).or_insert(position);
+        *known = position.max(*known);
+    }
+}
+
+#[cfg(test)]
+mod tests;

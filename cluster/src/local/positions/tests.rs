@@ -1,0 +1,97 @@
+use super::*;
+use crate::local::{Local, Transaction, load_records};
+use crate::partition::{Members, Record};
+use crate::range::{Descriptor, KeyRange};
+use crate::store::PartitionStore;
+use crate::testing::MemoryStore;
+use raftyard_node::NodeId;
+use raftyard_node::testing::TestCluster;
+use raftyard_testkit::Rng;
+use std::sync::Arc;
+
+/// A node that stores partitions without a log.
+struct Partitions {
+    local: Arc<Local>,
+    store: MemoryStore,
+    members: Members,
+}
+
+impl Partitions {
+    fn new() -> Partitions {
+        let store = MemoryStore::default();
+        let (local, _) = Local::load(NodeId(1), false, Box::new(store.clone())).unwrap();
+        let members = Members::initial(TestCluster::new(1).group_of_all(GroupId(2)).configuration);
+        Partitions { local, store, members }
+    }
+
+    /// Sets the applied indexes in one write. `None` deletes a partition.
+    fn write(&self, changes: impl IntoIterator<Item = (u64, Option<u64>)>) {
+        let write = |transaction: &mut Transaction<'_>| {
+            for (group, index) in changes {
+                let Some(index) = index else {
+                    transaction.delete(GroupId(group))?;
+                    continue;
+                };
+                if transaction.get(GroupId(group)).is_none() {
+                    let range = KeyRange { start: vec![group as u8].into(), end: Some(vec![group as u8 + 1].into()) };
+                    let descriptor = Descriptor { group: GroupId(group), range, generation: 1, next: None };
+                    transaction.create(Record::new(descriptor, self.members.clone(), 1));
+                }
+                let position = LogPosition { index: LogIndex(index), term: Term(1) };
+                transaction.advance(Hosted { position, ..transaction.get(GroupId(group)).unwrap() });
+            }
+            Ok(())
+        };
+        self.local.write(write).unwrap();
+    }
+
+    fn stored_indexes(&self) -> BTreeMap<u64, u64> {
+        let table = load_records(self.store.records().unwrap()).unwrap().table;
+        table.values().map(|hosted| (hosted.record.group().0, hosted.position.index.0)).collect()
+    }
+}
+
+#[test]
+fn a_restart_finds_the_last_position_of_every_partition() {
+    for seed in 0..20 {
+        let (partitions, mut rng, mut expected) = (Partitions::new(), Rng::new(seed), BTreeMap::new());
+        for _ in 0..100 {
+            let mut changes = Vec::new();
+            for _ in 0..=rng.below(8) {
+                // The groups belong to two blocks.
+                let group = BLOCK_GROUPS - 5 + rng.below(10);
+                let index = match rng.below(20) {
+                    0 => None,
+                    1 => Some(1),
+                    _ => Some(expected.get(&group).map_or(1, |index| index + 1)),
+                };
+                expected.remove(&group);
+                expected.extend(index.map(|index| (group, index)));
+                changes.push((group, index));
+            }
+            partitions.write(changes);
+            assert_eq!(partitions.stored_indexes(), expected, "seed {seed}");
+        }
+        partitions.write(expected.into_keys().map(|group| (group, None)));
+        assert_eq!(partitions.store.records().unwrap().len(), 1, "only the node's id remains, with seed {seed}");
+    }
+}
+
+#[test]
+fn a_write_to_many_partitions_changes_one_record_per_block() {
+    let (partitions, groups) = (Partitions::new(), BLOCK_GROUPS..4 * BLOCK_GROUPS);
+    partitions.write(groups.clone().map(|group| (group, Some(1))));
+    let before = partitions.store.records().unwrap();
+    partitions.write(groups.map(|group| (group, Some(2))));
+    let after = partitions.store.records().unwrap();
+    assert_eq!(after.iter().filter(|record| !before.contains(record)).count(), 3);
+}
+
+#[test]
+fn a_block_with_an_invalid_group_id_is_corrupt() {
+    for (number, offset) in [(u64::MAX, 0), (1, BLOCK_GROUPS as u8)] {
+        let block: Block = vec![(offset, LogIndex(1), Term(1))];
+        let error = StoredPositions::default().read_block(number, &encode(&block)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+    }
+}
