@@ -17,6 +17,7 @@ body { margin: 1.5em }
 div { overflow-x: auto }
 table { border-collapse: collapse }
 th, td { padding: .3em .8em; border-bottom: 1px solid #8886; text-align: right }
+td { white-space: nowrap }
 .bad { color: #c22 }
 @media (prefers-color-scheme: dark) { .bad { color: #f77 } }
 </style>"#;
