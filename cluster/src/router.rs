@@ -337,6 +337,8 @@ impl Attempts<'_> {
                 self.pause("this node does not know the partition yet", None).await?;
                 continue;
             };
+            // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
+            let election = (self.turn > 0).then(|| router.local.activities().watch_election(group)).flatten();
             let miss = match router.attempt(group, node, payload(node)).await {
                 Ok(response) => {
                     if self.turn > 0 {
@@ -348,7 +350,9 @@ impl Attempts<'_> {
             };
             self.may_be_applied |= miss.kind == MissKind::Unknown;
             if miss.retry_after.is_none() {
-                router.local.routes().set_leader(group, miss.leader);
+                if !election.as_ref().is_some_and(flume::Receiver::is_disconnected) {
+                    router.local.routes().set_leader(group, miss.leader);
+                }
                 self.turn += 1;
             }
             match miss.kind {
@@ -356,7 +360,10 @@ impl Attempts<'_> {
                 MissKind::Permanent => return Err(RequestError::Unknown(miss.cause)),
                 MissKind::Unknown if !self.is_repeatable => return Err(RequestError::Unknown(miss.cause)),
                 _ if miss.leader.is_some() && !std::mem::replace(&mut was_redirected, true) => {}
-                _ if miss.retry_after.is_none() => self.pause_until_elected(group, &miss.cause).await?,
+                _ if miss.retry_after.is_none() => {
+                    let election = election.or_else(|| router.local.activities().watch_election(group));
+                    self.pause_until_elected(election, &miss.cause).await?;
+                }
                 _ => self.pause(&miss.cause, miss.retry_after).await?,
             }
         }
@@ -410,11 +417,13 @@ impl Attempts<'_> {
         if continues { Ok(()) } else { Err(self.give_up(cause.to_owned())) }
     }
 
-    /// Pauses, but continues as soon as this node's replica of the group learns of a leader.
-    async fn pause_until_elected(&mut self, group: GroupId, cause: &str) -> Result<(), RequestError> {
-        let Some(election) = self.router.local.activities().watch_election(group) else {
-            return self.pause(cause, None).await;
-        };
+    /// Pauses, but continues as soon as the channel of the election closes.
+    async fn pause_until_elected(
+        &mut self,
+        election: Option<flume::Receiver<()>>,
+        cause: &str,
+    ) -> Result<(), RequestError> {
+        let Some(election) = election else { return self.pause(cause, None).await };
         let elected = async {
             election.recv_async().await.unwrap_or_default();
             Ok(())
@@ -494,3 +503,6 @@ fn response(reply: Reply) -> Result<Bytes, RequestError> {
 fn unexpected(reply: &Reply) -> RequestError {
     RequestError::Unknown(format!("the leader sent an unexpected reply: {reply:?}"))
 }
+
+#[cfg(test)]
+mod tests;

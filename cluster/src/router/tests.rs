@@ -1,0 +1,66 @@
+use super::*;
+use crate::environment::BoxFuture;
+use crate::testing::MemoryStore;
+use raftyard_node::store::Store;
+use raftyard_node::testing::TestCluster;
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// A clock on which only the first sleep ends.
+#[derive(Default)]
+struct OneSleep(AtomicU32);
+
+impl Environment for OneSleep {
+    fn now(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn timestamp(&self) -> u64 {
+        0
+    }
+
+    fn nonce(&self) -> u64 {
+        0
+    }
+
+    fn sleep(&self, _: Duration) -> BoxFuture<()> {
+        if self.0.fetch_add(1, Ordering::Relaxed) == 0 { Box::pin(async {}) } else { Box::pin(std::future::pending()) }
+    }
+
+    fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
+        Box::pin(async { work() })
+    }
+}
+
+#[test]
+fn a_request_continues_at_once_if_an_election_ends_during_a_retry() {
+    let (network, group, own, leader) = (TestCluster::new(1), GroupId(3), NodeId(1), NodeId(2));
+    let (local, _) = Local::load(own, false, Box::new(MemoryStore::default())).unwrap();
+    let node = network.builder(own).open_store(Arc::clone(&local)).unwrap();
+    let router = Router::new(node, Arc::clone(&local), Arc::new(OneSleep::default()), PartitionConfig::default());
+    local.on_leader_change(group, None);
+    // The node has no replica of the group, so every attempt fails.
+    let (sent, (destinations, tried)) = (Cell::new(0), flume::unbounded());
+    let payload = |node| {
+        if sent.replace(sent.get() + 1) == 1 {
+            local.on_leader_change(group, Some(leader));
+        }
+        destinations.send(node).unwrap();
+        Payload::Propose(Bytes::new())
+    };
+    let mut attempts = router.attempts(Duration::from_secs(1), true);
+    let send = async {
+        let result = attempts.send(|routes| Some(routes.destination(group, [own].into())), payload).await;
+        panic!("the request has ended with {result:?}");
+    };
+    let three_attempts = async {
+        for expected in [own, own, leader] {
+            assert_eq!(tried.recv_async().await, Ok(expected));
+        }
+    };
+    let timeout = async {
+        futures_timer::Delay::new(Duration::from_secs(20)).await;
+        panic!("the request is still sleeping");
+    };
+    futures_lite::future::block_on(three_attempts.or(send).or(timeout));
+}
