@@ -251,7 +251,8 @@ impl Cluster {
         self.change_nodes(NodeChange::SetReplicas(replicas))
     }
 
-    /// Returns the state of the catalog. It includes every change that has completed before this call.
+    /// Returns the state of the catalog. It includes every change of the catalog that has completed before this call. A split does not
+    /// wait for the catalog, so it appears here a moment after it has returned.
     ///
     /// # Errors
     /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`, or if it was removed.

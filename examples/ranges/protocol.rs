@@ -86,7 +86,7 @@ fn execute(cluster: &Cluster, line: &str) -> Result<String, Box<dyn Error>> {
         ("scan", false, true) => scan(cluster, Bytes::new(), count(key)?),
         ("scan", false, false) => scan(cluster, key.to_owned().into(), count(value)?),
         ("split", false, true) => {
-            // The status brings this node's routes up to date with the operations that other nodes have completed.
+            // The status brings this node's routes up to date with the operations that other nodes have reported to the catalog.
             cluster.status().wait()?;
             Ok(cluster.split(&route(key.as_bytes())?, key.to_owned()).wait()?.1.range().to_string())
         }

@@ -141,7 +141,7 @@ impl Controller {
         local.activities().note_adopted(group);
         if let Some(parent) = led_parent {
             self.campaign(parent, group).await;
-            // A follower learns only of the commits of entries that it has acknowledged, so the slowest one may have missed it.
+            // A follower learns of a commit only after it has acknowledged the entry, so the slowest follower may not know yet.
             self.announce_commit(parent);
         }
         Work::Pending

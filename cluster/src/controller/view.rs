@@ -26,6 +26,8 @@ pub(super) const FRESH_FOR: u32 = 8;
 const FOLLOWERS_REPORT_AFTER: u32 = 2;
 /// Requests that miss their partition cause at most this many additional polls per interval.
 const REFRESHES_MAX: u32 = 25;
+/// A node collects reports for the poll interval divided by this number before it sends them.
+const REPORT_DELAY_DIVISOR: u32 = 25;
 /// Maximum number of groups for which a node fills new replicas at a time.
 const FILLS_MAX: usize = 8;
 /// The number of group ids that a node reserves at a time, so that most splits do not wait for the catalog.
@@ -232,8 +234,8 @@ impl ClusterLink {
 
     pub(super) async fn send_reports(&self) {
         while self.has_reports.1.recv_async().await.is_ok() {
-            // One entry then reports both halves of a split, and its writes do not compete with the child's election.
-            self.router.environment.sleep(self.router.config.poll_interval / REFRESHES_MAX).await;
+            // After a split, the catalog's writes then usually follow the child's election instead of delaying it.
+            self.router.environment.sleep(self.router.config.poll_interval / REPORT_DELAY_DIVISOR).await;
             loop {
                 let batch =
                     take_message(self.message_bytes, || lock(&self.reports).pop_first().map(|(_, report)| report));

@@ -33,7 +33,7 @@ pub(crate) struct Activities {
     busy: BTreeSet<GroupId>,
     woken: BTreeSet<GroupId>,
     controller: Option<Waker>,
-    /// The channels of the replicas whose leader a request is waiting for. Nothing is sent: dropping a sender wakes all receivers.
+    /// One channel for each group whose election a request awaits. Nothing is sent: dropping a sender wakes all receivers.
     elections: FxHashMap<GroupId, (flume::Sender<()>, flume::Receiver<()>)>,
 }
 

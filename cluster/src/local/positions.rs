@@ -4,8 +4,8 @@
 //! many records as keys. A write that touches several partitions of one *block* of consecutive group ids therefore stores a single
 //! record with the positions of that whole block.
 //!
-//! A partition's position is the higher one of its own record and its block's record. Neither may ever be above the true position,
-//! so both are rewritten when a partition is deleted or its position decreases.
+//! A partition's position is the higher of the positions in its own record and in its block's record. Neither may ever be above the
+//! true position, so both are rewritten when a partition is deleted or its position decreases.
 
 use super::records::{Key, encode_position};
 use super::{Hosted, Table};
@@ -18,7 +18,7 @@ use std::io;
 
 /// The number of group ids in a block. It is part of the stored format.
 const BLOCK_GROUPS: u64 = 32;
-/// The number of changed positions from which the record of their block is cheaper than their own records.
+/// A write that changes at least this many positions in a block stores the block's record instead.
 const PACKED_MIN: usize = 3;
 
 /// The positions in a block, each with the offset of its group id.
