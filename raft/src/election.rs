@@ -79,7 +79,8 @@ impl Raft {
         }
         self.forget_leader();
         // A pre-vote is not binding, so the replica's own pre-vote counts without a disk write.
-        self.state = State::PreCandidate(Ballot { granted: self.own_bit(), requests: self.other_voters() });
+        let has_failed = !matches!(self.state, State::Follower(_));
+        self.state = State::PreCandidate(Ballot { granted: self.own_bit(), requests: self.other_voters(), has_failed });
         self.count_pre_vote(now, self.replica);
         Ok(())
     }
@@ -89,6 +90,9 @@ impl Raft {
     pub fn postpone_election(&mut self, now: Instant) {
         if now >= self.deadline && !matches!(self.state, State::Leader(_)) {
             self.reset_deadline(now);
+            if let State::PreCandidate(ballot) = &mut self.state {
+                ballot.has_failed = true;
+            }
         }
     }
 
@@ -118,8 +122,13 @@ impl Raft {
         let mut granted = could && now >= self.promise && !leads && self.is_up_to_date(last);
         if granted && self.outranks_candidate(last, priority) {
             granted = false;
-            // A replica that rejects a pre-vote because of its own higher priority must campaign itself.
-            self.deadline = self.deadline.min(now);
+            // A replica that rejects a pre-vote because of its own higher priority must campaign itself. If it already does, it
+            // repeats its request, because the peer may have been unreachable or bound by a promise the first time.
+            let bit = self.bit(peer.replica) & self.other_voters();
+            match &mut self.state {
+                State::PreCandidate(ballot) => ballot.requests |= bit,
+                _ => self.deadline = self.deadline.min(now),
+            }
         }
         let answered = if granted { term } else { self.term };
         self.queue_reply(QueuedReply::PreVote { to: peer, granted, term: answered });
@@ -380,9 +389,11 @@ impl Raft {
     }
 
     /// Returns whether this replica should lead instead of the candidate, because it has an equal log and a higher priority.
+    /// A replica whose own attempt has failed may be unable to reach a quorum, so it must no longer block other candidates.
     fn outranks_candidate(&self, last: LogPosition, priority: u8) -> bool {
-        let able =
-            matches!(self.state, State::Follower(_)) && self.may_campaign() && !self.flags.has(Flag::DefersCampaign);
+        let could_win =
+            matches!(self.state, State::Follower(_) | State::PreCandidate(Ballot { has_failed: false, .. }));
+        let able = could_win && self.may_campaign() && !self.flags.has(Flag::DefersCampaign);
         able && self.priority > priority && last == self.log.last()
     }
 
@@ -393,7 +404,7 @@ impl Raft {
     pub(crate) fn become_candidate(&mut self, now: Instant, transfer: bool) {
         self.enter_term(self.term.next());
         self.vote = self.replica;
-        self.state = State::Candidate(Ballot { granted: 0, requests: self.other_voters() });
+        self.state = State::Candidate(Ballot { requests: self.other_voters(), ..Ballot::default() });
         self.flags.clear(Flag::Transfer);
         if transfer {
             self.flags.set(Flag::Transfer);

@@ -175,13 +175,15 @@ pub(crate) struct Following {
     pub(crate) heartbeat: Instant,
 }
 
-/// The state of a campaign, as bit masks by slot.
+/// The state of a campaign. The sets of members are bit masks by slot.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ballot {
     /// The members that granted their vote or pre-vote.
     pub(crate) granted: u32,
     /// The voters that have not been sent a request yet.
     pub(crate) requests: u32,
+    /// Whether a pre-candidate has already tried to become the leader without success since it was last a follower.
+    pub(crate) has_failed: bool,
 }
 
 pub(crate) const NO_REPLICA: ReplicaId = ReplicaId(0);

@@ -1,13 +1,13 @@
 //! Election priorities.
 
 use super::{Drill, GROUP, NODES, Scenario, ensure, others};
-use crate::shape::Shape;
+use crate::shape::{ELECTION_TIMEOUT_MIN, Shape};
 use raftyard_raft::{Raft, Role};
 use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// The leader crashes, and the two survivors have equal logs. The survivor with the higher priority rejects the other's
-/// pre-vote while it is a follower, so the other can become a candidate only after the preferred one has campaigned too.
+/// pre-vote, so the other can become a candidate only after the first pre-vote of the preferred one has timed out.
 pub(super) const ELECTION: Scenario = Scenario { name: "election priorities", prepare, run: election };
 
 /// Shorter than any exchange of messages, so that no change of role is missed.
@@ -28,9 +28,20 @@ fn election(drill: &mut Drill) -> Result<(), String> {
     let [low, high] = survivors;
     drill.kill(leader);
 
-    let deadline = drill.world.now.after(Duration::from_secs(2));
+    if drill.world.rng.chance(50) {
+        // Both election timeouts expire during the pause, so both survivors start a pre-vote at the same moment.
+        let until = drill.world.now.after(Duration::from_secs(1));
+        survivors.into_iter().for_each(|node| drill.world.nodes[node].paused_until = until);
+    }
+
+    let (deadline, mut followed_at) = (drill.world.now.after(Duration::from_secs(3)), drill.world.now);
     let role = |drill: &Drill, node| drill.replica(node, GROUP).map(Raft::role);
-    while role(drill, high) == Some(Role::Follower) {
+    loop {
+        match role(drill, high) {
+            Some(Role::Follower) => followed_at = drill.world.now,
+            Some(Role::PreCandidate) if drill.world.now < followed_at.after(ELECTION_TIMEOUT_MIN) => {}
+            _ => break,
+        }
         ensure(matches!(role(drill, low), Some(Role::Follower | Role::PreCandidate)), || {
             format!("node {} got the pre-vote of node {}, which has a higher priority", low + 1, high + 1)
         })?;

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+pub(crate) const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 pub(crate) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const CLUSTER: u64 = 7;
 
@@ -152,7 +153,7 @@ impl Shape {
 
     fn settings(&self) -> Settings {
         Settings {
-            election_timeout_min: Duration::from_millis(300),
+            election_timeout_min: ELECTION_TIMEOUT_MIN,
             election_timeout_max: Duration::from_millis(600),
             append_bytes_max: 2_000,
             inflight_appends_max: 4,
