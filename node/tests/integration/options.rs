@@ -113,25 +113,37 @@ fn a_status_can_be_written_as_json() {
     assert_eq!(serde_json::to_value(&load).expect("it can be written")[0]["groups"], 3);
 }
 
+/// Priority is only a preference. If the host stalls for an election timeout, either replica can win, and the winner remains the
+/// leader. The test therefore allows several attempts. Without priorities, node 1 would lead some groups in every attempt.
 #[test]
 fn running_member_with_the_highest_priority_leads() {
-    let cluster = TestCluster::new(3);
-    let groups = || (1..=20).map(GroupId);
-    let open = |id: u8| {
-        let mut options = GroupOptions::default();
-        options.election_priority = id;
-        cluster.open(NodeId(id.into()), (|_: GroupId| Nothing).with_options(move |_| options))
+    const GROUPS: usize = 20;
+    const ATTEMPTS: usize = 10;
+    let led_by_node_2 = || {
+        let cluster = TestCluster::new(3);
+        let groups = || (1..=GROUPS as u64).map(GroupId);
+        let open = |id: u8| {
+            let mut options = GroupOptions::default();
+            options.election_priority = id;
+            cluster.open(NodeId(id.into()), (|_: GroupId| Nothing).with_options(move |_| options))
+        };
+        // Node 3 never runs, so an election needs the votes of both other nodes.
+        let nodes = [open(1), open(2)];
+        for node in &nodes {
+            node.create_groups(groups().map(|group| cluster.group_of_all(group)).collect()).wait().expect("created");
+        }
+        groups().for_each(|group| write(&nodes, group, "x"));
+        eventually("a leader in every group that leader balancing leaves in place", || {
+            let [low, high] = nodes.each_ref().map(|node| node.load().wait().expect("the node is running").remove(0));
+            let is_settled = low.leads + high.leads == GROUPS && low.leads_for_others + high.leads_for_others == 0;
+            is_settled.then_some(high.leads)
+        })
     };
-    // Node 3 never runs, so an election needs the votes of both other nodes.
-    let nodes = [open(1), open(2)];
-    for node in &nodes {
-        node.create_groups(groups().map(|group| cluster.group_of_all(group)).collect()).wait().expect("created");
+    let mut counts = Vec::new();
+    while counts.last() != Some(&GROUPS) {
+        assert!(counts.len() < ATTEMPTS, "node 2 led only {counts:?} of {GROUPS} groups");
+        counts.push(led_by_node_2());
     }
-    groups().for_each(|group| write(&nodes, group, "x"));
-    eventually("node 2 as the preferred leader of all groups", || {
-        let core = nodes[1].load().wait().expect("the node is running").remove(0);
-        (core.leads == 20 && core.leads_for_others == 0).then_some(())
-    });
 }
 
 /// Blocks its core in `apply` while the test holds the lock.
