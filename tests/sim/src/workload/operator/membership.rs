@@ -142,7 +142,10 @@ impl World {
                 || self.replicas(*group).all(|(_, raft)| !raft.configuration().is_empty())
         };
         let groups = self.operator.groups();
-        let is_redundant = self.shape.cluster.is_none() || self.are_partitions_redundant();
+        // The operator does not know the groups of a `Cluster`. The replicas on a node with a new disk are ignored by their peers.
+        let nodes = self.nodes.iter().filter(|node| !node.lost);
+        let mut replicas = nodes.flat_map(|node| &node.core).flat_map(|cores| cores.replicas());
+        let is_redundant = self.shape.cluster.is_none() || self.are_partitions_redundant() && replicas.all(survives);
         all_up && is_redundant && settled && groups.iter().all(is_imported) && groups.into_iter().all(record)
     }
 }
