@@ -1,5 +1,6 @@
 //! The invariants of partitions, which are checked after every write to a store.
 
+use super::store::Unchecked;
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_cluster::simulation::{StoredPartition, stored_catalog_members, stored_partitions};
@@ -85,9 +86,9 @@ impl World {
         if store.take_has_failed() {
             self.coverage.record("store write failed");
         }
-        let Some(is_snapshot) = store.take_unchecked() else { return Ok(()) };
+        let Some(unchecked) = store.take_unchecked() else { return Ok(()) };
         let (hosted, mut pairs) = (self.stored_partitions(node), store.current().pairs());
-        self.record_changes(node, &hosted, is_snapshot);
+        self.record_changes(node, &hosted, unchecked);
         self.record_catalog(node, &store.records().expect("the store is in memory"));
         // A node with a new disk bootstraps again, and its peers ignore it.
         let owners: Vec<_> =
@@ -115,8 +116,16 @@ impl World {
         self.partitions.ownership.hosted.insert(node, hosted);
     }
 
-    fn record_changes(&mut self, node: usize, hosted: &BTreeMap<GroupId, StoredPartition>, is_snapshot: bool) {
+    fn record_changes(&mut self, node: usize, hosted: &BTreeMap<GroupId, StoredPartition>, unchecked: Unchecked) {
         let before = self.partitions.ownership.hosted.remove(&node).unwrap_or_default();
+        let Unchecked { writes, is_snapshot } = unchecked;
+        let has_advanced = |(group, new): &(&GroupId, &StoredPartition)| {
+            before.get(group).is_some_and(|old| old.position.index < new.position.index)
+        };
+        // Such a write stores the positions in one packed record.
+        if writes == 1 && hosted.iter().filter(has_advanced).count() >= 3 {
+            self.coverage.record("several partitions in one write");
+        }
         for (group, partition) in before.iter().filter(|(group, _)| !hosted.contains_key(group)) {
             self.coverage.record("partition left a node");
             let member = partition.members.member_on(NodeId(node as u64 + 1)).map(|member| member.replica);

@@ -47,6 +47,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "operation rejected",
     "partition created",
     "partition absorbed",
+    "several partitions in one write",
     "merge aborted",
     "split skipped by a snapshot",
     "merge skipped by a snapshot",

@@ -21,11 +21,18 @@ struct Versions {
     flushed: Option<MemoryStore>,
     writes: u64,
     synced_writes: u64,
-    /// The writes since the last check, and whether a snapshot is among them.
-    unchecked: Option<bool>,
+    unchecked: Option<Unchecked>,
     /// If set, the next write returns an error. The value says whether the write takes effect anyway.
     failure: Option<bool>,
     has_failed: bool,
+}
+
+/// The writes since the last check.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Unchecked {
+    pub(super) writes: u64,
+    /// Whether a snapshot is among them.
+    pub(super) is_snapshot: bool,
 }
 
 impl StoreDisk {
@@ -69,8 +76,8 @@ impl StoreDisk {
         self.lock().failure = None;
     }
 
-    /// If the store has changed since the last call, returns whether it has installed a snapshot.
-    pub(super) fn take_unchecked(&self) -> Option<bool> {
+    /// Returns the writes since the last call, if there were any.
+    pub(super) fn take_unchecked(&self) -> Option<Unchecked> {
         self.lock().unchecked.take()
     }
 
@@ -84,7 +91,9 @@ impl StoreDisk {
         if failure != Some(false) {
             write()?;
             versions.writes += 1;
-            versions.unchecked = Some(is_snapshot || versions.unchecked == Some(true));
+            let unchecked = versions.unchecked.get_or_insert_default();
+            unchecked.writes += 1;
+            unchecked.is_snapshot |= is_snapshot;
             if versions.writes.is_multiple_of(FLUSH_EVERY) {
                 versions.flushed = Some(versions.current.copy());
             }
