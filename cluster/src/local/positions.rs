@@ -7,7 +7,7 @@
 //! A partition's position is the higher of the positions in its own record and in its block's record. Neither may ever be above the
 //! true position, so both are rewritten when a partition is deleted or its position decreases.
 
-use super::records::{Key, encode_position};
+use super::records::Key;
 use super::{Hosted, Table};
 use crate::codec::{corrupt, decode, encode};
 use bytes::Bytes;
@@ -47,6 +47,10 @@ pub(super) fn store(
             records.insert(Key::Positions(number), (!block.is_empty()).then(|| encode(&block)));
         }
     }
+}
+
+pub(super) fn encode_position(position: LogPosition) -> Bytes {
+    encode(&(position.index, position.term))
 }
 
 const fn block_of(group: GroupId) -> u64 {

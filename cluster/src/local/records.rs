@@ -47,10 +47,6 @@ pub(crate) struct Loaded {
     pub(crate) recovery: Option<u32>,
 }
 
-pub(super) fn encode_position(position: LogPosition) -> Bytes {
-    encode(&(position.index, position.term))
-}
-
 pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     let (mut loaded, mut positions) = (Loaded::default(), StoredPositions::default());
     let (mut partitions, mut head, mut entries) = (Vec::new(), None, Vec::new());

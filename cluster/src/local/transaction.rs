@@ -1,6 +1,6 @@
 //! Atomic writes to the store. Changes to partitions become visible to other threads only when the store has committed them.
 
-use super::records::{self, Key, encode_position};
+use super::records::{self, Key};
 use super::{Hosted, Local, positions};
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::encode;
@@ -208,7 +208,7 @@ impl<'a> Transaction<'a> {
     /// Stores the catalog's head and position, and the entries of the groups that have changed.
     pub(super) fn store_catalog(&mut self, catalog: &Catalog, changed: impl IntoIterator<Item = GroupId>) {
         let position: LogPosition = catalog.position;
-        self.records.insert(Key::Position(CATALOG), Some(encode_position(position)));
+        self.records.insert(Key::Position(CATALOG), Some(positions::encode_position(position)));
         self.records.insert(Key::CatalogHead, Some(encode(&catalog.head)));
         let entries =
             changed.into_iter().map(|group| (Key::CatalogEntry(group), catalog.entries.get(group).map(encode)));
