@@ -97,7 +97,8 @@ impl Raft {
     }
 
     /// Sets the election priority. If two replicas have equal logs, the replica with the higher priority rejects the other's
-    /// pre-vote and campaigns itself. The priority is initially zero and is not persisted.
+    /// pre-vote and campaigns itself. If its first pre-vote times out or is [restarted](Raft::campaign), it ignores its priority
+    /// until it is a follower again. The priority is initially zero and is not persisted.
     pub fn set_priority(&mut self, priority: u8) {
         self.priority = priority;
     }
@@ -120,7 +121,8 @@ impl Raft {
         let leads = matches!(self.state, State::Leader(_));
         let could = term > self.term || (term == self.term && self.may_vote_for(peer.replica));
         let mut granted = could && now >= self.promise && !leads && self.is_up_to_date(last);
-        if granted && self.outranks_candidate(last, priority) {
+        // A candidate in a later term would reject this replica's own pre-vote.
+        if granted && term.0 <= self.term.0.saturating_add(1) && self.outranks_candidate(last, priority) {
             granted = false;
             // A replica that rejects a pre-vote because of its own higher priority must campaign itself. If it already does, it
             // repeats its request, because the peer may have been unreachable or bound by a promise the first time.

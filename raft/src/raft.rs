@@ -182,7 +182,7 @@ pub(crate) struct Ballot {
     pub(crate) granted: u32,
     /// The voters that have not been sent a request yet.
     pub(crate) requests: u32,
-    /// Whether a pre-candidate has already tried to become the leader without success since it was last a follower.
+    /// Whether a pre-candidate has abandoned an earlier attempt since it was last a follower.
     pub(crate) has_failed: bool,
 }
 

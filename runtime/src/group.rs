@@ -553,10 +553,12 @@ pub struct GroupOptions {
     /// lead.
     ///
     /// Priority breaks ties between replicas whose logs are equally up to date. The replica with the higher priority
-    /// rejects the other replica's pre-vote and starts an election itself. If it does not win within an election
-    /// timeout, it stops rejecting pre-votes. Priority is only a preference. A replica never deposes the current
-    /// leader merely because it has a higher priority. A majority can still elect a replica with a lower priority, and
-    /// a leader can transfer leadership to any voter.
+    /// rejects the other replica's pre-vote and starts an election itself. If its first pre-vote times out, or is
+    /// restarted by a call of `campaign`, it ignores its priority until it is a follower again.
+    ///
+    /// Priority is only a preference. A replica never deposes the current leader merely because it has a higher
+    /// priority. A majority can still elect a replica with a lower priority, and a leader can transfer leadership to
+    /// any voter.
     ///
     /// If the leader's priority is above 0, automatic leader balancing leaves the leadership with that replica. The
     /// exception is a group that has an explicit [`GroupConfig::preferred_leader`]. Default: 0.

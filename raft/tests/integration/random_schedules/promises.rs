@@ -34,7 +34,9 @@ impl Promises {
             Body::PreVote { last, priority }
                 if before.may_campaign && last == raft.last() && self.sits_out & (1 << to) == 0 =>
             {
-                let bit = u32::from(self.priorities[to] > priority) << from;
+                let bit =
+                    u32::from(self.priorities[to] > priority && message.term.0 <= before.term.0.saturating_add(1))
+                        << from;
                 self.refuse[to] = self.refuse[to] & !(1 << from) | bit;
             }
             Body::PreVote { .. } => self.refuse[to] &= !(1 << from),

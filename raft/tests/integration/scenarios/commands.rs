@@ -148,6 +148,7 @@ fn on_replica(cluster: &mut Cluster, name: &str, id: usize, words: &[&str]) -> R
         "campaign" => said.extend(raft.campaign(now).err().map(|error| format!("refused: {error}"))),
         "beat" => raft.send_heartbeats(now),
         "step_down" => raft.step_down(now),
+        "postpone_election" => raft.postpone_election(now),
         "unreachable" => raft.handle_unreachable(peer(0)?),
         "reachable" => raft.handle_reachable(peer(0)?),
         "snapshot_failed" => raft.handle_snapshot_failed(peer(0)?),

@@ -13,6 +13,7 @@
 //! elect 1                      Let all promises expire, elect 1, and let all replicas learn the commit index.
 //! elect 1 by 2 3               Elect 1 with the votes of 2 and 3 only, and leave its first appends in flight.
 //! campaign 1 | deadline 1 | beat 1 | step_down 1 | unreachable 1 2 | reachable 1 2 | priority 1 5
+//! postpone_election 1          Give 1 another election timeout if its deadline has expired.
 //! propose 1 data ...
 //! change 1 add=4 learner=5 rise=6 promote=5 demote=2 remove=3 [context=why]      Make all these changes in one step.
 //! force 3 [learners=1,2]       Force a configuration in which 3 is the only voter.
