@@ -1,8 +1,8 @@
 //! `EngineJournal`, which drops the unsynced writes of engines in a simulated power failure.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
-use raftyard::entries::{LogIndex, LogPosition};
-use raftyard::machine::{Base, EngineSink, SnapshotSource};
+use raftyard::entries::{LogIndex, LogPosition, Term};
+use raftyard::machine::{Base, EngineFactory, EngineSink, SnapshotSource};
 use raftyard::testing::{EngineJournal, TestCluster};
 use raftyard::{Bytes, Commands, Configuration, Engine, GroupId, Node, NodeId, Responses};
 use raftyard_testkit::{Rng, eventually, wait_until};
@@ -156,6 +156,23 @@ fn the_data_of_a_removed_replica_does_not_return() {
     wait_until("the engine is destroyed", || disk.text().is_empty());
     cluster.lose_power(node);
     assert_eq!(recover(&cluster, 1, &journal).2, "");
+}
+
+#[test]
+fn the_initial_data_of_a_removed_replica_does_not_return() {
+    let journal = EngineJournal::default();
+    let recover_with_data = || {
+        let position = LogPosition { index: LogIndex(70), term: Term(3) };
+        let disk = Disk(Arc::new(Mutex::new(Contents { position, text: "old".into(), ..Contents::default() })));
+        let shared = disk.clone();
+        (journal.recover(move |_| shared.open()).unwrap(), disk)
+    };
+    recover_with_data().0.open(GROUP).unwrap().destroy().unwrap();
+    let (engines, disk) = recover_with_data();
+    assert_eq!(disk.text(), "");
+    // The group is created again.
+    engines.open(GROUP).unwrap();
+    assert_eq!(recover_with_data().1.text(), "");
 }
 
 #[test]

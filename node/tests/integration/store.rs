@@ -32,10 +32,20 @@ struct State {
     batches: Vec<usize>,
     syncs: usize,
     fails_sync: bool,
+    /// Whether the next write returns an error after it has taken effect.
+    fails_late: bool,
     defers: bool,
+    /// Whether the store defers snapshots from a deletion until the next sync.
+    deletes_late: bool,
     headers: Vec<Vec<u8>>,
     /// The receiver's reply, for each snapshot whose data was read.
     replies: Vec<Vec<u8>>,
+}
+
+impl State {
+    fn finish_write(&mut self) -> io::Result<()> {
+        if std::mem::take(&mut self.fails_late) { Err(io::Error::other("the disk has failed")) } else { Ok(()) }
+    }
 }
 
 impl Recorder {
@@ -68,12 +78,13 @@ impl Store for Recorder {
             }
             *position = part.position();
         }
-        Ok(())
+        state.finish_write()
     }
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.state();
         state.syncs += 1;
+        state.defers &= !state.deletes_late;
         if std::mem::take(&mut state.fails_sync) { Err(io::Error::other("fsync has failed")) } else { Ok(()) }
     }
 
@@ -90,8 +101,10 @@ impl Store for Recorder {
     }
 
     fn destroy(&self, group: GroupId) -> io::Result<()> {
-        self.state().groups.remove(&group);
-        Ok(())
+        let mut state = self.state();
+        state.groups.remove(&group);
+        state.defers |= state.deletes_late;
+        state.finish_write()
     }
 }
 
@@ -128,8 +141,9 @@ impl StoreSink for Sink {
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<()> {
-        self.state.lock().unwrap().groups.insert(self.group, (base.position, self.data));
-        Ok(())
+        let mut state = self.state.lock().unwrap();
+        state.groups.insert(self.group, (base.position, self.data));
+        state.finish_write()
     }
 }
 
@@ -287,10 +301,8 @@ fn a_journal_drops_the_unsynced_writes_and_the_log_replays_them() {
 fn a_journal_rejects_a_store_that_already_has_the_data() {
     let (cluster, journal, first) = (TestCluster::new(1), StoreJournal::default(), Recorder::default());
     let reused = Recorder { state: Arc::clone(&first.state), ..Recorder::default() };
-    let store = Arc::new(journal.recover(first).unwrap());
-    let node = cluster.builder(NodeId(1)).open_store(store.clone()).unwrap();
+    let node = cluster.builder(NodeId(1)).open_store(Arc::new(journal.recover(first).unwrap())).unwrap();
     create(&node, GROUP);
-    store.sync().unwrap();
     cluster.lose_power(node);
 
     let error = journal.recover(reused).err().unwrap().to_string();
@@ -315,4 +327,61 @@ fn a_journal_counts_a_write_as_synced_if_the_sync_starts_while_the_write_is_in_f
         write.wait().unwrap();
     });
     assert_eq!(journal.unsynced(), 0);
+}
+
+#[test]
+fn a_journal_keeps_a_failed_command_only_if_it_took_effect() {
+    for (command, expected) in [("b", "ab"), ("fail", "a")] {
+        let (cluster, journal) = (TestCluster::new(1), StoreJournal::default());
+        let store = Arc::new(journal.recover(Recorder::default()).unwrap());
+        let node = cluster.builder(NodeId(1)).open_store(store.clone()).unwrap();
+        create(&node, GROUP);
+        store.inner().state().fails_late = true;
+        node.group(GROUP).propose(command).wait().unwrap_err();
+        cluster.lose_power(node);
+        store.open(GROUP).unwrap();
+        store.sync().unwrap();
+        assert_eq!(journal.recover(Recorder::default()).unwrap().inner().data(), expected.as_bytes());
+    }
+}
+
+#[test]
+fn a_journal_keeps_a_failed_snapshot_or_deletion_that_took_effect() {
+    let journal = StoreJournal::default();
+    let store = journal.recover(Recorder::default()).unwrap();
+    store.inner().state().fails_late = true;
+    install(&store, GROUP).unwrap_err();
+    store.open(GROUP).unwrap();
+    store.sync().unwrap();
+
+    let store = journal.recover(Recorder::default()).unwrap();
+    assert_eq!(store.inner().data(), b"snapshot");
+    store.inner().state().fails_late = true;
+    store.destroy(GROUP).unwrap_err();
+    store.open(GROUP).unwrap();
+    store.sync().unwrap();
+    assert_eq!(journal.recover(Recorder::default()).unwrap().inner().data(), b"");
+}
+
+#[test]
+fn a_journal_syncs_after_a_replayed_deletion() {
+    let journal = StoreJournal::default();
+    let recover = || {
+        let store = Recorder::default();
+        store.state().deletes_late = true;
+        journal.recover(store).unwrap()
+    };
+    let store = recover();
+    store.destroy(GroupId(2)).unwrap();
+    store.sync().unwrap();
+    install(&store, GROUP).unwrap();
+    store.sync().unwrap();
+    assert_eq!(recover().inner().data(), b"snapshot");
+}
+
+fn install(store: &impl Store, group: GroupId) -> io::Result<()> {
+    let Offer::Accept(mut sink) = store.offer(group, b"header")? else { panic!("the store declines the snapshot") };
+    sink.write(b"snapshot")?;
+    let position = LogPosition { index: LogIndex(70), term: Term(3) };
+    sink.finish(&Base { position, ..Base::initial(Configuration::joining().into()) })
 }

@@ -21,8 +21,8 @@ impl EngineJournal {
     /// Replays the durable writes into the engines that `engines` opens, forgets the other writes, and records the later ones.
     ///
     /// The storage must be in the same state at each call, which is usually an empty directory. The node that used the previous
-    /// storage must have stopped. The replay drops each engine when it is done, so an engine must keep its writes when it is
-    /// dropped.
+    /// storage must have stopped. The replay drops each engine when it is done. After an engine is dropped and opened again,
+    /// [`Engine::durable`] must return the position of the last command that it applied.
     ///
     /// # Errors
     /// Returns the errors of the engines. Also returns an error if an engine does not start and end at the positions that
@@ -82,8 +82,17 @@ struct History {
 enum Call {
     Open(Base, Term),
     Apply(Vec<Entry>),
-    ApplyMembership { index: LogIndex, configuration: Configuration, context: Bytes },
-    Restore { data: Vec<u8>, base: Base },
+    ApplyMembership {
+        index: LogIndex,
+        configuration: Configuration,
+        context: Bytes,
+    },
+    Restore {
+        data: Vec<u8>,
+        base: Base,
+    },
+    /// Deletes the data that the storage had before the first call.
+    Destroy,
 }
 
 impl History {
@@ -98,7 +107,7 @@ impl History {
     fn forget_unsynced(&mut self) {
         let Some(durable) = self.durable else { return self.calls.clear() };
         self.calls.retain_mut(|call| match call {
-            Call::Open(..) => true,
+            Call::Open(..) | Call::Destroy => true,
             Call::Apply(entries) => {
                 entries.retain(|entry| entry.index <= durable);
                 !entries.is_empty()
@@ -135,16 +144,27 @@ impl History {
                     engine.apply_membership(*index, configuration, context)?;
                 }
                 Call::Restore { data, base } => {
-                    let rejected =
-                        || io::Error::other(format!("the engine of group {group} has not accepted a snapshot again"));
+                    let rejected = || {
+                        io::Error::other(format!(
+                            "the engine of group {group} declined a snapshot during the replay: it must accept every snapshot that it accepted before"
+                        ))
+                    };
                     let mut sink = engine.restore()?.ok_or_else(rejected)?;
                     sink.write(data)?;
                     engine = sink.finish(base)?;
                 }
+                Call::Destroy => {
+                    engine.destroy()?;
+                    engine = engines.open(group)?;
+                }
             }
         }
         drop(engine);
-        expect_index(&*engines.open(group)?, durable, "after the replay: keep the engine's writes when it is dropped")
+        expect_index(
+            &*engines.open(group)?,
+            durable,
+            "after the replay: store the engine's writes and its position when it is dropped",
+        )
     }
 }
 
@@ -220,7 +240,12 @@ impl Engine for JournaledEngine {
 
     fn destroy(self: Box<Self>) -> io::Result<()> {
         self.engine.destroy()?;
-        self.recorder.journal.lock().remove(&self.recorder.group);
+        self.recorder.update(|history| {
+            *history = match history.initial {
+                None | Some(LogIndex(0)) => History::default(),
+                initial => History { calls: vec![Call::Destroy], initial, durable: Some(LogIndex(0)) },
+            };
+        });
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use crate::consistency::Checksum;
 use crate::group::Responses;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, Entry, GroupId, LogIndex, LogPosition, NodeId};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,6 +13,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 ///
 /// Open the node with the result of [`recover`](StoreJournal::recover). After `TestCluster::lose_power`, call `recover` again with
 /// a new store. That store then has only the writes that a sync had covered.
+///
+/// The journal changes the store's behaviour in two ways. Writes run one at a time, and both `sync` and
+/// [`unsynced`](StoreJournal::unsynced) wait for the write in flight. A sink's [`reply`](StoreSink::reply) is not sent, so the sender
+/// always transfers the complete snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct StoreJournal(Arc<Mutex<Calls>>);
 
@@ -20,6 +25,27 @@ struct Calls {
     all: Vec<(GroupId, Call)>,
     /// The number of calls that a sync has covered.
     synced: usize,
+    /// The writes that returned an error. Such a write may have taken effect, which shows when its group is next opened.
+    failed: BTreeMap<GroupId, Call>,
+}
+
+impl Calls {
+    fn record_write(&mut self, group: GroupId, call: Call, has_succeeded: bool) {
+        if has_succeeded {
+            self.failed.remove(&group);
+            self.all.push((group, call));
+        } else {
+            self.failed.insert(group, call);
+        }
+    }
+
+    fn record_open(&mut self, group: GroupId, position: LogPosition) {
+        let effect = self.failed.remove(&group).and_then(|call| call.effect_at(position));
+        self.all.extend(effect.map(|call| (group, call)));
+        // An open needs no sync. Keeping it lets `recover` detect a store that is not in its original state.
+        self.synced += usize::from(self.synced == self.all.len());
+        self.all.push((group, Call::Open(position)));
+    }
 }
 
 #[derive(Debug)]
@@ -38,7 +64,8 @@ impl StoreJournal {
     /// Returns the errors of the store. Also returns an error if the store does not behave as it did before: it opens a group at
     /// another position, or does not accept a snapshot.
     pub fn recover<S: Store>(&self, store: S) -> io::Result<JournaledStore<S>> {
-        let Calls { all, synced } = &mut *self.lock();
+        let Calls { all, synced, failed } = &mut *self.lock();
+        failed.clear();
         all.truncate(*synced);
         all.iter().try_for_each(|(group, call)| call.replay(*group, &store))?;
         Ok(JournaledStore { store, journal: self.clone() })
@@ -58,11 +85,27 @@ impl StoreJournal {
     /// Holds the lock during the write, so that a sync cannot miss a write that is already visible.
     fn record(&self, group: GroupId, call: Call, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut calls = self.lock();
-        write().map(|()| calls.all.push((group, call)))
+        let result = write();
+        calls.record_write(group, call, result.is_ok());
+        result
     }
 }
 
 impl Call {
+    /// Returns the part of a failed write that took effect, given the group's position afterwards.
+    fn effect_at(mut self, position: LogPosition) -> Option<Call> {
+        let has_effect = match &mut self {
+            Call::Open(_) => false,
+            Call::Apply(entries) => {
+                entries.retain(|entry| entry.index <= position.index);
+                !entries.is_empty()
+            }
+            Call::Install { base, .. } => base.position == position,
+            Call::Destroy => position == LogPosition::default(),
+        };
+        has_effect.then_some(self)
+    }
+
     fn replay(&self, group: GroupId, store: &impl Store) -> io::Result<()> {
         match self {
             Call::Open(recorded) => match store.open(group)? {
@@ -80,13 +123,13 @@ impl Call {
             Call::Install { header, data, base } => {
                 let Offer::Accept(mut sink) = store.offer(group, header)? else {
                     return Err(io::Error::other(format!(
-                        "the store has not accepted a snapshot of group {group} again"
+                        "the store declined a snapshot of group {group} during the replay: it must accept every snapshot that it accepted before"
                     )));
                 };
                 sink.write(data)?;
-                sink.finish(base)
+                sink.finish(base).and_then(|()| store.sync())
             }
-            Call::Destroy => store.destroy(group),
+            Call::Destroy => store.destroy(group).and_then(|()| store.sync()),
         }
     }
 }
@@ -108,7 +151,7 @@ impl<S> JournaledStore<S> {
 impl<S: Store> Store for JournaledStore<S> {
     fn open(&self, group: GroupId) -> io::Result<LogPosition> {
         let mut calls = self.journal.lock();
-        self.store.open(group).inspect(|position| calls.all.push((group, Call::Open(*position))))
+        self.store.open(group).inspect(|position| calls.record_open(group, *position))
     }
 
     fn members(&self, group: GroupId) -> io::Result<Option<(Configuration, LogIndex)>> {
@@ -117,10 +160,11 @@ impl<S: Store> Store for JournaledStore<S> {
 
     fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
         let mut calls = self.journal.lock();
-        self.store.apply(batch)?;
-        let applied = batch.iter().filter(|part| part.result.is_ok());
-        calls.all.extend(applied.map(|part| (part.group, Call::Apply(part.entries.to_vec()))));
-        Ok(())
+        let result = self.store.apply(batch);
+        for part in batch {
+            calls.record_write(part.group, Call::Apply(part.entries.to_vec()), result.is_ok() && part.result.is_ok());
+        }
+        result
     }
 
     fn sync(&self) -> io::Result<()> {
