@@ -26,7 +26,7 @@ fn expect_event(events: &Receiver<Event>, description: &str, is_expected: impl F
 
 #[test]
 fn subscriber_receives_leader_membership_and_peer_events_until_shutdown() {
-    let mut cluster = counters(3).started();
+    let mut cluster = counters(3).with_stable_leaders().started();
     // Each of the two subscribers receives every event.
     let [first, second] = [(); 2].map(|()| watch(cluster.node(1).events()));
     create_group(&cluster, 3);

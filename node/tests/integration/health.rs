@@ -4,11 +4,10 @@ use crate::support::single_group::{GROUP, counters, create_group};
 use raftyard::NodeId;
 use raftyard_testkit::cluster::Cluster;
 use raftyard_testkit::{eventually, wait_until};
-use std::time::Duration;
 
 #[test]
 fn leader_reports_which_member_is_down_and_for_how_long() {
-    let mut cluster = counters(3).started();
+    let mut cluster = counters(3).with_stable_leaders().started();
     create_group(&cluster, 3);
     let leader = cluster.leader(GROUP);
     let unhealthy = |cluster: &Cluster| cluster.node(leader).unhealthy_groups().wait().expect("the node is running");
@@ -25,7 +24,10 @@ fn leader_reports_which_member_is_down_and_for_how_long() {
     assert_eq!((down, unreachable), (vec![NodeId(stopped)], vec![NodeId(stopped)]));
     let peers = |cluster: &Cluster| cluster.group(leader, GROUP).status().wait().expect("the group exists").peers;
     let before = report.down_replicas().next().and_then(|peer| peer.down_for).expect("down");
-    assert!(before >= Duration::from_millis(800), "expected at least one election timeout: {before:?}");
+    assert!(
+        before >= cluster.config(leader).election_timeout_max,
+        "expected at least one election timeout: {before:?}"
+    );
     wait_until("a longer downtime", || peers(&cluster).iter().any(|peer| peer.down_for > Some(before)));
 
     cluster.start(stopped);

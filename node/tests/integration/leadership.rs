@@ -7,7 +7,7 @@ use std::time::Duration;
 
 #[test]
 fn leadership_transfers_to_the_requested_node() {
-    let cluster = counters(3).started();
+    let cluster = counters(3).with_stable_leaders().started();
     create_group(&cluster, 3);
     for round in 0..6 {
         let leader = cluster.leader(GROUP);
@@ -37,7 +37,7 @@ fn leadership_transfers_to_the_requested_node() {
 
 #[test]
 fn duplicate_leadership_transfers_both_succeed() {
-    let cluster = counters(3).started();
+    let cluster = counters(3).with_stable_leaders().started();
     create_group(&cluster, 3);
     let leader = cluster.leader(GROUP);
     let (group, to) = (cluster.group(leader, GROUP), NodeId(leader % 3 + 1));

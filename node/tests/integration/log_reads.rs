@@ -23,7 +23,7 @@ fn all_entries(group: &GroupHandle, first: u64) -> Result<Vec<LogEntry>, Entries
 
 #[test]
 fn log_is_identical_on_all_members_and_after_a_restart() {
-    let mut cluster = counters(3).with_config(|config| config.retain_entries = 1 << 20).started();
+    let mut cluster = counters(3).with_config(|config| config.retain_entries = 1 << 20).with_stable_leaders().started();
     create_group(&cluster, 3);
     let leader = cluster.group(cluster.leader(GROUP), GROUP);
     // Write more than fits into one response.
@@ -47,7 +47,7 @@ fn log_is_identical_on_all_members_and_after_a_restart() {
 
 #[test]
 fn follow_yields_each_entry_once_while_the_group_moves() {
-    let cluster = counters(3).with_config(|config| config.cores = 2).started();
+    let cluster = counters(3).with_config(|config| config.cores = 2).with_stable_leaders().started();
     create_group(&cluster, 3);
     let leader = cluster.leader(GROUP);
     let node = cluster.node(leader % 3 + 1);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 #[test]
 fn reads_see_all_previously_acknowledged_writes() {
-    let cluster = counters(3).with_config(|config| config.leases = true).started();
+    let cluster = counters(3).with_config(|config| config.leases = true).with_stable_leaders().started();
     create_group(&cluster, 3);
     let leader = cluster.leader(GROUP);
     let follower = if leader == 1 { 2 } else { 1 };

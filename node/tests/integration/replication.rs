@@ -7,7 +7,7 @@ use raftyard_testkit::{eventually, wait_until};
 
 #[test]
 fn three_nodes_replicate_and_recover_after_a_restart() {
-    let mut cluster = echo_cluster(3).started();
+    let mut cluster = echo_cluster(3).with_stable_leaders().started();
     for group in 1..=5 {
         cluster.create_group(&group_on(group, 3));
     }
@@ -73,7 +73,7 @@ fn lagging_follower_catches_up_through_the_smallest_send_buffer() {
 
 #[test]
 fn a_follower_that_lacks_compacted_entries_gets_a_snapshot() {
-    let mut cluster = counters(3).with_config(|config| config.retain_entries = 20).started();
+    let mut cluster = counters(3).with_config(|config| config.retain_entries = 20).with_stable_leaders().started();
     create_group(&cluster, 3);
     let leader = cluster.leader(GROUP);
     let lagging = if leader == 1 { 2 } else { 1 };

@@ -119,6 +119,19 @@ impl Cluster {
         })
     }
 
+    /// Keeps each leader in place, by disabling leader balancing and using election timeouts of 2 to 4 s. Proposals
+    /// time out only after a minute. This suits a test that keeps a handle on the leader, which would otherwise fail if the
+    /// host stalls for a second.
+    #[must_use]
+    pub fn with_stable_leaders(self) -> Cluster {
+        self.with_config(|config| {
+            config.election_timeout_min = Duration::from_secs(2);
+            config.election_timeout_max = Duration::from_secs(4);
+            config.leader_handovers_per_second = 0;
+            config.proposal_timeout = Duration::from_secs(60);
+        })
+    }
+
     /// Starts all nodes and returns the cluster.
     #[must_use]
     #[track_caller]

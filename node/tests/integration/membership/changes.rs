@@ -7,12 +7,11 @@ use raftyard::{
 };
 use raftyard_testkit::cluster::member;
 use raftyard_testkit::eventually;
-use std::time::Duration;
 
 #[test]
 fn group_keeps_serving_during_membership_changes() {
     let recorded = MembershipChanges::default();
-    let cluster = recording_counters(4, recorded.clone()).started();
+    let cluster = recording_counters(4, recorded.clone()).with_stable_leaders().started();
     create_group(&cluster, 3);
     let leader = cluster.leader(GROUP);
     let group = cluster.group(leader, GROUP);
@@ -60,14 +59,14 @@ fn group_keeps_serving_during_membership_changes() {
     let next = cluster.leader(GROUP);
     assert!(next != leader && next != replaced, "{next} is not a member");
     // The removed replicas must not disrupt the new leader.
-    std::thread::sleep(Duration::from_millis(1_500));
+    std::thread::sleep(cluster.config(next).election_timeout_max * 2);
     let status = cluster.group(next, GROUP).status().wait().expect("the group exists");
     assert_eq!((status.role, cluster.leader(GROUP)), (RoleName::Leader, next));
 }
 
 #[test]
 fn add_voter_when_caught_up_promotes_the_learner_automatically() {
-    let cluster = counters(4).started();
+    let cluster = counters(4).with_stable_leaders().started();
     create_group(&cluster, 3);
     let group = cluster.group(cluster.leader(GROUP), GROUP);
     for _ in 0..200 {

@@ -28,7 +28,7 @@ fn corrupt_all_but_the_last_batch(node: &Path) {
 
 #[test]
 fn node_that_lost_its_log_is_repaired_automatically() {
-    let mut cluster = counters(3).started();
+    let mut cluster = counters(3).with_stable_leaders().started();
     create_group(&cluster, 3);
     let leader = cluster.leader(GROUP);
     let lost = if leader == 3 { 2 } else { 3 };

@@ -44,7 +44,7 @@ pub(crate) fn group_on(group: u64, nodes: u64) -> GroupConfig {
 pub(crate) fn propose(cluster: &Cluster, group: u64, command: &[u8]) -> Bytes {
     let attempt = |node: &Node| match node.group(GroupId(group)).propose(command.to_vec()).wait() {
         Ok(applied) => Some(applied.response),
-        // On a busy host, the leader may step down during the proposal. The callers tolerate a duplicate command.
+        // On a busy host, the leader may step down during the proposal. The command may then be applied twice.
         Err(ProposeError::NotProposed(NotProposed::NotLeader { .. }) | ProposeError::Unknown(_)) => None,
         Err(error) => panic!("group {group}: {error}"),
     };
