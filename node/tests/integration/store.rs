@@ -21,7 +21,7 @@ const GROUP: GroupId = GroupId(1);
 #[derive(Default)]
 struct Recorder {
     state: Arc<Mutex<State>>,
-    /// `apply` blocks while a test holds the write lock.
+    /// `apply` and `snapshot` block while a test holds the write lock.
     gate: RwLock<()>,
 }
 
@@ -40,6 +40,9 @@ struct State {
     headers: Vec<Vec<u8>>,
     /// The receiver's reply, for each snapshot whose data was read.
     replies: Vec<Vec<u8>>,
+    snapshots: usize,
+    /// The name of the thread that last dropped a snapshot.
+    dropped_on: Option<String>,
 }
 
 impl State {
@@ -89,6 +92,8 @@ impl Store for Recorder {
     }
 
     fn snapshot(&self, _: GroupId) -> io::Result<Option<Snapshot>> {
+        self.state().snapshots += 1;
+        drop(self.gate.read());
         let source = Source { state: Arc::clone(&self.state), data: Some(self.data().into()), reply: Vec::new() };
         Ok(Some(Snapshot::new(source).with_header("header")))
     }
@@ -112,6 +117,12 @@ struct Source {
     state: Arc<Mutex<State>>,
     data: Option<Bytes>,
     reply: Vec<u8>,
+}
+
+impl Drop for Source {
+    fn drop(&mut self) {
+        self.state.lock().unwrap().dropped_on = std::thread::current().name().map(str::to_owned);
+    }
 }
 
 impl SnapshotSource for Source {
@@ -272,6 +283,44 @@ fn a_group_of_a_store_can_be_exported_and_imported() {
     node.import_group(alone(GroupId(2)), directory.path().join("export")).wait().unwrap();
     assert_eq!(eventually("a write", || node.group(GroupId(2)).propose("b").wait().ok()).response, "ab");
     assert_eq!(store.state().headers, [b"header"]);
+}
+
+#[test]
+fn a_group_that_reopens_empty_is_synced_again_before_its_log_is_compacted() {
+    let (node, store) = open(&TestCluster::new(1), 1);
+    [GROUP, GroupId(2)].into_iter().for_each(|group| create(&node, group));
+    let group = node.group(GROUP);
+    let index = group.propose("b").wait().unwrap().index;
+    node.close_group(GROUP).wait().unwrap();
+    // The group's disk is replaced.
+    store.state().groups.remove(&GROUP);
+    let (gate, before) = (store.gate.write().unwrap(), store.state().batches.len());
+    group.restart().wait().unwrap();
+    wait_until("the replay has started", || store.state().batches.len() > before);
+    // The removal syncs the store before the replay has written anything.
+    node.remove_group_anyway(GroupId(2)).wait().unwrap();
+    let syncs = store.state().syncs;
+    drop(gate);
+    eventually("a barrier", || group.read_barrier(ReadMode::Index).wait().ok());
+    group.compact(index).wait().unwrap();
+    assert!(store.state().syncs > syncs, "no sync has covered the replayed commands");
+}
+
+#[test]
+fn the_snapshot_of_a_closed_group_is_dropped_on_an_apply_thread() {
+    let (node, store) = open(&TestCluster::new(1), 1);
+    create(&node, GROUP);
+    let (directory, group) = (tempfile::tempdir().unwrap(), node.group(GROUP));
+    let path = directory.path().join("export");
+    std::thread::scope(|scope| {
+        let gate = store.gate.write().unwrap();
+        scope.spawn(move || drop(group.export(path).wait()));
+        wait_until("the snapshot has started", || store.state().snapshots > 0);
+        node.close_group(GROUP).wait().unwrap();
+        drop(gate);
+    });
+    let thread = eventually("the snapshot is dropped", || store.state().dropped_on.clone());
+    assert!(thread.starts_with("raftyard-apply"), "dropped on {thread}");
 }
 
 #[test]

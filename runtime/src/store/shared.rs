@@ -171,6 +171,9 @@ impl EngineFactory for StoreEngines {
             if !planted(Bug::ChildBeforeSync) {
                 shared.sync()?;
             }
+        } else if lock(&shared.progress).durable.contains_key(&group) {
+            // The group has lost its data while it was closed. A later sync must not report its old position as durable.
+            shared.sync()?;
         }
         Ok(shared.engine(group, base))
     }

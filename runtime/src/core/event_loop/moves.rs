@@ -132,8 +132,12 @@ impl Core {
     fn enter(&mut self, mut hosted: Replica) {
         let group = hosted.raft.group();
         hosted.arrive();
-        if let Some(engine) = &hosted.engine {
+        if let Some(engine) = &mut hosted.engine {
             self.host.cx.jobs.enter(Lane::of(group), engine.core);
+            // The requester of the snapshot stayed on the other core.
+            if let Some(snapshot) = engine.drop_snapshot() {
+                self.host.cx.jobs.discard(group, snapshot);
+            }
         }
         let slot = self.host.replicas.take_free_slot();
         self.host.replicas.index.insert(group, slot);

@@ -227,6 +227,8 @@ impl Core {
                         Ok(fed) => self.host.handle_engine_result(slot, fed),
                         Err(failed) => self.fail_engine(slot, failed),
                     }
+                } else if let Some(snapshot) = result.ok().and_then(|unwanted| unwanted.snapshot.flatten()) {
+                    self.host.cx.jobs.discard(self.host.replicas[slot].raft.group(), snapshot);
                 }
             }
             Outcome::Installed { slot, engine, result } => {

@@ -412,8 +412,6 @@ impl Replica {
         self.last_batch = BatchSeq(0);
         self.stored.queued = false;
         if let Some(engine) = &mut self.engine {
-            // The requester of the snapshot stayed on the other core.
-            engine.drop_snapshot();
             engine.resume();
         }
     }
