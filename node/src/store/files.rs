@@ -25,6 +25,8 @@ type FileId = [u8; 24];
 const ID_BYTES: usize = size_of::<FileId>();
 /// After this long, a transfer starts no further checksum, because its sender is waiting for the reply.
 const HASHING_TIME_MAX: Duration = Duration::from_secs(1);
+/// A larger file is never reused. The sender computes a file's checksum in one call, during which its group applies nothing.
+const REUSABLE_BYTES_MAX: u64 = 256 << 20;
 /// The cached ids are forgotten when there are more than this.
 const IDS_MAX: usize = 1 << 16;
 /// The prefix of the directories that [`Staging`] creates.
@@ -123,9 +125,9 @@ impl Staging {
     /// Starts to receive the files of a [`FileSource`].
     ///
     /// `reusable` lists local files that never change, such as the tables of an LSM tree. The sender skips every file that has the
-    /// same length and checksum as one of them, whatever its name. This call computes checksums for up to a second, and
-    /// remembers them for later transfers. It ignores the files that it has had no time for, the files that cannot be hard-linked,
-    /// and all files after the first 1,365.
+    /// same length and checksum as one of them, whatever its name. This call starts to compute checksums for up to a second,
+    /// and remembers them for later transfers. It ignores the files that it has had no time for, files above 256 MiB, symbolic
+    /// links, files that cannot be hard-linked, and all files after the first 1,365.
     ///
     /// # Errors
     /// Returns an error if the transfer's directory cannot be created, or if a file cannot be read.
@@ -137,7 +139,8 @@ impl Staging {
         for (number, path) in reusable.into_iter().take(Snapshot::HEADER_BYTES_MAX / ID_BYTES).enumerate() {
             // The link keeps the content, even if the store deletes the file during the transfer.
             let link = directory.0.join(number.to_string());
-            if fs::hard_link(path, &link).is_ok() {
+            let is_reusable = |status: fs::Metadata| status.is_file() && status.len() <= REUSABLE_BYTES_MAX;
+            if fs::hard_link(path, &link).is_ok() && is_reusable(fs::symlink_metadata(&link)?) {
                 links.extend(self.id_of(&link, start.elapsed() < HASHING_TIME_MAX)?.map(|id| (id, link)));
             }
         }
@@ -312,6 +315,33 @@ mod tests {
     fn stream(mut source: FileSource, sink: &FileSink) -> Vec<u8> {
         source.on_accepted(&sink.reply());
         std::iter::from_fn(|| source.next(100).unwrap()).flatten().collect()
+    }
+
+    #[test]
+    fn a_reusable_symlink_never_replaces_the_content() {
+        for is_absolute in [true, false] {
+            let root = tempfile::tempdir().unwrap();
+            let local = directory_with(root.path(), "local", &[("cold", &[1; 5000])]);
+            let target = if is_absolute { local.join("cold") } else { "cold".into() };
+            std::os::unix::fs::symlink(target, local.join("a.sst")).unwrap();
+            let staging = Staging::open(root.path().join("staging")).unwrap();
+            let mut sink = staging.receive([local.join("a.sst")]).unwrap();
+            let checkpoint = directory_with(root.path(), "checkpoint", &[("a.sst", &[1; 5000])]);
+            let sent = stream(FileSource::new(checkpoint).unwrap(), &sink);
+            sink.write(&sent).unwrap();
+            let staged = sink.finish().unwrap();
+            fs::remove_dir_all(local).unwrap();
+            assert_eq!(fs::read(staged.path().join("a.sst")).unwrap(), [1; 5000]);
+        }
+    }
+
+    #[test]
+    fn a_file_that_takes_too_long_to_hash_is_not_offered_for_reuse() {
+        let root = tempfile::tempdir().unwrap();
+        let large = root.path().join("large.sst");
+        File::create(&large).unwrap().set_len(REUSABLE_BYTES_MAX + 1).unwrap();
+        let staging = Staging::open(root.path().join("staging")).unwrap();
+        assert!(staging.receive([large]).unwrap().reply().is_empty());
     }
 
     #[test]
