@@ -191,7 +191,7 @@ impl Cluster {
             };
             let listed =
                 link.wait_for(timeout, |view| (is_listed(view, &left) && is_listed(view, &right)).then_some(())).await;
-            listed.ok_or_else(|| RequestError::Unavailable("the catalog does not list both partitions".to_owned()))?;
+            listed.ok_or_else(|| link.router.gave_up("the catalog does not list both partitions"))?;
             let version = link.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
             let outcome = |view: &View| {
                 let target = view.entries.get(left.group).filter(|_| view.version >= version);
@@ -228,6 +228,7 @@ impl Cluster {
     }
 
     /// Starts to move leaders and replicas away from a node, without removing it. It keeps the replicas that no other node can take.
+    /// This does not undo [`remove_node`](Cluster::remove_node).
     ///
     /// # Errors
     /// Returns a [`Rejection`] if no active node would remain.
@@ -255,18 +256,18 @@ impl Cluster {
     /// wait for the catalog, so it appears here a moment after it has returned.
     ///
     /// # Errors
-    /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`, or if it was removed.
+    /// Returns an error if this node cannot reach the catalog's leader within `request_timeout`, or if it has stopped or was removed.
     pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
         let link = Arc::clone(&self.link);
         Operation::new(async move {
             let (asked_at, timeout) = (link.router.environment.now(), link.router.config.request_timeout);
             let status = link.wait_for(timeout, |view| {
-                if let Some(cause) = link.router.removal() {
-                    return Some(Err(RequestError::Failed(cause)));
-                }
-                Some(Ok(status_of(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?)))
+                Some(status_of(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?))
             });
-            status.await.unwrap_or_else(|| Err(RequestError::Unavailable(OUT_OF_CONTACT.to_owned())))
+            status
+                .await
+                .filter(|_| link.router.permanent_failure().is_none())
+                .ok_or_else(|| link.router.gave_up(OUT_OF_CONTACT))
         })
     }
 
@@ -347,7 +348,8 @@ impl PreparedCluster {
         config.validate()?;
         let (local, seen_head) = Local::load(own, true, Box::new(store))?;
         local.write(|transaction| {
-            if transaction.is_store_new() && config.initial_nodes.iter().any(|node| node.id == own) {
+            let is_initial = config.initial_nodes.iter().any(|node| node.id == own);
+            if transaction.is_store_new() && is_initial && config.may_bootstrap {
                 transaction.bootstrap(bootstrap(&config), config.partitions.sessions_max);
             }
             Ok(())

@@ -6,9 +6,10 @@ use crate::controller::Controller;
 use crate::environment::{BoxFuture, Environment, Host, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::Local;
+use crate::lock;
 use crate::partition::{Members, Record};
 use crate::range::{Descriptor, KeyRange};
-use crate::router::{Router, check_merge, check_split};
+use crate::router::{Membership, Router, check_merge, check_split};
 use crate::store::PartitionStore;
 use bytes::Bytes;
 use futures_lite::FutureExt;
@@ -86,9 +87,11 @@ impl PartitionedNode {
     ) -> io::Result<PartitionedNode> {
         let ((stop, stopped), (in_use, released)) = (flume::bounded::<()>(0), flume::bounded::<()>(0));
         let (router, controller) = create(node.detached(), Arc::new(Host::new(&in_use)));
+        let stopping = Arc::clone(&router);
         let thread = std::thread::Builder::new().name("raftyard-cluster".to_owned()).spawn(move || {
             futures_lite::future::block_on(async { stopped.recv_async().await.unwrap_or_default() }.or(controller));
-            drop(in_use);
+            *lock(&stopping.membership) = Membership::Stopped;
+            drop((stopping, in_use));
             let _ = released.recv();
         })?;
         Ok(PartitionedNode { router, controller: Some(ControllerThread(Some((stop, thread)))), node })

@@ -41,6 +41,8 @@ pub(crate) enum Membership {
     /// The node cannot reach the catalog. A node that was removed while it was down never learns more than this.
     OutOfContact,
     Removed,
+    /// The node's background work has stopped.
+    Stopped,
 }
 
 /// The sessions of this process.
@@ -77,11 +79,12 @@ struct Miss {
     retry_after: Option<Duration>,
 }
 
-#[derive(PartialEq)]
 enum MissKind {
     Temporary,
     Permanent,
     Unknown,
+    /// The command was applied, but its response is too large to forward. A retry would have the same result.
+    ResponseTooLarge,
 }
 
 impl Router {
@@ -108,14 +111,21 @@ impl Router {
         let _ = self.refresh.0.try_send(());
     }
 
-    /// Returns the reason why no request can succeed, if this node knows that it was removed.
-    pub(crate) fn removal(&self) -> Option<String> {
-        (*lock(&self.membership) == Membership::Removed).then(|| {
-            format!(
-                "node {} was removed from the cluster; send requests to another node, and stop this node",
-                self.local.own
-            )
-        })
+    /// Returns the reason why no request can succeed, if this node has stopped or knows that it was removed.
+    pub(crate) fn permanent_failure(&self) -> Option<String> {
+        let own = self.local.own;
+        match *lock(&self.membership) {
+            Membership::Member | Membership::OutOfContact => None,
+            Membership::Removed => Some(format!(
+                "node {own} was removed from the cluster; send requests to another node, and stop this node"
+            )),
+            Membership::Stopped => Some(format!("node {own} has stopped; send requests to another node")),
+        }
+    }
+
+    /// Returns the error for an operation that has changed nothing. It is retryable unless the node has stopped or was removed.
+    pub(crate) fn gave_up(&self, cause: &str) -> RequestError {
+        self.permanent_failure().map_or_else(|| RequestError::Unavailable(cause.to_owned()), RequestError::Failed)
     }
 
     /// Calls the store on a thread that may block.
@@ -289,6 +299,7 @@ impl Router {
 
     fn proposal_missed(&self, error: ForwardError<ProposeError>) -> Miss {
         let kind = match error {
+            ForwardError::NoReply(NoReply::TooLarge { .. }) => MissKind::ResponseTooLarge,
             ForwardError::NoReply(_) | ForwardError::Failed { error: ProposeError::Unknown(_), .. } => {
                 MissKind::Unknown
             }
@@ -325,7 +336,7 @@ impl Attempts<'_> {
     ) -> Result<Bytes, RequestError> {
         let (router, mut was_redirected) = (self.router, false);
         loop {
-            if let Some(cause) = router.removal() {
+            if let Some(cause) = router.permanent_failure() {
                 return Err(if self.may_be_applied {
                     RequestError::Unknown(cause)
                 } else {
@@ -348,7 +359,7 @@ impl Attempts<'_> {
                 }
                 Err(miss) => miss,
             };
-            self.may_be_applied |= miss.kind == MissKind::Unknown;
+            self.may_be_applied |= matches!(miss.kind, MissKind::Unknown | MissKind::ResponseTooLarge);
             if miss.retry_after.is_none() {
                 if !election.as_ref().is_some_and(flume::Receiver::is_disconnected) {
                     router.local.routes().set_leader(group, miss.leader);
@@ -357,7 +368,7 @@ impl Attempts<'_> {
             }
             match miss.kind {
                 MissKind::Permanent if !self.may_be_applied => return Err(RequestError::Failed(miss.cause)),
-                MissKind::Permanent => return Err(RequestError::Unknown(miss.cause)),
+                MissKind::Permanent | MissKind::ResponseTooLarge => return Err(RequestError::Unknown(miss.cause)),
                 MissKind::Unknown if !self.is_repeatable => return Err(RequestError::Unknown(miss.cause)),
                 _ if miss.leader.is_some() && !std::mem::replace(&mut was_redirected, true) => {}
                 _ if miss.retry_after.is_none() => {

@@ -106,6 +106,7 @@ pub trait PartitionSink: Send {
 pub struct Size {
     /// The approximate number of bytes.
     pub bytes: u64,
-    /// A key that divides the data roughly in half, or `None` if the partition must not be split.
+    /// A key that divides the data roughly in half, or `None` if the partition must not be split. Only its first 4,096 bytes are
+    /// used, so keys that share a prefix of that length stay in one partition.
     pub middle: Option<Bytes>,
 }

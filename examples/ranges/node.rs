@@ -42,6 +42,9 @@ struct NodeArguments {
     /// The addresses of the initial nodes, in the order of their ids, separated by commas
     #[arg(long, value_delimiter = ',', required = true)]
     initial: Vec<SocketAddr>,
+    /// Never bootstrap a new cluster, even with an empty directory. Set this on all nodes once the cluster has started
+    #[arg(long)]
+    no_bootstrap: bool,
     /// The size at which a partition is split
     #[arg(long, default_value_t = 64 << 20)]
     split_bytes: u64,
@@ -59,7 +62,7 @@ fn main() -> ExitCode {
 }
 
 fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
-    let NodeArguments { id, dir, listen, clients, initial, split_bytes, exit_with_parent } = arguments;
+    let NodeArguments { id, dir, listen, clients, initial, no_bootstrap, split_bytes, exit_with_parent } = arguments;
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     if exit_with_parent {
         std::thread::spawn(|| {
@@ -68,6 +71,7 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
     }
     let mut config = ClusterConfig::new((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::new(id, address)));
     (config.split_bytes, config.merge_bytes) = (split_bytes, split_bytes / 8);
+    config.may_bootstrap = !no_bootstrap;
     config.policy_interval = Duration::from_millis(500);
     let listener = TcpListener::bind(clients).map_err(|error| format!("cannot listen on {clients}: {error}"))?;
     // Several nodes may share this host, so they do not pin their threads.

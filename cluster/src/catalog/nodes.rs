@@ -68,6 +68,9 @@ impl Head {
         match change {
             NodeChange::Add(spec) => self.add(spec)?,
             NodeChange::SetState(node, NodeState::Leaving) if self.removed.contains(&node) => {}
+            // A leaving node is already being drained.
+            NodeChange::SetState(node, NodeState::Drained)
+                if self.nodes.get(&node).is_some_and(|node| node.state == NodeState::Leaving) => {}
             NodeChange::SetState(node, state) => {
                 let others = || self.nodes.values().filter(|other| other.spec.id != node);
                 let nodes = others().filter(|other| other.state != NodeState::Leaving).count();

@@ -3,7 +3,7 @@
 use super::view::{ClusterLink, Placement};
 use super::{Controller, Visit, Work};
 use crate::catalog::{Catalog, Usage};
-use crate::partition::{Command, Phase, Record};
+use crate::partition::{Command, KEY_BYTES_MAX, Phase, Record};
 use crate::router::check_split;
 use crate::steps::{Group, Step};
 use raftyard_node::requests::MemberChange;
@@ -140,7 +140,8 @@ impl Controller {
         }
         let is_due = (measured.bytes > cluster.config.split_bytes || measured.load > cluster.config.split_load)
             && (!is_merging || activity.needs_measuring);
-        let Some(key) = size.middle.filter(|key| is_due && check_split(&router.local, &record.descriptor, key).is_ok())
+        let middle = size.middle.map(|key| key.slice(..key.len().min(KEY_BYTES_MAX)));
+        let Some(key) = middle.filter(|key| is_due && check_split(&router.local, &record.descriptor, key).is_ok())
         else {
             return unchanged;
         };

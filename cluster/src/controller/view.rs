@@ -157,12 +157,12 @@ impl ClusterLink {
         }
     }
 
-    /// Waits until `check` returns a value for this node's copy.
+    /// Waits until `check` returns a value for this node's copy. Returns `None` early if the node stops or is removed.
     pub(crate) async fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
         let mut backoff = self.router.backoff(timeout);
         loop {
             let found = check(&self.view());
-            if found.is_some() {
+            if found.is_some() || self.router.permanent_failure().is_some() {
                 return found;
             }
             self.router.request_refresh();
@@ -184,9 +184,8 @@ impl ClusterLink {
             None => {
                 let allocated =
                     self.command(&Command::Allocate(IDS_PER_ALLOCATION), self.router.config.request_timeout).await;
-                let first = allocated.map_err(|error| {
-                    RequestError::Unavailable(format!("the catalog has not allocated an id: {error}"))
-                })?;
+                let first = allocated
+                    .map_err(|error| self.router.gave_up(&format!("the catalog has not allocated an id: {error}")))?;
                 *lock(&self.ids) = first + 1..first + u64::from(IDS_PER_ALLOCATION);
                 first
             }
@@ -279,7 +278,7 @@ impl ClusterLink {
                     if !self.apply_changes(*changes, sent_at) {
                         continue;
                     }
-                    if let Some(removal) = self.router.removal() {
+                    if let Some(removal) = self.router.permanent_failure() {
                         return tracing::warn!("{removal}");
                     }
                 }

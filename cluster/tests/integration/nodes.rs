@@ -2,7 +2,7 @@
 
 use crate::{config, open, open_all, replicas_on, route, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, NodeSpec, Rejection, RequestError};
+use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, NodeSpec, NodeState, Rejection, RequestError};
 use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::wait_until;
@@ -114,6 +114,35 @@ fn invalid_settings_and_another_nodes_store_are_rejected() {
     assert!(error(1, |config| config.initial_splits = vec!["b".into(), "a".into()]).contains("ascending"));
     assert!(error(1, |config| config.split_bytes = 1 << 20).contains("at most half of split_bytes"));
     assert!(error(1, |config| config.down_after = Duration::MAX).starts_with("down_after"));
+    assert!(error(1, |config| config.down_after = config.partitions.poll_interval * 3).contains("poll_interval"));
     open(&network, 1, &config(2, ""), &store).shutdown().unwrap();
     assert!(error(2, |_| ()).contains("belongs to node 1"));
+}
+
+#[test]
+fn the_first_node_bootstraps_again_after_losing_its_disk_only_if_it_may() {
+    for may_bootstrap in [true, false] {
+        let (network, mut config) = (TestCluster::new(1), config(1, ""));
+        open(&network, 1, &config, &MemoryStore::default()).shutdown().unwrap();
+        network.erase_disk(NodeId(1));
+        config.may_bootstrap = may_bootstrap;
+        if !may_bootstrap {
+            config.partitions.request_timeout = Duration::from_secs(2);
+        }
+        let emptied = open(&network, 1, &config, &MemoryStore::default());
+        assert_eq!(emptied.propose("a", "x").wait().is_ok(), may_bootstrap);
+    }
+}
+
+#[test]
+fn draining_a_leaving_node_does_not_cancel_its_removal() {
+    // Node 2 has the only replica of a partition, so its removal cannot complete while it is down.
+    let (network, mut config) = (TestCluster::new(3), config(3, "hp"));
+    config.replicas = 1;
+    let (mut nodes, _) = open_all(&network, 3, &config);
+    settled(&nodes[0], "node 2 has a replica", |status| replicas_on(status, 2) > 0);
+    nodes.remove(1).shutdown().unwrap();
+    nodes[0].remove_node(NodeId(2)).wait().unwrap();
+    nodes[0].drain_node(NodeId(2)).wait().unwrap();
+    assert_eq!(nodes[0].status().wait().unwrap().nodes[1].state, NodeState::Leaving);
 }

@@ -109,3 +109,41 @@ fn dropping_a_cluster_after_a_blocking_wait_stops_its_node() {
     let status = futures_lite::future::block_on(futures_lite::future::poll_once(group.status()));
     assert!(matches!(status, Some(Err(_))), "{status:?}");
 }
+
+#[test]
+fn a_command_whose_response_is_too_large_to_forward_is_not_retried() {
+    let mut config = config(2, "");
+    config.replicas = 1;
+    let (nodes, _) = open_all(&TestCluster::new(2), 2, &config);
+    let status = settled(&nodes[1], "the cluster has started", |_| true);
+    let host = status.partitions[0].wanted[0].0 as usize - 1;
+    (0..2).for_each(|_| drop(nodes[host].propose_exactly_once("a", vec![1; 40 << 10]).wait().unwrap()));
+    let group = nodes[host].node().group(route(&nodes[host], "a").group());
+    let before = group.status().wait().unwrap().last_index.0;
+    let result = nodes[1 - host].propose_exactly_once("a", "x").wait();
+    assert!(matches!(result, Err(RequestError::Unknown(_))), "{result:?}");
+    let appended = group.status().wait().unwrap().last_index.0 - before;
+    assert!(appended <= 3, "{appended} entries");
+}
+
+#[test]
+fn a_partition_with_long_keys_is_split() {
+    let mut config = config(1, "");
+    (config.split_bytes, config.merge_bytes) = (20_000, 0);
+    let (nodes, _) = open_all(&TestCluster::new(1), 1, &config);
+    (0..8u8).for_each(|byte| drop(nodes[0].propose_exactly_once(vec![byte; 5000], "x").wait().unwrap()));
+    wait_until("the partition is split", || nodes[0].local_partitions().len() > 1);
+}
+
+#[test]
+fn operations_fail_permanently_once_their_node_has_stopped() {
+    let cluster = open_all(&TestCluster::new(1), 1, &config(1, "m")).0.remove(0);
+    let (left, right) = (route(&cluster, "a"), route(&cluster, "z"));
+    // An operation does nothing until it is awaited.
+    let (status, split, merge) = (cluster.status(), cluster.split(&left, "f"), cluster.merge(&left, &right));
+    cluster.shutdown().unwrap();
+    let (status, split, merge) = (status.wait(), split.wait(), merge.wait());
+    assert!(matches!(status, Err(RequestError::Failed(_))), "{status:?}");
+    assert!(matches!(split, Err(OperationError::Request(RequestError::Failed(_)))), "{split:?}");
+    assert!(matches!(merge, Err(OperationError::Request(RequestError::Failed(_)))), "{merge:?}");
+}
