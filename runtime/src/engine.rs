@@ -180,6 +180,9 @@ pub trait Engine: Send {
     /// Returns a consistent snapshot of the current state, or `None` if no snapshot is available now. Raftyard
     /// continues to apply commands while it reads the snapshot in chunks. See [`StateMachine::snapshot`].
     ///
+    /// If the replica is closed or removed before its snapshot is sent, the source can briefly outlive the engine. It
+    /// should therefore not hold a lock that prevents the engine from being opened again or destroyed.
+    ///
     /// # Errors
     /// Return an error if the storage cannot be read.
     ///

@@ -25,7 +25,8 @@ type FileId = [u8; 24];
 const ID_BYTES: usize = size_of::<FileId>();
 /// After this long, a transfer starts no further checksum, because its sender is waiting for the reply.
 const HASHING_TIME_MAX: Duration = Duration::from_secs(1);
-/// A larger file is never reused. The sender computes a file's checksum in one call, during which its group applies nothing.
+/// A larger file is never reused. The sender computes the checksums of a few files in one job, during which its group applies
+/// nothing.
 const REUSABLE_BYTES_MAX: u64 = 256 << 20;
 /// The cached ids are forgotten when there are more than this.
 const IDS_MAX: usize = 1 << 16;
@@ -125,8 +126,8 @@ impl Staging {
     /// Starts to receive the files of a [`FileSource`].
     ///
     /// `reusable` lists local files that never change, such as the tables of an LSM tree. The sender skips every file that has the
-    /// same length and checksum as one of them, whatever its name. This call starts to compute checksums for up to a second,
-    /// and remembers them for later transfers. It ignores the files that it has had no time for, files above 256 MiB, symbolic
+    /// same length and checksum as one of them, whatever its name. This call starts no new checksum after one second, and
+    /// remembers the checksums for later transfers. It ignores the files that it has had no time for, files above 256 MiB, symbolic
     /// links, files that cannot be hard-linked, and all files after the first 1,365.
     ///
     /// # Errors
