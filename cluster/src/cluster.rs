@@ -177,7 +177,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the partitions are not adjacent, a descriptor is outdated, or another merge involves one of them.
-    /// Returns [`OperationError::InProgress`] if the merge takes longer than `request_timeout`.
+    /// Returns [`OperationError::InProgress`] if the merge takes longer than `request_timeout`, or if this node stops meanwhile.
     pub fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>> {
         let (link, left, right) = (Arc::clone(&self.link), left.clone(), right.clone());
         Operation::new(async move {
@@ -191,7 +191,7 @@ impl Cluster {
             };
             let listed =
                 link.wait_for(timeout, |view| (is_listed(view, &left) && is_listed(view, &right)).then_some(())).await;
-            listed.ok_or_else(|| link.router.gave_up("the catalog does not list both partitions"))?;
+            listed.ok_or_else(|| link.router.unavailable_or_failed("the catalog does not list both partitions"))?;
             let version = link.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
             let outcome = |view: &View| {
                 let target = view.entries.get(left.group).filter(|_| view.version >= version);
@@ -267,11 +267,12 @@ impl Cluster {
             status
                 .await
                 .filter(|_| link.router.permanent_failure().is_none())
-                .ok_or_else(|| link.router.gave_up(OUT_OF_CONTACT))
+                .ok_or_else(|| link.router.unavailable_or_failed(OUT_OF_CONTACT))
         })
     }
 
-    /// Stops the background work, and returns the node. Use this to pass the node to `TestCluster::lose_power`.
+    /// Stops the background work, and returns the node. Use this to pass the node to `TestCluster::lose_power`. Pending operations
+    /// fail as they do after a shutdown.
     #[must_use]
     pub fn into_node(self) -> Node {
         self.partitions.into_node()
@@ -349,7 +350,7 @@ impl PreparedCluster {
         let (local, seen_head) = Local::load(own, true, Box::new(store))?;
         local.write(|transaction| {
             let is_initial = config.initial_nodes.iter().any(|node| node.id == own);
-            if transaction.is_store_new() && is_initial && config.may_bootstrap {
+            if transaction.is_store_new() && is_initial && config.partitions.may_bootstrap {
                 transaction.bootstrap(bootstrap(&config), config.partitions.sessions_max);
             }
             Ok(())

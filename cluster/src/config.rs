@@ -1,5 +1,6 @@
 //! The settings of partitions and of a cluster.
 
+use crate::controller::FRESH_FOR;
 use crate::error::OpenError;
 use crate::partition::KEY_BYTES_MAX;
 use bytes::Bytes;
@@ -15,8 +16,6 @@ pub(crate) const NODES_MAX: usize = 256;
 pub(crate) const REPLICAS_MAX: usize = Configuration::MEMBERS_MAX / 2;
 /// Maximum length of a zone's name.
 pub(crate) const ZONE_BYTES_MAX: usize = 128;
-/// A poll is a node's only sign of life, so a healthy node must poll several times within `down_after`.
-const POLLS_BEFORE_DOWN_MIN: u32 = 4;
 const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// A node of a cluster.
@@ -63,6 +62,10 @@ pub struct PartitionConfig {
     /// one client. The value is stored when the first partition is created, and must be the same on the initial nodes.
     /// Default: 1,024.
     pub sessions_max: u32,
+    /// Whether an initial node with an empty store creates the first partitions. Set this to false once they exist. Otherwise, if a
+    /// majority of the initial nodes lose their disks and start again, they create new, empty partitions and accept writes.
+    /// Default: true.
+    pub may_bootstrap: bool,
 }
 
 impl Default for PartitionConfig {
@@ -73,6 +76,7 @@ impl Default for PartitionConfig {
             merge_timeout: Duration::from_secs(2),
             poll_interval: Duration::from_millis(250),
             sessions_max: 1024,
+            may_bootstrap: true,
         }
     }
 }
@@ -95,10 +99,6 @@ pub struct ClusterConfig {
     /// [`Cluster::add_node`](crate::Cluster::add_node) has added it. After its first start, a node also uses the addresses
     /// that it has stored.
     pub initial_nodes: Vec<NodeSpec>,
-    /// Whether an initial node with an empty store bootstraps the cluster. Set this to false once the cluster has started.
-    /// Otherwise, if a majority of the initial nodes lose their disks and start again, they form a second, empty cluster that
-    /// accepts writes. Default: true.
-    pub may_bootstrap: bool,
     /// The keys at which a new cluster is already split, in ascending order. Default: none, which gives one partition.
     pub initial_splits: Vec<Bytes>,
     /// The number of replicas of each partition in a new cluster. Use [`Cluster::set_replicas`](crate::Cluster::set_replicas) to
@@ -113,7 +113,7 @@ pub struct ClusterConfig {
     pub merge_bytes: u64,
     /// How long a partition stays unchanged before it is merged automatically. Default: 1 hour.
     pub merge_after: Duration,
-    /// How long a node is silent before its replicas are replaced on other nodes. It must be at least four times
+    /// How long a node is silent before its replicas are replaced on other nodes. It must be at least eight times
     /// `partitions.poll_interval`. Default: 5 minutes.
     pub down_after: Duration,
     /// How often load is measured and the placement is reviewed. The review slows down by 1 ms per partition. Default: 5 s.
@@ -127,7 +127,6 @@ impl ClusterConfig {
     pub fn new(initial_nodes: impl IntoIterator<Item = NodeSpec>) -> ClusterConfig {
         ClusterConfig {
             initial_nodes: initial_nodes.into_iter().collect(),
-            may_bootstrap: true,
             initial_splits: Vec::new(),
             replicas: 3,
             split_bytes: 256 << 20,
@@ -163,9 +162,10 @@ impl ClusterConfig {
         check_duration("down_after", self.down_after)?;
         check_duration("policy_interval", self.policy_interval)?;
         self.partitions.validate()?;
+        // A poll is a node's only sign of life, and one lost poll must not mark the node as down.
         require(
-            self.down_after >= self.partitions.poll_interval * POLLS_BEFORE_DOWN_MIN,
-            format!("down_after must be at least {POLLS_BEFORE_DOWN_MIN} times poll_interval"),
+            self.down_after >= self.partitions.poll_interval * FRESH_FOR,
+            format!("down_after must be at least {FRESH_FOR} times poll_interval"),
         )
     }
 }

@@ -45,7 +45,7 @@ pub enum OperationError {
     #[error(transparent)]
     Request(#[from] RequestError),
     /// The operation has started, and continues without its caller.
-    #[error("the operation has not completed within request_timeout, and continues in the background")]
+    #[error("the operation has started but not completed, and continues in the background")]
     InProgress,
 }
 

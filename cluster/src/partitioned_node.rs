@@ -41,7 +41,7 @@ pub struct PartitionedNode {
 
 impl PartitionedNode {
     /// Starts a node. If `store` is new and `first` has a member on this node, the node creates the first partition, which has all
-    /// keys. Pass the same `first` on all of its members.
+    /// keys. Pass the same `first` on all of its members. Clear [`may_bootstrap`](PartitionConfig::may_bootstrap) afterwards.
     ///
     /// # Errors
     /// Returns an error if a setting is invalid, if the store fails, or if the node does not start.
@@ -60,7 +60,8 @@ impl PartitionedNode {
         }
         let (local, _) = Local::load(builder.config().node, false, Box::new(store))?;
         local.write(|transaction| {
-            if transaction.is_store_new() && first.configuration.member_on(local.own).is_some() {
+            if transaction.is_store_new() && config.may_bootstrap && first.configuration.member_on(local.own).is_some()
+            {
                 let descriptor =
                     Descriptor { group: first.group, range: KeyRange::default(), generation: 1, next: None };
                 let members = first
@@ -123,8 +124,8 @@ impl PartitionedNode {
     /// response, and applies the command only once, even across splits and merges. This costs one more record per command.
     ///
     /// # Errors
-    /// Returns [`RequestError::Unknown`] only if `request_timeout` expires, if this node stops, or if more than `sessions_max`
-    /// other clients have used the partition since the command was first sent.
+    /// Returns [`RequestError::Unknown`] only if `request_timeout` expires, if this node stops or is removed, if the response is too
+    /// large to be forwarded, or if more than `sessions_max` other clients have used the partition since the command was first sent.
     pub fn propose_exactly_once(
         &self,
         key: impl Into<Bytes>,
@@ -194,7 +195,8 @@ impl PartitionedNode {
         })
     }
 
-    /// Stops the background work, and returns the node. Use this to pass the node to `TestCluster::lose_power`.
+    /// Stops the background work, and returns the node. Use this to pass the node to `TestCluster::lose_power`. Pending operations
+    /// fail as they do after a shutdown.
     #[must_use]
     pub fn into_node(self) -> Node {
         drop(self.controller);

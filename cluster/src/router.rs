@@ -124,7 +124,7 @@ impl Router {
     }
 
     /// Returns the error for an operation that has changed nothing. It is retryable unless the node has stopped or was removed.
-    pub(crate) fn gave_up(&self, cause: &str) -> RequestError {
+    pub(crate) fn unavailable_or_failed(&self, cause: &str) -> RequestError {
         self.permanent_failure().map_or_else(|| RequestError::Unavailable(cause.to_owned()), RequestError::Failed)
     }
 

@@ -71,7 +71,7 @@ fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
     }
     let mut config = ClusterConfig::new((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::new(id, address)));
     (config.split_bytes, config.merge_bytes) = (split_bytes, split_bytes / 8);
-    config.may_bootstrap = !no_bootstrap;
+    config.partitions.may_bootstrap = !no_bootstrap;
     config.policy_interval = Duration::from_millis(500);
     let listener = TcpListener::bind(clients).map_err(|error| format!("cannot listen on {clients}: {error}"))?;
     // Several nodes may share this host, so they do not pin their threads.

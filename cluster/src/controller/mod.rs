@@ -13,7 +13,7 @@ mod replicas;
 mod schedule;
 mod view;
 
-pub(crate) use view::{Addresses, ClusterLink, View};
+pub(crate) use view::{Addresses, ClusterLink, FRESH_FOR, View};
 
 use crate::environment::BoxFuture;
 use crate::router::Router;

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 /// A node counts as alive, and its copy as current, for this many poll intervals after a poll.
-pub(super) const FRESH_FOR: u32 = 8;
+pub(crate) const FRESH_FOR: u32 = 8;
 /// The number of poll intervals after which a follower reports what its leader has not.
 const FOLLOWERS_REPORT_AFTER: u32 = 2;
 /// Requests that miss their partition cause at most this many additional polls per interval.
@@ -184,8 +184,9 @@ impl ClusterLink {
             None => {
                 let allocated =
                     self.command(&Command::Allocate(IDS_PER_ALLOCATION), self.router.config.request_timeout).await;
-                let first = allocated
-                    .map_err(|error| self.router.gave_up(&format!("the catalog has not allocated an id: {error}")))?;
+                let first = allocated.map_err(|error| {
+                    self.router.unavailable_or_failed(&format!("the catalog has not allocated an id: {error}"))
+                })?;
                 *lock(&self.ids) = first + 1..first + u64::from(IDS_PER_ALLOCATION);
                 first
             }

@@ -114,7 +114,7 @@ fn invalid_settings_and_another_nodes_store_are_rejected() {
     assert!(error(1, |config| config.initial_splits = vec!["b".into(), "a".into()]).contains("ascending"));
     assert!(error(1, |config| config.split_bytes = 1 << 20).contains("at most half of split_bytes"));
     assert!(error(1, |config| config.down_after = Duration::MAX).starts_with("down_after"));
-    assert!(error(1, |config| config.down_after = config.partitions.poll_interval * 3).contains("poll_interval"));
+    assert!(error(1, |config| config.down_after = config.partitions.poll_interval * 7).contains("poll_interval"));
     open(&network, 1, &config(2, ""), &store).shutdown().unwrap();
     assert!(error(2, |_| ()).contains("belongs to node 1"));
 }
@@ -125,7 +125,7 @@ fn the_first_node_bootstraps_again_after_losing_its_disk_only_if_it_may() {
         let (network, mut config) = (TestCluster::new(1), config(1, ""));
         open(&network, 1, &config, &MemoryStore::default()).shutdown().unwrap();
         network.erase_disk(NodeId(1));
-        config.may_bootstrap = may_bootstrap;
+        config.partitions.may_bootstrap = may_bootstrap;
         if !may_bootstrap {
             config.partitions.request_timeout = Duration::from_secs(2);
         }

@@ -37,3 +37,14 @@ fn partitions_split_and_merge_and_an_aborted_merge_leaves_both_serving() {
     });
     assert_eq!(nodes[0].split(&merged, "m", GroupId(3)).wait(), Err(Rejection::GroupExists(GroupId(3)).into()));
 }
+
+#[test]
+fn an_empty_store_gets_the_first_partition_only_if_the_node_may_bootstrap() {
+    for may_bootstrap in [true, false] {
+        let (network, mut config) = (TestCluster::new(1), PartitionConfig::default());
+        config.may_bootstrap = may_bootstrap;
+        let first = network.group_of_all(GroupId(2));
+        let node = PartitionedNode::open(network.builder(NodeId(1)), config, &first, MemoryStore::default()).unwrap();
+        assert_eq!(node.route(b"a").is_some(), may_bootstrap);
+    }
+}

@@ -91,7 +91,7 @@ fn random_config(rng: &mut Rng, leases: bool) -> ClusterConfig {
     config.split_bytes = if rng.chance(40) { 100 + rng.below(500) } else { 1 << 20 };
     config.merge_bytes = if rng.chance(30) { config.split_bytes / 2 } else { 0 };
     config.merge_after = rng.micros(100_000, 2_000_000);
-    config.down_after = rng.micros(700_000, 3_000_000);
+    config.down_after = rng.micros(700_000, 3_000_000).max(Duration::from_millis(800));
     config.policy_interval = Duration::from_millis(200);
     config.partitions.request_timeout = Duration::from_secs(3);
     config.partitions.merge_timeout = rng.micros(200_000, 1_000_000);
