@@ -113,9 +113,11 @@ fn the_database_of_one_survivor_is_recovered_and_its_old_log_is_rejected() {
     let (peers, clients) = addresses.split_at(3);
     (0..3).for_each(|index| processes.spawn(index, node(index + 1, peers[index], clients[index], peers)));
     let call = |request| eventually(request, || Client::connect(clients[0]).ok()?.call(request).ok());
-    // Node 1 leads the partition, so it applies each write before it responds.
     ["put a 1", "put z 2", "split m"].into_iter().for_each(|request| drop(call(request)));
-    processes.kill_together(&[0, 1, 2]);
+    // Node 1 may be a follower that has not applied the split yet. Without node 2, the child commits a write only after it has.
+    processes.kill(1);
+    call("delete q");
+    processes.kill_together(&[0, 2]);
 
     let (new_id, dir) = (NodeId(4), processes.dir().join("4"));
     std::fs::rename(processes.dir().join("1"), &dir).unwrap();
