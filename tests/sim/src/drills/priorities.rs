@@ -28,13 +28,14 @@ fn election(drill: &mut Drill) -> Result<(), String> {
     let [low, high] = survivors;
     drill.kill(leader);
 
+    let (mut resumes_at, mut followed_at) = (drill.world.now, drill.world.now);
     if drill.world.rng.chance(50) {
         // Both election timeouts expire during the pause, so both survivors start a pre-vote at the same moment.
-        let until = drill.world.now.after(Duration::from_secs(1));
-        survivors.into_iter().for_each(|node| drill.world.nodes[node].paused_until = until);
+        resumes_at = resumes_at.after(Duration::from_secs(1));
+        survivors.into_iter().for_each(|node| drill.world.nodes[node].paused_until = resumes_at);
     }
 
-    let (deadline, mut followed_at) = (drill.world.now.after(Duration::from_secs(3)), drill.world.now);
+    let deadline = resumes_at.after(Duration::from_secs(2));
     let role = |drill: &Drill, node| drill.replica(node, GROUP).map(Raft::role);
     loop {
         match role(drill, high) {
