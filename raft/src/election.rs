@@ -121,8 +121,7 @@ impl Raft {
         let leads = matches!(self.state, State::Leader(_));
         let could = term > self.term || (term == self.term && self.may_vote_for(peer.replica));
         let mut granted = could && now >= self.promise && !leads && self.is_up_to_date(last);
-        // A candidate in a later term would reject this replica's own pre-vote.
-        if granted && term.0 <= self.term.0.saturating_add(1) && self.outranks_candidate(last, priority) {
+        if granted && self.outranks_candidate(term, last, priority) {
             granted = false;
             // A replica that rejects a pre-vote because of its own higher priority must campaign itself. If it already does, it
             // repeats its request, because the peer may have been unreachable or bound by a promise the first time.
@@ -392,11 +391,13 @@ impl Raft {
 
     /// Returns whether this replica should lead instead of the candidate, because it has an equal log and a higher priority.
     /// A replica whose own attempt has failed may be unable to reach a quorum, so it must no longer block other candidates.
-    fn outranks_candidate(&self, last: LogPosition, priority: u8) -> bool {
+    fn outranks_candidate(&self, term: Term, last: LogPosition, priority: u8) -> bool {
         let could_win =
             matches!(self.state, State::Follower(_) | State::PreCandidate(Ballot { has_failed: false, .. }));
         let able = could_win && self.may_campaign() && !self.flags.has(Flag::DefersCampaign);
-        able && self.priority > priority && last == self.log.last()
+        // A candidate in a later term would reject this replica's own pre-vote.
+        let is_current = term.0 <= self.term.0.saturating_add(1);
+        able && is_current && self.priority > priority && last == self.log.last()
     }
 
     fn other_voters(&self) -> u32 {
