@@ -114,7 +114,8 @@ fn the_database_of_one_survivor_is_recovered_and_its_old_log_is_rejected() {
     (0..3).for_each(|index| processes.spawn(index, node(index + 1, peers[index], clients[index], peers)));
     let call = |request| eventually(request, || Client::connect(clients[0]).ok()?.call(request).ok());
     ["put a 1", "put z 2", "split m"].into_iter().for_each(|request| drop(call(request)));
-    // Node 1 may be a follower that has not applied the split yet. Without node 2, the child commits a write only after it has.
+    // Node 1 may be a follower that has not applied the split yet. Without node 2, a write to the new partition can commit only
+    // after node 1 has applied the split.
     processes.kill(1);
     call("delete q");
     processes.kill_together(&[0, 2]);

@@ -311,8 +311,8 @@ impl Node {
     /// Stops this node's replica of a group without deleting it, for example because the disk with its data has failed.
     ///
     /// Pending requests fail, and a leader asks another voter to take over. The state machine is dropped. An engine or a store
-    /// first receives the calls that were already queued, which may be later than the result. The replica then appears as failed,
-    /// until [`GroupHandle::restart`] or the node's next start opens it again.
+    /// first receives the calls that were already queued, and those calls may run after this request has completed. The replica then
+    /// appears as failed, until [`GroupHandle::restart`] or the node's next start opens it again.
     ///
     /// # Errors
     /// Returns an error if the group does not exist on this node, or if the replica is being restarted or repaired.

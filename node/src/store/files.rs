@@ -25,8 +25,8 @@ type FileId = [u8; 24];
 const ID_BYTES: usize = size_of::<FileId>();
 /// After this long, a transfer starts no further checksum, because its sender is waiting for the reply.
 const HASHING_TIME_MAX: Duration = Duration::from_secs(1);
-/// A larger file is never reused. The sender computes the checksums of a few files in one job, during which its group applies
-/// nothing.
+/// Maximum size of a file that is reused. The sender computes the checksums of a few files in one job, and its group cannot apply
+/// commands during that job.
 const REUSABLE_BYTES_MAX: u64 = 256 << 20;
 /// The cached ids are forgotten when there are more than this.
 const IDS_MAX: usize = 1 << 16;

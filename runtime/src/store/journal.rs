@@ -25,7 +25,8 @@ struct Calls {
     all: Vec<(GroupId, Call)>,
     /// The number of calls that a sync has covered.
     synced: usize,
-    /// The writes that returned an error. Such a write may have taken effect, which shows when its group is next opened.
+    /// The writes that returned an error. Such a write may have taken effect, and the group's position reveals this when the
+    /// group is next opened.
     failed: BTreeMap<GroupId, Call>,
 }
 

@@ -122,7 +122,7 @@ impl World {
         let has_advanced = |(group, new): &(&GroupId, &StoredPartition)| {
             before.get(group).is_some_and(|old| old.position.index < new.position.index)
         };
-        // Such a write stores the positions in one packed record.
+        // A write that advances three or more neighbouring partitions stores their positions in one packed record.
         if writes == 1 && hosted.iter().filter(has_advanced).count() >= 3 {
             self.coverage.record("several partitions in one write");
         }
