@@ -49,7 +49,7 @@ pub(crate) use copy::{copy, copy_bytes};
 pub(crate) use error::is_out_of_space;
 pub use error::{Place, WalError, WalFailure};
 pub use fetch::{FetchError, FetchId, Fetched, FetchedData};
-pub use index::{MovedGroup, RecoveredGroup, Whereabouts};
+pub use index::{GroupHint, MovedGroup, RecoveredGroup, Whereabouts};
 pub use load::Loaded;
 pub use log::{Usage, Wal};
 pub use moves::{Places, Settled};

@@ -57,14 +57,7 @@ impl<'a> Recorder<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn record_group(
-        &mut self,
-        group: GroupId,
-        replica: ReplicaId,
-        hard_state: Option<HardState>,
-        entries: Entries<'_>,
-    ) -> BatchSeq {
-        let slot = self.slot(group, replica);
+    pub(crate) fn record_group(&mut self, slot: Slot, hard_state: Option<HardState>, entries: Entries<'_>) -> BatchSeq {
         let known = self.index.at(slot);
         let newest = entries.1.last().or(entries.0.last());
         let first = entries.0.first().or(entries.1.first()).map(|entry| entry.index);

@@ -32,6 +32,11 @@ pub(crate) use tracked::Tracked;
 /// The position of a group in an index. Reused when the group is removed.
 pub(crate) type Slot = u32;
 
+/// Remembers where a log keeps one group's state, which saves a hash table lookup for each record. The log verifies a hint
+/// before it uses it, so a default or outdated hint only costs that lookup.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GroupHint(Slot);
+
 /// The index.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
@@ -66,6 +71,23 @@ impl Index {
         if let Some(slot) = self.slot(group) {
             prefetch(&self.slots[slot as usize]);
         }
+    }
+
+    /// Like [`prefetch`](Index::prefetch), but reads no memory to find the slot.
+    #[inline]
+    pub(crate) fn prefetch_hinted(&self, hint: GroupHint) {
+        if let Some(slot) = self.slots.get(hint.0 as usize) {
+            prefetch(slot);
+        }
+    }
+
+    /// Returns the slot of a replica that the index has, and corrects `hint` if it refers to another slot.
+    #[inline(always)]
+    pub(crate) fn resolve(&self, hint: &mut GroupHint, group: GroupId, replica: ReplicaId) -> Slot {
+        if !self.get(hint.0).is_some_and(|tracked| tracked.group == group && tracked.replica == replica) {
+            hint.0 = self.replica(group, replica).expect("the replica must be in this log");
+        }
+        hint.0
     }
 
     /// The group in a slot that is in use.
@@ -387,6 +409,20 @@ mod tests {
 
     fn entries(indexes: RangeInclusive<u64>) -> impl Iterator<Item = EntryIn<'static>> {
         indexes.map(|index| EntryIn { term: Term(1), index: LogIndex(index), kind: EntryKind::Command, data: b"" })
+    }
+
+    #[test]
+    fn hint_is_corrected_when_another_group_has_taken_its_slot() {
+        let (mut index, mut hint) = (Index::default(), GroupHint(7));
+        let create = |index: &mut Index, group, replica| {
+            index.create(GroupId(group), ReplicaId(replica), Arc::new(Configuration::joining())).expect("it is new")
+        };
+        let first = create(&mut index, 1, 1);
+        assert_eq!(index.resolve(&mut hint, GroupId(1), ReplicaId(1)), first);
+        index.remove(first);
+        assert_eq!(create(&mut index, 2, 2), first);
+        let second = create(&mut index, 1, 2);
+        assert_eq!((index.resolve(&mut hint, GroupId(1), ReplicaId(2)), hint.0), (second, second));
     }
 
     #[test]

@@ -102,7 +102,7 @@ impl Runs {
     /// Adds a run after all others.
     #[inline(always)]
     pub(crate) fn push(&mut self, run: Run) {
-        let back = self.newest().last().or(self.runs.back());
+        let back = self.newest().last().or_else(|| self.runs.back());
         assert!(back.is_none_or(|back| back.last() < run.first), "entries are appended at the end");
         if usize::from(self.newest_count) == NEWEST_MAX {
             self.spill();

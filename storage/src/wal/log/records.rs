@@ -5,7 +5,7 @@ use super::Wal;
 use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
 use crate::wal::batch::{Recorder, StateChange};
-use crate::wal::index::RecoveredGroup;
+use crate::wal::index::{GroupHint, RecoveredGroup};
 use raftyard_raft::{Configuration, DiskLoss, Entries, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId};
 
 /// Adding records.
@@ -37,11 +37,33 @@ impl Wal {
         hard_state: Option<HardState>,
         entries: Entries<'_>,
     ) -> BatchSeq {
+        self.record_hinted(&mut GroupHint::default(), group, replica, hard_state, entries)
+    }
+
+    /// Like [`record_group`](Wal::record_group), but faster if the caller keeps one `hint` for each group.
+    ///
+    /// # Panics
+    /// Panics in the same cases as [`record_group`](Wal::record_group).
+    pub fn record_hinted(
+        &mut self,
+        hint: &mut GroupHint,
+        group: GroupId,
+        replica: ReplicaId,
+        hard_state: Option<HardState>,
+        entries: Entries<'_>,
+    ) -> BatchSeq {
+        let slot = self.index.resolve(hint, group, replica);
         match entries {
             // With a constant number of entries, the compiler removes all loops from this copy of the function.
-            ([only], []) => self.recorder().record_group(group, replica, hard_state, (std::slice::from_ref(only), &[])),
-            _ => self.recorder().record_group(group, replica, hard_state, entries),
+            ([only], []) => self.recorder().record_group(slot, hard_state, (std::slice::from_ref(only), &[])),
+            _ => self.recorder().record_group(slot, hard_state, entries),
         }
+    }
+
+    /// Like [`prefetch`](Wal::prefetch), for the group to which [`record_hinted`](Wal::record_hinted) has set `hint`.
+    #[inline]
+    pub fn prefetch_hinted(&self, hint: GroupHint) {
+        self.index.prefetch_hinted(hint);
     }
 
     /// Records a change to a group's state other than its entries. Entries at or below the base (the log's starting point)
