@@ -153,7 +153,7 @@ impl Raft {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn check_append(&self, message: &Message<'_>) -> Result<(), MessageError> {
         let Body::Append { previous, commit, entries } = message.body else { return Ok(()) };
         check_position(previous, message.term)?;
@@ -186,7 +186,7 @@ impl Raft {
 
     /// Every leader has all committed entries (Raft paper, section 5.4.3), so it never conflicts with them. Compacted entries can
     /// no longer be compared.
-    #[inline]
+    #[inline(always)]
     fn check_committed(&self, position: LogPosition) -> Result<(), MessageError> {
         let comparable = position.index <= self.commit && !self.log.is_below_base(position.index);
         if !comparable || self.log.contains(position) {
@@ -216,6 +216,7 @@ impl Raft {
     }
 }
 
+#[inline(always)]
 fn check_entry(entry: &Entry, before: LogPosition, term: Term) -> Result<(), MessageError> {
     let expected = before.index.next();
     if entry.index != expected {

@@ -67,7 +67,7 @@ impl Raft {
             if let Some(peer) = leadership.at(own, slot)
                 && peer.matched == last
                 && peer.mode != Mode::Snapshot
-                && !(peer.heartbeat || peer.probe || peer.timeout_now)
+                && !(peer.heartbeat || peer.probe || peer.timeout_now())
             {
                 settled |= 1 << slot;
             }

@@ -72,7 +72,14 @@ impl Raft {
     /// buffer for each entry. Call [`shrink_to_fit`](Raft::shrink_to_fit) when the replica becomes idle.
     #[inline]
     pub fn evict_keeping_capacity(&mut self, upto: LogIndex) -> usize {
-        self.log.evict(upto.min(self.applied).min(self.log.durable()))
+        self.evict_into(upto, drop)
+    }
+
+    /// Like [`evict_keeping_capacity`](Raft::evict_keeping_capacity), and passes each evicted entry to `evicted`, which can
+    /// reuse its memory.
+    #[inline]
+    pub fn evict_into(&mut self, upto: LogIndex, evicted: impl FnMut(Entry)) -> usize {
+        self.log.evict_into(upto.min(self.applied).min(self.log.durable()), evicted)
     }
 
     /// Frees the buffer for entries if no entry is in memory.

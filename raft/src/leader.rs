@@ -82,6 +82,7 @@ impl Leadership {
     }
 
     /// Returns the next message to send. Each peer's heartbeat goes first, because it is small and prevents an election.
+    #[inline(always)]
     pub(crate) fn next(
         &mut self,
         (own, members): (Option<u8>, &Configuration),
@@ -121,7 +122,8 @@ impl Leadership {
             }
             // The log may have grown since the request was queued, by the entry that leaves a joint configuration. The peer would
             // ignore the request until it has that entry.
-            if peer.matched >= log.last_index() && core::mem::take(&mut peer.timeout_now) {
+            if peer.matched >= log.last_index() && peer.timeout_now() {
+                peer.set_timeout_now(false);
                 return Some(Next::TimeoutNow { slot });
             }
         }
@@ -131,7 +133,7 @@ impl Leadership {
     /// Returns whether any peer has a message waiting to be sent.
     #[inline]
     pub(crate) fn has_message_due(&self, last: LogIndex, settings: &Settings) -> bool {
-        let owed = |peer: &Progress| peer.heartbeat || peer.probe || peer.timeout_now;
+        let owed = |peer: &Progress| peer.heartbeat || peer.probe || peer.timeout_now();
         self.peers.iter().any(|peer| owed(peer) || (peer.next <= last && peer.may_send(settings)))
     }
 

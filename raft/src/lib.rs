@@ -18,6 +18,7 @@ mod election;
 mod fetch;
 mod flags;
 mod follower;
+mod inflight;
 mod leader;
 mod limit;
 mod log;

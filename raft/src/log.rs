@@ -61,6 +61,11 @@ impl Log {
         self.entries.back()
     }
 
+    /// The start of the buffer for entries, if one is allocated. The next entry goes there if none is in memory.
+    pub(crate) fn empty_buffer(&self) -> Option<&[Entry; 0]> {
+        self.entries.as_slices().0.first_chunk().filter(|_| self.entries.capacity() > 0)
+    }
+
     /// The position before the first entry. Everything at or below it is committed and applied.
     pub(crate) fn base(&self) -> LogPosition {
         self.paged.as_ref().map_or(self.floor, |runs| runs.base())
@@ -206,7 +211,7 @@ impl Log {
     }
 
     /// Adds an entry at the end.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index().next(), "entries are contiguous");
         assert!(entry.term >= self.last().term, "terms never go down");
@@ -272,6 +277,12 @@ impl Log {
 
     /// Evicts the entries up to `index` from memory, and returns the number of bytes freed. The entries must be durable.
     pub(crate) fn evict(&mut self, index: LogIndex) -> usize {
+        self.evict_into(index, drop)
+    }
+
+    /// Like [`evict`](Log::evict), and passes each evicted entry to `evicted`.
+    #[inline]
+    pub(crate) fn evict_into(&mut self, index: LogIndex, mut evicted: impl FnMut(Entry)) -> usize {
         assert!(index <= self.durable, "only durable entries are evicted");
         let Some(count) = index.0.checked_sub(self.floor.index.0).filter(|count| *count > 0) else { return 0 };
         let floor = self.floor;
@@ -284,8 +295,13 @@ impl Log {
                 None => self.paged = Some(Box::new(Runs::new(floor, &[entry.position()]))),
             }
             self.floor = entry.position();
+            evicted(entry);
         }
         self.bytes -= freed;
+        if self.entries.is_empty() {
+            // This returns to the start of the buffer, which `empty_buffer` exposes for prefetching.
+            self.entries.clear();
+        }
         self.shrink_buffer();
         freed
     }

@@ -108,7 +108,7 @@ impl Raft {
     /// Returns the next message to send. A leader's appends are built here, one at a time, and borrow their entries from the log.
     /// A message that waits for durability is returned only after [`poll_persist`](Raft::poll_persist) has handed out the state
     /// that it depends on.
-    #[inline]
+    #[inline(always)]
     pub fn poll_message(&mut self) -> Option<Outgoing<'_>> {
         if self.may_send() { self.next_message() } else { None }
     }
@@ -132,6 +132,7 @@ impl Raft {
         !self.all_handed_out() || self.rare.as_ref().is_some_and(|rare| rare.lifted.is_some())
     }
 
+    #[inline(always)]
     fn next_message(&mut self) -> Option<Outgoing<'_>> {
         if let State::Leader(leadership) = &mut self.state
             && let Some(next) = leadership.next(
@@ -158,7 +159,7 @@ impl Raft {
     /// Returns the next entries to apply. They are committed and also locally durable, so that a state machine is never ahead of
     /// its log. They total at most `bytes_max` bytes, but a single entry may exceed that. Returned entries count as applied.
     /// Entries that are only on disk are returned once they have been fetched ([`poll_fetch`](Raft::poll_fetch)).
-    #[inline]
+    #[inline(always)]
     pub fn poll_committed(&mut self, bytes_max: usize) -> Option<Entries<'_>> {
         let last = self.commit.min(self.log.durable());
         let last = self.rare.as_ref().and_then(|rare| rare.apply_limit).map_or(last, |limit| last.min(limit));
@@ -348,6 +349,7 @@ impl Raft {
         Some((to, durability, term, body))
     }
 
+    #[inline(always)]
     fn form(&self, next: Next) -> Outgoing<'_> {
         let (slot, body) = match next {
             Next::Heartbeat { slot, commit, sent } => (slot, Body::Heartbeat { commit, sent }),

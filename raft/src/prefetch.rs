@@ -6,7 +6,7 @@ use crate::raft::{Raft, State};
 /// Receives references to parts of a replica, so that the caller can prefetch them into the CPU cache. Only their addresses
 /// matter, not their contents.
 pub trait Viewer {
-    /// Visits one part.
+    /// Visits one part. An empty part marks the start of an unused buffer.
     fn view<T: ?Sized>(&self, part: &T);
 }
 
@@ -19,6 +19,8 @@ impl Raft {
         }
         if let Some(newest) = self.log.newest() {
             viewer.view(newest);
+        } else if let Some(buffer) = self.log.empty_buffer() {
+            viewer.view(buffer);
         }
     }
 
@@ -26,7 +28,11 @@ impl Raft {
     /// of the newest entry.
     pub fn visit_peers(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
-            leadership.peers.iter().for_each(|peer| viewer.view(peer));
+            match leadership.peers.as_array::<2>() {
+                // A part of constant size needs no loop.
+                Some(both) => viewer.view(both),
+                None => leadership.peers.iter().for_each(|peer| viewer.view(peer)),
+            }
         }
         // This entry is usually the next to be applied. The hardware prefetcher loads the rest of its data.
         if let Some(first) = self.log.newest().and_then(|newest| newest.data.first()) {

@@ -1,9 +1,9 @@
 //! Tracks a leader's view of one peer's log, and the flow control for that peer.
 
+use crate::inflight::{Inflight, Recent};
 use crate::settings::Settings;
 use crate::types::{Instant, LogIndex};
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
 
 /// How a leader sends to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,9 +19,6 @@ pub(crate) enum Mode {
     Snapshot,
 }
 
-/// The unit of [`Progress::single_inflight`] in bytes.
-const UNIT_BYTES: usize = 16;
-
 /// The peer keeps its promise for [`Progress::acked`] across a restart.
 const PROMISES: u8 = 1 << 0;
 /// The peer's match index has advanced since the leader last checked for progress.
@@ -30,6 +27,10 @@ const MOVED: u8 = 1 << 1;
 const FAILED: u8 = 1 << 2;
 /// The caller holds back the automatic promotion of this learner.
 const HELD: u8 = 1 << 3;
+/// The peer was lagging at the last heartbeat and has not replied to any append since.
+const SILENT: u8 = 1 << 4;
+/// A request to campaign is owed.
+const TIMEOUT_NOW: u8 = 1 << 5;
 
 /// What a leader knows of one peer.
 #[derive(Debug)]
@@ -44,18 +45,13 @@ pub(crate) struct Progress {
     pub(crate) heartbeat: bool,
     /// An empty append is owed, to find out which entries have arrived.
     pub(crate) probe: bool,
-    /// The peer was lagging at the last heartbeat and has not replied to any append since.
-    pub(crate) silent: bool,
-    /// A request to campaign is owed.
-    pub(crate) timeout_now: bool,
-    /// The flags `PROMISES`, `MOVED`, `FAILED` and `HELD`. They share one byte, because a leader stores them for every peer.
+    /// The flags from `PROMISES` to `TIMEOUT_NOW`. They share one byte, because a leader stores them for every peer.
     marks: u8,
     /// The send time of the last heartbeat that the peer acknowledged.
     pub(crate) acked: Instant,
-    /// If exactly one append is in flight, its size in units of `UNIT_BYTES`, rounded up. That append ends just before `next`.
-    /// Otherwise zero. Most groups never have more than one append in flight, so they need no allocation.
-    single_inflight: u16,
-    /// The appends in flight, if `single_inflight` cannot represent them.
+    /// The appends in flight, unless `inflight` is set. The newest append ends just before `next`.
+    recent: Recent,
+    /// The appends in flight, if `recent` cannot represent them.
     inflight: Option<Box<Inflight>>,
 }
 
@@ -69,11 +65,9 @@ impl Progress {
             mode: Mode::Probe { outstanding: false },
             heartbeat: false,
             probe: false,
-            silent: false,
-            timeout_now: false,
             marks: 0,
             acked: Instant(0),
-            single_inflight: 0,
+            recent: Recent::default(),
             inflight: None,
         }
     }
@@ -83,10 +77,7 @@ impl Progress {
         match self.mode {
             Mode::Probe { outstanding } => !outstanding,
             Mode::Replicate => {
-                let single_inflight =
-                    (usize::from(self.single_inflight > 0), usize::from(self.single_inflight) * UNIT_BYTES);
-                let (appends, bytes) =
-                    self.inflight.as_ref().map_or(single_inflight, |all| (all.ends.len(), all.bytes));
+                let (appends, bytes) = self.inflight.as_ref().map_or(self.recent.usage(), |all| all.usage());
                 appends < settings.inflight_appends_max && bytes < settings.inflight_bytes_max
             }
             Mode::Snapshot => false,
@@ -100,16 +91,9 @@ impl Progress {
         match &mut self.mode {
             Mode::Probe { outstanding } => *outstanding = true,
             Mode::Replicate => {
-                match (self.single_inflight, u16::try_from(bytes / UNIT_BYTES + 1)) {
-                    (0, Ok(units)) if self.inflight.is_none() => self.single_inflight = units,
-                    (single_inflight, _) => {
-                        let inflight = self.inflight.get_or_insert_default();
-                        if single_inflight > 0 {
-                            inflight.push(self.next.previous(), usize::from(single_inflight) * UNIT_BYTES);
-                            self.single_inflight = 0;
-                        }
-                        inflight.push(last, bytes);
-                    }
+                let previous = self.next.previous();
+                if self.inflight.is_some() || !self.recent.try_push(last.0 - previous.0, bytes) {
+                    self.inflight.get_or_insert_with(|| self.recent.spill(previous)).push(last, bytes);
                 }
                 self.next = last.next();
             }
@@ -154,7 +138,20 @@ impl Progress {
     }
 
     pub(crate) const fn set_promotion_held(&mut self, held: bool) {
-        self.marks = if held { self.marks | HELD } else { self.marks & !HELD };
+        self.mark(HELD, held);
+    }
+
+    /// Whether a request to campaign is owed.
+    pub(crate) const fn timeout_now(&self) -> bool {
+        self.marks & TIMEOUT_NOW != 0
+    }
+
+    pub(crate) const fn set_timeout_now(&mut self, is_owed: bool) {
+        self.mark(TIMEOUT_NOW, is_owed);
+    }
+
+    const fn mark(&mut self, flag: u8, is_set: bool) {
+        self.marks = if is_set { self.marks | flag } else { self.marks & !flag };
     }
 
     /// Records that the peer acknowledged the heartbeat sent at `sent`. Returns whether that is its latest acknowledgement.
@@ -162,7 +159,7 @@ impl Progress {
         let news = sent > self.acked;
         if news {
             self.acked = sent;
-            self.marks = if promises { self.marks | PROMISES } else { self.marks & !PROMISES };
+            self.mark(PROMISES, promises);
         }
         news
     }
@@ -176,7 +173,7 @@ impl Progress {
     /// Records that the peer has all entries up to `matched`. Returns whether the match index advanced.
     #[inline]
     pub(crate) fn accepted(&mut self, matched: LogIndex) -> bool {
-        self.silent = false;
+        self.mark(SILENT, false);
         let news = matched > self.matched;
         if news {
             self.matched = matched;
@@ -193,10 +190,12 @@ impl Progress {
             Mode::Probe { .. } | Mode::Snapshot => {}
             Mode::Replicate => {
                 if self.matched.next() == self.next {
-                    // Free the queue, so that the next append uses `single_inflight` and does not touch memory that is no longer cached.
+                    // Free the queue, so that the next append uses `recent` and does not touch memory that is no longer cached.
                     self.nothing_inflight();
                 } else if let Some(inflight) = &mut self.inflight {
                     inflight.free(self.matched);
+                } else {
+                    self.recent.free(self.next.previous(), self.matched);
                 }
             }
         }
@@ -206,7 +205,7 @@ impl Progress {
     /// Handles a rejection of the append whose previous index was `rejected`. `agree` is the highest index at which the logs can
     /// match, and is at most `rejected`.
     pub(crate) fn rejected(&mut self, rejected: LogIndex, agree: LogIndex) {
-        self.silent = false;
+        self.mark(SILENT, false);
         match self.mode {
             // The rejection is stale, or refers to an append that was never sent.
             Mode::Replicate if rejected <= self.matched || rejected >= self.next => {}
@@ -253,7 +252,7 @@ impl Progress {
     }
 
     fn nothing_inflight(&mut self) {
-        (self.single_inflight, self.inflight) = (0, None);
+        (self.recent, self.inflight) = (Recent::default(), None);
     }
 
     /// Handles a heartbeat tick of the leader, whose last index is `last`. A lagging peer that has not replied for a whole
@@ -262,33 +261,10 @@ impl Progress {
     pub(crate) fn beat(&mut self, last: LogIndex) {
         self.heartbeat = true;
         let behind = self.matched < last;
-        self.probe |= behind && self.silent;
-        self.silent = behind;
+        self.probe |= behind && self.marks & SILENT != 0;
+        self.mark(SILENT, behind);
         // Free the queue of an idle group. A busy group has appends in flight at most ticks, so it keeps its queue.
-        self.inflight.take_if(|inflight| inflight.ends.is_empty());
-    }
-}
-
-/// The appends in flight to a peer in [`Mode::Replicate`]: the last index and the size of each, oldest first.
-#[derive(Debug, Default)]
-struct Inflight {
-    ends: VecDeque<(LogIndex, usize)>,
-    bytes: usize,
-}
-
-impl Inflight {
-    fn push(&mut self, last: LogIndex, bytes: usize) {
-        self.ends.push_back((last, bytes));
-        self.bytes += bytes;
-    }
-
-    fn free(&mut self, matched: LogIndex) {
-        while let Some((last, bytes)) = self.ends.front().copied()
-            && last <= matched
-        {
-            self.bytes -= bytes;
-            self.ends.pop_front();
-        }
+        self.inflight.take_if(|inflight| inflight.usage().0 == 0);
     }
 }
 
@@ -346,6 +322,32 @@ mod tests {
         progress.sent(LogIndex(7), usize::MAX / 2);
         progress.accepted(LogIndex(7));
         assert!(progress.may_send(&settings), "all arrived");
+    }
+
+    #[test]
+    fn two_small_appends_in_flight_count_without_an_allocation() {
+        let settings = Settings { inflight_appends_max: 2, ..Settings::default() };
+        let mut progress = replicating(&settings);
+        progress.sent(LogIndex(3), 400);
+        for last in (5..50).step_by(2) {
+            progress.sent(LogIndex(last), 400);
+            progress.accepted(LogIndex(last - 3));
+            assert!(!progress.may_send(&settings), "only a part of the older append has arrived");
+            progress.accepted(LogIndex(last - 2));
+            assert!(progress.may_send(&settings) && progress.inflight.is_none());
+        }
+    }
+
+    #[test]
+    fn third_append_in_flight_keeps_the_ends_of_the_first_two() {
+        let mut progress = replicating(&Settings::default());
+        [3, 6, 7].into_iter().for_each(|last| progress.sent(LogIndex(last), 400));
+        for (matched, appends) in [(2, 3), (3, 2), (5, 2), (6, 1)] {
+            progress.accepted(LogIndex(matched));
+            let allows =
+                |inflight_appends_max| progress.may_send(&Settings { inflight_appends_max, ..Settings::default() });
+            assert!(!allows(appends) && allows(appends + 1), "after index {matched}");
+        }
     }
 
     #[test]

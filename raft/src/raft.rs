@@ -376,13 +376,14 @@ impl Raft {
 
     /// Reports that the write with this `receipt`, and every earlier write, is durable. Only now do the replica's own vote and
     /// its own entries count towards a majority (Raft thesis, section 10.2.1).
+    #[inline]
     pub fn handle_persisted(&mut self, receipt: Receipt) {
         let durable_grew = self.log.persisted(receipt.generation, receipt.index);
         if matches!(self.state, State::Candidate(_)) && receipt.hard == self.hard_state() {
             assert_eq!(self.vote, self.replica, "a candidate votes for itself");
             self.count_own_vote();
         }
-        if durable_grew {
+        if durable_grew && matches!(self.state, State::Leader(_)) {
             self.advance_commit();
         }
     }

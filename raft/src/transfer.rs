@@ -117,7 +117,7 @@ impl Raft {
         if peer.matched < last {
             return;
         }
-        peer.timeout_now = true;
+        peer.set_timeout_now(true);
         if let State::Leader(leadership) = &mut self.state {
             leadership.lease_ended = !planted(Bug::LeaseInTransfer);
         }
@@ -135,7 +135,7 @@ impl Raft {
             self.rare().transfer = None;
             self.free_rare_if_empty();
             if let Some(peer) = self.peer(transfer.to) {
-                peer.timeout_now = false;
+                peer.set_timeout_now(false);
             }
             if let State::Leader(leadership) = &mut self.state {
                 leadership.lease_ended &= !planted(Bug::LeaseAfterTransfer);
