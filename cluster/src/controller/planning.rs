@@ -51,17 +51,21 @@ fn place(catalog: &Catalog, config: &ClusterConfig, cores: &BTreeMap<NodeId, u16
     });
     let hosts: BTreeMap<NodeId, Host> = hosts.collect();
     let steps = |value: u64, limit: u64| (value.saturating_mul(WEIGHT_STEPS) / limit).min(2 * WEIGHT_STEPS) as u32;
-    let assignment = |entry: &Entry| {
-        let usage = entry.usage.unwrap_or_default();
-        let leader_weight = 1 + steps(usage.load, config.split_load);
-        let weight = leader_weight + steps(usage.bytes, config.split_bytes);
-        Assignment { group: entry.descriptor.group, nodes: entry.wanted.clone(), weight, leader_weight }
+    let assignment = |unit: &[&Entry]| {
+        let usages = unit.iter().map(|entry| entry.usage.unwrap_or_default());
+        let leader_weight: u32 = usages.clone().map(|usage| 1 + steps(usage.load, config.split_load)).sum();
+        let weight = leader_weight + usages.map(|usage| steps(usage.bytes, config.split_bytes)).sum::<u32>();
+        Assignment { group: unit[0].descriptor.group, nodes: unit[0].wanted.clone(), weight, leader_weight }
     };
-    let mut partitions: Vec<Assignment> = catalog.entries.values().map(assignment).collect();
+    // The catalog moves the source of a requested merge together with its target, so they are placed as one unit. A move that
+    // counted only the target's weight could overload the destination, and the next review would reverse it.
+    let entries: Vec<&Entry> = catalog.entries.values().collect();
+    let units = || entries.chunk_by(|left, right| left.absorbs == Some(right.descriptor.group));
+    let mut partitions: Vec<Assignment> = units().map(assignment).collect();
     spread(&mut partitions, &hosts, head.replicas, TOLERANCE);
     let mut own = [Assignment::new(CATALOG, head.wanted.clone())];
     spread(&mut own, &hosts, Head::catalog_replicas(head.replicas), TOLERANCE);
-    let before = std::iter::once(&head.wanted).chain(catalog.entries.values().map(|entry| &entry.wanted));
+    let before = std::iter::once(&head.wanted).chain(units().map(|unit| &unit[0].wanted));
     let changed = own.into_iter().chain(partitions).zip(before).filter(|(after, before)| after.nodes != **before);
     changed.map(|(after, _)| (after.group, after.nodes)).collect()
 }
@@ -97,5 +101,43 @@ fn choose_merges(catalog: &Catalog, config: &ClusterConfig, now: Duration, ages:
             // The right partition cannot also be the left one of the next pair.
             pairs.next();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{Report, Usage, bootstrap};
+    use crate::config::NodeSpec;
+    use std::collections::BTreeSet;
+
+    fn apply(catalog: &mut Catalog, command: Command) {
+        catalog.apply(command, &mut BTreeSet::new()).unwrap();
+    }
+
+    /// Requests the merge of an empty partition with a source that has `usage`, and checks that one review settles the placement.
+    fn assert_stable_during_merge(nodes: u16, usage: impl Fn(&ClusterConfig) -> Usage) {
+        let node = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
+        let mut config = ClusterConfig::new((1..=nodes).map(node));
+        (config.initial_splits, config.split_load) = (vec!["m".into()], 1000);
+        let mut catalog = bootstrap(&config);
+        let [target, source] = [2, 3].map(|group| catalog.entries.get(GroupId(group)).unwrap().clone());
+        apply(&mut catalog, Command::Merge(target.descriptor, source.descriptor.clone()));
+        let report = Report { descriptor: source.descriptor, members: source.members, usage: Some(usage(&config)) };
+        apply(&mut catalog, Command::Report(vec![report]));
+
+        let assignments = place(&catalog, &config, &BTreeMap::new());
+        apply(&mut catalog, Command::Assign(assignments));
+        assert_eq!(place(&catalog, &config, &BTreeMap::new()), []);
+    }
+
+    #[test]
+    fn replicas_do_not_oscillate_while_a_merge_is_requested() {
+        assert_stable_during_merge(4, |config| Usage { bytes: config.split_bytes / 2, load: 0 });
+    }
+
+    #[test]
+    fn leaders_do_not_oscillate_while_a_merge_is_requested() {
+        assert_stable_during_merge(3, |config| Usage { bytes: 0, load: config.split_load / 2 });
     }
 }
