@@ -44,7 +44,7 @@ use std::collections::BinaryHeap;
 const REQUESTS_MAX: usize = 16;
 /// Maximum backoff exponent. A request is repeated after 2, 4, 8, ... heartbeat intervals, up to 2 to this power.
 const BACKOFF_MAX: u32 = 5;
-/// Every Nth attempt goes to all nodes, because the members that this node knows may all have been replaced.
+/// Every Nth attempt of a lost replica goes to all nodes, because the members that it knows may all have been replaced.
 const ASK_ALL_EVERY: u32 = 4;
 /// Maximum number of concurrent requests for replicas that this node may have lost without a record.
 const SOUGHT_MAX: usize = 1024;
@@ -212,7 +212,7 @@ impl Lifecycle {
             };
             let body = ReplacementRequest { group, token: request.token, newcomer }.encode();
             let identity = identity_payload(replicas, links, group);
-            for node in request_targets(cx, replicas, links, slot, request.attempts) {
+            for node in request_targets(cx, replicas, links, slot, newcomer, request.attempts) {
                 links.send_with_payload(node, group, FrameKind::ReplacementRequest, &identity, &body);
             }
             request.attempts += 1;
@@ -247,16 +247,20 @@ pub(super) fn pending_member(cx: &Context, replicas: &ReplicaTable, slot: Slot) 
     }
 }
 
+/// A new replica always asks all nodes. Any configuration that it has is older than the replica, and may not contain the leader.
+/// Its request must reach the leader before the group gives the same id to another member, or the replacement starts over.
 fn request_targets(
     cx: &Context,
     replicas: &ReplicaTable,
     links: &Links,
     slot: Option<Slot>,
+    newcomer: ReplicaId,
     attempts: u32,
 ) -> Vec<NodeId> {
+    let asks_all = newcomer != ReplicaId(0) || attempts % ASK_ALL_EVERY == ASK_ALL_EVERY - 1;
     let members = slot.map(|slot| replicas[slot].raft.configuration().members());
     match members {
-        Some(members) if !members.is_empty() && attempts % ASK_ALL_EVERY != ASK_ALL_EVERY - 1 => {
+        Some(members) if !members.is_empty() && !asks_all => {
             members.iter().map(|member| member.node).filter(|node| *node != cx.config.node).collect()
         }
         _ => links.peers.keys().copied().collect(),
@@ -311,6 +315,17 @@ mod tests {
         assert_eq!(pending_member(&host.parts.cx, &host.parts.replicas, slot), Some(ReplicaId(9)));
         let slot = host.add_group(2, &[2, 9, 10], &[]);
         assert_eq!(pending_member(&host.parts.cx, &host.parts.replicas, slot), None);
+    }
+
+    #[test]
+    fn first_request_of_a_new_replica_reaches_nodes_outside_its_inherited_configuration() {
+        let mut host = TestHost::with(|config| config.node = NodeId(9));
+        let slot = host.add_group(1, &[2, 4], &[]);
+        host.connect(2);
+        host.connect(3);
+        let mut lifecycle = Lifecycle::default();
+        lifecycle.check_membership(&host.parts.cx, &host.parts.replicas, slot);
+        assert_eq!(questions(&mut lifecycle, &mut host).len(), 2, "node 3 may have joined and become the leader");
     }
 
     #[test]
