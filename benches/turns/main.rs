@@ -284,3 +284,24 @@ fn measured_heartbeats(cluster: &mut Cluster, heartbeats: u32) {
     cluster.run_idle(heartbeats);
     std::hint::black_box(cluster);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raftyard_testkit::allocations::{self, CountingAllocator};
+
+    #[global_allocator]
+    static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+    #[test]
+    fn cores_do_not_allocate_for_each_write_to_a_busy_group() {
+        let (groups, writes, value) = (1000, 30_000, Bytes::from(vec![7; 128]));
+        let (mut cluster, mut random) = (Cluster::open(Duration::from_micros(50)), Rng::new(1));
+        cluster.create(groups);
+        let mut run = || load(&mut cluster, groups, 64, writes, &value, &mut random).expect("the load is low");
+        run();
+        // The caller allocates each command and its reply channel. The rest is mostly per turn, or the growth of the log's index.
+        let by_cores = allocations::count(run) - 2 * writes as usize;
+        assert!(by_cores < writes as usize / 2, "{by_cores} allocations for {writes} writes");
+    }
+}

@@ -5,6 +5,8 @@
 //! the end of the body, so the layout of the messages is the same with and without the identities.
 
 use super::frame::{Frame, FrameError, FrameKind, finish_shared_frame, start_frame};
+use super::list::List;
+use super::pool::Pool;
 use super::shared::SharedEntries;
 use crate::identity::GroupIdentity;
 use bytes::Bytes;
@@ -19,9 +21,9 @@ pub(super) const LARGE_APPEND_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default, Archive, Serialize)]
 struct WireBatch {
-    messages: Vec<WireMessage>,
+    messages: List<WireMessage>,
     /// The entries of all appends, in order; `Append::entries` is the number of entries in each append.
-    entries: Vec<WireEntry>,
+    entries: List<WireEntry>,
 }
 
 #[derive(Debug, Archive, Serialize)]
@@ -127,14 +129,14 @@ impl BatchWriter {
                     self.open_shared_bytes += entry.data.len();
                     self.shared.push(out.len(), &entry.data);
                 }
-                self.batch.entries.push(WireEntry {
+                self.batch.entries.push(&WireEntry {
                     term: entry.term.0,
                     len: u32::try_from(entry.data.len()).expect("entry_bytes_max is below 4 GiB"),
                     kind: entry.kind as u8,
                 });
             }
         }
-        self.batch.messages.push(WireMessage {
+        self.batch.messages.push(&WireMessage {
             group: message.group.0,
             from: message.from.0,
             to: message.to.0,
@@ -148,11 +150,12 @@ impl BatchWriter {
     pub fn open_bytes(&self, out: &[u8]) -> usize {
         let Some(start) = self.start else { return 0 };
         let written = out.len() - start + self.open_shared_bytes;
-        written + self.batch.messages.len() * MESSAGE_BYTES + self.batch.entries.len() * ENTRY_BYTES + 64
+        written + self.scratch.len() + self.batch.messages.bytes() + self.batch.entries.bytes() + 64
     }
 
     /// Returns an upper estimate of the bytes that `message` adds to a frame.
     #[must_use]
+    #[inline(always)]
     pub fn bytes_of(message: &Message<'_>) -> usize {
         let Body::Append { entries, .. } = message.body else { return MESSAGE_BYTES };
         let data: usize = entries.0.iter().chain(entries.1).map(|e| e.data.len() + ENTRY_BYTES).sum();
@@ -236,9 +239,16 @@ fn wire_body(body: &Body<'_>) -> WireBody {
 pub struct BatchReader {
     scratch: AlignedVec,
     entries: Vec<Entry>,
+    pool: Pool,
 }
 
 impl BatchReader {
+    /// Takes the data of an entry that is no longer needed, so that a later append can reuse its memory.
+    #[inline]
+    pub(crate) fn recycle(&mut self, data: Bytes) {
+        self.pool.recycle(data);
+    }
+
     /// Opens the batch in a frame. Its messages are read one by one, with `Batch::read`.
     ///
     /// # Errors
@@ -255,7 +265,15 @@ impl BatchReader {
         if !identities.is_empty() && identities.len() != messages.len() {
             return Err(FrameError::Body("a batch must have one group identity per message"));
         }
-        Ok(Batch { messages, identities, unclaimed, payload: frame.payload, buffer: None, entries: &mut self.entries })
+        Ok(Batch {
+            messages,
+            identities,
+            unclaimed,
+            payload: frame.payload,
+            buffer: None,
+            entries: &mut self.entries,
+            pool: &mut self.pool,
+        })
     }
 }
 
@@ -271,6 +289,7 @@ pub struct Batch<'a> {
     buffer: Option<&'a Bytes>,
     /// The entries of the last message that was read.
     entries: &'a mut Vec<Entry>,
+    pool: &'a mut Pool,
 }
 
 impl<'a> Batch<'a> {
@@ -290,8 +309,8 @@ impl<'a> Batch<'a> {
         self.identities.first().map_or(GroupIdentity::UNKNOWN, |bytes| GroupIdentity::read(bytes))
     }
 
-    /// Reads the next message, or returns `None` at the end of the batch. An append costs one allocation, because its
-    /// entries' data is copied out of the receive buffer. Without the copy, the entries would keep the whole buffer alive.
+    /// Reads the next message, or returns `None` at the end of the batch. The data of an append's
+    /// entries is copied out of the receive buffer. Without the copy, the entries would keep the whole buffer alive.
     ///
     /// # Errors
     /// Fails if a message or the end of the batch is malformed. Earlier messages have already been returned.
@@ -322,7 +341,19 @@ impl<'a> Batch<'a> {
                 return Err(FrameError::Body("an append message declares more entries than its batch contains"));
             };
             self.unclaimed = rest;
-            self.payload = read_entries(self.entries, mine, previous_index.to_native(), self.payload, self.buffer)?;
+            let previous = previous_index.to_native();
+            self.payload = match mine {
+                // With a constant number of entries, the compiler removes all loops from this copy of the function.
+                [only] => read_entries(
+                    self.entries,
+                    self.pool,
+                    std::slice::from_ref(only),
+                    previous,
+                    self.payload,
+                    self.buffer,
+                ),
+                _ => read_entries(self.entries, self.pool, mine, previous, self.payload, self.buffer),
+            }?;
         }
         Ok(Some(Message {
             group: GroupId(message.group.to_native()),
@@ -335,8 +366,10 @@ impl<'a> Batch<'a> {
 }
 
 /// Reads one append's entries and returns the payload after them.
+#[inline(always)]
 fn read_entries<'a>(
     into: &mut Vec<Entry>,
+    pool: &mut Pool,
     entries: &[ArchivedWireEntry],
     previous: u64,
     payload: &'a [u8],
@@ -348,7 +381,7 @@ fn read_entries<'a>(
     let mut data = match buffer {
         // Memory limits count only the entries, so the rest of the buffer must be small.
         Some(buffer) if mine.len() >= buffer.len() - buffer.len() / 8 => buffer.slice_ref(mine),
-        _ => Bytes::copy_from_slice(mine),
+        _ => pool.copy(mine),
     };
     let mut at = 0;
     for (i, entry) in entries.iter().enumerate() {

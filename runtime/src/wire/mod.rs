@@ -10,6 +10,8 @@ mod drain_level;
 mod frame;
 mod handshake;
 mod heartbeat;
+mod list;
+mod pool;
 mod redirect;
 mod replacement;
 mod shared;

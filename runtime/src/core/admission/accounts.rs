@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Maximum number of groups that have an account at a time.
 const ACCOUNTS_MAX: usize = 16;
 /// The work of groups without an account is sampled at a rate of one in this number.
-const SAMPLED: u32 = 8;
+const SAMPLED: u32 = 32;
 /// The length of the window after which the accounts are reset.
 const WINDOW: Duration = Duration::from_secs(10);
 

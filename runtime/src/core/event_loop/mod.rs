@@ -237,7 +237,12 @@ impl Core {
 
     /// Returns the next output. The driver must start outputs in the order in which they are returned.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.host.cx.outputs.pop_front().or_else(|| self.host.cx.jobs.next().map(Output::Job))
+        if self.host.cx.outputs.is_empty() {
+            // This returns to the start of the buffer. After a burst, the queue would otherwise cycle through uncached memory.
+            self.host.cx.outputs.clear();
+            return self.host.cx.jobs.next().map(Output::Job);
+        }
+        self.host.cx.outputs.pop_front()
     }
 
     /// Returns the next call that this core has received. At the start of each turn, the driver must pass all of them to

@@ -63,8 +63,7 @@ impl Core {
                 break;
             }
             if index.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.replicas.prefetches() {
-                let next = dirty[index..].iter().take(Self::PREFETCH_MAX).map(|&slot| &self.host.replicas[slot].raft);
-                self.host.log.wal.prefetch(next.filter(|raft| raft.may_persist()).map(|raft| raft.group()));
+                self.prefetch_polls(&dirty[index..dirty.len().min(index + Self::PREFETCH_MAX)], dirty.len());
             }
             self.host.replicas[slot].dirty = false;
             self.poll_group(slot, &mut turn);
@@ -74,6 +73,15 @@ impl Core {
         // Groups that were not polled go first in the next turn, before the groups that `poll_group` marked again.
         dirty.append(&mut self.host.replicas.dirty);
         self.host.replicas.dirty = dirty;
+    }
+
+    /// Prefetches the state that the polls of `slots` need. The inputs of this turn have changed `changed` replicas.
+    fn prefetch_polls(&self, slots: &[Slot], changed: usize) {
+        let replicas = &self.host.replicas;
+        replicas.prefetch_again(slots.iter().copied(), changed);
+        for replica in slots.iter().map(|&slot| &replicas[slot]).filter(|replica| replica.raft.has_to_persist()) {
+            self.host.log.wal.prefetch_hinted(replica.wal_hint);
+        }
     }
 
     /// Runs the steps that have work. Most polls need only two or three steps, so each step has a cheap guard.
@@ -95,7 +103,7 @@ impl Core {
         }
         let group = &mut self.host.replicas[slot];
         if group.runs() {
-            evict_applied(group);
+            evict_applied(group, |entry| self.host.links.reader.recycle(entry.data));
             if group.raft.may_fetch() || group.stored.queued || group.is_long(&self.host.cx.config, turn.is_disk_full) {
                 self.maintain_log(slot);
             }
@@ -214,11 +222,14 @@ impl Core {
                 self.host.log.wal.record_state(id, replica, change);
                 group.stored.reset_due &= !reset;
             }
-            let bytes = entries.0.iter().chain(entries.1).map(Entry::cost).sum::<usize>() as u64;
+            let bytes = match entries {
+                ([only], []) => only.cost(),
+                (left, right) => left.iter().chain(right).map(Entry::cost).sum(),
+            } as u64;
             group.stored.entry_bytes += bytes;
             self.admission.note_bytes(id, bytes);
             self.host.log.meter.note_appended(entries.0.len() + entries.1.len(), bytes);
-            let seq = self.host.log.wal.record_group(id, replica, hard_state, entries);
+            let seq = self.host.log.wal.record_hinted(&mut group.wal_hint, id, replica, hard_state, entries);
             if let Some(tracer) = &mut self.host.cx.tracer {
                 tracer.note_recorded(seq, id, entries);
             }

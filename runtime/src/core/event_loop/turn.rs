@@ -102,9 +102,10 @@ impl Core {
         if let Some(tracer) = &mut self.host.cx.tracer {
             tracer.note_released(released);
         }
+        let queued = self.host.log.durable.len();
         for handled in 0.. {
             if handled % Self::PREFETCH_MAX == 0 {
-                self.host.log.prefetch_released(&self.host.replicas);
+                self.host.log.prefetch_released(&self.host.replicas, queued);
             }
             let Some(waiting) = self.host.log.durable.pop_released(released) else { return };
             match waiting {

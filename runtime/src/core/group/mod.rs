@@ -161,7 +161,7 @@ impl ReplicaTable {
             self.recorded = (slot, seq);
         }
         let group = &mut self[slot];
-        (group.batch_bytes, group.last_batch) = (group.bytes_in(seq) + bytes, seq);
+        (group.batch_bytes, group.last_batch) = (u32::try_from(group.bytes_in(seq) + bytes).unwrap_or(u32::MAX), seq);
     }
 
     /// Why a replica has stopped, if the reason is a failure.

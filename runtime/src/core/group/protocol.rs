@@ -34,12 +34,12 @@ impl Protocol {
         self.0.poll_persist(bytes_max)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn poll_message(&mut self) -> Option<Outgoing<'_>> {
         self.0.poll_message()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn poll_committed(&mut self, bytes_max: usize) -> Option<Entries<'_>> {
         self.0.poll_committed(bytes_max)
     }
@@ -86,8 +86,8 @@ impl Protocol {
     }
 
     #[inline]
-    pub(in crate::core) fn evict_keeping_capacity(&mut self, upto: LogIndex) -> usize {
-        self.0.evict_keeping_capacity(upto)
+    pub(in crate::core) fn evict_into(&mut self, upto: LogIndex, evicted: impl FnMut(Entry)) -> usize {
+        self.0.evict_into(upto, evicted)
     }
 
     #[inline]

@@ -25,8 +25,8 @@ use members::LeaderState;
 use raftyard_raft::{
     Base, DiskLoss, Entries, EntryKind, Instant, LogIndex, LogPosition, NodeId, Raft, ReplicaId, Role, Term,
 };
-use raftyard_storage::prefetch::{prefetch, prefetch_start};
-use raftyard_storage::wal::BatchSeq;
+use raftyard_storage::prefetch::prefetch_start;
+use raftyard_storage::wal::{BatchSeq, GroupHint};
 use retention::StoredLog;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -83,7 +83,9 @@ pub(in crate::core) struct Replica {
     /// The last batch of the log with a record of this group.
     pub(in crate::core) last_batch: BatchSeq,
     /// Bytes of the group's entries in that batch.
-    pub(in crate::core) batch_bytes: usize,
+    pub(in crate::core) batch_bytes: u32,
+    /// Where the log keeps its state for this group.
+    pub(in crate::core) wal_hint: GroupHint,
     /// [`Raft::log_bytes`] when it was last added to the core's total.
     pub(super) log_bytes_counted: usize,
     /// The numbers of waiting reads and proposals when they were last added to the core's totals.
@@ -136,6 +138,7 @@ impl Replica {
             waits_to_campaign: false,
             last_batch: BatchSeq(0),
             batch_bytes: 0,
+            wal_hint: GroupHint::default(),
             log_bytes_counted: 0,
             reads_counted: 0,
             proposals_counted: 0,
@@ -164,8 +167,8 @@ impl Replica {
     pub(in crate::core) fn prefetch_parts(&self) {
         self.raft.visit_allocations(&Prefetcher);
         prefetch_start(&*self.machine);
-        if let Some(first) = self.pending.front() {
-            prefetch(first);
+        if self.pending.capacity() > 0 {
+            prefetch_start(self.pending.as_slices().0);
         }
     }
 
@@ -176,10 +179,11 @@ impl Replica {
 
     /// Bytes of the group's entries in the current batch.
     pub(in crate::core) fn bytes_in(&self, filling: BatchSeq) -> usize {
-        if self.last_batch == filling { self.batch_bytes } else { 0 }
+        if self.last_batch == filling { self.batch_bytes as usize } else { 0 }
     }
 
     /// Whether polling the replica may have an effect: it has output, or reads or an operator's request wait.
+    #[inline(always)]
     pub(in crate::core) fn has_output(&self) -> bool {
         self.raft.has_output() || self.reads.len() > 0 || self.control.is_some()
     }
@@ -206,6 +210,10 @@ impl Replica {
         while let Some(lost) = self.pending.pop_back_if(|back| back.position.index >= position.index) {
             let result = Err(ProposeError::Unknown(Unknown::LeaderChanged));
             answers.extend([Answer::Propose(lost.reply, result)]);
+        }
+        if self.pending.is_empty() {
+            // This returns to the start of the buffer, which is the part that `prefetch_parts` loads.
+            self.pending.clear();
         }
         self.pending.push_back(Pending { position, expires, reply });
     }
@@ -293,6 +301,7 @@ impl Replica {
     ///
     /// # Errors
     /// The state machine panicked. Its state is unknown, so the group must no longer be used.
+    #[inline(always)]
     pub(in crate::core) fn apply(
         &mut self,
         bytes_max: usize,
@@ -356,10 +365,13 @@ impl Replica {
     }
 
     /// Bytes of the next committed entries, up to the one whose cost uses up the budget.
+    #[inline(always)]
     fn affordable_bytes(&mut self, bytes_max: usize, budget: &mut Duration) -> usize {
-        if self.machine.cost_estimator().is_none() {
-            return bytes_max;
-        }
+        if self.machine.cost_estimator().is_none() { bytes_max } else { self.estimate_entries(bytes_max, budget) }
+    }
+
+    #[inline(never)]
+    fn estimate_entries(&mut self, bytes_max: usize, budget: &mut Duration) -> usize {
         let affordable = self.raft.peek_committed(bytes_max, |entries| {
             let mut bytes = 0;
             entries.0.iter().chain(entries.1).find_map(|entry| {
@@ -374,6 +386,7 @@ impl Replica {
     }
 
     /// Notifies the state machine when the leader changes, or when there is none.
+    #[inline(always)]
     fn notify_leader(&mut self) -> Result<(), MachineFailed> {
         let Some(known) = self.changed_leader() else { return Ok(()) };
         self.notified_leader = known;
@@ -564,7 +577,7 @@ pub(in crate::core) enum Snapshot {
 }
 
 /// Responds to every request that these applied entries complete. Returns the deadline of the oldest proposal that was pending.
-#[inline]
+#[inline(always)]
 pub(super) fn complete(
     pending: &mut VecDeque<Pending>,
     control: &mut Option<Box<Control>>,

@@ -24,7 +24,7 @@ impl Host {
     ) {
         let update = self.replicas.begin_update(&mut self.cx, &self.links, slot);
         let has_work = self.step_replica(now, remote, &update, message, entries);
-        self.replicas.finish_update(&mut self.cx, &self.links, update, has_work);
+        self.replicas.finish_message(&mut self.cx, &self.links, update, has_work);
     }
 
     /// Returns whether the replica has work to do now. Most acknowledgements change nothing,
@@ -56,7 +56,7 @@ impl Host {
         }
         self.note_hosting_core(remote, message.group);
         if quiet {
-            evict_applied(&mut self.replicas[slot]);
+            evict_applied(&mut self.replicas[slot], drop);
             self.replicas.count_log_bytes(slot);
         }
         !quiet

@@ -27,6 +27,9 @@ const RELEASES_MAX: usize = 1 << 16;
 const REQUESTS_MAX: usize = 1 << 14;
 /// How often per interval the core checks for groups that may have become idle.
 const IDLE_CHECKS: u32 = 8;
+/// The core checks earlier if this many groups are due. A follower's core visits each requested group three times in one turn,
+/// so the groups of a request should fit into its cache.
+const IDLE_BATCH: usize = 64;
 /// Maximum number of groups that get individual heartbeats per interval. Groups that have waited for [`Liveness::patience`] are
 /// exempt. After a restart or a failure, sending heartbeats for all groups at once would delay the coalesced heartbeats until
 /// peers consider this core dead.
@@ -208,12 +211,13 @@ impl Liveness<'_> {
     /// because its next append carries the commit index.
     pub(in crate::core) fn check_idle_groups(&mut self) {
         let (now, interval) = (self.cx.now, self.cx.config.heartbeat_interval);
+        let is_due = |idling: &IdleCheck| idling.since.after(interval) <= now;
+        let has_batch = self.heartbeats.idling.get(IDLE_BATCH - 1).is_some_and(is_due);
         // A follower treats a coalescing request as a heartbeat, so a core that cannot write must send neither.
-        if now < self.heartbeats.idle_at || self.is_stalled {
+        if (now < self.heartbeats.idle_at && !has_batch) || self.is_stalled {
             return;
         }
         self.heartbeats.idle_at = now.after(interval / IDLE_CHECKS);
-        let is_due = |idling: &IdleCheck| idling.since.after(interval) <= now;
         for looked in 0..self.heartbeats.idling.len() {
             if looked % PREFETCH_MAX == 0 {
                 let next = self.heartbeats.idling.iter().take_while(|idling| is_due(idling));

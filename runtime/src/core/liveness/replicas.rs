@@ -35,7 +35,7 @@ pub(in crate::core) struct SyncedReplica<'a> {
     key: ProtocolKey,
 }
 
-/// Proves that the pending heartbeats have been applied to one replica. Pass it to [`Replicas::finish_update`] afterwards.
+/// Proves that the pending heartbeats have been applied to one replica. Pass it to one of the `finish_*` methods afterwards.
 #[must_use]
 pub(in crate::core) struct Update {
     slot: Slot,
@@ -136,6 +136,16 @@ impl Replicas {
             if let Some(at) = self.table[slot].next_expiry() {
                 self.table.schedule_at(slot, at);
             }
+        }
+    }
+
+    /// Finishes the update for a message. A message neither adds nor completes a request, so the totals and the timeouts of
+    /// requests are still valid.
+    #[inline(always)]
+    pub(in crate::core) fn finish_message(&mut self, cx: &mut Context, links: &Links, update: Update, changed: bool) {
+        if update.synced || changed {
+            self.table.count_log_bytes(update.slot);
+            self.heartbeats.mark_dirty(cx, &mut self.table, links, update.slot);
         }
     }
 

@@ -75,7 +75,7 @@ impl Heartbeats {
     }
 
     /// Queues a group that has changed for the next check by the heartbeats.
-    #[inline]
+    #[inline(always)]
     pub(super) fn queue_for_heartbeat(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
         let Replica { raft, coalescing, .. } = &mut replicas[slot];
         let leads = raft.role() == Role::Leader;

@@ -8,7 +8,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{DiskLoss, Fetch, GroupId, Instant, LogIndex, ReplicaId, Role};
+use raftyard_raft::{DiskLoss, Entry, Fetch, GroupId, Instant, LogIndex, ReplicaId, Role};
 use raftyard_storage::wal::{BatchSeq, FetchId, RecoveredGroup};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
@@ -48,16 +48,18 @@ pub(in crate::core) enum Loss {
 
 /// Evicts the applied entries of a busy group from memory when no peer is known to need them, or when there are
 /// very many. Doing this step by step avoids dropping a hundred thousand entries at once when the log is compacted,
-/// which would delay every group of the core by milliseconds.
+/// which would delay every group of the core by milliseconds. A follower passes the evicted entries to `recycle`.
 #[inline]
-pub(in crate::core) fn evict_applied(replica: &mut Replica) {
+pub(in crate::core) fn evict_applied(replica: &mut Replica, recycle: impl FnMut(Entry)) {
     let raft = &mut replica.raft;
     let upto = raft.needed_by_none().max(LogIndex(raft.applied().0.saturating_sub(ENTRIES_KEPT)));
     if upto >= raft.first_in_memory() {
         // A leader's log empties after each write, and its buffer is freed when the group becomes idle. A follower's log
         // is empty only while the group is idle.
-        raft.evict_keeping_capacity(upto);
-        if raft.role() != Role::Leader {
+        if raft.role() == Role::Leader {
+            raft.evict_into(upto, drop);
+        } else {
+            raft.evict_into(upto, recycle);
             raft.shrink_to_fit();
         }
     }

@@ -112,7 +112,7 @@ pub(in crate::core) enum Waiting {
     MovedOut(GroupId),
 }
 
-/// The waiting actions, in batch order.
+/// The waiting actions, in the order in which they were queued.
 #[derive(Debug, Default)]
 pub(in crate::core) struct DurableQueue {
     waiting: VecDeque<(BatchSeq, Waiting)>,
@@ -120,11 +120,14 @@ pub(in crate::core) struct DurableQueue {
 
 impl DurableQueue {
     /// Queues `what` until batch `seq` is durable. If an earlier item waits for a later batch, `what` waits for that batch too,
-    /// so that the queue stays in order.
+    /// because items leave only from the front.
     #[inline]
     pub(in crate::core) fn push(&mut self, seq: BatchSeq, what: Waiting) {
-        let seq = self.waiting.back().map_or(seq, |&(last, _)| last.max(seq));
         self.waiting.push_back((seq, what));
+    }
+
+    pub(in crate::core) fn len(&self) -> usize {
+        self.waiting.len()
     }
 
     pub(in crate::core) fn is_empty(&self) -> bool {
@@ -139,10 +142,7 @@ impl DurableQueue {
     /// Removes the next item whose batch is durable. `released` is the newest durable batch.
     #[inline]
     pub(in crate::core) fn pop_released(&mut self, released: BatchSeq) -> Option<Waiting> {
-        if self.waiting.front()?.0 > released {
-            return None;
-        }
-        self.waiting.pop_front().map(|(_, what)| what)
+        self.waiting.pop_front_if(|(seq, _)| *seq <= released).map(|(_, what)| what)
     }
 
     /// Whether a receipt or a message of a replica still waits.

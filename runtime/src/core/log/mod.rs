@@ -64,13 +64,14 @@ impl Log {
         }
     }
 
-    /// Prefetches the groups whose records have just become durable.
-    pub(super) fn prefetch_released(&self, replicas: &ReplicaTable) {
+    /// Prefetches the groups whose records have just become durable. `queued` actions were waiting at that time.
+    pub(super) fn prefetch_released(&self, replicas: &ReplicaTable, queued: usize) {
         let released = self.wal.released();
         let next = self.durable.iter().take(PREFETCH_MAX).take_while(|(seq, _)| *seq <= released);
-        replicas.prefetch(next.filter_map(|(_, waiting)| match waiting {
+        let slots = next.filter_map(|(_, waiting)| match waiting {
             Waiting::Receipt(slot, _) => Some(*slot),
             _ => None,
-        }));
+        });
+        replicas.prefetch_again(slots, queued);
     }
 }

@@ -36,6 +36,7 @@ impl EntryConsumer for dyn Engine + '_ {
 }
 
 /// Passes entries to the state machine in as few calls as possible: one call for each run of commands between two configurations.
+#[inline(always)]
 pub(in crate::core) fn feed(
     machine: &mut (impl EntryConsumer + ?Sized),
     entries: Entries<'_>,

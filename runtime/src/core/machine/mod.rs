@@ -196,6 +196,7 @@ pub(super) struct OpenedMachine {
 }
 
 /// Calls a state machine, and converts an error or a panic into `MachineFailed`.
+#[inline(always)]
 pub(super) fn contain<T>(call: impl FnOnce() -> io::Result<T>) -> Result<T, MachineFailed> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),

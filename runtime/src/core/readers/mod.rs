@@ -233,7 +233,7 @@ impl Readers {
     }
 
     /// Wakes the readers of a replica that has applied more entries. They are served at the end of the turn.
-    #[inline]
+    #[inline(always)]
     pub(super) fn note_applied(&mut self, replicas: &ReplicaTable, slot: Slot) {
         if !self.waiting.is_empty() {
             let replica = &replicas[slot];

@@ -36,6 +36,9 @@ impl Links {
     #[inline]
     pub(super) fn message_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
         let cached = self.routes.get(&node).and_then(|by_core| {
+            if let [only] = **by_core {
+                return only;
+            }
             let core = self.core_among(node, group, by_core.len() as u16);
             *by_core.get(usize::from(core.0))?
         });

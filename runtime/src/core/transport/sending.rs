@@ -7,7 +7,7 @@ use crate::identity::GroupIdentity;
 use crate::wire::{
     BatchWriter, FrameKind, HEADER_BYTES, HeartbeatPart, Purpose, SharedEntries, finish_frame, start_frame,
 };
-use raftyard_raft::{GroupId, Message, NodeId};
+use raftyard_raft::{Body, GroupId, Message, NodeId};
 use raftyard_storage::incarnations::LogMark;
 use std::collections::VecDeque;
 
@@ -19,6 +19,21 @@ impl Links {
     /// because that core is unreachable or the buffer is full.
     pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
         let Some(index) = self.message_route(node, message.group) else { return false };
+        // The two common messages get their own copies of `put_message`, from which the compiler removes all loops and matches.
+        match message.body {
+            Body::AppendAccepted { matched } => {
+                self.put_message(index, identity, &Message { body: Body::AppendAccepted { matched }, ..*message })
+            }
+            Body::Append { previous, commit, entries: ([only], []) } => {
+                let body = Body::Append { previous, commit, entries: (std::slice::from_ref(only), &[]) };
+                self.put_message(index, identity, &Message { body, ..*message })
+            }
+            _ => self.put_message(index, identity, message),
+        }
+    }
+
+    #[inline(always)]
+    fn put_message(&mut self, index: usize, identity: GroupIdentity, message: &Message<'_>) -> bool {
         let out = &mut self.out[index];
         if !matches!(out.state, DialState::Up { .. }) {
             return false;

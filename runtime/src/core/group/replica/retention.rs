@@ -96,7 +96,7 @@ impl Replica {
     }
 
     /// Whether the log is due for compaction. On a full disk, any net gain is enough.
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn is_long(&self, config: &CoreConfig, full: bool) -> bool {
         let stored = &self.stored;
         let is_due = if full {
