@@ -20,9 +20,13 @@ const PERIOD: Duration = Duration::from_millis(20);
 /// With fewer proposals per write, holding them saves too few turns.
 const PROPOSALS_PER_WRITE_MIN: u64 = 3;
 /// With fewer proposals per second, the core has enough idle time to run a turn for each of them.
-const PROPOSALS_PER_SECOND_MIN: u128 = 10_000;
-/// With fewer writes per second, the disk limits the throughput, or the turns are long and already share their sends.
+const PROPOSALS_PER_SECOND_MIN: u128 = 7000;
+/// With fewer writes per second, the delay is too long for the minimum rate of proposals. Holding saves more at higher rates, so
+/// this limit falls in proportion: twice the rate justifies writes that take twice as long, up to [`HOLD_MAX`].
 const WRITES_PER_SECOND_MIN: u128 = 1000;
+/// How long the load counts as high after a period in which it was. A core is slower when it does not hold proposals, so it
+/// might not reach the limits again if one slow write ended the holding.
+const LOADED_FOR: Duration = Duration::from_millis(200);
 
 /// The writes in flight and the recent load of one core.
 #[derive(Debug)]
@@ -32,8 +36,8 @@ pub(super) struct Batching {
     in_flight: Vec<IoId>,
     last_write: Instant,
     period: Period,
-    /// Whether the load was high in the last complete period.
-    is_loaded: bool,
+    /// The load counts as high until this time.
+    loaded_until: Instant,
 }
 
 #[derive(Debug)]
@@ -46,7 +50,7 @@ struct Period {
 impl Batching {
     pub(super) const fn new(depth: usize) -> Batching {
         let period = Period { start: Instant(0), writes: 0, proposals: 0 };
-        Batching { depth, in_flight: Vec::new(), last_write: Instant(0), period, is_loaded: false }
+        Batching { depth, in_flight: Vec::new(), last_write: Instant(0), period, loaded_until: Instant(0) }
     }
 
     /// Records that the core has taken a proposal.
@@ -63,9 +67,13 @@ impl Batching {
         let elapsed = now.since(start);
         if elapsed >= PERIOD {
             let per_second = |count| u128::from(count) * 1_000_000 / elapsed.as_micros();
-            self.is_loaded = proposals >= writes * PROPOSALS_PER_WRITE_MIN
+            if proposals >= writes * PROPOSALS_PER_WRITE_MIN
+                && elapsed.as_micros() <= HOLD_MAX.as_micros() * u128::from(writes)
                 && per_second(proposals) >= PROPOSALS_PER_SECOND_MIN
-                && per_second(writes) >= WRITES_PER_SECOND_MIN;
+                && per_second(proposals) * per_second(writes) >= PROPOSALS_PER_SECOND_MIN * WRITES_PER_SECOND_MIN
+            {
+                self.loaded_until = now.after(LOADED_FOR);
+            }
             self.period = Period { start: now, writes: 0, proposals: 0 };
         }
     }
@@ -78,7 +86,7 @@ impl Batching {
     /// Returns the time at which the hold expires, or `None` if the core must take proposals now.
     pub(super) fn holds_until(&self, now: Instant) -> Option<Instant> {
         let until = self.last_write.after(HOLD_MAX);
-        (self.is_loaded && self.in_flight.len() >= self.depth && now < until).then_some(until)
+        (now < self.loaded_until && self.in_flight.len() >= self.depth && now < until).then_some(until)
     }
 }
 
@@ -86,9 +94,9 @@ impl Batching {
 mod tests {
     use super::*;
 
-    /// Runs 100 ms of writes that start `interval_us` apart, each with the same number of proposals.
+    /// Runs 300 ms of writes that start `interval_us` apart, each with the same number of proposals.
     fn run(batching: &mut Batching, now: &mut Instant, interval_us: u64, proposals: usize) {
-        for _ in 0..100_000 / interval_us {
+        for _ in 0..300_000 / interval_us {
             *now = now.after(Duration::from_micros(interval_us));
             (0..proposals).for_each(|_| batching.handle_proposal());
             batching.handle_write(*now, IoId(0));
@@ -119,10 +127,18 @@ mod tests {
             (50, 2, false, "a few clients on a fast disk"),
             (200, 4, true, "a high rate with small batches"),
             (4000, 100, false, "a high rate on a slow disk"),
+            (2500, 150, true, "a very high rate with long writes"),
+            (10_000, 1000, false, "a very high rate on a very slow disk"),
         ] {
             run(&mut batching, &mut now, interval_us, proposals);
             assert_eq!(holds_during_a_write(&mut batching, now), holds, "{load}");
         }
+    }
+
+    #[test]
+    fn one_slow_write_does_not_end_the_holding() {
+        let (mut batching, now) = under_load(1);
+        assert!(holds_during_a_write(&mut batching, now.after(Duration::from_millis(100))));
     }
 
     #[test]
