@@ -109,12 +109,14 @@ impl Cluster {
             for (id, result) in node.written.drain(..) {
                 node.core.handle(self.now, Input::IoDone { id, result });
             }
-            for (link, buffer) in std::mem::take(&mut node.bytes) {
+            let mut received = std::mem::take(&mut node.bytes);
+            for (link, buffer) in received.drain(..) {
                 self.nodes[index].core.handle(self.now, Input::Bytes { link, bytes: &buffer });
                 if let Some(&(remote, link)) = self.ends.get(&(index, link)) {
                     self.nodes[remote].core.handle(self.now, Input::Sent { link, buffer });
                 }
             }
+            self.nodes[index].bytes = received;
             let core = &mut self.nodes[index].core;
             if core.next_deadline().is_some_and(|deadline| deadline <= self.now) {
                 core.handle(self.now, Input::Deadline);
