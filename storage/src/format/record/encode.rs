@@ -55,11 +55,14 @@ pub(crate) fn encode_group(out: &mut AlignedBuf, head: GroupHead, entries: Entri
     let first = entries.0.first().or(entries.1.first()).map_or(LogIndex(0), |e| e.index);
     let len = group_bytes(entries) - if count == 0 { 0 } else { WITH_LAST - WITHOUT };
     let record = out.append(len);
-    // An entry's head is as long as the last position, and overwrites it.
     let start = record.first_chunk_mut::<WITH_LAST>().expect("a record holds either an entry or the last position");
-    put(start, 0, record_header(KIND_GROUP, head.flags(), count));
-    put(start, 0, u32::try_from(len).expect("a batch is smaller than 4 GiB").to_le_bytes());
-    put(start, RECORD_HEADER_BYTES, group_head(head, first));
+    let mut header = record_header(KIND_GROUP, head.flags(), count);
+    put(&mut header, 0, u32::try_from(len).expect("a batch is smaller than 4 GiB").to_le_bytes());
+    put(start, 0, header);
+    // An entry's head is as long as the last position, and takes its place.
+    let fields = group_head(head, first);
+    let used = if count == 0 { WITH_LAST } else { WITHOUT };
+    start[RECORD_HEADER_BYTES..used].copy_from_slice(&fields[..used - RECORD_HEADER_BYTES]);
     let (mut rest, mut next) = (&mut record[WITHOUT..], first.0);
     for run in [entries.0, entries.1] {
         for entry in run {

@@ -12,7 +12,8 @@ use crate::format::batch::{BATCH_HEADER_BYTES, BatchHeader, seal_with_records};
 use crate::format::echo::ECHO_BYTES;
 use crate::format::segment::ChecksumSeed;
 use crate::io::{BLOCK_BYTES, SegmentNumber};
-use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location, Slot};
+use crate::wal::config::WalConfig;
+use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location, Slot, Touched, Tracked};
 use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
 pub(super) use recorder::Recorder;
 pub(super) use space::Space;
@@ -31,9 +32,9 @@ pub(super) struct ActiveBatch {
     previous_checksum: u32,
     content: Content,
     /// The groups that this batch touches, without duplicates. The next batch starts with their echoes.
-    touched: Vec<(Slot, GroupId, ReplicaId)>,
-    /// The slot and first index of each record with entries. The index learns their locations when the batch is
-    /// written.
+    touched: Vec<Touched>,
+    /// The slot and first index of each record with entries, except for the records that `touched` lists. The index
+    /// learns their locations when the batch is written.
     entries: Vec<(Slot, LogIndex)>,
     /// The groups with snapshot chunks in this batch. These chunks also get their locations when the batch is written.
     chunks: Vec<Slot>,
@@ -75,6 +76,12 @@ impl ActiveBatch {
         self.content.record_count
     }
 
+    /// Returns whether the batch has reached its limit on bytes or records.
+    #[inline]
+    pub(super) fn is_full(&self, config: &WalConfig) -> bool {
+        self.records_len() >= config.batch_bytes_max || self.record_count() as usize >= config.batch_groups_max
+    }
+
     /// Returns the total size of the records in bytes.
     #[inline]
     pub(super) fn records_len(&self) -> usize {
@@ -95,10 +102,15 @@ impl ActiveBatch {
         Location { segment: IN_ACTIVE_BATCH, offset: short(at), len: short(len) }
     }
 
-    /// Notes that a record with entries starting at `first` was added.
-    #[inline]
-    fn note_entries(&mut self, slot: Slot, first: LogIndex) {
-        self.entries.push((slot, first));
+    /// Notes that a record with entries starting at `first` was added, and schedules an echo of its group.
+    #[inline(always)]
+    fn note_entries(&mut self, tracked: &mut Tracked, slot: Slot, first: LogIndex) {
+        if tracked.touched_in == self.sequence {
+            self.entries.push((slot, first));
+        } else {
+            tracked.touched_in = self.sequence;
+            self.touched.push(Touched { slot, group: tracked.group, replica: tracked.replica, first });
+        }
     }
 
     /// Notes that a snapshot chunk was added.
@@ -107,18 +119,16 @@ impl ActiveBatch {
     }
 
     /// Schedules an echo of this group in the next batch.
-    #[inline]
-    fn touch(&mut self, index: &mut Index, slot: Slot) {
-        let tracked = index.at_mut(slot);
+    fn touch(&mut self, tracked: &mut Tracked, slot: Slot) {
         if tracked.touched_in != self.sequence {
             tracked.touched_in = self.sequence;
-            self.touched.push((slot, tracked.group, tracked.replica));
+            self.touched.push(Touched { slot, group: tracked.group, replica: tracked.replica, first: LogIndex(0) });
         }
     }
 
     /// Schedules an echo of a group that this log no longer holds.
     fn touch_absent(&mut self, group: GroupId, replica: ReplicaId) {
-        self.touched.push((Slot::MAX, group, replica));
+        self.touched.push(Touched { slot: Slot::MAX, group, replica, first: LogIndex(0) });
     }
 
     /// Schedules a peer to be recorded again. Called when it is first recorded, and when the repetition did not fit.
@@ -165,9 +175,9 @@ impl ActiveBatch {
         for slot in self.chunks.drain(..) {
             index.locate_chunks(slot, segment, offset);
         }
-        let echoes = self.touched.iter().map(|&(slot, group, replica)| index.encoded_echo(slot, group, replica));
         let Content { buffer: mut finished, long, .. } =
-            std::mem::replace(&mut self.content, Content::new(buffer, echoes));
+            std::mem::replace(&mut self.content, Content::new(buffer, self.touched.len()));
+        index.locate_and_echo(&self.touched, segment, offset, self.content.echoes_mut());
         self.touched.clear();
         finished.pad_to_block();
         self.previous_checksum = seal_with_records(&mut finished, header, seed, offset.into(), &long);
@@ -197,16 +207,20 @@ struct Content {
 }
 
 impl Content {
-    fn new(mut buffer: AlignedBuf, echoes: impl ExactSizeIterator<Item = [u8; ECHO_BYTES]>) -> Content {
+    /// Creates the content with space for `echoes` echoes, which the caller must [fill in](Content::echoes_mut).
+    fn new(mut buffer: AlignedBuf, echoes: usize) -> Content {
         buffer.clear();
         buffer.resize(BATCH_HEADER_BYTES);
-        let (section, _) = buffer.append(echoes.len() * ECHO_BYTES).as_chunks_mut();
-        section.iter_mut().zip(echoes).for_each(|(bytes, echo)| *bytes = echo);
-        Content { echo_len: buffer.len() - BATCH_HEADER_BYTES, buffer, record_count: 0, long: Vec::new() }
+        let echo_len = buffer.append(echoes * ECHO_BYTES).len();
+        Content { echo_len, buffer, record_count: 0, long: Vec::new() }
     }
 
     fn empty() -> Content {
-        Content::new(AlignedBuf::new(), std::iter::empty())
+        Content::new(AlignedBuf::new(), 0)
+    }
+
+    fn echoes_mut(&mut self) -> &mut [[u8; ECHO_BYTES]] {
+        self.buffer[BATCH_HEADER_BYTES..][..self.echo_len].as_chunks_mut().0
     }
 
     #[inline]

@@ -11,7 +11,7 @@ use crate::format::record::{
 use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
 use crate::wal::config::WalConfig;
-use crate::wal::index::{Away, Index, Location, Slot};
+use crate::wal::index::{Away, GroupHint, Index, Location, Slot};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, Entries, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId};
 use std::ops::RangeInclusive;
@@ -57,8 +57,16 @@ impl<'a> Recorder<'a> {
     }
 
     #[inline(always)]
-    pub(crate) fn record_group(&mut self, slot: Slot, hard_state: Option<HardState>, entries: Entries<'_>) -> BatchSeq {
-        let known = self.index.at(slot);
+    pub(crate) fn record_group(
+        &mut self,
+        hint: &mut GroupHint,
+        (group, replica): (GroupId, ReplicaId),
+        hard_state: Option<HardState>,
+        entries: Entries<'_>,
+    ) -> BatchSeq {
+        let slot = self.index.resolve(hint, group, replica);
+        let mut indexed = self.index.group_mut(slot);
+        let known = &mut *indexed.tracked;
         let newest = entries.1.last().or(entries.0.last());
         let first = entries.0.first().or(entries.1.first()).map(|entry| entry.index);
         let follows = first.is_none_or(|first| first > known.base.index && first <= known.last.index.next());
@@ -68,19 +76,24 @@ impl<'a> Recorder<'a> {
             last: newest.map_or(known.last, |entry| entry.position()),
             ..known.head()
         };
-        let location = self.record(
+        let location = record(
+            self.batch,
+            self.has_failed,
             group_bytes(entries),
             #[inline(always)]
             |out| encode_group(out, head, entries),
         );
-        self.index.at_mut(slot).hard_state = head.hard_state;
-        if let (Some(first), Some(location)) = (first, location) {
-            let all = entries.0.iter().chain(entries.1);
-            let all = all.map(|e| EntryIn { term: e.term, index: e.index, kind: e.kind, data: &e.data });
-            self.index.append(slot, location, all);
-            self.batch.note_entries(slot, first);
+        if let Some(hard_state) = hard_state {
+            known.hard_state = hard_state;
         }
-        self.touch(slot);
+        if let (Some(first), Some(location)) = (first, location) {
+            self.batch.note_entries(known, slot, first);
+            let all = entries.0.iter().chain(entries.1);
+            indexed
+                .append(location, all.map(|e| EntryIn { term: e.term, index: e.index, kind: e.kind, data: &e.data }));
+        } else {
+            self.batch.touch(known, slot);
+        }
         self.batch.sequence()
     }
 
@@ -165,9 +178,8 @@ impl<'a> Recorder<'a> {
         encode: impl FnOnce(&mut AlignedBuf),
     ) -> Option<u32> {
         let location = self.record(bytes_max, encode)?;
-        self.batch.note_entries(slot, *indexes.start());
+        self.batch.note_entries(self.index.at_mut(slot), slot, *indexes.start());
         self.index.relocate(slot, indexes, location);
-        self.touch(slot);
         Some(location.len)
     }
 
@@ -245,22 +257,31 @@ impl<'a> Recorder<'a> {
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_move(out, &step));
     }
 
-    /// Adds a record. Returns its location, or `None` if the log has failed.
-    #[inline(always)]
     fn record(&mut self, bytes_max: usize, encode: impl FnOnce(&mut AlignedBuf)) -> Option<Location> {
-        assert!(self.batch.len() + bytes_max <= BATCH_BYTES_MAX, "a record fits a segment");
-        // Records are never written after a failure, so do not spend memory on them.
-        if self.has_failed { None } else { Some(self.batch.record(encode)) }
+        record(self.batch, self.has_failed, bytes_max, encode)
     }
 
     #[inline]
     fn slot(&self, group: GroupId, replica: ReplicaId) -> Slot {
-        self.index.replica(group, replica).expect("the replica must be in this log")
+        self.index.resolve(&mut GroupHint::default(), group, replica)
     }
 
     /// Schedules an echo of this group in the next batch.
     #[inline]
     fn touch(&mut self, slot: Slot) {
-        self.batch.touch(self.index, slot);
+        self.batch.touch(self.index.at_mut(slot), slot);
     }
+}
+
+/// Adds a record of at most `bytes_max` bytes. Returns its location, or `None` if the log has failed.
+#[inline(always)]
+fn record(
+    batch: &mut ActiveBatch,
+    has_failed: bool,
+    bytes_max: usize,
+    encode: impl FnOnce(&mut AlignedBuf),
+) -> Option<Location> {
+    assert!(batch.len() + bytes_max <= BATCH_BYTES_MAX, "a record fits a segment");
+    // Records are never written after a failure, so do not spend memory on them.
+    if has_failed { None } else { Some(batch.record(encode)) }
 }

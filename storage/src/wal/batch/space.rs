@@ -29,8 +29,7 @@ impl Space<'_> {
     #[inline(always)]
     pub(crate) fn accepts(&self, batch: &ActiveBatch, entry_bytes: usize) -> bool {
         self.accepts_records
-            && batch.records_len() < self.config.batch_bytes_max
-            && (batch.record_count() as usize) < self.config.batch_groups_max
+            && !batch.is_full(self.config)
             && (!self.is_confined
                 || entry_bytes + ENTRY_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES_MAX <= self.bytes_left(batch))
     }

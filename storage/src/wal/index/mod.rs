@@ -37,6 +37,16 @@ pub(crate) type Slot = u32;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GroupHint(Slot);
 
+/// A group that the active batch has touched.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Touched {
+    pub(crate) slot: Slot,
+    pub(crate) group: GroupId,
+    pub(crate) replica: ReplicaId,
+    /// The first index in the record that touched the group first, or zero if that record has no entries.
+    pub(crate) first: LogIndex,
+}
+
 /// The index.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
@@ -199,14 +209,34 @@ impl Index {
         }
     }
 
-    /// Returns the encoded echo of a replica that was in `slot` when the batch touched it.
-    #[inline]
-    pub(crate) fn encoded_echo(&self, slot: Slot, group: GroupId, replica: ReplicaId) -> [u8; ECHO_BYTES] {
-        let tracked = self.get(slot).filter(|tracked| (tracked.group, tracked.replica) == (group, replica));
-        match tracked.and_then(Tracked::usual_echo) {
-            Some(echo) => echo.encode(),
-            None => self.encoded_echo_by_id(group, replica),
+    /// Encodes the echo of each group that the active batch has touched, and [locates](Index::locate) the group's first
+    /// record with entries. One pass does both, because the state of a group may no longer be in the CPU's cache.
+    pub(crate) fn locate_and_echo(
+        &mut self,
+        touched: &[Touched],
+        segment: u32,
+        batch_offset: u32,
+        echoes: &mut [[u8; ECHO_BYTES]],
+    ) {
+        assert_eq!(touched.len(), echoes.len(), "each group has one echo");
+        let mut located = Amount::default();
+        for (&Touched { slot, group, replica, first }, bytes) in touched.iter().zip(echoes) {
+            let mut echo = None;
+            // In the meantime, the group may have been removed, its slot reused, or the entries replaced.
+            if let Some(Some(tracked)) = self.slots.get_mut(slot as usize) {
+                if first != LogIndex(0)
+                    && let Some(location) = tracked.runs.locate(first, segment, batch_offset)
+                {
+                    located += Amount::of(location);
+                }
+                echo = tracked.usual_echo().filter(|echo| (echo.group, echo.replica) == (group, replica));
+            }
+            match echo {
+                Some(echo) => *bytes = echo.encode(),
+                None => *bytes = self.encoded_echo_by_id(group, replica),
+            }
         }
+        self.live.add_amount(segment, located);
     }
 
     #[cold]
@@ -214,27 +244,11 @@ impl Index {
         self.echo(group, replica).encode()
     }
 
-    /// Appends entries, which replace the group's log from the first one's index on.
+    /// Borrows the group in a slot that is in use, to append to it.
     #[inline(always)]
-    pub(crate) fn append<'a>(
-        &mut self,
-        slot: Slot,
-        location: Location,
-        mut entries: impl Iterator<Item = EntryIn<'a>>,
-    ) {
+    pub(crate) fn group_mut(&mut self, slot: Slot) -> GroupMut<'_> {
         let (tracked, live) = self.with_live(slot);
-        let Some(first) = entries.next() else { return };
-        if first.index <= tracked.last.index {
-            tracked.cut(live, first.index);
-        }
-        tracked.note(&first);
-        let mut count = 1;
-        for entry in entries {
-            tracked.note(&entry);
-            count += 1;
-        }
-        tracked.runs.push(Run { first: first.index, count, location });
-        live.add(location);
+        GroupMut { tracked, live }
     }
 
     /// Notes that entries were rewritten at `location`. Returns false and changes nothing unless the index has all of
@@ -393,6 +407,31 @@ impl Index {
     }
 }
 
+/// One group of an index, borrowed together with the live bytes of the segments.
+pub(crate) struct GroupMut<'a> {
+    pub(crate) tracked: &'a mut Tracked,
+    live: &'a mut Live,
+}
+
+impl GroupMut<'_> {
+    /// Appends entries, which replace the group's log from the first one's index on.
+    #[inline(always)]
+    pub(crate) fn append<'a>(&mut self, location: Location, mut entries: impl Iterator<Item = EntryIn<'a>>) {
+        let Some(first) = entries.next() else { return };
+        if first.index <= self.tracked.last.index {
+            self.tracked.cut(self.live, first.index);
+        }
+        self.tracked.note(&first);
+        let mut count = 1;
+        for entry in entries {
+            self.tracked.note(&entry);
+            count += 1;
+        }
+        self.tracked.runs.push(Run { first: first.index, count, location });
+        self.live.add(location);
+    }
+}
+
 /// Returns the restriction of a replica that lost entries and whose log once reached `claim`.
 pub(crate) fn limited(before: DiskLoss, claim: LogPosition) -> DiskLoss {
     match before {
@@ -432,8 +471,8 @@ mod tests {
         let split = index.create(GroupId(1), ReplicaId(1), Arc::clone(&joining)).expect("it is new");
         let other = index.create(GroupId(2), ReplicaId(1), joining).expect("it is new");
         let location = |segment, offset| Location { segment, offset, len: 100 };
-        index.append(split, location(1, 0), entries(1..=10));
-        index.append(other, location(1, 100), entries(1..=10));
+        index.group_mut(split).append(location(1, 0), entries(1..=10));
+        index.group_mut(other).append(location(1, 100), entries(1..=10));
         // Replay does this if the batches that dropped the other entries are lost.
         assert!(index.relocate(split, LogIndex(4)..=LogIndex(6), location(2, 0)));
         index.forget_entries(split, LogIndex(3));

@@ -102,21 +102,23 @@ impl Runs {
     /// Adds a run after all others.
     #[inline(always)]
     pub(crate) fn push(&mut self, run: Run) {
-        let back = self.newest().last().or_else(|| self.runs.back());
+        let mut count = usize::from(self.newest_count);
+        let back = self.newest.get(count.wrapping_sub(1)).or_else(|| self.runs.back());
         assert!(back.is_none_or(|back| back.last() < run.first), "entries are appended at the end");
-        if usize::from(self.newest_count) == NEWEST_MAX {
+        if count >= NEWEST_MAX {
             self.spill();
+            count = 0;
         }
-        self.newest[usize::from(self.newest_count)] = run;
-        self.newest_count += 1;
+        self.newest[count] = run;
+        self.newest_count = count as u8 + 1;
     }
 
-    /// Frees the inline slots for newer runs.
+    /// Copies the inline runs, which are all in use, to the list.
     fn spill(&mut self) {
         if self.runs.capacity() == 0 {
             self.runs = VecDeque::with_capacity(FIRST_CAPACITY);
         }
-        self.gather();
+        self.runs.extend(&self.newest);
     }
 
     /// Drops all entries from `first` on. Calls `dead` with the location of each run that is dropped completely.
@@ -196,7 +198,7 @@ impl Runs {
 
     /// Sets and returns the final location of the run that starts at `first` in the active batch. The batch will be
     /// written at `batch_offset` of `segment`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn locate(&mut self, first: LogIndex, segment: u32, batch_offset: u32) -> Option<Location> {
         // The run is almost always inline, and still starts at the first entry of its record.
         let newest = self.newest[..usize::from(self.newest_count)].iter_mut().rfind(|run| run.first == first);
@@ -213,6 +215,7 @@ impl Runs {
     }
 
     /// Returns the first run in the list that ends at or after `first`.
+    #[inline(never)]
     fn listed(&mut self, first: LogIndex) -> Option<&mut Run> {
         // It was probably just moved to the end of the list. Searching the whole list would cause cache misses.
         let back = self.runs.iter().rev().take(NEWEST_MAX).position(|run| run.first == first);

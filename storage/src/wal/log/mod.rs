@@ -160,6 +160,14 @@ impl Wal {
         self.space(&self.config).accepts(&self.batch, entry_bytes)
     }
 
+    /// Returns whether the active batch has reached its limit on bytes or records. Unless [`Wal::is_confined`] is true, this is
+    /// the only way in which adding records can make [`Wal::has_room`] false, and it is cheaper to check.
+    #[inline]
+    #[must_use]
+    pub fn is_batch_full(&self) -> bool {
+        self.batch.is_full(&self.config)
+    }
+
     /// Returns how many bytes of entries ([`raftyard_raft::Entry::cost`]) the next [`Wal::record_group`] may add. While
     /// [`Wal::has_room`] is true, a single entry of up to `entry_bytes_max` is allowed even if it exceeds this number.
     #[inline]

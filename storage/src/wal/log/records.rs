@@ -6,7 +6,9 @@ use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
 use crate::wal::batch::{Recorder, StateChange};
 use crate::wal::index::{GroupHint, RecoveredGroup};
-use raftyard_raft::{Configuration, DiskLoss, Entries, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId};
+use raftyard_raft::{
+    Configuration, DiskLoss, Entries, Entry, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId,
+};
 
 /// Adding records.
 impl Wal {
@@ -44,6 +46,7 @@ impl Wal {
     ///
     /// # Panics
     /// Panics in the same cases as [`record_group`](Wal::record_group).
+    #[inline(always)]
     pub fn record_hinted(
         &mut self,
         hint: &mut GroupHint,
@@ -52,12 +55,27 @@ impl Wal {
         hard_state: Option<HardState>,
         entries: Entries<'_>,
     ) -> BatchSeq {
-        let slot = self.index.resolve(hint, group, replica);
         match entries {
-            // With a constant number of entries, the compiler removes all loops from this copy of the function.
-            ([only], []) => self.recorder().record_group(slot, hard_state, (std::slice::from_ref(only), &[])),
-            _ => self.recorder().record_group(slot, hard_state, entries),
+            ([only], []) if hard_state.is_none() => self.record_entry(hint, (group, replica), only),
+            _ => self.record_entries(hint, (group, replica), hard_state, entries),
         }
+    }
+
+    /// With a constant number of entries, the compiler removes all loops from this copy of the function.
+    #[inline(never)]
+    fn record_entry(&mut self, hint: &mut GroupHint, ids: (GroupId, ReplicaId), entry: &Entry) -> BatchSeq {
+        self.recorder().record_group(hint, ids, None, (std::slice::from_ref(entry), &[]))
+    }
+
+    #[inline(never)]
+    fn record_entries(
+        &mut self,
+        hint: &mut GroupHint,
+        ids: (GroupId, ReplicaId),
+        hard_state: Option<HardState>,
+        entries: Entries<'_>,
+    ) -> BatchSeq {
+        self.recorder().record_group(hint, ids, hard_state, entries)
     }
 
     /// Like [`prefetch`](Wal::prefetch), for the group to which [`record_hinted`](Wal::record_hinted) has set `hint`.

@@ -314,7 +314,7 @@ impl Replay {
         let slot = self.slot_of(record.group, record.replica, sequence);
         self.compare(slot, record.last);
         self.group_head(slot, record);
-        self.index.append(slot, location, record.entries.iter());
+        self.index.group_mut(slot).append(location, record.entries.iter());
         if !record.entries.is_empty() {
             let (base, before) = (self.index.at(slot).base.index, record.entries.first().previous());
             let proof = self.proof_mut(slot);
