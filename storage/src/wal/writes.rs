@@ -108,7 +108,7 @@ impl Writes {
     pub(super) fn submit(
         &mut self,
         sequence: BatchSeq,
-        buffer: AlignedBuf,
+        mut buffer: AlignedBuf,
         extent: Extent,
         config: &WalConfig,
         io: &mut Operations,
@@ -117,6 +117,7 @@ impl Writes {
         let mode = if needs_fsync { WriteMode::LinkedSync } else { config.mode };
         let mode = if planted(Bug::NoSync) { WriteMode::Volatile } else { mode };
         self.submitted_bytes += buffer.len() as u64;
+        buffer.resize(buffer.len() + usize::try_from(extent.zero_bytes).expect("a chunk of zeroes fits in memory"));
         let purpose = Purpose::Batch { sequence, segment: extent.segment() };
         io.issue(purpose, IoOp::Write { file, offset: extent.offset(), buffer, mode });
         self.submitted.push_back(Submitted { sequence, file, starts, complete: false, again: false, buffer: None });

@@ -81,7 +81,7 @@ impl Wal {
             return false;
         }
         let header = self.batch.header(clean, self.writes.durable_upto(), self.files.first());
-        let (sequence, extent) = (header.sequence, self.segments.allocate(bytes));
+        let (sequence, extent) = (header.sequence, self.segments.allocate(header.sequence, bytes, &self.config));
         let at = (extent.start.0, extent.start.1, extent.checksum_seed);
         let buffer = self.batch.finish(header, &mut self.index, at, self.writes.buffer());
         self.writes.submit(sequence, buffer, extent, &self.config, &mut self.io);
@@ -173,6 +173,7 @@ impl Wal {
             return self.writes.handle_failure();
         }
         self.writes.release(&self.config);
+        self.segments.handle_released(self.writes.released());
         self.checkpoints.handle_released(self.writes.released());
         self.free_segments();
         let (fetches, mut source) = self.fetches();

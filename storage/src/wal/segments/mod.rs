@@ -56,6 +56,8 @@ pub(super) struct Extent {
     pub(super) checksum_seed: ChecksumSeed,
     /// Whether the batch needs an fsync of the whole file, because zero-filling has changed the file's metadata.
     pub(super) needs_fsync: bool,
+    /// The number of zero bytes to write after the batch, in the same write.
+    pub(super) zero_bytes: u64,
 }
 
 impl Extent {
@@ -95,12 +97,19 @@ impl Segments {
     }
 
     /// Allocates the next `bytes` bytes of the active segment to a batch.
-    pub(super) fn allocate(&mut self, bytes: u64) -> Extent {
+    pub(super) fn allocate(&mut self, sequence: BatchSeq, bytes: u64, config: &WalConfig) -> Extent {
         let ActiveSegment { file, checksum_seed, offset, .. } = self.active;
         let start = self.active.end();
         self.active.extend(bytes);
         self.pipeline.handle_written(bytes);
-        Extent { file, start, checksum_seed, needs_fsync: self.zeroing.handle_batch(offset..offset + bytes) }
+        let needs_fsync = self.zeroing.handle_batch(offset..offset + bytes);
+        let zero_bytes = self.zeroing.append_to(config, sequence, offset + bytes..self.active.segment_bytes);
+        Extent { file, start, checksum_seed, needs_fsync, zero_bytes }
+    }
+
+    /// Notes that the batches up to `released` are durable.
+    pub(super) fn handle_released(&mut self, released: BatchSeq) {
+        self.zeroing.handle_released(released);
     }
 
     /// Notes whether the caller is waiting for the next segment.

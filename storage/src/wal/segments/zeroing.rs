@@ -4,8 +4,8 @@
 //! update the filesystem's metadata, which takes about as long as the write itself. Zero-filling does this for many
 //! blocks at once. It also doubles the bytes that reach the disk, so it pays only for small batches.
 //!
-//! Zero-filling uses small chunks and prefers the gaps between batches, because the next fsync has to flush the zeroes
-//! too. A saturated log has no gaps, so every chunk delays a batch. It uses larger chunks, which delay fewer batches.
+//! Zero-filling uses small chunks. While the log has gaps between its batches, it writes the chunks in those gaps. A
+//! saturated log has no gaps, so it appends each chunk to the write of a batch. That saves a write and an fsync.
 //!
 //! Zero-filling must never overwrite a batch. Two rules ensure this:
 //!
@@ -13,22 +13,20 @@
 //! 2. A batch that would reach or pass a chunk in flight waits for that chunk. This includes a batch that starts the next
 //!    segment, so no chunk is in flight when a segment is closed or recycled.
 
+use crate::format::BatchSeq;
 use crate::io::{BLOCK_BYTES, WriteMode};
 use crate::wal::config::WalConfig;
 use std::ops::Range;
 
 /// A chunk holds about this many batches. One of them pays for the chunk's metadata.
 const CHUNK_BATCHES: u64 = 8;
-/// A chunk of a saturated log holds about this many batches, unless that exceeds [`WalConfig::zero_chunk_bytes`].
-const SATURATED_CHUNK_BATCHES: u64 = 64;
-/// A log whose batches are smaller on average has only a few writers, whose p99 latency a large chunk would double.
-const SATURATED_BATCH_BYTES_MIN: u64 = 6 << 10;
+/// A chunk that is appended to a batch holds about this many batches.
+const APPENDED_CHUNK_BATCHES: u64 = 16;
 /// Above this average size of the batches, writing their bytes twice costs as much as the metadata does.
 const BATCH_BYTES_MAX: u64 = 32 << 10;
 /// The smallest chunk is this fraction of [`WalConfig::zero_chunk_bytes`].
 const SMALLEST_CHUNK_DIVISOR: u64 = 8;
 /// The number of chunks that are kept ahead of the batches. Below half of this, zero-filling does not wait for a gap.
-/// In a saturated log, only one of these chunks is large.
 const LEAD_CHUNKS: u64 = 4;
 /// The number of batches that the moving average of their size covers.
 const MEAN_BATCHES: u64 = 8;
@@ -41,6 +39,8 @@ pub(super) struct Zeroing {
     /// The chunks before this offset are covered by an fsync.
     synced: u64,
     in_flight: Option<Range<u64>>,
+    /// The batch to whose write the chunk in flight is appended, if any.
+    carrier: Option<BatchSeq>,
     /// Whether a batch was submitted since the last chunk. An idle log therefore does no I/O.
     due: bool,
     batch_bytes_mean: u64,
@@ -52,7 +52,15 @@ pub(super) struct Zeroing {
 impl Zeroing {
     /// Creates the state for a segment whose blocks are all written.
     pub(super) fn new() -> Zeroing {
-        Zeroing { filled: u64::MAX, synced: u64::MAX, in_flight: None, due: false, batch_bytes_mean: 0, gaps: u16::MAX }
+        Zeroing {
+            filled: u64::MAX,
+            synced: u64::MAX,
+            in_flight: None,
+            carrier: None,
+            due: false,
+            batch_bytes_mean: 0,
+            gaps: u16::MAX,
+        }
     }
 
     /// Notes that another segment became active. `is_blank` is true if its blocks have never been written.
@@ -81,6 +89,35 @@ impl Zeroing {
         needs_fsync
     }
 
+    /// Returns how many zero bytes to append to the write of the batch that was just submitted. `unused` is the part of the
+    /// segment after that batch.
+    ///
+    /// The chunk counts as in flight until the batch is released, because a batch that runs out of space is written again.
+    pub(super) fn append_to(&mut self, config: &WalConfig, batch: BatchSeq, unused: Range<u64>) -> u64 {
+        // A batch that reaches unwritten blocks has to update the metadata anyway.
+        let reaches_unwritten = self.filled < unused.start;
+        if !reaches_unwritten
+            || unused.is_empty()
+            || self.in_flight.is_some()
+            || !self.is_saturated()
+            || !self.pays(config)
+        {
+            return 0;
+        }
+        let end = unused.end.min(unused.start + self.chunk_bytes(config, APPENDED_CHUNK_BATCHES));
+        (self.in_flight, self.carrier) = (Some(unused.start..end), Some(batch));
+        end - unused.start
+    }
+
+    /// Notes that the batches up to `released` are durable.
+    pub(super) fn handle_released(&mut self, released: BatchSeq) {
+        if self.carrier.take_if(|carrier| *carrier <= released).is_some() {
+            self.handle_completed(true);
+            // The write was durable, which includes the metadata of all blocks that it covered.
+            self.synced = self.filled;
+        }
+    }
+
     /// Returns the chunk to zero-fill now. `unused` is the part of the segment after all batches, including the active
     /// batch. `is_idle` is true in a gap between batches.
     pub(super) fn poll(&mut self, config: &WalConfig, unused: Range<u64>, is_idle: bool) -> Option<Range<u64>> {
@@ -88,15 +125,11 @@ impl Zeroing {
         if !self.due || self.filled >= unused.end || self.in_flight.is_some() {
             return None;
         }
-        let (mean, chunk_max) = (self.batch_bytes_mean, config.zero_chunk_bytes);
-        if mean > BATCH_BYTES_MAX.min(chunk_max / 2) || config.mode == WriteMode::Volatile {
+        if self.is_saturated() || !self.pays(config) {
             return None;
         }
-        let chunk_of =
-            |batches: u64| whole_blocks((batches * mean).clamp(chunk_max / SMALLEST_CHUNK_DIVISOR, chunk_max));
-        let chunk = chunk_of(if self.is_saturated() { SATURATED_CHUNK_BATCHES } else { CHUNK_BATCHES });
-        let lead_chunks = if is_idle { LEAD_CHUNKS } else { LEAD_CHUNKS / 2 };
-        let lead = chunk + (lead_chunks - 1) * chunk_of(CHUNK_BATCHES);
+        let (mean, chunk) = (self.batch_bytes_mean, self.chunk_bytes(config, CHUNK_BATCHES));
+        let lead = chunk * if is_idle { LEAD_CHUNKS } else { LEAD_CHUNKS / 2 };
         if self.filled >= unused.start + lead {
             return None;
         }
@@ -107,9 +140,20 @@ impl Zeroing {
         self.in_flight.clone()
     }
 
-    /// Whether the log has many writers, and most of its latest batches followed their predecessor without a gap.
+    /// Whether most of the latest batches followed their predecessor without a gap.
     const fn is_saturated(&self) -> bool {
-        self.batch_bytes_mean >= SATURATED_BATCH_BYTES_MIN && self.gaps.count_ones() < u16::BITS / 2
+        self.gaps.count_ones() < u16::BITS / 2
+    }
+
+    /// Whether the batches are durable, and small enough to gain from zero-filling.
+    fn pays(&self, config: &WalConfig) -> bool {
+        self.batch_bytes_mean <= BATCH_BYTES_MAX.min(config.zero_chunk_bytes / 2) && config.mode != WriteMode::Volatile
+    }
+
+    /// The size of a chunk for about this many batches.
+    fn chunk_bytes(&self, config: &WalConfig, batches: u64) -> u64 {
+        let chunk_max = config.zero_chunk_bytes;
+        whole_blocks((batches * self.batch_bytes_mean).clamp(chunk_max / SMALLEST_CHUNK_DIVISOR, chunk_max))
     }
 
     /// Notes that the chunk in flight has completed. If it failed, the rest of the segment is not zero-filled.
