@@ -16,9 +16,8 @@ impl Raft {
         if self.leader == NO_REPLICA || !matches!(self.state, State::Follower(_)) {
             return;
         }
-        self.promise = self.promise.max(at.after(self.settings.election_timeout_min));
         let before = self.deadline;
-        self.reset_deadline(at);
+        self.renew_promise(at);
         if before != Instant::NEVER {
             // A message that was received after `at` may have set a later deadline.
             self.deadline = self.deadline.max(before);
@@ -56,20 +55,16 @@ impl Raft {
         let State::Leader(leadership) = &self.state else { return 0 };
         let last = self.log.last_index();
         let configuration = &self.configuration;
-        let changing = configuration.is_joint() || configuration.promoting().next().is_some();
+        let changing = configuration.is_joint() || configuration.promoting != 0;
         let busy = self.rare.as_ref().is_some_and(|rare| rare.transfer.is_some() || !rare.pending_reads.is_empty());
         if self.commit < last || self.log.durable() < last || changing || busy {
             return 0;
         }
-        let own = self.slot.map(usize::from);
+        let own = self.slot.map_or(usize::MAX, usize::from);
         let mut settled = self.own_bit();
-        for slot in 0..configuration.members().len() {
-            if let Some(peer) = leadership.at(own, slot)
-                && peer.matched == last
-                && peer.mode != Mode::Snapshot
-                && !(peer.heartbeat || peer.probe || peer.timeout_now())
-            {
-                settled |= 1 << slot;
+        for (position, peer) in leadership.peers.iter().enumerate() {
+            if peer.matched == last && peer.mode != Mode::Snapshot && !peer.is_owed_request() {
+                settled |= 1 << (position + usize::from(position >= own));
             }
         }
         settled

@@ -297,15 +297,26 @@ impl Configuration {
     #[must_use]
     #[inline]
     pub fn member_index(&self, replica: ReplicaId) -> Option<usize> {
-        // Groups are small, so a scan is faster than a binary search.
-        self.members.iter().position(|member| member.replica == replica)
+        self.find(replica).map(|(slot, _)| slot)
+    }
+
+    /// Returns the slot and the member of `replica`.
+    #[inline(always)]
+    pub(crate) fn find(&self, replica: ReplicaId) -> Option<(usize, Member)> {
+        // Groups are small, so a scan is faster than a binary search. Most have three members, which need no loop.
+        match *self.members {
+            [first, _, _] if first.replica == replica => Some((0, first)),
+            [_, second, _] if second.replica == replica => Some((1, second)),
+            [_, _, third] if third.replica == replica => Some((2, third)),
+            _ => self.members.iter().copied().enumerate().find(|(_, member)| member.replica == replica),
+        }
     }
 
     /// Returns the node that hosts `replica`.
     #[must_use]
     #[inline]
     pub fn node_of(&self, replica: ReplicaId) -> Option<NodeId> {
-        self.members.iter().find(|member| member.replica == replica).map(|member| member.node)
+        self.find(replica).map(|(_, member)| member.node)
     }
 
     /// Returns the member on `node`. While a membership change replaces the node's replica, the configuration lists
@@ -431,11 +442,13 @@ impl Configuration {
     /// for a slot.
     #[inline]
     pub(crate) fn agreed<T: Ord + Copy + Default>(&self, of: impl Fn(usize) -> T) -> T {
-        if self.voters == 0b111 && self.outgoing == 0 {
-            let (a, b, c) = (of(0), of(1), of(2));
-            return a.max(b).min(a.min(b).max(c));
-        }
-        self.agreed_by_sorting(of)
+        if self.has_three_voters() { median(of(0), of(1), of(2)) } else { self.agreed_by_sorting(of) }
+    }
+
+    /// Whether the first three members are the only voters.
+    #[inline]
+    pub(crate) const fn has_three_voters(&self) -> bool {
+        self.voters == 0b111 && self.outgoing == 0
     }
 
     #[inline(never)]
@@ -616,6 +629,11 @@ impl Parts {
         let right = same && old_ids && distinct && marks && whole.highest == highest;
         whole.preferring_position(preferred).filter(|_| right)
     }
+}
+
+#[inline]
+pub(crate) fn median<T: Ord + Copy>(a: T, b: T, c: T) -> T {
+    a.max(b).min(a.min(b).max(c))
 }
 
 #[cfg(test)]

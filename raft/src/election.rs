@@ -298,13 +298,12 @@ impl Raft {
             self.deadline = now.after(max.saturating_mul(MEMBERSHIP_QUERY_TIMEOUTS));
             return;
         }
-        let (min, max) = (Instant(0).after(min).0, Instant(0).after(max).0);
-        let earliest = now.0.saturating_add(min).max(self.promise.0);
-        self.deadline = Instant(earliest.saturating_add(self.random.up_to(max.saturating_sub(min))));
+        self.draw_deadline(now.after(min).max(self.promise), Instant(0).after(min));
     }
 
     /// Handles contact from the leader of the current term. This replica abandons any campaign (Raft paper, section 5.2) and
     /// promises not to elect another leader for the minimum election timeout.
+    #[inline(always)]
     pub(crate) fn note_leader_contact(&mut self, now: Instant, leader: Member) {
         // A follower of this leader has nothing to abandon. Its leader is a member, because an outsider is in `rare`.
         let follows = self.leader == leader.replica && matches!(self.state, State::Follower(_));
@@ -313,8 +312,27 @@ impl Raft {
         }
         self.flags.clear(Flag::Quiet);
         self.flags.clear(Flag::DefersCampaign);
-        self.promise = self.promise.max(now.after(self.settings.election_timeout_min));
-        self.reset_deadline(now);
+        self.renew_promise(now);
+    }
+
+    /// Promises not to elect another leader for the minimum election timeout after `now`, and resets the deadline.
+    #[inline(always)]
+    pub(crate) fn renew_promise(&mut self, now: Instant) {
+        let min = Instant(0).after(self.settings.election_timeout_min);
+        self.promise = self.promise.max(Instant(now.0.saturating_add(min.0)));
+        let votes = self.configuration.voters & self.own_bit() != 0;
+        if votes && self.rare.is_none() && !self.flags.has(Flag::Quiet) {
+            self.draw_deadline(self.promise, min);
+        } else {
+            self.reset_deadline(now);
+        }
+    }
+
+    /// Sets a random deadline from `earliest` on. `min` is the minimum election timeout in nanoseconds.
+    #[inline(always)]
+    fn draw_deadline(&mut self, earliest: Instant, min: Instant) {
+        let span = Instant(0).after(self.settings.election_timeout_max).0.saturating_sub(min.0);
+        self.deadline = Instant(earliest.0.saturating_add(self.random.up_to(span)));
     }
 
     #[cold]

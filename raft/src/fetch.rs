@@ -77,7 +77,7 @@ impl Raft {
 
     /// Like [`evict_keeping_capacity`](Raft::evict_keeping_capacity), and passes each evicted entry to `evicted`, which can
     /// reuse its memory.
-    #[inline]
+    #[inline(always)]
     pub fn evict_into(&mut self, upto: LogIndex, evicted: impl FnMut(Entry)) -> usize {
         self.log.evict_into(upto.min(self.applied).min(self.log.durable()), evicted)
     }
@@ -104,11 +104,13 @@ impl Raft {
     /// because this replica has applied them. On a leader, the index covers only entries that every member has. If a later
     /// leader needs the entries, it reads them from its own disk.
     #[must_use]
+    #[inline(always)]
     pub fn needed_by_none(&self) -> LogIndex {
         match &self.state {
-            State::Leader(leadership) => {
-                leadership.peers.iter().map(|peer| peer.matched).fold(self.applied, LogIndex::min)
-            }
+            State::Leader(leadership) => match &*leadership.peers {
+                [first, second] => self.applied.min(first.matched).min(second.matched),
+                peers => peers.iter().map(|peer| peer.matched).fold(self.applied, LogIndex::min),
+            },
             _ => self.applied,
         }
     }
@@ -133,8 +135,7 @@ impl Raft {
     #[inline]
     pub fn may_fetch(&self) -> bool {
         let floor = self.log.floor().index;
-        let sends =
-            matches!(&self.state, State::Leader(leadership) if leadership.peers.iter().any(|p| p.next <= floor));
+        let sends = matches!(&self.state, State::Leader(leadership) if leadership.has_peer(|peer| peer.next <= floor));
         sends || self.applied < floor || self.rare.is_some()
     }
 
@@ -232,6 +233,7 @@ impl Raft {
     }
 
     /// Returns the size in bytes of the fetched entries that are held.
+    #[inline(always)]
     pub(crate) fn fetched_bytes(&self) -> usize {
         let bytes = |page: &Page| if let Content::Held(_, bytes) = page.content { bytes } else { 0 };
         self.rare.as_ref().map_or(0, |rare| rare.pages.iter().map(bytes).sum())

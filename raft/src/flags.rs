@@ -32,6 +32,11 @@ impl Flags {
         self.0 & flag as u8 != 0
     }
 
+    /// Whether no flag other than `flag` is set.
+    pub(crate) const fn has_only(self, flag: Flag) -> bool {
+        self.0 & !(flag as u8) == 0
+    }
+
     /// Whether the current leader is owed any response.
     pub(crate) const fn has_reply_for_leader(self) -> bool {
         self.0 & (Flag::AcceptanceDue as u8 | Flag::PartialAcceptanceDue as u8 | Flag::HeartbeatReplyDue as u8) != 0

@@ -88,7 +88,7 @@ impl Raft {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn commit_to(&mut self, index: LogIndex) {
         assert!(index <= self.log.last_index(), "the commit index is within the log");
         self.commit = self.commit.max(index);

@@ -17,6 +17,11 @@ pub(crate) struct Recent {
 }
 
 impl Recent {
+    #[inline]
+    pub(crate) const fn is_empty(self) -> bool {
+        self.newer_units == 0
+    }
+
     /// Returns the number of appends and their size in bytes.
     pub(crate) fn usage(self) -> (usize, usize) {
         let (newer, older) = (usize::from(self.newer_units), usize::from(self.older_units));

@@ -3,7 +3,7 @@
 //! A leader must never commit an entry of an earlier term by counting replicas, and never count its own entries before they are
 //! durable. `output` builds the appends and heartbeats when they are polled.
 
-use crate::configuration::Configuration;
+use crate::configuration::{Configuration, median};
 use crate::fetch::{self, Purpose};
 use crate::log::{Log, prefix};
 use crate::planted::{Bug, planted};
@@ -133,8 +133,16 @@ impl Leadership {
     /// Returns whether any peer has a message waiting to be sent.
     #[inline]
     pub(crate) fn has_message_due(&self, last: LogIndex, settings: &Settings) -> bool {
-        let owed = |peer: &Progress| peer.heartbeat || peer.probe || peer.timeout_now();
-        self.peers.iter().any(|peer| owed(peer) || (peer.next <= last && peer.may_send(settings)))
+        self.has_peer(|peer| peer.is_owed_request() || (peer.next <= last && peer.may_send(settings)))
+    }
+
+    /// Returns whether `test` holds for any peer. Most leaders have two peers, which need no loop.
+    #[inline(always)]
+    pub(crate) fn has_peer(&self, test: impl Fn(&Progress) -> bool) -> bool {
+        match &*self.peers {
+            [first, second] => test(first) || test(second),
+            peers => peers.iter().any(test),
+        }
     }
 
     /// Rebuilds the progress list after a configuration change. Remaining members keep their progress, and new members start at
@@ -224,6 +232,7 @@ impl Raft {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn append_as_leader(&mut self, entry: Entry) {
         let State::Leader(leadership) = &mut self.state else { panic!("only a leader appends") };
         leadership.uncommitted_bytes += entry.cost();
@@ -232,12 +241,28 @@ impl Raft {
 
     /// Commits the highest entry that a majority has, if that entry is from the current term. An entry from an earlier term can
     /// still be overwritten even when a majority has it (Raft paper, section 5.4.2 and figure 8).
+    #[inline(always)]
     pub(crate) fn advance_commit(&mut self) {
         let State::Leader(leadership) = &self.state else { return };
         let durable = if planted(Bug::OwnMatchEarly) { self.log.last_index() } else { self.log.durable() };
-        let own = self.slot.map(usize::from);
-        let held = self.configuration.agreed(|slot| leadership.at(own, slot).map_or(durable, |peer| peer.matched));
-        if held > self.commit && self.log.term(held) == Some(self.term) {
+        let held = match &*leadership.peers {
+            // The order of three voters does not matter, so their slots need not be looked up.
+            [first, second] if self.slot.is_some() && self.configuration.has_three_voters() => {
+                median(durable, first.matched, second.matched)
+            }
+            _ => {
+                let own = self.slot.map(usize::from);
+                self.configuration.agreed(|slot| leadership.at(own, slot).map_or(durable, |peer| peer.matched))
+            }
+        };
+        if held > self.commit {
+            self.commit_as_leader(held);
+        }
+    }
+
+    #[inline(never)]
+    fn commit_as_leader(&mut self, held: LogIndex) {
+        if self.log.term(held) == Some(self.term) {
             let bytes = self.log.bytes_between(self.commit, held) + self.take_evicted_uncommitted(held);
             self.commit = held;
             if let State::Leader(leadership) = &mut self.state {

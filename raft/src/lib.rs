@@ -38,6 +38,7 @@ mod runs;
 mod settings;
 mod snapshot;
 mod status;
+mod steady;
 mod transfer;
 mod types;
 
@@ -57,6 +58,7 @@ pub use restore::{Base, Paged, RestoreError, Restored};
 pub use settings::{Settings, SettingsError};
 pub use snapshot::CompactError;
 pub use status::{Peer, Role};
+pub use steady::Steady;
 pub use transfer::TransferError;
 pub use types::{
     Entry, EntryKind, GroupId, HardState, Instant, LogIndex, LogPosition, Member, NodeId, ReplicaId, Term,

@@ -57,8 +57,15 @@ impl Log {
     }
 
     /// The newest entry, if it is in memory.
+    #[inline]
     pub(crate) fn newest(&self) -> Option<&Entry> {
         self.entries.back()
+    }
+
+    /// The oldest entry in memory.
+    #[inline]
+    pub(crate) fn oldest(&self) -> Option<&Entry> {
+        self.entries.front()
     }
 
     /// The start of the buffer for entries, if one is allocated. The next entry goes there if none is in memory.
@@ -135,6 +142,7 @@ impl Log {
     }
 
     /// The position at `index`, which is in the log or at its base.
+    #[inline]
     pub(crate) fn position(&self, index: LogIndex) -> LogPosition {
         let term = self.term(index).expect("the caller asks for an index that is in the log");
         LogPosition { index, term }
@@ -170,7 +178,7 @@ impl Log {
     /// The only entry from `first` to `last`, if the range has one entry and that entry is in memory. On a node with many groups,
     /// most groups handle one entry at a time.
     #[inline]
-    fn single(&self, first: LogIndex, last: LogIndex) -> Option<&Entry> {
+    pub(crate) fn single(&self, first: LogIndex, last: LogIndex) -> Option<&Entry> {
         let place = first.0.wrapping_sub(self.floor.index.0).wrapping_sub(1);
         if first == last { self.entries.get(usize::try_from(place).ok()?) } else { None }
     }
@@ -215,9 +223,15 @@ impl Log {
     pub(crate) fn push(&mut self, entry: Entry) {
         assert_eq!(entry.index, self.last_index().next(), "entries are contiguous");
         assert!(entry.term >= self.last().term, "terms never go down");
+        self.push_unchecked(entry);
+    }
+
+    /// Like [`push`](Log::push), for a caller that has just checked the entry's index and term.
+    #[inline(always)]
+    pub(crate) fn push_unchecked(&mut self, entry: Entry) {
         if self.entries.capacity() == 0 {
-            // Most groups on a large node hold at most one entry, but the default first allocation would reserve four.
-            self.entries.reserve_exact(1);
+            // Most groups on a large node hold one or two entries, but the default first allocation would reserve four.
+            self.entries.reserve_exact(2);
         }
         self.bytes += entry.cost();
         self.entries.push_back(entry);
@@ -281,29 +295,37 @@ impl Log {
     }
 
     /// Like [`evict`](Log::evict), and passes each evicted entry to `evicted`.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn evict_into(&mut self, index: LogIndex, mut evicted: impl FnMut(Entry)) -> usize {
         assert!(index <= self.durable, "only durable entries are evicted");
-        let Some(count) = index.0.checked_sub(self.floor.index.0).filter(|count| *count > 0) else { return 0 };
-        let floor = self.floor;
-        let mut freed = 0;
-        for _ in 0..count {
+        if index <= self.floor.index {
+            return 0;
+        }
+        let before = self.bytes;
+        while self.floor.index < index {
             let entry = self.entries.pop_front().expect("durable entries after the floor are in memory");
-            freed += entry.cost();
-            match &mut self.paged {
-                Some(runs) => runs.extend(self.floor.term, entry.position()),
-                None => self.paged = Some(Box::new(Runs::new(floor, &[entry.position()]))),
+            self.bytes -= entry.cost();
+            if self.paged.is_none() || entry.term != self.floor.term {
+                self.page_term(entry.position());
             }
             self.floor = entry.position();
             evicted(entry);
         }
-        self.bytes -= freed;
         if self.entries.is_empty() {
             // This returns to the start of the buffer, which `empty_buffer` exposes for prefetching.
             self.entries.clear();
         }
         self.shrink_buffer();
-        freed
+        before - self.bytes
+    }
+
+    /// Remembers the term of the entry after the floor, which is being evicted.
+    #[cold]
+    fn page_term(&mut self, entry: LogPosition) {
+        match &mut self.paged {
+            Some(runs) => runs.extend(self.floor.term, entry),
+            None => self.paged = Some(Box::new(Runs::new(self.floor, &[entry]))),
+        }
     }
 
     /// Replaces the whole log with a snapshot. The log continues after `base`.
@@ -312,12 +334,20 @@ impl Log {
     }
 
     /// Marks the entries up to `index` as handed out to be persisted.
+    #[inline(always)]
     pub(crate) fn hand_out(&mut self, index: LogIndex) {
         assert!(index >= self.handed() && index <= self.last_index(), "entries are handed out in order");
         self.set_handed(index);
     }
 
+    /// Marks all entries as handed out to be persisted.
+    #[inline(always)]
+    pub(crate) fn hand_out_all(&mut self) {
+        self.set_handed(self.last_index());
+    }
+
     /// Records that the entries handed out in `generation` are on disk up to `index`. Returns whether the durable index advanced.
+    #[inline]
     pub(crate) fn persisted(&mut self, generation: u32, index: LogIndex) -> bool {
         if generation != self.generation || index <= self.durable {
             return false;

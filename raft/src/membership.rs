@@ -223,7 +223,7 @@ impl Raft {
         if self.configuration.is_joint() {
             return self.append_configuration(self.configuration.left(), Bytes::new(), false);
         }
-        if !self.configuration.is_voter(self.replica) {
+        if self.configuration.voters & self.own_bit() == 0 {
             self.forget_leader();
             // The current time is not available here. For a non-voter, the deadline only triggers a membership query, so an early
             // deadline is harmless.

@@ -23,7 +23,18 @@ const QUEUED_REPLIES_MAX: usize = 128;
 pub struct Receipt {
     pub(crate) generation: u32,
     pub(crate) index: LogIndex,
-    pub(crate) hard: HardState,
+    pub(crate) term: Term,
+    /// Whether the replica had voted for itself in `term`.
+    pub(crate) has_own_vote: bool,
+}
+
+impl Receipt {
+    /// Returns the replica's term at the time of the write, and the last index that was handed out to be persisted.
+    #[must_use]
+    #[inline]
+    pub const fn covers(&self) -> (Term, LogIndex) {
+        (self.term, self.index)
+    }
 }
 
 /// The state to make durable in one write. A crash may preserve all of the write or none of it. It may also preserve only a
@@ -99,10 +110,20 @@ impl Raft {
             self.flags.set(Flag::PartialAcceptanceDue);
         }
         let base = self.flags.take(Flag::Reset).then(|| self.base());
-        let hard = self.hard_state();
-        let hard_state = self.flags.take(Flag::HardChanged).then_some(hard);
-        let receipt = Receipt { generation: self.log.generation(), index: end, hard };
-        Some(Persist { base, hard_state, limit, entries: self.log.slice(handed.next(), end), receipt })
+        let hard_state = self.flags.take(Flag::HardChanged).then(|| self.hard_state());
+        Some(Persist {
+            base,
+            hard_state,
+            limit,
+            entries: self.log.slice(handed.next(), end),
+            receipt: self.receipt(end),
+        })
+    }
+
+    /// Returns the receipt for a write of the current hard state, and of the log up to `index`.
+    #[inline]
+    pub(crate) fn receipt(&self, index: LogIndex) -> Receipt {
+        Receipt { generation: self.log.generation(), index, term: self.term, has_own_vote: self.vote == self.replica }
     }
 
     /// Returns the next message to send. A leader's appends are built here, one at a time, and borrow their entries from the log.
@@ -167,6 +188,10 @@ impl Raft {
             return None;
         }
         let first = self.applied.next();
+        if self.log.single(first, last).is_some() {
+            self.applied = last;
+            return self.log.single(first, last).map(|only| (core::slice::from_ref(only), &[][..]));
+        }
         if first <= self.log.floor().index {
             return self.poll_fetched(last, bytes_max);
         }
@@ -209,7 +234,7 @@ impl Raft {
     /// many replicas can use this to skip the polls after an input that produced no output. Most acknowledgements produce
     /// none.
     #[must_use]
-    #[inline]
+    #[inline(always)]
     pub fn has_output(&self) -> bool {
         let replies = self.flags.has(Flag::AcceptanceDue) || self.flags.has(Flag::HeartbeatReplyDue);
         let applies = self.commit.min(self.log.durable()) > self.applied;
@@ -241,10 +266,18 @@ impl Raft {
     }
 
     /// Queues an acknowledgement for the current leader, and drops any queued rejection that it makes obsolete.
+    #[inline(always)]
     pub(crate) fn queue_acceptance(&mut self, matched: LogIndex) {
         let State::Follower(following) = &mut self.state else { return };
         following.accepted = following.accepted.max(matched);
         self.flags.set(Flag::AcceptanceDue);
+        if self.rare.is_some() {
+            self.drop_rejections(matched);
+        }
+    }
+
+    #[cold]
+    fn drop_rejections(&mut self, matched: LogIndex) {
         let leader = self.leader;
         if let Some(rare) = &mut self.rare {
             let outdated = |rejected, to: Member| rejected <= matched && to.replica == leader;

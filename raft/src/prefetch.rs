@@ -17,15 +17,15 @@ impl Raft {
         if let State::Leader(leadership) = &self.state {
             viewer.view(&**leadership);
         }
-        if let Some(newest) = self.log.newest() {
-            viewer.view(newest);
+        if let Some(oldest) = self.log.oldest() {
+            viewer.view(oldest);
         } else if let Some(buffer) = self.log.empty_buffer() {
             viewer.view(buffer);
         }
     }
 
     /// Visits the allocations that are reached through the parts from `visit_allocations`: the progress of each peer, and the data
-    /// of the newest entry.
+    /// of the oldest entry in memory.
     pub fn visit_peers(&self, viewer: &impl Viewer) {
         if let State::Leader(leadership) = &self.state {
             match leadership.peers.as_array::<2>() {
@@ -35,7 +35,7 @@ impl Raft {
             }
         }
         // This entry is usually the next to be applied. The hardware prefetcher loads the rest of its data.
-        if let Some(first) = self.log.newest().and_then(|newest| newest.data.first()) {
+        if let Some(first) = self.log.oldest().and_then(|oldest| oldest.data.first()) {
             viewer.view(first);
         }
     }

@@ -72,10 +72,18 @@ impl Progress {
         }
     }
 
+    /// Whether the peer is owed a heartbeat, a probe or a request to campaign.
+    #[inline]
+    pub(crate) fn is_owed_request(&self) -> bool {
+        self.heartbeat || self.probe || self.timeout_now()
+    }
+
     /// Whether entries may go to this peer now.
+    #[inline]
     pub(crate) fn may_send(&self, settings: &Settings) -> bool {
         match self.mode {
             Mode::Probe { outstanding } => !outstanding,
+            Mode::Replicate if self.inflight.is_none() && self.recent.is_empty() => true,
             Mode::Replicate => {
                 let (appends, bytes) = self.inflight.as_ref().map_or(self.recent.usage(), |all| all.usage());
                 appends < settings.inflight_appends_max && bytes < settings.inflight_bytes_max
@@ -85,7 +93,7 @@ impl Progress {
     }
 
     /// Records that an append up to `last` is sent.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize) {
         self.probe = false;
         match &mut self.mode {
@@ -171,7 +179,7 @@ impl Progress {
     }
 
     /// Records that the peer has all entries up to `matched`. Returns whether the match index advanced.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn accepted(&mut self, matched: LogIndex) -> bool {
         self.mark(SILENT, false);
         let news = matched > self.matched;
@@ -251,8 +259,12 @@ impl Progress {
         self.nothing_inflight();
     }
 
+    #[inline(always)]
     fn nothing_inflight(&mut self) {
-        (self.recent, self.inflight) = (Recent::default(), None);
+        self.recent = Recent::default();
+        if self.inflight.is_some() {
+            self.inflight = None;
+        }
     }
 
     /// Handles a heartbeat tick of the leader, whose last index is `last`. A lagging peer that has not replied for a whole

@@ -376,10 +376,10 @@ impl Raft {
 
     /// Reports that the write with this `receipt`, and every earlier write, is durable. Only now do the replica's own vote and
     /// its own entries count towards a majority (Raft thesis, section 10.2.1).
-    #[inline]
+    #[inline(always)]
     pub fn handle_persisted(&mut self, receipt: Receipt) {
         let durable_grew = self.log.persisted(receipt.generation, receipt.index);
-        if matches!(self.state, State::Candidate(_)) && receipt.hard == self.hard_state() {
+        if matches!(self.state, State::Candidate(_)) && receipt.term == self.term && receipt.has_own_vote {
             assert_eq!(self.vote, self.replica, "a candidate votes for itself");
             self.count_own_vote();
         }
@@ -412,6 +412,7 @@ impl Raft {
     ///
     /// Returns an error if this replica is not the leader, is transferring its leadership, or has too many uncommitted bytes.
     /// Nothing is appended in that case.
+    #[inline(always)]
     pub fn propose(&mut self, data: Bytes) -> Result<LogPosition, ProposeError> {
         let State::Leader(leadership) = &self.state else {
             return Err(ProposeError::NotLeader { leader: self.leader() });
@@ -476,6 +477,7 @@ impl Raft {
     }
 
     /// Returns the leader of the current term. Its ids are zero if there is no known leader.
+    #[inline(always)]
     pub(crate) fn leading(&self) -> Member {
         let node = self.configuration.node_of(self.leader);
         let outsider = || self.rare.as_ref().and_then(|rare| rare.outsider).unwrap_or_default();

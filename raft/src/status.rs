@@ -129,6 +129,13 @@ impl Raft {
         self.log.durable()
     }
 
+    /// Returns whether the log has entries that are not durable on this replica yet.
+    #[must_use]
+    #[inline]
+    pub fn has_entries_in_flight(&self) -> bool {
+        self.log.durable() < self.log.last_index()
+    }
+
     /// Returns the time at which to call [`handle_deadline`](Raft::handle_deadline).
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
@@ -172,6 +179,7 @@ impl Raft {
 
     /// Returns the size in bytes ([`Entry::cost`](crate::Entry::cost)) of all entries in memory, including fetched entries.
     #[must_use]
+    #[inline(always)]
     pub fn log_bytes(&self) -> usize {
         self.log.bytes() + self.fetched_bytes()
     }
