@@ -673,22 +673,32 @@ impl LogEntry {
 /// An iterator over a batch of committed commands, in log order.
 #[derive(Clone, Debug)]
 pub struct Commands<'a> {
-    entries: std::iter::Chain<std::slice::Iter<'a, raftyard_raft::Entry>, std::slice::Iter<'a, raftyard_raft::Entry>>,
+    /// The entries that have not been taken, in two runs.
+    current: std::slice::Iter<'a, Entry>,
+    later: &'a [Entry],
     /// Index of the last command taken. If the state machine panics, this command is the likely cause.
     taken: &'a AtomicU64,
 }
 
 impl<'a> Commands<'a> {
     pub(crate) fn new(entries: Entries<'a>, taken: &'a AtomicU64) -> Commands<'a> {
-        Commands { entries: entries.0.iter().chain(entries.1.iter()), taken }
+        Commands { current: entries.0.iter(), later: entries.1, taken }
     }
 }
 
 impl<'a> Iterator for Commands<'a> {
     type Item = Command<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Command<'a>> {
-        let entry = self.entries.find(|e| e.kind == EntryKind::Command)?;
+        let entry = loop {
+            match self.current.next() {
+                Some(entry) if entry.kind == EntryKind::Command => break entry,
+                Some(_) => {}
+                None if self.later.is_empty() => return None,
+                None => self.current = std::mem::take(&mut self.later).iter(),
+            }
+        };
         self.taken.store(entry.index.0, Ordering::Relaxed);
         Some(Command { index: entry.index, term: entry.term, data: &entry.data })
     }
@@ -715,11 +725,14 @@ impl Responses {
         self.responses.len()
     }
 
+    #[inline(always)]
     pub(crate) fn clear(&mut self) {
-        self.responses.clear();
+        if !self.responses.is_empty() {
+            self.responses.clear();
+        }
     }
 
-    pub(crate) fn drain(&mut self) -> impl Iterator<Item = Bytes> + '_ {
-        self.responses.drain(..)
+    pub(crate) fn iter_mut(&mut self) -> std::slice::IterMut<'_, Bytes> {
+        self.responses.iter_mut()
     }
 }

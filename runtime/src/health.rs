@@ -221,6 +221,7 @@ impl WriteLatency {
         50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 5_000_000,
     ];
 
+    #[inline]
     pub(crate) fn record(&mut self, duration: Duration) {
         let nanos = duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos().into());
         self.counts[Self::BOUNDS_MICROS.partition_point(|&bound| bound * 1000 < nanos)] += 1;

@@ -10,11 +10,18 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
 /// An exponentially weighted moving average. Each sample has a weight of 1/8, as in TCP's round-trip estimate (RFC
 /// 6298).
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Smoothed(pub(crate) Duration);
+pub(crate) struct Smoothed {
+    nanos: u64,
+}
 
 impl Smoothed {
-    pub(crate) fn add(&mut self, measured: Duration) {
-        self.0 = if self.0.is_zero() { measured } else { (self.0 * 7 + measured) / 8 };
+    #[inline]
+    pub(crate) const fn add_nanos(&mut self, measured: u64) {
+        self.nanos = if self.nanos == 0 { measured } else { self.nanos - self.nanos / 8 + measured / 8 };
+    }
+
+    pub(crate) const fn mean(self) -> Duration {
+        Duration::from_nanos(self.nanos)
     }
 }
 
@@ -30,8 +37,8 @@ mod tests {
     #[test]
     fn a_sample_has_a_weight_of_one_eighth() {
         let mut time = Smoothed::default();
-        time.add(Duration::from_millis(8));
-        time.add(Duration::from_millis(16));
-        assert_eq!(retry_after(time.0), Duration::from_millis(9));
+        time.add_nanos(8_000_000);
+        time.add_nanos(16_000_000);
+        assert_eq!(retry_after(time.mean()), Duration::from_millis(9));
     }
 }

@@ -123,15 +123,15 @@ impl Context {
     /// The error for a limit that was reached. It suggests retrying after the current proposal latency, because by then the core
     /// will have processed about as much work as is queued now.
     pub(super) fn overload(&self, limit: Limit) -> Overload {
-        Overload { limit, retry_after: retry_after(self.response_time.0) }
+        Overload { limit, retry_after: retry_after(self.response_time.mean()) }
     }
 
     /// Records the latency of completed proposals. `expires` is the deadline of the oldest of them.
     pub(super) fn note_response_time(&mut self, expires: Instant) {
         let taken = Instant(expires.0.saturating_sub(self.config.proposal_timeout.as_nanos() as u64));
-        let latency = self.now.since(taken);
-        self.response_time.add(latency);
-        self.latencies.proposals.record(latency);
+        let nanos = self.now.0.saturating_sub(taken.0);
+        self.response_time.add_nanos(nanos);
+        self.latencies.proposals.record(Duration::from_nanos(nanos));
     }
 
     pub(super) fn is_multiplexer(&self) -> bool {

@@ -11,6 +11,9 @@ use raftyard_raft::{Configuration, GroupId, NodeId};
 #[must_use]
 pub fn core_of(group: GroupId, cores: u16) -> CoreId {
     assert!(cores > 0, "a node has a core");
+    if cores == 1 {
+        return CoreId(0);
+    }
     // Fibonacci hashing: consecutive ids spread evenly, and the high bits depend on the whole id.
     let mixed = group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     CoreId((mixed as u32 % u32::from(cores)) as u16)

@@ -158,8 +158,11 @@ pub enum Output {
 
 /// Allows responses to be appended to the core's outputs.
 impl Extend<Answer> for VecDeque<Output> {
+    #[inline(always)]
     fn extend<I: IntoIterator<Item = Answer>>(&mut self, answers: I) {
-        self.extend(answers.into_iter().map(Output::Answer));
+        for answer in answers {
+            self.push_back(Output::Answer(answer));
+        }
     }
 }
 

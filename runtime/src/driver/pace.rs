@@ -19,14 +19,14 @@ impl Pace {
     pub(super) fn took(&mut self, now: Instant, requests: usize, more: bool) {
         if let Some((before, worked_off)) = self.last {
             let nanos = now.since(before).as_nanos() as u64;
-            self.thousand.add(Duration::from_nanos(nanos.saturating_mul(1000) / worked_off as u64));
+            self.thousand.add_nanos(nanos.saturating_mul(1000) / worked_off as u64);
         }
         self.last = (more && requests > 0).then_some((now, requests));
     }
 
     /// The delay to suggest to a sender when this many requests must be processed first.
     pub(super) fn retry_after(&self, requests: usize) -> Duration {
-        let nanos = self.thousand.0.as_nanos() as u64;
+        let nanos = self.thousand.mean().as_nanos() as u64;
         retry_after(Duration::from_nanos(nanos.saturating_mul(requests as u64) / 1000))
     }
 }

@@ -2,10 +2,11 @@
 //! in the payload.
 //!
 //! From wire version 7 on, the body starts with the [`GroupIdentity`] of each message's sender. rkyv finds its root at
-//! the end of the body, so the layout of the messages is the same with and without the identities.
+//! the end of the body, so the layout of the messages is the same with and without the identities. From version 9 on, the
+//! body starts with one [`Head`] per message instead, and rkyv's list has only the messages that lack a compact form.
 
+use super::compact::{CommandData, HEAD_BYTES, Head, length_prefix};
 use super::frame::{Frame, FrameError, FrameKind, finish_shared_frame, start_frame};
-use super::list::List;
 use super::pool::Pool;
 use super::shared::SharedEntries;
 use crate::identity::GroupIdentity;
@@ -21,9 +22,9 @@ pub(super) const LARGE_APPEND_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default, Archive, Serialize)]
 struct WireBatch {
-    messages: List<WireMessage>,
+    messages: Vec<WireMessage>,
     /// The entries of all appends, in order; `Append::entries` is the number of entries in each append.
-    entries: List<WireEntry>,
+    entries: Vec<WireEntry>,
 }
 
 #[derive(Debug, Archive, Serialize)]
@@ -67,6 +68,9 @@ pub struct BatchWriter {
     start: Option<usize>,
     /// The body of the open frame, which so far contains only the identities.
     scratch: AlignedVec,
+    heads: Vec<[u8; HEAD_BYTES]>,
+    /// An upper estimate of the size of the body, without the heads.
+    body_bytes: usize,
     /// Entries of at least this size go into `shared` instead of the send buffer.
     shared_bytes_min: usize,
     shared: SharedEntries,
@@ -88,6 +92,8 @@ impl BatchWriter {
             batch: WireBatch::default(),
             start: None,
             scratch: AlignedVec::new(),
+            heads: Vec::new(),
+            body_bytes: ROOT_BYTES_MAX,
             shared_bytes_min: bytes_min,
             shared: SharedEntries::default(),
             open_shared_bytes: 0,
@@ -113,30 +119,57 @@ impl BatchWriter {
     /// Adds the identity of the last message's sender. Call it after every message of a frame, or after none.
     pub fn push_identity(&mut self, identity: GroupIdentity) {
         self.scratch.extend_from_slice(&identity.to_bytes());
+        self.body_bytes += size_of::<GroupIdentity>();
+    }
+
+    /// Adds the head of the last message. A frame with heads needs one for every message, and has no identities.
+    pub(crate) fn push_head(&mut self, group: GroupId, identity: GroupIdentity) {
+        self.heads.push(Head::archived(group, identity).to_bytes());
+    }
+
+    /// Adds a message in its compact form, which is `head`.
+    #[inline(always)]
+    pub(crate) fn push_compact(&mut self, out: &mut Vec<u8>, head: Head, message: &Message<'_>) {
+        if self.start.is_none() {
+            self.start = Some(start_frame(out));
+        }
+        self.heads.push(head.to_bytes());
+        if let Body::Append { entries, .. } = message.body {
+            for entry in entries.0.iter().chain(entries.1) {
+                out.extend_from_slice(&length_prefix(&entry.data));
+                self.push_data(out, &entry.data);
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn push_data(&mut self, out: &mut Vec<u8>, data: &Bytes) {
+        if data.len() < self.shared_bytes_min {
+            out.extend_from_slice(data);
+        } else {
+            self.open_shared_bytes += data.len();
+            self.shared.push(out.len(), data);
+        }
     }
 
     /// Adds a message. The data of its entries is copied straight into `out`, unless this writer shares it.
-    #[inline(always)]
     pub fn push(&mut self, out: &mut Vec<u8>, message: &Message<'_>) {
         if self.start.is_none() {
             self.start = Some(start_frame(out));
         }
         if let Body::Append { entries, .. } = message.body {
             for entry in entries.0.iter().chain(entries.1) {
-                if entry.data.len() < self.shared_bytes_min {
-                    out.extend_from_slice(&entry.data);
-                } else {
-                    self.open_shared_bytes += entry.data.len();
-                    self.shared.push(out.len(), &entry.data);
-                }
-                self.batch.entries.push(&WireEntry {
+                self.push_data(out, &entry.data);
+                self.body_bytes += ENTRY_BYTES;
+                self.batch.entries.push(WireEntry {
                     term: entry.term.0,
                     len: u32::try_from(entry.data.len()).expect("entry_bytes_max is below 4 GiB"),
                     kind: entry.kind as u8,
                 });
             }
         }
-        self.batch.messages.push(&WireMessage {
+        self.body_bytes += size_of::<ArchivedWireMessage>();
+        self.batch.messages.push(WireMessage {
             group: message.group.0,
             from: message.from.0,
             to: message.to.0,
@@ -147,10 +180,11 @@ impl BatchWriter {
 
     /// Returns an upper estimate of the size in bytes that the open frame will have once it is finished.
     #[must_use]
+    #[inline]
     pub fn open_bytes(&self, out: &[u8]) -> usize {
         let Some(start) = self.start else { return 0 };
         let written = out.len() - start + self.open_shared_bytes;
-        written + self.scratch.len() + self.batch.messages.bytes() + self.batch.entries.bytes() + 64
+        written + self.body_bytes + size_of_val(&*self.heads)
     }
 
     /// Returns an upper estimate of the bytes that `message` adds to a frame.
@@ -158,8 +192,8 @@ impl BatchWriter {
     #[inline(always)]
     pub fn bytes_of(message: &Message<'_>) -> usize {
         let Body::Append { entries, .. } = message.body else { return MESSAGE_BYTES };
-        let data: usize = entries.0.iter().chain(entries.1).map(|e| e.data.len() + ENTRY_BYTES).sum();
-        MESSAGE_BYTES + data
+        let data = |run: &[Entry]| run.iter().map(|entry| entry.data.len() + ENTRY_BYTES).sum::<usize>();
+        MESSAGE_BYTES + data(entries.0) + data(entries.1)
     }
 
     /// Closes the open frame if its last message, which added `bytes` to it, is a large append.
@@ -177,27 +211,34 @@ impl BatchWriter {
         let body = rkyv::api::high::to_bytes_in::<_, Failure>(&self.batch, scratch)
             .expect("serialising integers into a vector cannot fail");
         let shared_bytes = std::mem::take(&mut self.open_shared_bytes);
-        finish_shared_frame(out, start, FrameKind::Messages, &self.shared, shared_bytes, &body);
+        // rkyv's pointers are relative, and the size of a head is a multiple of rkyv's alignment.
+        let parts = [self.heads.as_flattened(), &body];
+        finish_shared_frame(out, start, FrameKind::Messages, &self.shared, shared_bytes, &parts);
         self.scratch = body;
-        self.scratch.clear();
-        self.batch.messages.clear();
-        self.batch.entries.clear();
+        self.clear_body();
     }
 
     /// Drops the open frame, because its connection has closed.
     pub fn abandon(&mut self) {
         self.start = None;
         (self.shared, self.open_shared_bytes) = (SharedEntries::default(), 0);
+        self.clear_body();
+    }
+
+    fn clear_body(&mut self) {
         self.scratch.clear();
+        self.heads.clear();
+        self.body_bytes = ROOT_BYTES_MAX;
         self.batch.messages.clear();
         self.batch.entries.clear();
     }
 }
 
-const MESSAGE_BYTES: usize = size_of::<ArchivedWireMessage>() + size_of::<GroupIdentity>();
+const MESSAGE_BYTES: usize = size_of::<ArchivedWireMessage>() + HEAD_BYTES;
+/// An upper limit on the size of rkyv's root and its padding.
+const ROOT_BYTES_MAX: usize = 64;
 const ENTRY_BYTES: usize = size_of::<ArchivedWireEntry>();
 
-#[inline(always)]
 fn wire_body(body: &Body<'_>) -> WireBody {
     match *body {
         Body::PreVote { last, priority } => {
@@ -244,7 +285,7 @@ pub struct BatchReader {
 
 impl BatchReader {
     /// Takes the data of an entry that is no longer needed, so that a later append can reuse its memory.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn recycle(&mut self, data: Bytes) {
         self.pool.recycle(data);
     }
@@ -261,11 +302,15 @@ impl BatchReader {
             .map_err(|_| FrameError::Body("not a valid batch of messages"))?;
         let (messages, unclaimed) = (batch.messages.as_slice(), batch.entries.as_slice());
         let prefix_bytes = messages.as_ptr().addr().saturating_sub(self.scratch.as_ptr().addr());
-        let identities = self.scratch.get(..prefix_bytes).unwrap_or_default().as_chunks().0;
-        if !identities.is_empty() && identities.len() != messages.len() {
-            return Err(FrameError::Body("a batch must have one group identity per message"));
-        }
+        let prefix = self.scratch.get(..prefix_bytes).unwrap_or_default();
+        let (identities, heads) = match (prefix.as_chunks().0, prefix.as_chunks()) {
+            (identities, _) if identities.is_empty() || identities.len() == messages.len() => (identities, &[][..]),
+            (_, (heads, [])) if heads.len() >= messages.len() => (&[][..], heads),
+            _ => return Err(FrameError::Body("a batch must have one group identity per message")),
+        };
         Ok(Batch {
+            heads,
+            has_heads: !heads.is_empty(),
             messages,
             identities,
             unclaimed,
@@ -280,7 +325,9 @@ impl BatchReader {
 /// The messages of a frame.
 #[expect(missing_debug_implementations, reason = "what is archived has none")]
 pub struct Batch<'a> {
-    /// The unread part of the batch: messages, their identities, their entries and the entries' data.
+    has_heads: bool,
+    /// The unread part of the batch: heads, messages, their identities, their entries and the entries' data.
+    heads: &'a [[u8; HEAD_BYTES]],
     messages: &'a [ArchivedWireMessage],
     identities: &'a [[u8; 8]],
     unclaimed: &'a [ArchivedWireEntry],
@@ -292,6 +339,31 @@ pub struct Batch<'a> {
     pool: &'a mut Pool,
 }
 
+/// A message in its compact form. The commands are copied out of the frame only when they are taken from the iterator.
+pub(crate) struct CompactMessage<'a, 'p> {
+    pub(crate) head: Head,
+    pub(crate) commands: CopiedCommands<'a, 'p>,
+}
+
+/// The commands of a [`CompactMessage`].
+pub(crate) struct CopiedCommands<'a, 'p>(CommandData<'a>, &'p mut Pool);
+
+impl Iterator for CopiedCommands<'_, '_> {
+    type Item = Bytes;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Bytes> {
+        let data = self.0.next()?;
+        Some(self.1.copy(data))
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        self.0.size_hint()
+    }
+}
+
+impl ExactSizeIterator for CopiedCommands<'_, '_> {}
+
 impl<'a> Batch<'a> {
     /// Lets a large append keep `buffer`, which holds the frame, instead of copying its entries.
     pub(crate) const fn sharing(self, buffer: Option<&'a Bytes>) -> Batch<'a> {
@@ -300,13 +372,37 @@ impl<'a> Batch<'a> {
 
     /// The groups of the messages that have not been read yet.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
-        self.messages.iter().map(|message| GroupId(message.group.to_native()))
+        self.receivers().map(|(group, _)| group)
+    }
+
+    /// Like [`groups`](Batch::groups), and also whether each message is a compact acknowledgement.
+    #[inline(always)]
+    pub(crate) fn receivers(&self) -> impl Iterator<Item = (GroupId, bool)> {
+        let archived = if self.has_heads { &[] } else { self.messages };
+        let heads = self.heads.iter().map(Head::read).map(|head| (head.group(), head.is_acceptance()));
+        heads.chain(archived.iter().map(|message| (GroupId(message.group.to_native()), false)))
+    }
+
+    /// Offers the next message to `handle` if the message is compact. Skips the message and returns true if `handle` does.
+    #[inline(always)]
+    pub(crate) fn offer_compact(&mut self, handle: impl FnOnce(CompactMessage<'a, '_>) -> bool) -> bool {
+        let Some((head, later)) = self.heads.split_first() else { return false };
+        let Some(head) = Some(Head::read(head)).filter(|head| !head.is_archived()) else { return false };
+        let Ok((data, rest)) = head.split_commands(self.payload) else { return false };
+        let is_handled = handle(CompactMessage { head, commands: CopiedCommands(data, self.pool) });
+        if is_handled {
+            (self.heads, self.payload) = (later, rest);
+        }
+        is_handled
     }
 
     /// The identity of the sender of the next message.
     #[must_use]
     pub fn identity(&self) -> GroupIdentity {
-        self.identities.first().map_or(GroupIdentity::UNKNOWN, |bytes| GroupIdentity::read(bytes))
+        match self.heads.first() {
+            Some(head) => Head::read(head).identity(),
+            None => self.identities.first().map_or(GroupIdentity::UNKNOWN, |bytes| GroupIdentity::read(bytes)),
+        }
     }
 
     /// Reads the next message, or returns `None` at the end of the batch. The data of an append's
@@ -325,15 +421,30 @@ impl<'a> Batch<'a> {
 
     /// Like [`read`](Batch::read), but leaves the entries of an append in [`entries`](Batch::entries), from where the
     /// caller can move their data.
-    #[inline]
     pub(crate) fn read_without_entries(&mut self) -> Result<Option<Message<'static>>, FrameError> {
         self.entries.clear();
-        let Some((message, rest)) = self.messages.split_first() else {
-            return match self.unclaimed.is_empty() && self.payload.is_empty() {
-                true => Ok(None),
-                false => Err(FrameError::Body("a message batch has data that belongs to no message")),
-            };
-        };
+        match self.heads.split_off_first().map(Head::read) {
+            Some(head) if head.is_archived() => self.read_archived().map(Some),
+            Some(head) => self.read_compact(head).map(Some),
+            None if !self.has_heads && !self.messages.is_empty() => self.read_archived().map(Some),
+            None if self.messages.is_empty() && self.unclaimed.is_empty() && self.payload.is_empty() => Ok(None),
+            None => Err(FrameError::Body("a message batch has data that belongs to no message")),
+        }
+    }
+
+    fn read_compact(&mut self, head: Head) -> Result<Message<'static>, FrameError> {
+        let (commands, rest) = head.split_commands(self.payload)?;
+        self.payload = rest;
+        for (index, data) in (head.index().0 + 1..).zip(commands) {
+            let data = self.pool.copy(data);
+            self.entries.push(Entry { term: head.term(), index: LogIndex(index), kind: EntryKind::Command, data });
+        }
+        Ok(if head.is_acceptance() { head.acceptance() } else { head.append() })
+    }
+
+    fn read_archived(&mut self) -> Result<Message<'static>, FrameError> {
+        let (message, rest) =
+            self.messages.split_first().ok_or(FrameError::Body("a batch has a head that belongs to no message"))?;
         self.messages = rest;
         self.identities.split_off_first();
         if let ArchivedWireBody::Append { previous_index, entries: count, .. } = &message.body {
@@ -342,31 +453,19 @@ impl<'a> Batch<'a> {
             };
             self.unclaimed = rest;
             let previous = previous_index.to_native();
-            self.payload = match mine {
-                // With a constant number of entries, the compiler removes all loops from this copy of the function.
-                [only] => read_entries(
-                    self.entries,
-                    self.pool,
-                    std::slice::from_ref(only),
-                    previous,
-                    self.payload,
-                    self.buffer,
-                ),
-                _ => read_entries(self.entries, self.pool, mine, previous, self.payload, self.buffer),
-            }?;
+            self.payload = read_entries(self.entries, self.pool, mine, previous, self.payload, self.buffer)?;
         }
-        Ok(Some(Message {
+        Ok(Message {
             group: GroupId(message.group.to_native()),
             from: ReplicaId(message.from.to_native()),
             to: ReplicaId(message.to.to_native()),
             term: Term(message.term.to_native()),
             body: read_body(&message.body),
-        }))
+        })
     }
 }
 
 /// Reads one append's entries and returns the payload after them.
-#[inline(always)]
 fn read_entries<'a>(
     into: &mut Vec<Entry>,
     pool: &mut Pool,

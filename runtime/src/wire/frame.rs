@@ -12,7 +12,7 @@ pub const WIRE_VERSION: u8 = 5;
 
 /// The newest version that this build supports. Features added after [`WIRE_VERSION`] are used only with peers that
 /// also support them ([`Introduction`](super::Introduction)).
-pub const WIRE_VERSION_NEWEST: u8 = 8;
+pub const WIRE_VERSION_NEWEST: u8 = 9;
 
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 20;
@@ -130,26 +130,28 @@ pub fn start_frame(out: &mut Vec<u8>) -> usize {
 /// Completes the frame that starts at `start` by appending `body` and filling in the header. The frame must already contain
 /// its payload.
 pub fn finish_frame(out: &mut Vec<u8>, start: usize, kind: FrameKind, body: &[u8]) {
-    finish_shared_frame(out, start, kind, &SharedEntries::default(), 0, body);
+    finish_shared_frame(out, start, kind, &SharedEntries::default(), 0, &[body]);
 }
 
-/// Like [`finish_frame`], but `shared_bytes` bytes of the payload are in `shared` instead of `out`.
+/// Like [`finish_frame`], but `shared_bytes` bytes of the payload are in `shared` instead of `out`, and the body
+/// consists of several parts.
 pub(super) fn finish_shared_frame(
     out: &mut Vec<u8>,
     start: usize,
     kind: FrameKind,
     shared: &SharedEntries,
     shared_bytes: usize,
-    body: &[u8],
+    body: &[&[u8]],
 ) {
     let payload_len = out.len() - start - HEADER_BYTES + shared_bytes;
-    out.extend_from_slice(body);
+    body.iter().for_each(|part| out.extend_from_slice(part));
+    let body_len = body.iter().map(|part| part.len()).sum();
     let header = &mut out[start..start + HEADER_BYTES];
     header[0..4].copy_from_slice(&MAGIC);
     header[4] = WIRE_VERSION;
     header[5] = kind as u8;
     header[8..12].copy_from_slice(&len_u32(payload_len).to_le_bytes());
-    header[12..16].copy_from_slice(&len_u32(body.len()).to_le_bytes());
+    header[12..16].copy_from_slice(&len_u32(body_len).to_le_bytes());
     let check = header_check(header);
     header[CHECK_AT..CHECK_AT + 2].copy_from_slice(&check.to_le_bytes());
     header[CRC_AT..].fill(0);

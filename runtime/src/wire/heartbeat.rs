@@ -194,7 +194,7 @@ impl HeartbeatPart {
 }
 
 fn put<const N: usize>(bytes: &mut Vec<u8>, numbers: [u64; N]) {
-    numbers.iter().for_each(|number| bytes.extend_from_slice(&number.to_le_bytes()));
+    bytes.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
 }
 
 fn take<const N: usize>(bytes: &[u8]) -> [u64; N] {

@@ -5,12 +5,12 @@ mod apply_report;
 mod batch;
 pub(crate) mod call;
 mod checksum;
+mod compact;
 mod decoder;
 mod drain_level;
 mod frame;
 mod handshake;
 mod heartbeat;
-mod list;
 mod pool;
 mod redirect;
 mod replacement;
@@ -18,8 +18,10 @@ mod shared;
 mod snapshot;
 
 pub(crate) use apply_report::ApplyReport;
+pub(crate) use batch::{Batch, CompactMessage};
 pub use batch::{BatchReader, BatchWriter, format_descriptor};
 pub(crate) use checksum::{ChecksumReply, ChecksumRequest};
+pub(crate) use compact::Head;
 pub use decoder::Decoder;
 pub use drain_level::DrainLevel;
 pub use frame::{

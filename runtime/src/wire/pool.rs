@@ -16,7 +16,7 @@ const CAPACITY_MAX: usize = 8 * BUFFERS_MAX;
 #[derive(Debug, Default)]
 pub(super) struct Pool {
     /// Indexed by the size of the buffers. The last buffer of a list is the most likely to be in the CPU's cache.
-    by_size: Vec<Vec<Vec<u8>>>,
+    by_size: Vec<Vec<Box<[u8]>>>,
     count: usize,
     /// The total capacity of the lists.
     capacity: usize,
@@ -24,28 +24,39 @@ pub(super) struct Pool {
 
 impl Pool {
     /// Like [`Bytes::copy_from_slice`].
-    #[inline]
+    #[inline(always)]
     pub(super) fn copy(&mut self, data: &[u8]) -> Bytes {
         let Some(mut buffer) = self.by_size.get_mut(data.len()).and_then(Vec::pop) else {
             return Bytes::copy_from_slice(data);
         };
         self.count -= 1;
-        buffer.clear();
-        buffer.extend_from_slice(data);
-        Bytes::from(buffer.into_boxed_slice())
+        buffer.copy_from_slice(data);
+        Bytes::from(buffer)
     }
 
     /// Keeps the buffer of `data`, unless it is large or still in use.
-    #[inline]
+    #[inline(always)]
     pub(super) fn recycle(&mut self, data: Bytes) {
         if data.len() > BUFFER_BYTES_MAX || !data.is_unique() {
             return;
         }
         let buffer = Vec::from(data);
-        let size = buffer.capacity();
-        if size > BUFFER_BYTES_MAX {
+        let size = buffer.len();
+        if buffer.capacity() != size {
             return;
         }
+        match self.by_size.get_mut(size) {
+            Some(list) if list.len() < list.capacity() && self.count < BUFFERS_MAX => {
+                list.push(buffer.into_boxed_slice());
+                self.count += 1;
+            }
+            _ => self.grow_and_push(buffer.into_boxed_slice()),
+        }
+    }
+
+    #[cold]
+    fn grow_and_push(&mut self, buffer: Box<[u8]>) {
+        let size = buffer.len();
         if self.count == BUFFERS_MAX || self.capacity >= CAPACITY_MAX {
             // The sizes in the pool may no longer occur.
             *self = Pool::default();
@@ -103,6 +114,6 @@ mod tests {
         let mut pool = Pool::default();
         (0..BUFFERS_MAX).for_each(|_| pool.recycle(Bytes::copy_from_slice(b"old")));
         pool.recycle(Bytes::copy_from_slice(b"newer"));
-        assert_eq!(pool.by_size.concat(), [b"newer"]);
+        assert_eq!(pool.by_size.concat().concat(), b"newer");
     }
 }

@@ -22,7 +22,7 @@ pub(super) struct Accounts {
     groups: Vec<GroupId>,
     weights: Vec<u64>,
     /// A Bloom filter with one bit for each group in `groups`. It lets most groups without an account skip the scan.
-    filter: u128,
+    filter: Filter,
     /// The number of accounts that were replaced.
     replaced: usize,
     loads: Vec<GroupLoad>,
@@ -39,7 +39,7 @@ impl Accounts {
     /// Whether to count a group's next unit of work. When all accounts are in use, groups without an account are only sampled. A
     /// busy group is sampled soon, and with a thousand equally busy groups, exact accounting would cost more than it is worth.
     pub(super) fn counts(&mut self, group: GroupId) -> bool {
-        if self.groups.len() < ACCOUNTS_MAX || (self.filter & filter_bit(group) != 0 && self.groups.contains(&group)) {
+        if self.groups.len() < ACCOUNTS_MAX || (self.filter.may_contain(group) && self.groups.contains(&group)) {
             return true;
         }
         // Golden-ratio steps do not synchronise with any periodic pattern in the load.
@@ -67,7 +67,7 @@ impl Accounts {
         let load = GroupLoad { group, bytes: 0, apply_time: Duration::ZERO };
         if self.loads.len() < ACCOUNTS_MAX {
             self.groups.push(group);
-            self.filter |= filter_bit(group);
+            self.filter.insert(group);
             self.weights.push(0);
             self.loads.push(load);
             return self.loads.len() - 1;
@@ -75,11 +75,12 @@ impl Accounts {
         let least = self.weights.iter().copied().min().unwrap_or_default();
         let index = self.weights.iter().position(|weight| *weight == least).unwrap_or_default();
         (self.groups[index], self.loads[index]) = (group, load);
-        self.filter |= filter_bit(group);
+        self.filter.insert(group);
         self.replaced += 1;
         // The bits of replaced groups only cause needless scans, so they are cleared in bulk.
         if self.replaced.is_multiple_of(ACCOUNTS_MAX) {
-            self.filter = self.groups.iter().fold(0, |filter, group| filter | filter_bit(*group));
+            self.filter = Filter::default();
+            self.groups.iter().for_each(|group| self.filter.insert(*group));
         }
         index
     }
@@ -89,7 +90,7 @@ impl Accounts {
         if now.since(self.began) >= WINDOW {
             self.last = Some(busiest(&self.loads));
             self.groups.clear();
-            self.filter = 0;
+            self.filter = Filter::default();
             self.weights.clear();
             self.loads.clear();
             self.began = now;
@@ -101,8 +102,24 @@ impl Accounts {
     }
 }
 
-const fn filter_bit(group: GroupId) -> u128 {
-    1 << (group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 57)
+/// A Bloom filter with one hash function and 1,024 bits.
+#[derive(Debug, Default)]
+struct Filter([u64; 16]);
+
+impl Filter {
+    const fn insert(&mut self, group: GroupId) {
+        let bit = Filter::bit_of(group);
+        self.0[bit / 64] |= 1 << (bit % 64);
+    }
+
+    const fn may_contain(&self, group: GroupId) -> bool {
+        let bit = Filter::bit_of(group);
+        self.0[bit / 64] >> (bit % 64) & 1 != 0
+    }
+
+    const fn bit_of(group: GroupId) -> usize {
+        (group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54) as usize
+    }
 }
 
 fn busiest(loads: &[GroupLoad]) -> Vec<GroupLoad> {

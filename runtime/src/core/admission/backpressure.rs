@@ -20,6 +20,7 @@ impl Admission {
     }
 
     /// Whether a group may have another proposal in flight.
+    #[inline(always)]
     pub(super) fn has_capacity_for(&self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let replica = &replicas[slot];
         replica.proposals() + self.backlog.of(replica.raft.group())

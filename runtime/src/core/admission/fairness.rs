@@ -14,7 +14,7 @@
 use super::proposals::{ProposeReply, append_proposal};
 use super::{Admission, AdmissionView};
 use crate::core::context::{Context, Phase};
-use crate::core::group::ReplicaTable;
+use crate::core::group::{LastRecorded, ReplicaTable};
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::operations::limits::slot_for_proposal;
@@ -115,6 +115,7 @@ impl Backlog {
 }
 
 impl Admission {
+    #[inline(always)]
     pub(in crate::core) fn handle_propose(
         &mut self,
         view: &mut AdmissionView<'_>,
@@ -138,6 +139,7 @@ impl Admission {
     }
 
     /// Whether a proposal must wait for a later turn. Returns an error if the group cannot have more proposals in flight.
+    #[inline(always)]
     fn has_to_wait(
         &self,
         cx: &Context,
@@ -249,7 +251,7 @@ fn has_used_share(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) 
 
 /// The units that a group may use of one turn, and of one batch.
 fn share_of(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usize {
-    let (last, since) = replicas.recorded;
+    let LastRecorded { slot: last, since } = replicas.recorded;
     let alone = last == slot && wal.active_batch().0 > since.0 + ALONE_AFTER;
     usize::from(cx.config.turn_share) * if alone { ALONE_TIMES } else { 1 }
 }
@@ -259,6 +261,12 @@ fn share_of(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usi
 pub(in crate::core) fn free_bytes_in_batch(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usize {
     let taken = replicas[slot].bytes_in(wal.active_batch());
     (share_of(cx, replicas, wal, slot) * UNIT_BYTES).saturating_sub(taken)
+}
+
+/// Whether every group may have `bytes` bytes of entries in one batch.
+#[inline]
+pub(in crate::core) fn fits_smallest_share(cx: &Context, bytes: usize) -> bool {
+    bytes <= usize::from(cx.config.turn_share) * UNIT_BYTES
 }
 
 /// Charges a proposal to its group's share of the turn.

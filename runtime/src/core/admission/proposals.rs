@@ -14,6 +14,7 @@ use raftyard_raft::{Instant, LogPosition};
 pub(in crate::core) type ProposeReply = Reply<Result<Applied, ProposeError>>;
 
 /// Proposes a command. A witness rejects it, because it has no state machine that could produce a response.
+#[inline(always)]
 fn propose(replica: &mut SyncedReplica<'_>, data: Bytes) -> Result<LogPosition, raftyard_raft::ProposeError> {
     if replica.is_witness && !planted(Bug::WitnessAnswers) {
         return Err(raftyard_raft::ProposeError::NotLeader { leader: replica.other_leader() });
@@ -22,6 +23,7 @@ fn propose(replica: &mut SyncedReplica<'_>, data: Bytes) -> Result<LogPosition, 
 }
 
 /// Proposes a command for a group that has not used up its share of this turn.
+#[inline(always)]
 pub(in crate::core) fn append_proposal(
     cx: &mut Context,
     replicas: &mut Replicas,
@@ -32,16 +34,22 @@ pub(in crate::core) fn append_proposal(
     reply: ProposeReply,
 ) {
     let bytes = data.len();
-    let proposed = replicas.update(cx, links, slot, |replica, cx| match propose(replica, data) {
-        Ok(position) => {
-            replica.wait(position, expires, reply, &mut cx.outputs);
-            if let Some(tracer) = &mut cx.tracer {
-                tracer.note_proposed(&replica.raft);
+    let proposed = replicas.update(
+        cx,
+        links,
+        slot,
+        #[inline(always)]
+        |replica, cx| match propose(replica, data) {
+            Ok(position) => {
+                replica.wait(position, expires, reply, &mut cx.outputs);
+                if let Some(tracer) = &mut cx.tracer {
+                    tracer.note_proposed(&replica.raft);
+                }
+                Ok(())
             }
-            Ok(())
-        }
-        Err(error) => Err((error, reply)),
-    });
+            Err(error) => Err((error, reply)),
+        },
+    );
     match proposed {
         Ok(()) => charge_share(replicas, slot, bytes),
         Err((error, reply)) => {

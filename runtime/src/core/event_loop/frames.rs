@@ -11,7 +11,7 @@ use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX}
 use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    BatchReader, Frame, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
+    Batch, BatchReader, Frame, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
     ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use bytes::Bytes;
@@ -96,18 +96,7 @@ impl Core {
     ) -> Result<(), LinkError> {
         let from = remote.from;
         match frame.kind {
-            FrameKind::Messages => {
-                let mut batch = reader.open(frame)?.sharing(buffer);
-                for received in 0.. {
-                    if received % Self::PREFETCH_MAX == 0 {
-                        self.host.replicas.prefetch_groups(batch.groups());
-                    }
-                    let identity = batch.identity();
-                    let Some(message) = batch.read_without_entries()? else { break };
-                    self.handle_message(now, remote, identity, &message, batch.entries());
-                }
-                Ok(())
-            }
+            FrameKind::Messages => self.handle_batch(now, remote, reader.open(frame)?.sharing(buffer)),
             FrameKind::SnapshotAnswer => {
                 self.snapshots.handle_snapshot_answer(
                     &mut self.host.snapshot_view(),
@@ -160,6 +149,43 @@ impl Core {
             }
             kind => Err(LinkError::OutOfPlace(kind)),
         }
+    }
+
+    #[inline(never)]
+    fn handle_batch(&mut self, now: Instant, remote: RemoteCore, mut batch: Batch<'_>) -> Result<(), LinkError> {
+        let mut allows_shortcuts = self.allows_shortcuts();
+        let mut slots = [0; Self::PREFETCH_MAX];
+        loop {
+            let count = self.host.replicas.find_and_prefetch(batch.receivers(), &mut slots);
+            for &slot in &slots[..count] {
+                let is_handled = batch.offer_compact(
+                    #[inline(always)]
+                    |message| self.handle_steady_message(now, remote, slot, message, allows_shortcuts),
+                );
+                if !is_handled {
+                    self.handle_next_message(now, remote, &mut batch)?;
+                    allows_shortcuts = self.allows_shortcuts();
+                }
+            }
+            if count < slots.len() {
+                // This checks that the frame has no data left.
+                return self.handle_next_message(now, remote, &mut batch);
+            }
+        }
+    }
+
+    #[inline(never)]
+    fn handle_next_message(
+        &mut self,
+        now: Instant,
+        remote: RemoteCore,
+        batch: &mut Batch<'_>,
+    ) -> Result<(), LinkError> {
+        let identity = batch.identity();
+        if let Some(message) = batch.read_without_entries()? {
+            self.handle_message(now, remote, identity, &message, batch.entries());
+        }
+        Ok(())
     }
 
     fn handle_snapshot(

@@ -11,6 +11,7 @@ mod recovery;
 mod replacement;
 mod requests;
 mod shutdown;
+mod steady;
 mod turn;
 
 use crate::call::IncomingCall;
@@ -96,6 +97,8 @@ pub struct Core {
     pub(super) responses: Responses,
     /// When the next heartbeats are due.
     next_heartbeat: Instant,
+    /// Whether the core takes the shortcuts for steady groups. Only tests clear this.
+    uses_shortcuts: bool,
 }
 
 impl Core {
@@ -148,6 +151,7 @@ impl Core {
             responses: Responses::default(),
             snapshot_loader: SnapshotLoader::default(),
             next_heartbeat: now,
+            uses_shortcuts: true,
             host: Host::new(Context::new(config, machines, seed, now), wal, &recovered),
         };
         if recovered.damage.iter().any(|damage| !damage.explained) {
@@ -167,6 +171,12 @@ impl Core {
     #[doc(hidden)]
     pub fn limit_wire_version(&mut self, version: u8) {
         self.host.links.limit_wire_version(version);
+    }
+
+    /// Makes the core handle steady groups with its general code, for tests that compare the two.
+    #[doc(hidden)]
+    pub const fn disable_shortcuts(&mut self) {
+        self.uses_shortcuts = false;
     }
 
     /// Sets how long work may wait for a state machine before its replica counts as
@@ -189,7 +199,25 @@ impl Core {
 
     /// Handles one input. Read the clock for `now` after the input has arrived. A follower's promise not to elect another
     /// leader starts at `now`, so an earlier reading would make the promise expire too soon.
+    #[inline]
     pub fn handle(&mut self, now: Instant, input: Input<'_>) {
+        match input {
+            // Proposals are most inputs, so they skip the dispatch.
+            Input::Mail(Request::Propose { group, data, reply })
+                if self.lifecycle.routes_nothing(&self.host.log.wal) =>
+            {
+                self.host.cx.now = now;
+                self.handle_proposal(now, group, data, reply);
+            }
+            input => self.dispatch(now, input),
+        }
+        if !self.host.replicas.failed.is_empty() {
+            self.clean_up_failed();
+        }
+    }
+
+    #[inline(never)]
+    fn dispatch(&mut self, now: Instant, input: Input<'_>) {
         let now = input.arrival_time(now);
         self.host.cx.now = now;
         match input {
@@ -232,7 +260,6 @@ impl Core {
             }
             Input::Deadline => self.handle_deadline(now),
         }
-        self.clean_up_failed();
     }
 
     /// Returns the next output. The driver must start outputs in the order in which they are returned.
@@ -259,12 +286,14 @@ impl Core {
             Phase::Failed | Phase::Closing => return Some(self.next_heartbeat),
             Phase::Running | Phase::Stopping => {}
         }
-        let next = Some(self.next_heartbeat).into_iter().chain(self.host.log.seal_at);
-        let next = next
-            .chain(self.snapshots.next_deadline(&self.host.cx))
-            .chain(self.next_disk_retry())
-            .chain(self.host.replicas.next_deadline());
-        next.chain(self.host.links.next_deadline()).min()
+        let others = [
+            self.host.log.seal_at,
+            self.snapshots.next_deadline(&self.host.cx),
+            self.next_disk_retry(),
+            self.host.replicas.next_deadline(),
+            self.host.links.next_deadline(),
+        ];
+        Some(others.iter().fold(self.next_heartbeat, |next, other| next.min(other.unwrap_or(Instant::NEVER))))
     }
 
     /// Returns whether work is waiting for space in a batch or for its share of the next turn. If so, the driver should

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// Maximum size of the entries applied per group per turn. The rest follows in the next turn, so that other groups are not
 /// delayed.
-const APPLY_BYTES_MAX: usize = 64 << 10;
+pub(super) const APPLY_BYTES_MAX: usize = 64 << 10;
 /// The total [cost](crate::group::StateMachine::cost_estimator) of commands and reads after which a turn postpones costly work.
 /// Groups are still polled, because delaying votes and acknowledgements too would depose leaders.
 const COST_MAX: Duration = Duration::from_millis(10);
@@ -26,11 +26,12 @@ const COST_MAX: Duration = Duration::from_millis(10);
 const POLLED_MAX: usize = 4096;
 
 /// The state that all polls of a turn share.
-struct Turn {
+pub(super) struct Turn {
     /// The remaining part of [`COST_MAX`].
-    budget: Duration,
+    pub(super) budget: Duration,
     /// Recording and fetching entries do not change this.
     is_disk_full: bool,
+    pub(super) allows_shortcuts: bool,
 }
 
 impl Core {
@@ -51,23 +52,32 @@ impl Core {
         !self.host.replicas.postponed.is_empty() && (wal.is_confined() || wal.has_room())
     }
 
+    #[inline(never)]
     pub(super) fn poll_groups(&mut self) {
-        let mut turn = Turn { budget: COST_MAX, is_disk_full: self.host.log.wal.is_full() };
+        let mut turn = Turn {
+            budget: COST_MAX,
+            is_disk_full: self.host.log.wal.is_full(),
+            allows_shortcuts: self.allows_shortcuts(),
+        };
         self.poll_postponed(&mut turn);
         let mut polled = 0;
         let mut dirty = std::mem::take(&mut self.host.replicas.dirty);
         // On a full disk, the batch may have no space for a long time. Groups that have nothing to record must not wait for it.
         let cramped = self.host.log.wal.is_confined();
-        for (index, &slot) in dirty.iter().enumerate().take(POLLED_MAX) {
-            if !cramped && !self.host.log.wal.has_room() {
-                break;
+        let count = if cramped || self.host.log.wal.has_room() { dirty.len().min(POLLED_MAX) } else { 0 };
+        'polls: for slots in dirty[..count].chunks(Self::PREFETCH_MAX) {
+            if dirty.len() > 1 && self.host.replicas.prefetches() {
+                self.prefetch_polls(slots, dirty.len());
             }
-            if index.is_multiple_of(Self::PREFETCH_MAX) && dirty.len() > 1 && self.host.replicas.prefetches() {
-                self.prefetch_polls(&dirty[index..dirty.len().min(index + Self::PREFETCH_MAX)], dirty.len());
+            for &slot in slots {
+                if !cramped && self.host.log.wal.is_batch_full() {
+                    break 'polls;
+                }
+                if !self.poll_steady_group(slot, &mut turn) {
+                    self.poll_group(slot, &mut turn);
+                }
+                polled += 1;
             }
-            self.host.replicas[slot].dirty = false;
-            self.poll_group(slot, &mut turn);
-            polled += 1;
         }
         dirty.drain(..polled);
         // Groups that were not polled go first in the next turn, before the groups that `poll_group` marked again.
@@ -79,12 +89,15 @@ impl Core {
     fn prefetch_polls(&self, slots: &[Slot], changed: usize) {
         let replicas = &self.host.replicas;
         replicas.prefetch_again(slots.iter().copied(), changed);
-        for replica in slots.iter().map(|&slot| &replicas[slot]).filter(|replica| replica.raft.has_to_persist()) {
-            self.host.log.wal.prefetch_hinted(replica.wal_hint);
+        for replica in slots.iter().map(|&slot| &replicas[slot]) {
+            if replica.raft.has_entries_in_flight() {
+                self.host.log.wal.prefetch_hinted(replica.wal_hint);
+            }
         }
     }
 
     /// Runs the steps that have work. Most polls need only two or three steps, so each step has a cheap guard.
+    #[inline(never)]
     fn poll_group(&mut self, slot: Slot, turn: &mut Turn) {
         let group = &mut self.host.replicas[slot];
         if !group.runs() {
@@ -101,10 +114,15 @@ impl Core {
         } else if group.may_apply() {
             self.apply(slot, &mut turn.budget);
         }
+        self.end_poll(slot, turn);
+    }
+
+    /// The steps of a poll that follow the applying of entries.
+    pub(super) fn end_poll(&mut self, slot: Slot, turn: &Turn) {
         let group = &mut self.host.replicas[slot];
         if group.runs() {
             evict_applied(group, |entry| self.host.links.reader.recycle(entry.data));
-            if group.raft.may_fetch() || group.stored.queued || group.is_long(&self.host.cx.config, turn.is_disk_full) {
+            if group.needs_log_maintenance(&self.host.cx.config, turn.is_disk_full) {
                 self.maintain_log(slot);
             }
         }
@@ -158,7 +176,7 @@ impl Core {
 
     fn apply(&mut self, slot: Slot, budget: &mut Duration) {
         let group = &mut self.host.replicas[slot];
-        let applies = group.raft.commit().min(group.raft.durable()) > group.raft.applied();
+        let applies = group.has_entries_to_apply();
         let (before, notified) = (group.raft.applied(), group.notified());
         let (id, responses, outputs) = (group.raft.group(), &mut self.responses, &mut self.host.cx.outputs);
         let began = if applies { self.admission.start_timing(id) } else { None };
@@ -168,20 +186,11 @@ impl Core {
         }
         match applied {
             Ok(answered) => {
-                let raft = &group.raft;
-                let advanced = raft.applied() > before;
-                let has_entries = raft.commit().min(raft.durable()) > raft.applied();
-                if budget.is_zero() && !group.postponed && (has_entries || group.reads.len() > 0) {
-                    group.postponed = true;
-                    self.host.replicas.postponed.push_back(slot);
-                }
-                // If nothing could be applied, the next entries are being read from disk, and their arrival marks the
-                // group again.
-                if advanced && has_entries {
-                    self.host.replicas.poll_again(&mut self.host.cx, &self.host.links, slot);
-                }
-                if has_entries {
-                    self.host.watch.watch_replica(&mut self.host.replicas, slot);
+                let advanced = group.raft.applied() > before;
+                if group.has_entries_to_apply() {
+                    self.continue_applying(slot, advanced, *budget);
+                } else if group.reads.len() > 0 {
+                    self.postpone_if_exhausted(slot, *budget);
                 }
                 if let Some(expires) = answered {
                     self.host.cx.note_response_time(expires);
@@ -195,6 +204,23 @@ impl Core {
                 report_changes(&mut self.host.cx, &self.host.replicas, &mut self.host.links.messages(), slot, notified);
             }
             Err(failed) => self.fail_group(slot, failed),
+        }
+    }
+
+    /// Makes sure that a replica applies the rest of its committed entries. `advanced` is whether this poll has applied any.
+    #[cold]
+    pub(super) fn continue_applying(&mut self, slot: Slot, advanced: bool, budget: Duration) {
+        self.postpone_if_exhausted(slot, budget);
+        // If nothing could be applied, the next entries are being read from disk, and their arrival marks the group again.
+        if advanced {
+            self.host.replicas.poll_again(&mut self.host.cx, &self.host.links, slot);
+        }
+        self.host.watch.watch_replica(&mut self.host.replicas, slot);
+    }
+
+    fn postpone_if_exhausted(&mut self, slot: Slot, budget: Duration) {
+        if budget.is_zero() && !std::mem::replace(&mut self.host.replicas[slot].postponed, true) {
+            self.host.replicas.postponed.push_back(slot);
         }
     }
 

@@ -1,6 +1,7 @@
 //! Dispatches requests from other threads and the results of jobs.
 
 use super::Core;
+use crate::core::admission::proposals::ProposeReply;
 use crate::core::context::Phase;
 use crate::core::group::control::ChangeReply;
 use crate::core::jobs::{Done, Outcome};
@@ -13,9 +14,15 @@ use crate::core::status::{handle_status_query_of, locate, status_of};
 use crate::group::CoreStatus;
 use crate::identity::GroupIdentity;
 use crate::request::{Answer, Request, Unavailable};
-use raftyard_raft::{Instant, LogIndex};
+use bytes::Bytes;
+use raftyard_raft::{GroupId, Instant, LogIndex};
 
 impl Core {
+    #[inline(never)]
+    pub(super) fn handle_proposal(&mut self, now: Instant, group: GroupId, data: Bytes, reply: ProposeReply) {
+        self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, reply);
+    }
+
     pub(super) fn handle_request(&mut self, now: Instant, request: Request) {
         let Some(request) =
             self.lifecycle.route_request(&mut self.host.cx, &self.host.replicas, &self.host.log.wal, request)
@@ -34,9 +41,7 @@ impl Core {
                     self.handle_deferrable(now, request);
                 }
             }
-            Request::Propose { group, data, reply } => {
-                self.admission.handle_propose(&mut self.host.admission_view(), now, group, data, reply)
-            }
+            Request::Propose { group, data, reply } => self.handle_proposal(now, group, data, reply),
             Request::Call(call) => self.calls.handle_call(&mut self.host.call_view(), *call),
             Request::Served(call) => self.calls.handle_served(&mut self.host.call_view(), *call),
             Request::CreateGroup { config, reply } => {

@@ -68,7 +68,11 @@ impl Core {
                 Waiting::Compacted(reply) => {
                     self.host.cx.outputs.extend([Answer::Compact(reply, Err(reason.into()))]);
                 }
-                Waiting::Receipt(..) | Waiting::Message(..) | Waiting::Reopening(..) | Waiting::Peer(_) => {}
+                Waiting::Receipt(..)
+                | Waiting::Message(..)
+                | Waiting::Acceptance(..)
+                | Waiting::Reopening(..)
+                | Waiting::Peer(_) => {}
                 Waiting::Arrival(_) | Waiting::MovedIn(_) | Waiting::MovedOut(_) => {}
             }
         }

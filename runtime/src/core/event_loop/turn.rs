@@ -90,6 +90,7 @@ impl Core {
     }
 
     /// Continues everything that waited for a batch that is now durable.
+    #[inline(never)]
     pub(in crate::core) fn release(&mut self, now: Instant) {
         if let Some(failure) = self.host.log.wal.failure() {
             if self.host.cx.phase != Phase::Failed {
@@ -102,16 +103,11 @@ impl Core {
         if let Some(tracer) = &mut self.host.cx.tracer {
             tracer.note_released(released);
         }
-        let queued = self.host.log.durable.len();
-        for handled in 0.. {
-            if handled % Self::PREFETCH_MAX == 0 {
-                self.host.log.prefetch_released(&self.host.replicas, queued);
-            }
+        loop {
+            self.host.release_receipts(released);
             let Some(waiting) = self.host.log.durable.pop_released(released) else { return };
             match waiting {
-                Waiting::Receipt(slot, receipt) => {
-                    self.host.replicas.update_durable(&mut self.host.cx, &self.host.links, slot, receipt)
-                }
+                Waiting::Receipt(..) | Waiting::Acceptance(..) => unreachable!("released receipts were just removed"),
                 Waiting::Message(slot, held) => self.host.send_held(slot, held),
                 Waiting::Creation(creation) => self.create(now, *creation),
                 Waiting::Reopening(slot, recovered) => self.reopen(slot, now, *recovered),

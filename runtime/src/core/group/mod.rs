@@ -1,5 +1,6 @@
 //! The groups of a core: the table of their replicas, the totals over all of them, and the list of groups to poll.
 
+pub(super) mod changing;
 pub(super) mod control;
 mod freshness;
 pub(super) mod handoff;
@@ -41,6 +42,22 @@ pub(super) struct FailingEntry {
     pub(super) witnesses: u32,
 }
 
+/// The last group that recorded anything, and the batch since which no other group has.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct LastRecorded {
+    pub(super) slot: Slot,
+    pub(super) since: BatchSeq,
+}
+
+impl LastRecorded {
+    #[inline]
+    pub(super) fn note(&mut self, slot: Slot, batch: BatchSeq) {
+        if self.slot != slot {
+            *self = LastRecorded { slot, since: batch };
+        }
+    }
+}
+
 /// The groups of a core. A replica's slot is its index in the table.
 #[derive(Default)]
 pub(super) struct ReplicaTable {
@@ -63,8 +80,7 @@ pub(super) struct ReplicaTable {
     /// Groups that were removed from this core, kept for location queries.
     pub(super) removed: Removed,
     pub(super) lagging: LaggingFollowers,
-    /// The last group that recorded anything, and the batch since which no other group has.
-    pub(super) recorded: (Slot, BatchSeq),
+    pub(super) recorded: LastRecorded,
     /// Total bytes of all groups' entries in memory.
     pub(super) log_bytes: usize,
     /// Total number of waiting reads.
@@ -102,27 +118,20 @@ impl ReplicaTable {
         self.free.pop().unwrap_or_else(|| self.count())
     }
 
+    #[inline(always)]
+    pub(super) fn get(&self, slot: Slot) -> Option<&Replica> {
+        self.table.get(slot as usize)
+    }
+
     /// Updates the total of entry bytes after a change to one group.
-    #[inline]
+    #[inline(always)]
     pub(super) fn count_log_bytes(&mut self, slot: Slot) {
-        let replica = &mut self.table[slot as usize];
-        let log_bytes = replica.raft.log_bytes();
-        self.log_bytes = self.log_bytes + log_bytes - replica.log_bytes_counted;
-        replica.log_bytes_counted = log_bytes;
+        self.change(slot).count_log_bytes();
     }
 
     /// Updates the totals of waiting reads and proposals after a change to one group.
-    #[inline]
     pub(super) fn count_waiting(&mut self, slot: Slot) {
-        let replica = &mut self.table[slot as usize];
-        let counts = (replica.reads_waiting(), replica.proposals());
-        if counts == (replica.reads_counted as usize, replica.proposals_counted as usize) {
-            return;
-        }
-        self.reads = self.reads + counts.0 - replica.reads_counted as usize;
-        self.proposals = self.proposals + counts.1 - replica.proposals_counted as usize;
-        let counted = |count| u32::try_from(count).expect("fewer than 2^32 requests are pending");
-        (replica.reads_counted, replica.proposals_counted) = (counted(counts.0), counted(counts.1));
+        self.change(slot).count_waiting();
     }
 
     /// Puts a replica into an occupied slot, and returns the previous replica, which is subtracted from the totals. The core's
@@ -149,6 +158,7 @@ impl ReplicaTable {
     }
 
     /// The replica of a group, if it runs and this core accepts new requests.
+    #[inline(always)]
     pub(super) fn available(&self, cx: &Context, group: GroupId) -> Result<Slot, Unavailable> {
         cx.check_running()?;
         let slot = *self.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
@@ -157,9 +167,7 @@ impl ReplicaTable {
 
     /// Notes how many bytes were recorded for a group, and in which batch.
     pub(super) fn note_recorded(&mut self, slot: Slot, seq: BatchSeq, bytes: usize) {
-        if self.recorded.0 != slot {
-            self.recorded = (slot, seq);
-        }
+        self.recorded.note(slot, seq);
         let group = &mut self[slot];
         (group.batch_bytes, group.last_batch) = (u32::try_from(group.bytes_in(seq) + bytes).unwrap_or(u32::MAX), seq);
     }

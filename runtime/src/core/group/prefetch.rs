@@ -12,6 +12,9 @@ pub(in crate::core) const PREFETCH_MAX: usize = 32;
 /// A core with at most this many groups keeps them all in its cache, and does not prefetch.
 const CACHED_GROUPS: Slot = 128;
 
+/// Stands for the slot of a group that the core does not host.
+const NO_SLOT: Slot = Slot::MAX;
+
 /// A visitor that prefetches each part that it visits.
 pub(in crate::core) struct Prefetcher;
 
@@ -31,6 +34,31 @@ impl ReplicaTable {
         self.prefetch(groups.take(PREFETCH_MAX).filter_map(|group| self.index.get(&group).copied()));
     }
 
+    /// Fills `slots` with the slots of the groups of the next messages, and prefetches them. Returns the number of slots. A group
+    /// that the core does not host gets a slot beyond the table. The flag of each message is whether it acknowledges entries.
+    #[inline]
+    pub(in crate::core) fn find_and_prefetch(
+        &self,
+        mut messages: impl Iterator<Item = (GroupId, bool)>,
+        slots: &mut [Slot; PREFETCH_MAX],
+    ) -> usize {
+        // An acknowledgement follows a proposal, whose group is still in the cache unless many proposals are in flight.
+        let is_busy = self.proposals > CACHED_GROUPS as usize;
+        let (mut count, mut cold) = (0, ColdReplicas::default());
+        // The cache misses of these lookups overlap only if no prefetches are issued between them.
+        messages.all(|(group, is_acceptance)| {
+            let slot = self.index.get(&group).copied().unwrap_or(NO_SLOT);
+            if is_busy || !is_acceptance {
+                cold.push(slot);
+            }
+            slots[count % PREFETCH_MAX] = slot;
+            count += 1;
+            count < PREFETCH_MAX
+        });
+        self.prefetch_cold(&cold);
+        count
+    }
+
     /// Prefetches replicas that were last used together with `used` others, if so many no longer fit into the cache.
     pub(in crate::core) fn prefetch_again(&self, slots: impl Iterator<Item = Slot>, used: usize) {
         if used > CACHED_GROUPS as usize {
@@ -38,21 +66,42 @@ impl ReplicaTable {
         }
     }
 
-    /// Prefetches in three rounds. Each round follows pointers that the previous one has brought into the cache.
     pub(in crate::core) fn prefetch(&self, slots: impl Iterator<Item = Slot>) {
-        if !self.prefetches() {
+        if self.prefetches() {
+            let mut cold = ColdReplicas::default();
+            slots.take(PREFETCH_MAX).for_each(|slot| cold.push(slot));
+            self.prefetch_cold(&cold);
+        }
+    }
+
+    /// Prefetches in three rounds. Each round follows pointers that the previous one has brought into the cache.
+    #[inline(never)]
+    fn prefetch_cold(&self, cold: &ColdReplicas) {
+        if !self.prefetches() || cold.count == 0 {
             return;
         }
-        let mut seen = [&self[0]; PREFETCH_MAX];
-        let mut count = 0;
-        for (element, slot) in seen.iter_mut().zip(slots) {
-            *element = &self[slot];
-            count += 1;
+        let mut found = [&self[0]; PREFETCH_MAX];
+        for (element, &slot) in found.iter_mut().zip(&cold.slots[..cold.count]) {
+            *element = self.get(slot).unwrap_or(element);
+            prefetch(*element);
         }
-        let groups = || seen[..count].iter().copied();
-        // `slots` may read a hash table. Those cache misses overlap only if no prefetches are issued between them.
-        groups().for_each(prefetch);
+        let groups = || found[..cold.count].iter().copied();
         groups().for_each(Replica::prefetch_parts);
         groups().for_each(|group| group.raft.visit_peers(&Prefetcher));
+    }
+}
+
+/// The slots of up to [`PREFETCH_MAX`] replicas that are probably not in the cache.
+#[derive(Default)]
+struct ColdReplicas {
+    slots: [Slot; PREFETCH_MAX],
+    count: usize,
+}
+
+impl ColdReplicas {
+    #[inline(always)]
+    fn push(&mut self, slot: Slot) {
+        self.slots[self.count % PREFETCH_MAX] = slot;
+        self.count += 1;
     }
 }

@@ -6,7 +6,7 @@
 //! the [`ProtocolKey`], which only `liveness` holds.
 
 use raftyard_raft::{
-    CompactError, Entries, Entry, Fetch, Instant, LogIndex, Outgoing, Persist, Raft, Receipt, ReplicaId,
+    CompactError, Entries, Entry, Fetch, Instant, LogIndex, Outgoing, Persist, Raft, Receipt, ReplicaId, Steady,
 };
 use std::ops::Deref;
 
@@ -28,6 +28,11 @@ impl Protocol {
     }
 
     // Output.
+
+    #[inline(always)]
+    pub(in crate::core) fn steady(&mut self) -> Option<Steady<'_>> {
+        self.0.steady()
+    }
 
     #[inline]
     pub(in crate::core) fn poll_persist(&mut self, bytes_max: usize) -> Option<Persist<'_>> {

@@ -15,10 +15,11 @@ use crate::core::machine::feed::{configuration_of, feed};
 use crate::core::machine::witness::Witness;
 use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, contain, panic_text};
 use crate::core::placement::preferred_leaders;
-use crate::group::{GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine};
+use crate::group::{
+    Commands, GroupOptions, GroupStatus, Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine,
+};
 use crate::identity::GroupIdentity;
 use crate::request::{Answer, Applied, NotProposed, ProposeError, Reply, Unknown};
-use bytes::Bytes;
 use coalescing::Coalescing;
 use engine::HostedEngine;
 use members::LeaderState;
@@ -200,6 +201,7 @@ impl Replica {
     /// Keeps `reply` until the entry at `position` is applied. Earlier proposals at the same index or later lost their
     /// entries here when another leader truncated the log. Those entries may still exist on other members, so the
     /// outcome is unknown.
+    #[inline(always)]
     pub(in crate::core) fn wait(
         &mut self,
         position: LogPosition,
@@ -241,11 +243,16 @@ impl Replica {
     /// When the next waiting request expires.
     #[inline]
     pub(in crate::core) fn next_expiry(&self) -> Option<Instant> {
-        let proposal = self.pending.front().map(|pending| pending.expires);
+        let proposal = self.next_proposal_expiry();
         if self.control.is_none() && self.engine.is_none() && self.reads.len() == 0 {
             return proposal;
         }
         self.next_expiry_of_any(proposal)
+    }
+
+    #[inline(always)]
+    pub(super) fn next_proposal_expiry(&self) -> Option<Instant> {
+        self.pending.front().map(|pending| pending.expires)
     }
 
     #[inline(never)]
@@ -287,12 +294,51 @@ impl Replica {
         answers.extend(self.pending.drain(..).map(|lost| Answer::Propose(lost.reply, Err(ProposeError::Unknown(why)))));
     }
 
+    /// Whether a poll only has to move entries, provided that the protocol is [steady](Raft::steady) too.
+    #[inline(always)]
+    pub(in crate::core) fn is_steady(&self) -> bool {
+        let has_requests = self.reads.len() > 0 || self.reads.freshness.is_some() || self.control.is_some();
+        let is_installing = self.engine.as_ref().is_some_and(|engine| engine.installing);
+        let is_current = !self.leader_may_have_changed() && !self.has_leadership_changed();
+        self.runs() && !self.is_witness && !has_requests && !is_installing && is_current
+    }
+
+    /// Like [`apply`](Replica::apply), for a [steady](Replica::is_steady) replica and a budget that is not exhausted. Such a
+    /// replica has no configuration to apply.
+    #[inline(always)]
+    pub(in crate::core) fn apply_commands(
+        &mut self,
+        bytes_max: usize,
+        budget: &mut Duration,
+        responses: &mut Responses,
+        answers: &mut impl Extend<Answer>,
+    ) -> Result<Option<Instant>, MachineFailed> {
+        let bytes_max = contain(|| Ok(self.affordable_bytes(bytes_max, budget)))?;
+        let taken = AtomicU64::new(self.raft.applied().0 + 1);
+        let Some(entries) = self.raft.poll_committed(bytes_max) else { return Ok(None) };
+        let (machine, commands) = (&mut *self.machine, Commands::new(entries, &taken));
+        let applied = contain(|| {
+            machine.apply(commands, responses);
+            Ok(())
+        });
+        if let Err(failed) = applied {
+            responses.clear();
+            return Err(MachineFailed { at: Some(LogIndex(taken.into_inner())), ..failed });
+        }
+        Ok(complete(&mut self.pending, &mut None, entries, responses, answers))
+    }
+
+    /// Whether entries are committed and durable, but not applied.
+    #[inline(always)]
+    pub(in crate::core) fn has_entries_to_apply(&self) -> bool {
+        self.raft.commit().min(self.raft.durable()) > self.raft.applied()
+    }
+
     /// Whether [`apply`](Replica::apply) may have an effect.
     #[inline]
     pub(in crate::core) fn may_apply(&self) -> bool {
-        let has_entries = self.raft.commit().min(self.raft.durable()) > self.raft.applied();
         let has_requests = self.reads.len() > 0 || self.reads.freshness.is_some() || self.control.is_some();
-        has_entries || has_requests || self.leader_may_have_changed()
+        self.has_entries_to_apply() || has_requests || self.leader_may_have_changed()
     }
 
     /// Applies the next committed entries, if any, and responds to the requests that they complete. If entries were applied,
@@ -588,9 +634,8 @@ pub(super) fn complete(
     let oldest = pending.front().map(|front| front.expires);
     if oldest.is_some() {
         respond_to_applied(pending, entries, responses, answers);
-    } else {
-        responses.clear();
     }
+    responses.clear();
     if let Some(control) = control {
         for entry in entries.0.iter().chain(entries.1) {
             let held = configuration_of(entry);
@@ -601,20 +646,24 @@ pub(super) fn complete(
 }
 
 /// Responds to the proposals whose entries were applied.
+#[inline(always)]
 fn respond_to_applied(
     pending: &mut VecDeque<Pending>,
     entries: Entries<'_>,
     responses: &mut Responses,
     answers: &mut impl Extend<Answer>,
 ) {
-    let mut responses = responses.drain();
+    let mut responses = responses.iter_mut();
     for entry in entries.0.iter().chain(entries.1) {
-        let response =
-            if entry.kind == EntryKind::Command { responses.next().unwrap_or_default() } else { Bytes::new() };
+        let response = (entry.kind == EntryKind::Command).then(|| responses.next()).flatten();
         let Some(waited) = pending.pop_front_if(|front| front.position.index <= entry.index) else { continue };
         assert!(waited.position.index == entry.index, "entries are applied one by one, and none was passed over");
         let result = if waited.position == entry.position() {
-            Ok(Applied { index: entry.index, term: entry.term, response })
+            Ok(Applied {
+                index: entry.index,
+                term: entry.term,
+                response: response.map(std::mem::take).unwrap_or_default(),
+            })
         } else {
             // Another entry was committed at this index, so by log matching this one never will be.
             Err(ProposeError::NotProposed(NotProposed::Superseded))
@@ -635,6 +684,7 @@ mod tests {
     use super::*;
     use crate::core::testing::machine::Memory;
     use crate::core::testing::{TestHost, is_awaited};
+    use bytes::Bytes;
     use raftyard_raft::{Body, Entry};
 
     type Waits = oneshot::Receiver<Result<Applied, ProposeError>>;

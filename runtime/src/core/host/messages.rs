@@ -3,13 +3,14 @@
 use super::Host;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
+use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Update;
 use crate::core::log::disk::evict_applied;
-use crate::core::log::durable::HeldMessage;
+use crate::core::log::durable::{HeldMessage, Waiting};
 use crate::core::transport::accepted::RemoteCore;
 use raftyard_raft::{Body, Entry, GroupId, Instant, Message, MessageError, NodeId};
-use raftyard_storage::wal::Wal;
+use raftyard_storage::wal::{BatchSeq, Wal};
 
 impl Host {
     /// Passes a message to its replica.
@@ -60,6 +61,38 @@ impl Host {
             self.replicas.count_log_bytes(slot);
         }
         !quiet
+    }
+
+    /// Removes the receipts at the front of the queue whose batches are durable, and passes them to their replicas. Also sends the
+    /// acknowledgements that belong to them. These are nearly all items, so they are read in place.
+    pub(in crate::core) fn release_receipts(&mut self, released: BatchSeq) {
+        let Host { cx, replicas, log, links, .. } = self;
+        let queued = log.durable.len();
+        loop {
+            let next = log.durable.next(PREFETCH_MAX);
+            let receipts = next.iter().take_while(|(seq, _)| *seq <= released);
+            replicas.prefetch_again(receipts.map_while(|(_, waiting)| waiting.receiver()), queued);
+            let mut count = 0;
+            for (seq, waiting) in next {
+                match waiting {
+                    _ if *seq > released => break,
+                    Waiting::Receipt(slot, receipt) => replicas.update_durable(cx, links, *slot, *receipt),
+                    Waiting::Acceptance(slot, held) => {
+                        let identity = replicas[*slot].identity;
+                        replicas.update_durable(cx, links, *slot, held.receipt);
+                        if !links.send_inline(held.leader.node, identity, &held.message()) {
+                            replicas[*slot].raft.handle_unreachable(held.leader.replica);
+                        }
+                    }
+                    _ => break,
+                }
+                count += 1;
+            }
+            if count == 0 {
+                return;
+            }
+            log.durable.discard(count);
+        }
     }
 
     pub(in crate::core) fn send_held(&mut self, slot: Slot, held: HeldMessage) {

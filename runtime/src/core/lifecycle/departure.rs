@@ -198,6 +198,12 @@ impl Lifecycle {
         Ok(slot)
     }
 
+    /// Whether no group is moving or has moved away, so that [`route_request`](Self::route_request) returns every request.
+    #[inline]
+    pub(in crate::core) fn routes_nothing(&self, wal: &Wal) -> bool {
+        self.moves.departures.is_empty() && self.moves.arrivals.is_empty() && wal.has_all_groups()
+    }
+
     /// Routes a request. A request for a paused group is queued, and a request for a group that moved away is forwarded. Returns
     /// the request if this core should handle it.
     pub(in crate::core) fn route_request(
@@ -207,10 +213,10 @@ impl Lifecycle {
         wal: &Wal,
         request: Request,
     ) -> Option<Request> {
-        let moves = &mut self.moves;
-        if moves.departures.is_empty() && moves.arrivals.is_empty() && wal.has_all_groups() {
+        if self.routes_nothing(wal) {
             return Some(request);
         }
+        let moves = &mut self.moves;
         let Some(group) = request.group() else { return Some(request) };
         let departing = moves.departures.get_mut(&group);
         let departing = departing.filter(|departure| replicas[departure.slot].state.moves().is_some());

@@ -58,8 +58,8 @@ impl Liveness<'_> {
         let wanted = hosted.raft.caught_up() & !hosted.commit_known();
         let (group, term, own) = (hosted.raft.group(), hosted.raft.term(), hosted.raft.replica());
         let last = hosted.raft.last().index;
-        let members = Arc::clone(hosted.raft.configuration());
-        for (index, member) in members.members().iter().enumerate() {
+        for index in 0..hosted.raft.configuration().members().len() {
+            let member = self.replicas[slot].raft.configuration().members()[index];
             if wanted & (1 << index) == 0 || member.replica == own {
                 continue;
             }
@@ -111,15 +111,16 @@ impl Liveness<'_> {
 
     /// Decides whether to accept a leader's coalescing request. The follower agrees only if its state is durable and it follows
     /// that leader. That is rare under load. A group without an agreement gets individual heartbeats, and another request later.
-    pub(super) fn accept_request(&mut self, session_index: usize, request: &CoalescedGroup) -> bool {
-        let Some(&slot) = self.replicas.index.get(&request.group) else { return false };
+    /// Returns the slot of the follower if it agrees.
+    pub(super) fn accept_request(&mut self, session_index: usize, request: &CoalescedGroup) -> Option<Slot> {
+        let slot = *self.replicas.index.get(&request.group)?;
         let raft = &self.replicas[slot].raft;
         let meant = raft.replica() == request.replica && raft.term() == request.term && raft.commit() >= request.last;
         let agrees = meant && self.may_coalesce(slot, session_index, request.number);
         if agrees {
             self.coalesce(slot, session_index, request.number);
         }
-        agrees
+        agrees.then_some(slot)
     }
 
     /// Whether a replica may accept coalescing request `number`. It must follow a leader on the session's node, and its state

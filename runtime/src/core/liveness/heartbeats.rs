@@ -432,16 +432,14 @@ impl Liveness<'_> {
     pub(in crate::core) fn respond_to_requests(&mut self) {
         let stalled = self.is_stalled;
         for session_index in 0..self.heartbeats.sessions.len() {
-            let requests = std::mem::take(&mut self.heartbeats.sessions[session_index].requests_received);
-            let agreed: Vec<CoalescedGroup> = requests
-                .into_iter()
-                .filter(|request| !stalled && self.accept_request(session_index, request))
-                .collect();
+            let mut agreed = std::mem::take(&mut self.heartbeats.sessions[session_index].requests_received);
+            let mut witnessed = Vec::new();
+            agreed.retain(|request| {
+                let slot = if stalled { None } else { self.accept_request(session_index, request) };
+                witnessed.extend(slot.filter(|slot| self.replicas[*slot].is_witness).map(|_| request.group));
+                slot.is_some()
+            });
             if !agreed.is_empty() {
-                let is_witness = |group: &GroupId| {
-                    self.replicas.index.get(group).is_some_and(|slot| self.replicas[*slot].is_witness)
-                };
-                let witnessed: Vec<_> = agreed.iter().map(|answer| answer.group).filter(is_witness).collect();
                 self.send_in_session(session_index, FrameKind::CoalesceAnswer, agreed, Vec::new(), &witnessed);
             }
             self.exchange_digests(session_index, stalled);

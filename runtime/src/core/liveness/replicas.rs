@@ -88,7 +88,7 @@ impl<T, E> UpdateResult for Result<T, E> {
 
 impl Replicas {
     /// Applies the pending heartbeats to a replica, changes the replica, and queues it for polling.
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn update<T: UpdateResult>(
         &mut self,
         cx: &mut Context,
@@ -129,11 +129,16 @@ impl Replicas {
         changed: bool,
     ) {
         if synced || changed {
-            self.table.count_log_bytes(slot);
-            self.table.count_waiting(slot);
-            self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
+            let mut changing = self.table.change(slot);
+            changing.count_log_bytes();
+            changing.count_waiting();
+            changing.queue_poll();
+            let expiry = changing.replica.next_expiry();
+            if changing.replica.needs_list_update() {
+                self.heartbeats.update_lists(cx, &mut self.table, links, slot);
+            }
             // Requests that wait for the replica may time out before it is polled.
-            if let Some(at) = self.table[slot].next_expiry() {
+            if let Some(at) = expiry {
                 self.table.schedule_at(slot, at);
             }
         }
@@ -149,6 +154,35 @@ impl Replicas {
         }
     }
 
+    /// Passes a message to a shortcut of the protocol, with the same effect as an update. `applies` decides whether the replica
+    /// may get the message. `handle` returns whether the replica has work now, or `None` if it has not handled the message.
+    #[inline(always)]
+    pub(in crate::core) fn try_message(
+        &mut self,
+        cx: &mut Context,
+        links: &Links,
+        slot: Slot,
+        applies: impl FnOnce(&Replica) -> bool,
+        handle: impl FnOnce(&mut SyncedReplica<'_>) -> Option<bool>,
+    ) -> bool {
+        let Some(replica) = self.table.get(slot).filter(|replica| applies(replica)) else { return false };
+        if replica.coalescing.synced_at != self.heartbeats.generation {
+            self.heartbeats.sync_heartbeats(cx, &mut self.table, links, slot);
+        }
+        let mut changing = self.table.change(slot);
+        let Some(has_work) = handle(&mut SyncedReplica { replica: changing.replica, key: self.heartbeats.key }) else {
+            return false;
+        };
+        changing.count_log_bytes();
+        if has_work {
+            changing.queue_poll();
+            if changing.replica.needs_list_update() {
+                self.heartbeats.update_lists(cx, &mut self.table, links, slot);
+            }
+        }
+        true
+    }
+
     /// Finishes the update for an expired deadline. The replica was removed from the deadline queue, so its next deadline is
     /// scheduled here.
     pub(in crate::core) fn finish_deadline(&mut self, cx: &mut Context, links: &Links, update: Update) {
@@ -158,6 +192,7 @@ impl Replicas {
 
     /// Reports that a replica's write is durable. Durability does not depend on peers, so heartbeats need not be synced first.
     /// Most receipts have no effect, because the rest of the quorum has already committed the entries or will commit them later.
+    #[inline(always)]
     pub(in crate::core) fn update_durable(&mut self, cx: &mut Context, links: &Links, slot: Slot, receipt: Receipt) {
         let replica = &mut self.table[slot];
         replica.raft.handle_persisted(receipt);
@@ -196,14 +231,17 @@ impl Replicas {
     }
 
     /// Updates the core's totals after a replica was polled, and schedules the replica's next deadline.
+    #[inline(always)]
     pub(in crate::core) fn end_poll(&mut self, cx: &Context, slot: Slot) {
-        self.table.count_log_bytes(slot);
-        self.table.count_waiting(slot);
-        self.table.schedule(slot);
-        let replica = &self.table[slot];
-        if replica.coalescing.follows && replica.raft.is_waiting() {
-            self.heartbeats.queue_for_heartbeat(cx, &mut self.table, slot);
+        if self.table.change(slot).end_poll() {
+            self.queue_waiting_follower(cx, slot);
         }
+    }
+
+    /// Makes a coalesced follower repeat its requests with the next check by the heartbeats.
+    #[cold]
+    pub(in crate::core) fn queue_waiting_follower(&mut self, cx: &Context, slot: Slot) {
+        self.heartbeats.queue_for_heartbeat(cx, &mut self.table, slot);
     }
 
     /// Stops a replica, fails all requests that wait for it, and releases it from coalescing. The callers that wait to read its

@@ -63,32 +63,34 @@ impl Heartbeats {
     /// Queues a replica that has changed for polling, and for the next heartbeats if it leads.
     #[inline(always)]
     pub(super) fn mark_dirty(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
+        let mut changing = replicas.change(slot);
+        changing.queue_poll();
+        if changing.replica.needs_list_update() {
+            self.update_lists(cx, replicas, links, slot);
+        }
+    }
+
+    /// Releases a replica that has changed if that is necessary, and queues a leader for the next heartbeats.
+    #[inline(never)]
+    pub(super) fn update_lists(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         self.revalidate(cx, replicas, links, slot);
         if replicas[slot].raft.role() == Role::Leader {
             self.queue_for_heartbeat(cx, replicas, slot);
-        }
-        let group = &mut replicas[slot];
-        if !group.dirty {
-            group.dirty = true;
-            replicas.dirty.push(slot);
         }
     }
 
     /// Queues a group that has changed for the next check by the heartbeats.
     #[inline(always)]
     pub(super) fn queue_for_heartbeat(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
-        let Replica { raft, coalescing, .. } = &mut replicas[slot];
-        let leads = raft.role() == Role::Leader;
-        if coalescing.listed == HeartbeatListing::Next || !(leads || coalescing.follows) {
+        let replica = &mut replicas[slot];
+        if replica.is_listed_as_needed() {
             return;
         }
-        if coalescing.follows || coalescing.agreed.count_ones() as usize + 1 >= raft.configuration().members().len() {
-            if coalescing.listed == HeartbeatListing::No {
-                coalescing.listed = HeartbeatListing::Later;
-                self.idling.push_back(IdleCheck { since: cx.now, slot, last: raft.last().index });
-            }
+        if replica.is_fully_coalesced() {
+            replica.coalescing.listed = HeartbeatListing::Later;
+            self.idling.push_back(IdleCheck { since: cx.now, slot, last: replica.raft.last().index });
         } else {
-            coalescing.listed = HeartbeatListing::Next;
+            replica.coalescing.listed = HeartbeatListing::Next;
             self.active.push_back((cx.now, slot));
         }
     }

@@ -128,9 +128,9 @@ fn follower_accepts_coalescing_only_when_its_state_is_durable() {
     let entry = Entry { term, index: previous.index.next(), kind: EntryKind::Command, data: Bytes::new() };
     let asked = CoalescedGroup { group: GroupId(1), replica: ReplicaId(2), term, number: u64::MAX, last: commit };
     follower.receive_message(0, 1, term.0, Body::Append { previous, commit, entries: (&[entry], &[]) });
-    assert!(!follower.liveness().accept_request(session_index, &asked));
+    assert!(follower.liveness().accept_request(session_index, &asked).is_none());
     follower.settle(0);
-    assert!(follower.liveness().accept_request(session_index, &asked));
+    assert!(follower.liveness().accept_request(session_index, &asked).is_some());
 }
 
 #[test]

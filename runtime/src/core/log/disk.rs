@@ -49,7 +49,7 @@ pub(in crate::core) enum Loss {
 /// Evicts the applied entries of a busy group from memory when no peer is known to need them, or when there are
 /// very many. Doing this step by step avoids dropping a hundred thousand entries at once when the log is compacted,
 /// which would delay every group of the core by milliseconds. A follower passes the evicted entries to `recycle`.
-#[inline]
+#[inline(always)]
 pub(in crate::core) fn evict_applied(replica: &mut Replica, recycle: impl FnMut(Entry)) {
     let raft = &mut replica.raft;
     let upto = raft.needed_by_none().max(LogIndex(raft.applied().0.saturating_sub(ENTRIES_KEPT)));

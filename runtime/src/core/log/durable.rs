@@ -6,7 +6,7 @@ use crate::core::ids::{LinkId, Slot};
 use crate::core::machine::OpenedMachine;
 use crate::outcome::{CompactError, CreateGroupError};
 use crate::request::{RemoveError, Reply};
-use raftyard_raft::{Body, Configuration, GroupId, LogIndex, Message, NodeId, Receipt, ReplicaId, Term};
+use raftyard_raft::{Body, Configuration, GroupId, LogIndex, Member, Message, NodeId, Receipt, ReplicaId, Term};
 use raftyard_storage::wal::{BatchSeq, RecoveredGroup};
 use std::collections::VecDeque;
 
@@ -52,6 +52,37 @@ impl HeldMessage {
     }
 }
 
+/// A follower's receipt, together with its acknowledgement of the same entries.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::core) struct HeldAcceptance {
+    pub(in crate::core) receipt: Receipt,
+    group: GroupId,
+    from: ReplicaId,
+    pub(in crate::core) leader: Member,
+}
+
+impl HeldAcceptance {
+    /// Returns `None` unless `message` acknowledges exactly the log that `receipt` covers.
+    #[inline(always)]
+    pub(in crate::core) fn new(receipt: Receipt, node: NodeId, message: &Message<'_>) -> Option<HeldAcceptance> {
+        let Body::AppendAccepted { matched } = message.body else { return None };
+        let (group, from, leader) = (message.group, message.from, Member { replica: message.to, node });
+        (receipt.covers() == (message.term, matched)).then_some(HeldAcceptance { receipt, group, from, leader })
+    }
+
+    #[inline(always)]
+    pub(in crate::core) const fn message(&self) -> Message<'static> {
+        let (term, matched) = self.receipt.covers();
+        Message {
+            group: self.group,
+            from: self.from,
+            to: self.leader.replica,
+            term,
+            body: Body::AppendAccepted { matched },
+        }
+    }
+}
+
 /// The party that is notified when a group is created.
 #[derive(Debug)]
 pub(in crate::core) enum Requester {
@@ -94,6 +125,8 @@ pub(in crate::core) enum Waiting {
     Receipt(Slot, Receipt),
     /// A message is sent.
     Message(Slot, HeldMessage),
+    /// A receipt and a message in one item.
+    Acceptance(Slot, HeldAcceptance),
     /// The replica of a new group is opened.
     Creation(Box<Creation>),
     /// A replica is reopened with the data that remains on disk.
@@ -112,6 +145,17 @@ pub(in crate::core) enum Waiting {
     MovedOut(GroupId),
 }
 
+impl Waiting {
+    /// The replica that gets a receipt from this item, if there is one.
+    #[inline]
+    pub(in crate::core) const fn receiver(&self) -> Option<Slot> {
+        match self {
+            Waiting::Receipt(slot, _) | Waiting::Acceptance(slot, _) => Some(*slot),
+            _ => None,
+        }
+    }
+}
+
 /// The waiting actions, in the order in which they were queued.
 #[derive(Debug, Default)]
 pub(in crate::core) struct DurableQueue {
@@ -121,7 +165,7 @@ pub(in crate::core) struct DurableQueue {
 impl DurableQueue {
     /// Queues `what` until batch `seq` is durable. If an earlier item waits for a later batch, `what` waits for that batch too,
     /// because items leave only from the front.
-    #[inline]
+    #[inline(always)]
     pub(in crate::core) fn push(&mut self, seq: BatchSeq, what: Waiting) {
         self.waiting.push_back((seq, what));
     }
@@ -134,20 +178,27 @@ impl DurableQueue {
         self.waiting.is_empty()
     }
 
-    /// Everything that waits, in order.
-    pub(in crate::core) fn iter(&self) -> impl Iterator<Item = &(BatchSeq, Waiting)> {
-        self.waiting.iter()
-    }
-
     /// Removes the next item whose batch is durable. `released` is the newest durable batch.
-    #[inline]
     pub(in crate::core) fn pop_released(&mut self, released: BatchSeq) -> Option<Waiting> {
         self.waiting.pop_front_if(|(seq, _)| *seq <= released).map(|(_, what)| what)
     }
 
+    /// Up to `count_max` items from the front of the queue. The result is empty only if the queue is.
+    #[inline]
+    pub(in crate::core) fn next(&self, count_max: usize) -> &[(BatchSeq, Waiting)] {
+        let front = self.waiting.as_slices().0;
+        &front[..front.len().min(count_max)]
+    }
+
+    /// Removes `count` items from the front, which the caller has handled in place.
+    #[inline]
+    pub(in crate::core) fn discard(&mut self, count: usize) {
+        self.waiting.drain(..count);
+    }
+
     /// Whether a receipt or a message of a replica still waits.
     pub(in crate::core) fn holds(&self, slot: Slot) -> bool {
-        let of = |what: &Waiting| matches!(what, Waiting::Receipt(of, _) | Waiting::Message(of, _) if *of == slot);
+        let of = |what: &Waiting| matches!(what, Waiting::Receipt(of, _) | Waiting::Message(of, _) | Waiting::Acceptance(of, _) if *of == slot);
         self.waiting.iter().any(|(_, what)| of(what))
     }
 

@@ -8,12 +8,10 @@ pub(super) mod meter;
 mod stall;
 
 use crate::core::context::Context;
-use crate::core::group::ReplicaTable;
-use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::ids::Slot;
 use crate::core::port::Output;
 use disk::{EvictionState, Loss, PendingFetch};
-use durable::{DurableQueue, Waiting};
+use durable::DurableQueue;
 use mark::LogGrowth;
 use meter::Meter;
 use raftyard_raft::{GroupId, Instant, ReplicaId};
@@ -62,16 +60,5 @@ impl Log {
         while let Some((id, op)) = self.wal.poll_io() {
             cx.outputs.push_back(Output::Io { id, op });
         }
-    }
-
-    /// Prefetches the groups whose records have just become durable. `queued` actions were waiting at that time.
-    pub(super) fn prefetch_released(&self, replicas: &ReplicaTable, queued: usize) {
-        let released = self.wal.released();
-        let next = self.durable.iter().take(PREFETCH_MAX).take_while(|(seq, _)| *seq <= released);
-        let slots = next.filter_map(|(_, waiting)| match waiting {
-            Waiting::Receipt(slot, _) => Some(*slot),
-            _ => None,
-        });
-        replicas.prefetch_again(slots, queued);
     }
 }

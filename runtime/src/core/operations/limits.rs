@@ -8,6 +8,7 @@ use raftyard_raft::{GroupId, Raft, Role};
 use raftyard_storage::wal::Wal;
 
 /// Finds the group for a proposal of `bytes`, and checks that the core can take it.
+#[inline(always)]
 pub(in crate::core) fn slot_for_proposal(
     cx: &Context,
     replicas: &ReplicaTable,

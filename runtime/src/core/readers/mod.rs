@@ -7,6 +7,7 @@ pub(super) mod following;
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
+use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::log::handles::WalReader;
 use crate::group::LogEntry;
@@ -235,8 +236,13 @@ impl Readers {
     /// Wakes the readers of a replica that has applied more entries. They are served at the end of the turn.
     #[inline(always)]
     pub(super) fn note_applied(&mut self, replicas: &ReplicaTable, slot: Slot) {
+        self.note_replica_applied(&replicas[slot]);
+    }
+
+    /// Like [`note_applied`](Self::note_applied), for a caller that has borrowed the replica.
+    #[inline(always)]
+    pub(super) fn note_replica_applied(&mut self, replica: &Replica) {
         if !self.waiting.is_empty() {
-            let replica = &replicas[slot];
             self.wake(replica.raft.group(), replica.applied_index());
         }
     }

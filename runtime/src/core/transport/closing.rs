@@ -63,7 +63,7 @@ impl Links {
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
         self.out.retain(stays);
         self.out_by_place.clear();
-        self.routes.clear();
+        self.routes.fill_with(Default::default);
         for (index, out) in self.out.iter().enumerate() {
             self.out_by_place.insert((out.node, out.core, out.purpose), index);
             if let Some(by_link) = self.out_by_link.get_mut(&out.link) {

@@ -1,7 +1,7 @@
 //! Dials the cores of other nodes, and dials them again after a back-off when a connection ends.
 
 use super::peers::Peer;
-use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, OutLink};
+use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, MessageLayout, OutLink};
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::wire::{BatchWriter, Decoder, Purpose};
@@ -31,7 +31,7 @@ impl Links {
     pub(super) fn add_peer(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
         let peer = self.remembered.remove(&node).unwrap_or_default();
         self.peers.insert(node, Peer { cores: None, ..peer });
-        self.routes.remove(&node);
+        self.forget_routes(node);
         self.swept.1.remove(&node);
         self.dial_node(node, now, outputs);
     }
@@ -63,7 +63,11 @@ impl Links {
     pub(in crate::core) fn handle_dial_established(&mut self, now: Instant, link: LinkId) {
         if let Some(&index) = self.out_by_link.get(&link) {
             self.out[index].state = DialState::Up { since: now };
-            self.out[index].sends_identities = self.supports(self.out[index].node, 7);
+            self.out[index].layout = match self.out[index].node {
+                node if self.supports(node, 9) => MessageLayout::Heads,
+                node if self.supports(node, 7) => MessageLayout::Identities,
+                _ => MessageLayout::Plain,
+            };
         }
     }
 
@@ -109,7 +113,7 @@ impl Links {
             backoff: BACKOFF_MIN,
             decoder: Decoder::default(),
             writer: BatchWriter::sharing(self.shared_bytes_min),
-            sends_identities: false,
+            layout: MessageLayout::Plain,
             buffer: Vec::new(),
             spare: None,
             sent_bytes: 0,

@@ -7,10 +7,20 @@ use crate::core::placement::core_of;
 use crate::wire::Purpose;
 use raftyard_raft::{GroupId, NodeId};
 
+/// The number of nodes whose routes are cached. Nodes that share a slot replace each other.
+const ROUTE_SLOTS: usize = 256;
+
+/// The cached routes: for each slot a node, and the connection to each of that node's cores.
+pub(super) type Routes = Box<[(NodeId, Vec<Option<usize>>); ROUTE_SLOTS]>;
+
 impl Links {
     /// The core of another node that hosts a group, as far as this core knows.
+    #[inline]
     pub(in crate::core) fn core_hosting(&self, node: NodeId, group: GroupId) -> Option<CoreId> {
-        let cores = self.peers.get(&node)?.cores?;
+        let cores = match &self.routes[route_slot(node)] {
+            (known, by_core) if *known == node && !by_core.is_empty() => by_core.len() as u16,
+            _ => self.peers.get(&node)?.cores?,
+        };
         Some(self.core_among(node, group, cores))
     }
 
@@ -33,23 +43,37 @@ impl Links {
     }
 
     /// The connection for a group's messages to a node.
-    #[inline]
+    #[inline(always)]
     pub(super) fn message_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
-        let cached = self.routes.get(&node).and_then(|by_core| {
-            if let [only] = **by_core {
-                return only;
-            }
-            let core = self.core_among(node, group, by_core.len() as u16);
-            *by_core.get(usize::from(core.0))?
-        });
+        let (known, by_core) = &self.routes[route_slot(node)];
+        let cached = match **by_core {
+            _ if *known != node => None,
+            [only] => only,
+            _ => self.cached_route(node, group, by_core),
+        };
         cached.or_else(|| self.cache_route(node, group))
+    }
+
+    fn cached_route(&self, node: NodeId, group: GroupId, by_core: &[Option<usize>]) -> Option<usize> {
+        let cores = u16::try_from(by_core.len()).ok().filter(|cores| *cores > 0)?;
+        *by_core.get(usize::from(self.core_among(node, group, cores).0))?
+    }
+
+    /// Forgets the cached routes to a node.
+    pub(super) fn forget_routes(&mut self, node: NodeId) {
+        self.routes[route_slot(node)] = Default::default();
     }
 
     #[cold]
     fn cache_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
         let index = self.route(node, group, Purpose::Messages)?;
         let cores = self.peers.get(&node)?.cores?;
-        let by_core = self.routes.entry(node).or_insert_with(|| vec![None; usize::from(cores)].into());
+        let (known, by_core) = &mut self.routes[route_slot(node)];
+        if std::mem::replace(known, node) != node || by_core.len() != usize::from(cores) {
+            // The list keeps its memory, because two nodes that share a slot replace each other frequently.
+            by_core.clear();
+            by_core.resize(cores.into(), None);
+        }
         if let Some(cached) = by_core.get_mut(usize::from(self.out[index].core.0)) {
             *cached = Some(index);
         }
@@ -92,7 +116,13 @@ impl Links {
         peer.has_welcomed = true;
         if peer.cores.replace(cores) != Some(cores) {
             self.moved.retain(|(of, _), _| *of != node);
-            self.routes.remove(&node);
+            self.forget_routes(node);
         }
     }
+}
+
+#[inline]
+const fn route_slot(node: NodeId) -> usize {
+    // With Fibonacci hashing, more than a hundred consecutive ids get distinct slots.
+    (node.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - ROUTE_SLOTS.ilog2())) as usize
 }

@@ -26,6 +26,7 @@ use crate::wire::{
     format_descriptor,
 };
 use accepted::Received;
+use hosting::Routes;
 use peers::Peer;
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
 use raftyard_storage::incarnations::Incarnation;
@@ -68,14 +69,24 @@ struct OutLink {
     backoff: Duration,
     decoder: Decoder,
     writer: BatchWriter,
-    /// Whether messages carry the identity of their sender, which needs wire version 7.
-    sends_identities: bool,
+    layout: MessageLayout,
     /// Bytes that wait to be sent.
     buffer: Vec<u8>,
     /// The second buffer; `None` while the driver is sending it.
     spare: Option<Vec<u8>>,
     /// Bytes handed to the driver since the connection was dialled.
     sent_bytes: u64,
+}
+
+/// How a frame encodes its messages. This depends on the wire version that both nodes support.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MessageLayout {
+    /// Only rkyv's list of messages.
+    Plain,
+    /// Each message also has the identity of its sender. Since version 7.
+    Identities,
+    /// Each message has a [`Head`](crate::wire::Head). Since version 9.
+    Heads,
 }
 
 /// The state of an accepted connection.
@@ -114,7 +125,7 @@ pub(super) struct Links {
     out_by_link: FxHashMap<LinkId, usize>,
     /// Caches `out_by_place` for messages: by node, and then by that node's core. It is cleared whenever `out` loses a
     /// connection or a peer's number of cores changes.
-    routes: FxHashMap<NodeId, Box<[Option<usize>]>>,
+    routes: Routes,
     accepted: BTreeMap<LinkId, InLink>,
     dialled: u64,
     /// Groups of this core whose replica on another node was moved away from the core that the group's id determines.
@@ -177,7 +188,7 @@ impl Links {
             out: Vec::new(),
             out_by_place: FxHashMap::default(),
             out_by_link: FxHashMap::default(),
-            routes: FxHashMap::default(),
+            routes: Box::new(std::array::from_fn(|_| Default::default())),
             accepted: BTreeMap::new(),
             dialled: 0,
             moved: FxHashMap::default(),

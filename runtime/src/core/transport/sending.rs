@@ -1,11 +1,11 @@
 //! Puts messages and frames into the send buffers, and passes the buffers to the driver.
 
-use super::{DialState, Links, OutLink};
+use super::{DialState, Links, MessageLayout, OutLink};
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    BatchWriter, FrameKind, HEADER_BYTES, HeartbeatPart, Purpose, SharedEntries, finish_frame, start_frame,
+    BatchWriter, FrameKind, HEADER_BYTES, Head, HeartbeatPart, Purpose, SharedEntries, finish_frame, start_frame,
 };
 use raftyard_raft::{Body, GroupId, Message, NodeId};
 use raftyard_storage::incarnations::LogMark;
@@ -17,23 +17,33 @@ const BUFFER_KEPT_BYTES: usize = 4 << 20;
 impl Links {
     /// Puts a message into the send buffer for the core that hosts its group. Returns false if the message was dropped,
     /// because that core is unreachable or the buffer is full.
+    #[inline(never)]
     pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        let Some(index) = self.message_route(node, message.group) else { return false };
-        // The two common messages get their own copies of `put_message`, from which the compiler removes all loops and matches.
+        self.put_message(node, identity, message)
+    }
+
+    /// Like [`send`](Links::send), for the few hot callers. If the kind of the message is known at the call site, the compiler
+    /// removes all loops and matches for an acknowledgement or a single entry.
+    #[inline(always)]
+    pub(in crate::core) fn send_inline(
+        &mut self,
+        node: NodeId,
+        identity: GroupIdentity,
+        message: &Message<'_>,
+    ) -> bool {
         match message.body {
-            Body::AppendAccepted { matched } => {
-                self.put_message(index, identity, &Message { body: Body::AppendAccepted { matched }, ..*message })
-            }
+            Body::AppendAccepted { .. } => self.put_message(node, identity, message),
             Body::Append { previous, commit, entries: ([only], []) } => {
                 let body = Body::Append { previous, commit, entries: (std::slice::from_ref(only), &[]) };
-                self.put_message(index, identity, &Message { body, ..*message })
+                self.put_message(node, identity, &Message { body, ..*message })
             }
-            _ => self.put_message(index, identity, message),
+            body => self.send(node, identity, &Message { body, ..*message }),
         }
     }
 
     #[inline(always)]
-    fn put_message(&mut self, index: usize, identity: GroupIdentity, message: &Message<'_>) -> bool {
+    fn put_message(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
+        let Some(index) = self.message_route(node, message.group) else { return false };
         let out = &mut self.out[index];
         if !matches!(out.state, DialState::Up { .. }) {
             return false;
@@ -50,11 +60,11 @@ impl Links {
         if open > 0 && open + bytes > self.frame_bytes_max {
             out.writer.finish(&mut out.buffer);
         }
-        out.writer.push(&mut out.buffer, message);
-        if out.sends_identities {
-            out.writer.push_identity(identity);
+        match Head::of(identity, message).filter(|_| out.layout == MessageLayout::Heads) {
+            Some(head) => out.writer.push_compact(&mut out.buffer, head, message),
+            // The copy lets the compiler keep the fields of a compact message in registers.
+            None => out.put_archived(identity, &{ *message }, bytes),
         }
-        out.writer.finish_if_large(&mut out.buffer, bytes);
         true
     }
 
@@ -187,6 +197,18 @@ impl Links {
 }
 
 impl OutLink {
+    /// Adds a message of about `bytes` bytes in its rkyv form.
+    #[inline(never)]
+    fn put_archived(&mut self, identity: GroupIdentity, message: &Message<'_>, bytes: usize) {
+        self.writer.push(&mut self.buffer, message);
+        match self.layout {
+            MessageLayout::Plain => {}
+            MessageLayout::Identities => self.writer.push_identity(identity),
+            MessageLayout::Heads => self.writer.push_head(message.group, identity),
+        }
+        self.writer.finish_if_large(&mut self.buffer, bytes);
+    }
+
     /// The size of the send buffer, including the entries that were not copied into it.
     const fn buffered_bytes(&self) -> usize {
         self.buffer.len() + self.writer.shared_bytes()

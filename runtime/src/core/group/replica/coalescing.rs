@@ -58,6 +58,50 @@ impl Replica {
         coalescing.asked == 0 || (same && raft.role() == Role::Leader && members())
     }
 
+    /// Whether the replica is a coalesced follower, or a leader whose followers are all coalesced.
+    #[inline(always)]
+    pub(in crate::core) fn is_fully_coalesced(&self) -> bool {
+        let (agreed, members) = (self.coalescing.agreed, self.raft.configuration().members().len());
+        // Counting bits takes a dozen instructions on the baseline of x86-64, so test for two bits directly.
+        let has_two = agreed & agreed.wrapping_sub(1) != 0;
+        self.coalescing.follows || (members <= 3 && has_two) || agreed.count_ones() as usize + 1 >= members
+    }
+
+    /// Whether a replica that has changed is on the list that its heartbeats need, or needs no list.
+    #[inline(always)]
+    pub(in crate::core) fn is_listed_as_needed(&self) -> bool {
+        let needs_list = self.raft.role() == Role::Leader || self.coalescing.follows;
+        match self.coalescing.listed {
+            HeartbeatListing::Next => true,
+            HeartbeatListing::Later => !needs_list || self.is_fully_coalesced(),
+            HeartbeatListing::No => !needs_list,
+        }
+    }
+
+    /// Whether a replica that has changed must be released, or is a leader that is not on the right list.
+    #[inline(always)]
+    pub(in crate::core) fn needs_list_update(&self) -> bool {
+        (self.raft.role() == Role::Leader && !self.is_listed_as_needed()) || !self.is_coalescing_valid()
+    }
+
+    /// The next time at which the protocol or a request needs attention.
+    #[inline(always)]
+    pub(in crate::core) fn next_deadline(&self) -> Instant {
+        if !self.runs() {
+            // A replica that doesn't run has no deadlines, and no requests wait for it.
+            return Instant::NEVER;
+        }
+        let deadline = if self.has_coalesced_deadline() { None } else { self.raft.deadline() };
+        deadline.unwrap_or(Instant::NEVER).min(self.next_expiry().unwrap_or(Instant::NEVER))
+    }
+
+    /// Whether the session replaces the replica's own deadline. The session monitors the leader of a coalesced follower, and the
+    /// followers of an idle leader.
+    #[inline(always)]
+    pub(in crate::core) fn has_coalesced_deadline(&self) -> bool {
+        self.coalescing.follows || (self.raft.role() == Role::Leader && self.coalescing.listed == HeartbeatListing::No)
+    }
+
     /// Whether this replica leads, and has replicated entries after `last` to all of its followers, which are coalesced. Those
     /// appends have told the followers that the leader is alive, and have carried the commit index.
     pub(in crate::core) fn is_replicating_since(&self, last: LogIndex) -> bool {

@@ -2,7 +2,6 @@
 
 use super::Replica;
 use crate::core::config::CoreConfig;
-use crate::group::GroupOptions;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{LogIndex, LogPosition};
 
@@ -87,12 +86,9 @@ impl Replica {
     }
 
     fn retention(&self, config: &CoreConfig) -> Retention {
-        let of =
-            |own: fn(&GroupOptions) -> Option<u64>, else_: u64| self.options.as_deref().and_then(own).unwrap_or(else_);
-        Retention {
-            bytes: of(|options| options.retain_bytes, config.retain_bytes),
-            entries: of(|options| options.retain_entries, config.retain_entries),
-        }
+        let (bytes, entries) = (config.retain_bytes, config.retain_entries);
+        let Some(own) = &self.options else { return Retention { bytes, entries } };
+        Retention { bytes: own.retain_bytes.unwrap_or(bytes), entries: own.retain_entries.unwrap_or(entries) }
     }
 
     /// Whether the log is due for compaction. On a full disk, any net gain is enough.
@@ -105,6 +101,12 @@ impl Replica {
             (stored.has_expired || self.exceeds_retention(config)) && !self.is_compacted_manually()
         };
         is_due && self.raft.applied() != stored.base && !self.is_refused(config)
+    }
+
+    /// Whether entries may have to be read from the disk, or the log may have to be compacted.
+    #[inline(always)]
+    pub(in crate::core) fn needs_log_maintenance(&self, config: &CoreConfig, full: bool) -> bool {
+        self.raft.may_fetch() || self.stored.queued || self.is_long(config, full)
     }
 
     /// Whether only the application decides how far the log is compacted, unless the disk is full.

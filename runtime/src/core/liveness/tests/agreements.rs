@@ -39,7 +39,7 @@ fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() 
     pair.tick();
     let (session_index, request) = (session(&pair.follower, NodeId(3)), pair.request());
     pair.follower.liveness().receive_request(session_index, &request);
-    assert!(!pair.follower.liveness().accept_request(session_index, &request));
+    assert!(pair.follower.liveness().accept_request(session_index, &request).is_none());
     assert_eq!(pair.promise(), promise);
 }
 

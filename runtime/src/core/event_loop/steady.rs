@@ -1,0 +1,195 @@
+//! Shortcuts for the messages and the polls of groups whose leader and members are not changing.
+//!
+//! A shortcut must have exactly the effect of the general code in `frames` or `poll`. If it cannot complete a step, it stops before
+//! that step and the general code takes over. The simulator runs schedules with and without the shortcuts, and compares them.
+
+use super::Core;
+use super::poll::{APPLY_BYTES_MAX, Turn};
+use crate::core::admission::Admission;
+use crate::core::admission::fairness::fits_smallest_share;
+use crate::core::context::Context;
+use crate::core::group::changing::Changing;
+use crate::core::group::replica::Replica;
+use crate::core::host::Host;
+use crate::core::ids::Slot;
+use crate::core::log::Log;
+use crate::core::log::disk::evict_applied;
+use crate::core::log::durable::{HeldAcceptance, HeldMessage, Waiting};
+use crate::core::transport::Links;
+use crate::core::transport::accepted::RemoteCore;
+use crate::wire::CompactMessage;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Entry, Instant};
+
+impl Core {
+    /// Whether the state of the core allows the shortcuts. Neither a message for a steady group nor a poll can end that.
+    pub(super) fn allows_shortcuts(&self) -> bool {
+        let Host { cx, log, watch, .. } = &self.host;
+        self.uses_shortcuts && cx.tracer.is_none() && !log.wal.is_full() && !watch.has_takeovers()
+    }
+
+    /// Handles a compact message. `slot` was the slot of its group when the frame was opened. Returns false if the general code must
+    /// handle the message.
+    #[inline(always)]
+    pub(super) fn handle_steady_message(
+        &mut self,
+        now: Instant,
+        remote: RemoteCore,
+        slot: Slot,
+        CompactMessage { head, commands }: CompactMessage<'_, '_>,
+        allows_shortcuts: bool,
+    ) -> bool {
+        let Host { cx, replicas, links, .. } = &mut self.host;
+        // The general code updates the route to a group that has moved.
+        if remote.cores > 1 && links.core_hosting(remote.from.node, head.group()) != Some(remote.core) {
+            return false;
+        }
+        let applies = |replica: &Replica| replica.runs() && !replica.is_witness && replica.identity == head.identity();
+        if head.is_acceptance() {
+            replicas.try_message(
+                cx,
+                links,
+                slot,
+                applies,
+                #[inline(always)]
+                |replica| {
+                    if !(allows_shortcuts && replica.raft_mut().try_handle_acceptance(remote.from, &head.acceptance()))
+                    {
+                        return None;
+                    }
+                    let has_work = replica.has_output();
+                    if !has_work {
+                        evict_applied(replica, drop);
+                    }
+                    Some(has_work)
+                },
+            )
+        } else {
+            let may_append = allows_shortcuts && replicas.log_bytes <= cx.config.follower_log_bytes_max();
+            replicas.try_message(
+                cx,
+                links,
+                slot,
+                applies,
+                #[inline(always)]
+                |replica| {
+                    let raft = replica.raft_mut();
+                    (may_append && raft.try_handle_commands(now, remote.from, &head.append(), commands)).then_some(true)
+                },
+            )
+        }
+    }
+
+    /// Takes a replica off the list of changed groups, and polls it. Returns false if the general poll must follow. The batch must have space for a record.
+    #[inline(always)]
+    pub(super) fn poll_steady_group(&mut self, slot: Slot, turn: &mut Turn) -> bool {
+        let Host { cx, replicas, log, links, readers, .. } = &mut self.host;
+        let mut changing = replicas.change(slot);
+        changing.replica.dirty = false;
+        let may_start = turn.allows_shortcuts && !turn.budget.is_zero();
+        if !may_start || !record_and_send(cx, log, links, &mut self.admission, slot, &mut changing) {
+            return false;
+        }
+        let replica = &mut *changing.replica;
+        if replica.engine.is_some() {
+            self.host.feed_engine(slot);
+            self.end_poll(slot, turn);
+            return true;
+        }
+        if replica.has_entries_to_apply() {
+            let (group, before) = (replica.raft.group(), replica.raft.applied());
+            let began = self.admission.start_timing(group);
+            let applied =
+                replica.apply_commands(APPLY_BYTES_MAX, &mut turn.budget, &mut self.responses, &mut cx.outputs);
+            if let Some(began) = began {
+                self.admission.finish_timing(group, began);
+            }
+            match applied {
+                Ok(Some(expires)) => cx.note_response_time(expires),
+                Ok(None) => {}
+                Err(failed) => {
+                    self.fail_group(slot, failed);
+                    self.end_poll(slot, turn);
+                    return true;
+                }
+            }
+            let advanced = replica.raft.applied() > before;
+            if advanced {
+                readers.note_replica_applied(replica);
+            }
+            if replica.has_entries_to_apply() {
+                self.continue_applying(slot, advanced, turn.budget);
+                self.end_poll(slot, turn);
+                return true;
+            }
+        }
+        evict_applied(
+            replica,
+            #[inline(always)]
+            |entry| links.reader.recycle(entry.data),
+        );
+        if replica.needs_log_maintenance(&cx.config, false) {
+            self.end_poll(slot, turn);
+        } else if changing.end_steady_poll() {
+            replicas.queue_waiting_follower(cx, slot);
+        }
+        true
+    }
+}
+
+/// Records the new entries of a steady replica, and sends or holds its messages. Returns whether it has none left.
+#[inline(always)]
+fn record_and_send(
+    cx: &Context,
+    log: &mut Log,
+    links: &mut Links,
+    admission: &mut Admission,
+    slot: Slot,
+    Changing { replica, recorded, .. }: &mut Changing<'_>,
+) -> bool {
+    if !replica.is_steady() {
+        return false;
+    }
+    let (group, id, batch) = (replica.raft.group(), replica.raft.replica(), log.wal.active_batch());
+    let taken = replica.bytes_in(batch);
+    let Replica { raft, identity, wal_hint, stored, last_batch, batch_bytes, share_used, .. } = &mut **replica;
+    let Some(mut raft) = raft.steady() else { return false };
+    *share_used = 0;
+    if let Some(entries) = raft.entries_to_persist() {
+        let (count, bytes) = match entries {
+            // A single entry may exceed both the share and the space in the batch.
+            ([only], []) if fits_smallest_share(cx, taken + 1) => (1, only.cost()),
+            (left, right) => {
+                let bytes = left.iter().chain(right).map(Entry::cost).sum();
+                if !fits_smallest_share(cx, taken + bytes) || bytes > log.wal.room_bytes() {
+                    return false;
+                }
+                (left.len() + right.len(), bytes)
+            }
+        };
+        stored.entry_bytes += bytes as u64;
+        admission.note_bytes(group, bytes as u64);
+        log.meter.note_appended(count, bytes as u64);
+        log.wal.record_hinted(wal_hint, group, id, None, entries);
+        recorded.note(slot, batch);
+        (*batch_bytes, *last_batch) = (u32::try_from(taken + bytes).unwrap_or(u32::MAX), batch);
+        let receipt = raft.hand_out_entries();
+        if !planted(Bug::AnswerBeforeDurable)
+            && let Some((node, message)) = raft.poll_acceptance()
+        {
+            match HeldAcceptance::new(receipt, node, &message) {
+                Some(held) => log.durable.push(batch, Waiting::Acceptance(slot, held)),
+                None => {
+                    log.durable.push(batch, Waiting::Receipt(slot, receipt));
+                    log.durable.push(batch, Waiting::Message(slot, HeldMessage::new(node, &message)));
+                }
+            }
+            return true;
+        }
+        log.durable.push(batch, Waiting::Receipt(slot, receipt));
+    }
+    raft.send_appends(
+        #[inline(always)]
+        |node, message| links.send_inline(node, *identity, message),
+    )
+}
