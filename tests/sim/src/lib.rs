@@ -17,9 +17,11 @@ mod panics;
 mod partitions;
 mod schedule;
 mod shape;
+mod shortcuts;
 mod workload;
 mod world;
 
 pub use coverage::{CLASSES, Coverage};
 pub use partitions::PARTITION_CLASSES;
 pub use schedule::{Report, Violation, run, run_drill, run_partitions};
+pub use shortcuts::compare_shortcuts;

@@ -5,7 +5,9 @@ mod planted;
 
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
-use raftyard_sim::{CLASSES, Coverage, PARTITION_CLASSES, Report, Violation, run, run_drill, run_partitions};
+use raftyard_sim::{
+    CLASSES, Coverage, PARTITION_CLASSES, Report, Violation, compare_shortcuts, run, run_drill, run_partitions,
+};
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
@@ -73,36 +75,34 @@ enum Command {
     },
 }
 
-/// Runs the schedule of one seed.
-type Runner = fn(u64, bool) -> Result<Report, Violation>;
-
 /// The kind of schedule. The default is a storm against plain groups, which may be followed by a drill.
 #[derive(Clone, Copy, Debug, Args)]
-#[group(multiple = false)]
 struct Kind {
     /// Run only the drills of these numbers, without storms.
-    #[arg(long)]
+    #[arg(long, conflicts_with = "partitions")]
     drills: bool,
+    /// Run each schedule again without the cores' shortcuts for steady groups, and compare the two traces.
+    #[arg(long)]
+    compare: bool,
     /// Run the storms against a cluster that splits, merges and moves partitions.
     #[arg(long)]
     partitions: bool,
 }
 
 impl Kind {
-    fn runner(self) -> Runner {
-        match self {
+    /// Runs the schedule of one seed.
+    fn run(self, seed: u64, tracing: bool) -> Result<Report, Violation> {
+        let run = match self {
             Kind { drills: true, .. } => run_drill,
             Kind { partitions: true, .. } => run_partitions,
             Kind { .. } => run,
-        }
+        };
+        if self.compare { compare_shortcuts(run, seed, tracing) } else { run(seed, tracing) }
     }
 
-    const fn flag(self) -> &'static str {
-        match self {
-            Kind { drills: true, .. } => " --drills",
-            Kind { partitions: true, .. } => " --partitions",
-            Kind { .. } => "",
-        }
+    fn flags(self) -> String {
+        let flags = [(self.drills, " --drills"), (self.partitions, " --partitions"), (self.compare, " --compare")];
+        flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect()
     }
 
     /// The classes that a long campaign must hit.
@@ -172,8 +172,8 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         plant(Some(entry.bug));
         let end =
             if test.is_some() { seeds.end.min(seeds.start.saturating_add(SEEDS_WITH_TEST_MAX)) } else { seeds.end };
-        let kind = Kind { drills: false, partitions: entry.bug as u32 >= FIRST_OF_PARTITIONS as u32 };
-        let campaign = campaign(kind.runner(), &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
+        let kind = Kind { drills: false, compare: false, partitions: entry.bug as u32 >= FIRST_OF_PARTITIONS as u32 };
+        let campaign = campaign(kind, &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
         if let Some(violation) = campaign.found.first() {
             let what: String = violation.description.lines().next().unwrap_or_default().chars().take(120).collect();
             let found: Vec<String> = [Some(what.replace('|', "/")), test].into_iter().flatten().collect();
@@ -202,7 +202,7 @@ struct Campaign {
 
 /// Runs the schedules of `seeds` in order on several threads. Stops at `end` or, unless `all` is set, at the first violation.
 fn campaign(
-    run: Runner,
+    kind: Kind,
     seeds: &Range<u64>,
     end: Option<Instant>,
     threads: usize,
@@ -221,7 +221,7 @@ fn campaign(
             if seed >= seeds.end {
                 break;
             }
-            match run(seed, false) {
+            match kind.run(seed, false) {
                 Ok(report) => own.add(&report.coverage),
                 Err(violation) => {
                     stop.store(!continues, Ordering::Relaxed);
@@ -252,7 +252,7 @@ fn simulate(kind: Kind, seeds: &Range<u64>, minutes: Option<f64>, threads: usize
     let bar = ProgressBar::new(seeds.end - seeds.start);
     let style = "{elapsed_precise} {wide_bar} {pos}/{len} schedules, {per_sec}, {eta} left";
     bar.set_style(ProgressStyle::with_template(style).expect("a valid template"));
-    let Campaign { done, coverage, found } = campaign(kind.runner(), seeds, end, threads, lines.is_none(), &bar);
+    let Campaign { done, coverage, found } = campaign(kind, seeds, end, threads, lines.is_none(), &bar);
     bar.finish_and_clear();
     println!("{done} schedules in {:.1} s", start.elapsed().as_secs_f64());
     let was_hit = |class: &&str| kind.required_classes().contains(class) || coverage.count(class) > 0;
@@ -282,7 +282,7 @@ fn simulate(kind: Kind, seeds: &Range<u64>, minutes: Option<f64>, threads: usize
 }
 
 fn trace(kind: Kind, seed: u64, lines: usize) -> ExitCode {
-    match kind.runner()(seed, true) {
+    match kind.run(seed, true) {
         Ok(report) => {
             let skipped = report.trace_lines.len().saturating_sub(lines);
             report.trace_lines[skipped..].iter().for_each(|line| println!("{line}"));
@@ -295,7 +295,7 @@ fn trace(kind: Kind, seed: u64, lines: usize) -> ExitCode {
                 println!("{line}");
             }
             println!("{violation}");
-            let flag = kind.flag();
+            let flag = kind.flags();
             println!("to reproduce: cargo run -p raftyard-sim --release -- trace{flag} --seed {seed} --lines {lines}");
             ExitCode::from(1)
         }

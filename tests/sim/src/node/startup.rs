@@ -224,6 +224,12 @@ impl SimNode {
             opened_core.share_entries([1, 64, usize::MAX][self.id.0 as usize % 3]);
             if self.old {
                 opened_core.limit_wire_version(OLD_WIRE_VERSION);
+            } else if boot % 4 == 0 {
+                // This version has all features but the compact messages, so restarts change the layout of a link's frames.
+                opened_core.limit_wire_version(8);
+            }
+            if crate::shortcuts::are_disabled() {
+                opened_core.disable_shortcuts();
             }
             if let Some((group, reason)) = opened_core.failures().next().filter(|_| !shape.scripted && store.is_none())
             {

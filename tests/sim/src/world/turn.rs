@@ -5,8 +5,10 @@ use crate::network::End;
 use crate::node::SimNode;
 use crate::node::cores::on_disk;
 use crate::world::{Event, World};
+use crc32c::crc32c;
 use raftyard_raft::Role;
 use raftyard_runtime::core::port::{Notice, Output};
+use raftyard_storage::io::IoOp;
 
 /// How far a leader may exceed the limit on uncommitted bytes. This allows for one oversized command, membership changes, and the
 /// first entry of each term.
@@ -117,6 +119,9 @@ impl World {
         match output {
             Output::Io { id, op } => {
                 let id = on_disk(core, id);
+                if let IoOp::Write { buffer, .. } = &op {
+                    self.hash_event(&[crc32c(buffer).into()]);
+                }
                 // An earlier output of this turn may have stopped the process. The next process reuses its ids.
                 if self.nodes[node].core.is_some() {
                     self.nodes[node].disk.submit(id, op);
@@ -127,7 +132,10 @@ impl World {
             Output::Dial { link, node: to, core: position } => {
                 self.dial(End { node, core, incarnation, link }, to.0 as usize - 1, usize::from(position.0));
             }
-            Output::Send { link, buffer } => self.send(node, core, incarnation, link, buffer)?,
+            Output::Send { link, buffer } => {
+                self.hash_event(&[crc32c(&buffer).into()]);
+                self.send(node, core, incarnation, link, buffer)?;
+            }
             Output::Close(link) => {
                 if let Some((connection, side)) = self.net.find(node, core, incarnation, link) {
                     self.log(|_| format!("node {} closes connection {connection} ({link})", node + 1));
