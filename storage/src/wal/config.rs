@@ -43,7 +43,7 @@ pub struct WalConfig {
     /// into them. Default: 2.
     pub reserve_segments: usize,
     /// The maximum chunk size in bytes for zero-filling a new segment and for reading old segments. A running log zero-fills
-    /// a few chunks ahead of its batches. It skips the zero-filling while the average batch is larger than 32 KiB, or than
+    /// at most a few chunks ahead of its batches. It skips the zero-filling while the average batch is larger than 32 KiB, or than
     /// half this size. Default: 256 KiB.
     pub zero_chunk_bytes: u64,
 }

@@ -34,6 +34,8 @@ struct Submitted {
     complete: bool,
     /// Whether it must be written again.
     again: bool,
+    /// The size of the batch, without the zeroes that its first write may append.
+    bytes: usize,
     /// The batch's bytes. `None` while a write of the batch is in flight.
     buffer: Option<AlignedBuf>,
 }
@@ -116,18 +118,35 @@ impl Writes {
         let Extent { file, start: starts, needs_fsync, .. } = extent;
         let mode = if needs_fsync { WriteMode::LinkedSync } else { config.mode };
         let mode = if planted(Bug::NoSync) { WriteMode::Volatile } else { mode };
-        self.submitted_bytes += buffer.len() as u64;
-        buffer.resize(buffer.len() + usize::try_from(extent.zero_bytes).expect("a chunk of zeroes fits in memory"));
+        let bytes = buffer.len();
+        self.submitted_bytes += bytes as u64;
+        buffer.resize(bytes + usize::try_from(extent.zero_bytes).expect("a chunk of zeroes fits in memory"));
         let purpose = Purpose::Batch { sequence, segment: extent.segment() };
         io.issue(purpose, IoOp::Write { file, offset: extent.offset(), buffer, mode });
-        self.submitted.push_back(Submitted { sequence, file, starts, complete: false, again: false, buffer: None });
+        self.submitted.push_back(Submitted {
+            sequence,
+            file,
+            starts,
+            bytes,
+            complete: false,
+            again: false,
+            buffer: None,
+        });
     }
 
     /// Notes that the write of a batch succeeded.
     pub(super) fn complete(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
+        let batch = self.return_buffer(sequence, buffer);
+        batch.complete = !batch.again;
+    }
+
+    /// Returns a buffer to its batch. Appended zeroes are dropped, so that a repeated write needs no space for them.
+    fn return_buffer(&mut self, sequence: BatchSeq, mut buffer: AlignedBuf) -> &mut Submitted {
         let batch = self.submitted.iter_mut().find(|batch| batch.sequence == sequence);
         let batch = batch.expect("a batch in flight is submitted");
-        (batch.complete, batch.buffer) = (!batch.again, Some(buffer));
+        buffer.truncate(batch.bytes);
+        batch.buffer = Some(buffer);
+        batch
     }
 
     /// Releases each durable batch whose predecessors are all durable too.
@@ -164,8 +183,7 @@ impl Writes {
         for batch in &mut self.submitted {
             (batch.again, batch.complete) = (true, false);
         }
-        let batch = self.submitted.iter_mut().find(|batch| batch.sequence == sequence);
-        batch.expect("a batch in flight is submitted").buffer = Some(buffer);
+        self.return_buffer(sequence, buffer);
     }
 
     /// Writes the marked batches again, once no write of a batch is in flight.

@@ -1,7 +1,7 @@
 //! Background writes: how much the log zero-fills and rewrites, and that zeroes never reach a batch.
 
 use raftyard_raft::{GroupId, LogIndex, LogPosition, ReplicaId, Term};
-use raftyard_storage::io::{Disk, FileId, IoError, IoId, IoOp, WriteMode};
+use raftyard_storage::io::{Disk, FileId, IoError, IoId, IoOp, IoOutput, WriteMode};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{StateChange, Wal, WalConfig};
 use raftyard_testkit::wal as fixture;
@@ -30,7 +30,11 @@ impl Log {
 
     /// A log that has just started its second segment, whose blocks are not written.
     fn in_blank_segment() -> Log {
-        let mut log = Log::new(WalConfig { reserve_segments: 0, ..config(false) });
+        Log::in_blank_segment_with_depth(config(false).depth)
+    }
+
+    fn in_blank_segment_with_depth(depth: usize) -> Log {
+        let mut log = Log::new(WalConfig { reserve_segments: 0, depth, ..config(false) });
         while log.wal.segment() == segment(1) {
             log.write(100);
         }
@@ -95,9 +99,20 @@ impl Log {
         self.settle();
     }
 
-    /// Returns the sizes of the chunks that were zero-filled since the last call.
-    fn take_chunk_sizes(&mut self) -> Vec<u64> {
-        self.writes.drain(..).filter(|(.., mode)| mode.is_none()).map(|(_, range, _)| range.end - range.start).collect()
+    /// Writes one-block batches without gaps until a write has appended zeroes. Returns that write without executing it.
+    fn hold_batch_with_zeroes(&mut self) -> (IoId, IoOp) {
+        self.record(100);
+        for _ in 0..100 {
+            let (id, op) = self.poll().expect("the log has a batch to write");
+            if matches!(&op, IoOp::Write { offset: 8192.., buffer, .. } if buffer.len() > 4096) {
+                return (id, op);
+            }
+            if matches!(op, IoOp::Write { offset: 8192.., .. }) {
+                self.record(100);
+            }
+            self.execute(id, op);
+        }
+        panic!("the log appends no zeroes");
     }
 
     fn zeroed_bytes(&self) -> u64 {
@@ -133,22 +148,47 @@ fn small_batches_are_written_to_zero_filled_blocks_and_nothing_else_is_zero_fill
 }
 
 #[test]
-fn chunks_are_large_only_while_batches_of_several_blocks_leave_no_gaps() {
+fn saturated_log_appends_zeroes_to_its_batches_and_needs_no_other_write() {
     let mut log =
         Log::new(WalConfig { reserve_segments: 0, ..WalConfig::new(fixture::WAL).with_segment_bytes(4 << 20) });
     while log.wal.segment() == segment(1) {
         log.write(100);
     }
     log.writes.clear();
-    log.write_without_gaps(200, 100);
-    let sizes = log.take_chunk_sizes();
-    assert!(sizes.len() > 20 && sizes.iter().all(|bytes| *bytes <= 32 << 10), "{sizes:?}");
-    log.write_without_gaps(200, 6000);
-    let sizes = log.take_chunk_sizes();
-    assert!(sizes.len() < 15 && sizes.iter().sum::<u64>() >= 200 * 8192, "{sizes:?}");
-    (0..150).for_each(|_| log.write(6000));
-    let sizes = log.take_chunk_sizes();
-    assert!(sizes.len() > 10 && sizes[1..].iter().all(|bytes| *bytes <= 64 << 10), "{sizes:?}");
+    log.write_without_gaps(400, 100);
+    // The log has noticed that it is saturated, and has used up the chunks that it wrote in the gaps.
+    let later = &log.writes[log.writes.len() - 340..];
+    assert!(later.iter().all(|(.., mode)| mode.is_some_and(|mode| mode != WriteMode::LinkedSync)), "{later:?}");
+    let sizes = later.iter().map(|(_, range, _)| range.end - range.start);
+    let long: Vec<u64> = sizes.filter(|bytes| *bytes > 4096).collect();
+    assert!((19..=22).contains(&long.len()) && long.iter().all(|bytes| *bytes <= 68 << 10), "{long:?}");
+    log.writes.clear();
+    (0..150).for_each(|_| log.write(100));
+    assert!(log.zeroed_bytes() >= 100 * 4096, "the log uses the gaps again");
+    log.assert_all_entries_survive_a_crash();
+}
+
+#[test]
+fn batch_waits_for_the_zeroes_that_are_appended_to_an_earlier_batch() {
+    let mut log = Log::in_blank_segment_with_depth(2);
+    let (id, first) = log.hold_batch_with_zeroes();
+    log.write(100);
+    log.execute(id, first);
+    log.settle();
+    assert!(log.wal.is_idle());
+    log.assert_all_entries_survive_a_crash();
+}
+
+#[test]
+fn batch_that_ran_out_of_space_is_written_again_without_its_zeroes() {
+    let mut log = Log::in_blank_segment();
+    let (id, IoOp::Write { offset, buffer, .. }) = log.hold_batch_with_zeroes() else { unreachable!() };
+    log.wal.handle_io(id, Ok(IoOutput::NoRoom(buffer)));
+    log.writes.clear();
+    log.wal.retry();
+    log.settle();
+    assert_eq!(log.writes.first().map(|(_, range, _)| range.clone()), Some(offset..offset + 4096));
+    log.write_without_gaps(20, 100);
     log.assert_all_entries_survive_a_crash();
 }
 

@@ -187,6 +187,7 @@ impl Wal {
             tracing::warn!(%file, "the disk has no space for a write to the log, although the segment file is preallocated; free some space");
         }
         self.writes.handle_out_of_space(sequence, buffer);
+        self.segments.handle_out_of_space();
         if self.failure.is_some() {
             return self.writes.handle_failure();
         }

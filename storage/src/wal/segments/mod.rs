@@ -112,6 +112,11 @@ impl Segments {
         self.zeroing.handle_released(released);
     }
 
+    /// Notes that the write of a batch ran out of space.
+    pub(super) const fn handle_out_of_space(&mut self) {
+        self.zeroing.handle_out_of_space();
+    }
+
     /// Notes whether the caller is waiting for the next segment.
     pub(super) fn set_awaited(&mut self, awaited: bool) {
         self.pipeline.set_awaited(awaited);

@@ -40,13 +40,21 @@ pub(super) struct Zeroing {
     synced: u64,
     in_flight: Option<Range<u64>>,
     /// The batch to whose write the chunk in flight is appended, if any.
-    carrier: Option<BatchSeq>,
+    carrier: Option<Carrier>,
     /// Whether a batch was submitted since the last chunk. An idle log therefore does no I/O.
     due: bool,
     batch_bytes_mean: u64,
     /// One bit for each of the latest batches, which is set if the log was idle before that batch. The lowest bit is for
     /// the next batch.
     gaps: u16,
+}
+
+/// A batch whose write includes a chunk.
+#[derive(Clone, Copy, Debug)]
+struct Carrier {
+    batch: BatchSeq,
+    /// Whether a write ran out of space. The batch is then written again without the chunk.
+    has_failed: bool,
 }
 
 impl Zeroing {
@@ -92,7 +100,7 @@ impl Zeroing {
     /// Returns how many zero bytes to append to the write of the batch that was just submitted. `unused` is the part of the
     /// segment after that batch.
     ///
-    /// The chunk counts as in flight until the batch is released, because a batch that runs out of space is written again.
+    /// The chunk counts as in flight until the batch is released.
     pub(super) fn append_to(&mut self, config: &WalConfig, batch: BatchSeq, unused: Range<u64>) -> u64 {
         // A batch that reaches unwritten blocks has to update the metadata anyway.
         let reaches_unwritten = self.filled < unused.start;
@@ -105,16 +113,24 @@ impl Zeroing {
             return 0;
         }
         let end = unused.end.min(unused.start + self.chunk_bytes(config, APPENDED_CHUNK_BATCHES));
-        (self.in_flight, self.carrier) = (Some(unused.start..end), Some(batch));
+        (self.in_flight, self.carrier) = (Some(unused.start..end), Some(Carrier { batch, has_failed: false }));
         end - unused.start
     }
 
     /// Notes that the batches up to `released` are durable.
     pub(super) fn handle_released(&mut self, released: BatchSeq) {
-        if self.carrier.take_if(|carrier| *carrier <= released).is_some() {
-            self.handle_completed(true);
+        let Some(carrier) = self.carrier.take_if(|carrier| carrier.batch <= released) else { return };
+        self.handle_completed(!carrier.has_failed);
+        if !carrier.has_failed {
             // The write was durable, which includes the metadata of all blocks that it covered.
             self.synced = self.filled;
+        }
+    }
+
+    /// Notes that the write of a batch ran out of space.
+    pub(super) const fn handle_out_of_space(&mut self) {
+        if let Some(carrier) = &mut self.carrier {
+            carrier.has_failed = true;
         }
     }
 
