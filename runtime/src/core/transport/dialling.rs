@@ -63,11 +63,6 @@ impl Links {
     pub(in crate::core) fn handle_dial_established(&mut self, now: Instant, link: LinkId) {
         if let Some(&index) = self.out_by_link.get(&link) {
             self.out[index].state = DialState::Up { since: now };
-            self.out[index].layout = match self.out[index].node {
-                node if self.supports(node, 9) => MessageLayout::Heads,
-                node if self.supports(node, 7) => MessageLayout::Identities,
-                _ => MessageLayout::Plain,
-            };
         }
     }
 
@@ -97,9 +92,10 @@ impl Links {
     /// Whether messages can be sent to the core of a node that hosts a group.
     pub(in crate::core) fn reaches(&self, node: NodeId, group: GroupId) -> bool {
         let Some(core) = self.core_hosting(node, group) else { return false };
-        let index = self.out_by_place.get(&(node, core, Purpose::Messages));
+        let index =
+            self.cached_link(node, core).or_else(|| self.out_by_place.get(&(node, core, Purpose::Messages)).copied());
         // A core that was never dialled is dialled with the first message.
-        index.is_none_or(|&index| matches!(self.out[index].state, DialState::Up { .. }))
+        index.is_none_or(|index| matches!(self.out[index].state, DialState::Up { .. }))
     }
 
     pub(super) fn out_link(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {
@@ -126,7 +122,7 @@ impl Links {
         self.dialled += 1;
         let link = LinkId::dialled(self.dialled);
         let out = &mut self.out[index];
-        out.link = link;
+        (out.link, out.layout) = (link, MessageLayout::Plain);
         out.state = DialState::Handshaking { until: now.after(HANDSHAKE_TIMEOUT) };
         (out.spare, out.sent_bytes) = (Some(Vec::new()), 0);
         self.out_by_link.insert(link, index);

@@ -59,6 +59,13 @@ impl Links {
         *by_core.get(usize::from(self.core_among(node, group, cores).0))?
     }
 
+    /// The connection for messages to a core, if it is cached.
+    #[inline]
+    pub(super) fn cached_link(&self, node: NodeId, core: CoreId) -> Option<usize> {
+        let (known, by_core) = &self.routes[route_slot(node)];
+        *by_core.get(usize::from(core.0)).filter(|_| *known == node)?
+    }
+
     /// Forgets the cached routes to a node.
     pub(super) fn forget_routes(&mut self, node: NodeId) {
         self.routes[route_slot(node)] = Default::default();

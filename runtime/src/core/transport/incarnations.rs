@@ -27,9 +27,9 @@
 //! A group whose only replica was on the node when the copy was made is kept, even if other nodes joined it later, because its
 //! data may exist on no other node.
 
-use super::Links;
 use super::handshake::PeerCheck;
 use super::peers::Peer;
+use super::{Links, MessageLayout};
 use crate::core::context::Context;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::log::Log;
@@ -66,6 +66,10 @@ impl Links {
         let identity = self.identify(cx, log, node, store, lineage, link);
         if let (PeerCheck::Known | PeerCheck::Recording, Some(peer)) = (&identity, self.peers.get_mut(&node)) {
             peer.wire_version = introduction.speaks;
+        }
+        if let Some(&index) = self.out_by_link.get(&link) {
+            // The peer's entry may come from another connection, which an earlier process with a newer release has opened.
+            self.out[index].layout = MessageLayout::of(introduction.speaks.min(self.wire_version));
         }
         identity
     }

@@ -78,7 +78,7 @@ struct OutLink {
     sent_bytes: u64,
 }
 
-/// How a frame encodes its messages. This depends on the wire version that both nodes support.
+/// How a frame encodes its messages. This depends on the wire version that both ends of the connection support.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MessageLayout {
     /// Only rkyv's list of messages.
@@ -87,6 +87,16 @@ enum MessageLayout {
     Identities,
     /// Each message has a [`Head`](crate::wire::Head). Since version 9.
     Heads,
+}
+
+impl MessageLayout {
+    const fn of(wire_version: u8) -> MessageLayout {
+        match wire_version {
+            ..7 => MessageLayout::Plain,
+            7 | 8 => MessageLayout::Identities,
+            9.. => MessageLayout::Heads,
+        }
+    }
 }
 
 /// The state of an accepted connection.

@@ -205,3 +205,43 @@ fn received_bytes_are_taken_from_the_newest_message_connection() {
     links.handle_down(Instant(9), LinkId::accepted(2));
     assert_eq!(links.received_from(NodeId(2), CoreId(4)).expect("a message connection exists").bytes, 1000);
 }
+
+/// An old release would read the heads as entry data, so a late hello from before a downgrade must not select them.
+#[test]
+fn message_layout_follows_the_welcome_of_its_own_connection() {
+    let mut host = TestHost::new();
+    let parts = &mut host.parts;
+    let index = parts.links.out_link(NodeId(2), CoreId(0), Purpose::Messages);
+    let old = Introduction::read(&[]).unwrap();
+    let new = Introduction::new(1, raftyard_storage::incarnations::BootIds::UNKNOWN, BatchSeq(0));
+    for (welcome, late_hello, layout) in [(old, new, MessageLayout::Plain), (new, old, MessageLayout::Heads)] {
+        parts.links.dial(index, Instant(0), &mut VecDeque::new());
+        let link = parts.links.out[index].link;
+        parts.links.check_peer(&mut parts.cx, &mut parts.log, (NodeId(2), StoreId(5), 2), welcome, link);
+        parts.links.check_peer(
+            &mut parts.cx,
+            &mut parts.log,
+            (NodeId(2), StoreId(5), 1),
+            late_hello,
+            LinkId::accepted(1),
+        );
+        parts.links.handle_dial_established(Instant(0), link);
+        assert_eq!(parts.links.out[index].layout, layout);
+    }
+}
+
+#[test]
+fn nodes_that_share_a_slot_of_the_route_cache_keep_their_own_connections() {
+    // There are more nodes than slots.
+    let config = CoreConfig { peers: (2..600).map(NodeId).collect(), ..CoreConfig::default() };
+    let mut links = Links::new(&config, &[], Default::default());
+    config.peers.iter().for_each(|node| links.set_cores(*node, 1 + node.0 as u16 % 3));
+    for group in (1..5).map(GroupId) {
+        for &node in config.peers.iter().chain(config.peers.iter().rev()) {
+            let core = core_of(group, 1 + node.0 as u16 % 3);
+            assert_eq!(links.core_hosting(node, group), Some(core));
+            let index = links.message_route(node, group).unwrap();
+            assert_eq!((links.out[index].node, links.out[index].core), (node, core));
+        }
+    }
+}
