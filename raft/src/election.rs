@@ -293,12 +293,12 @@ impl Raft {
             self.deadline = Instant::NEVER;
             return;
         }
-        let (min, max) = (self.settings.election_timeout_min, self.settings.election_timeout_max);
         if !self.may_campaign() {
-            self.deadline = now.after(max.saturating_mul(MEMBERSHIP_QUERY_TIMEOUTS));
+            self.deadline = now.after(self.settings.election_timeout_max.saturating_mul(MEMBERSHIP_QUERY_TIMEOUTS));
             return;
         }
-        self.draw_deadline(now.after(min).max(self.promise), Instant(0).after(min));
+        let (min, max) = self.settings.election_timeout_nanos();
+        self.draw_deadline(Instant(now.0.saturating_add(min)).max(self.promise), max - min);
     }
 
     /// Handles contact from the leader of the current term. This replica abandons any campaign (Raft paper, section 5.2) and
@@ -318,20 +318,19 @@ impl Raft {
     /// Promises not to elect another leader for the minimum election timeout after `now`, and resets the deadline.
     #[inline(always)]
     pub(crate) fn renew_promise(&mut self, now: Instant) {
-        let min = Instant(0).after(self.settings.election_timeout_min);
-        self.promise = self.promise.max(Instant(now.0.saturating_add(min.0)));
+        let (min, max) = self.settings.election_timeout_nanos();
+        self.promise = self.promise.max(Instant(now.0.saturating_add(min)));
         let votes = self.configuration.voters & self.own_bit() != 0;
         if votes && self.rare.is_none() && !self.flags.has(Flag::Quiet) {
-            self.draw_deadline(self.promise, min);
+            self.draw_deadline(self.promise, max - min);
         } else {
             self.reset_deadline(now);
         }
     }
 
-    /// Sets a random deadline from `earliest` on. `min` is the minimum election timeout in nanoseconds.
+    /// Sets a random deadline from `earliest` to `span` nanoseconds later.
     #[inline(always)]
-    fn draw_deadline(&mut self, earliest: Instant, min: Instant) {
-        let span = Instant(0).after(self.settings.election_timeout_max).0.saturating_sub(min.0);
+    fn draw_deadline(&mut self, earliest: Instant, span: u64) {
         self.deadline = Instant(earliest.0.saturating_add(self.random.up_to(span)));
     }
 

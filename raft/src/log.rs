@@ -230,8 +230,9 @@ impl Log {
     #[inline(always)]
     pub(crate) fn push_unchecked(&mut self, entry: Entry) {
         if self.entries.capacity() == 0 {
-            // Most groups on a large node hold one or two entries, but the default first allocation would reserve four.
-            self.entries.reserve_exact(2);
+            // Most groups on a large node hold at most one entry, but the default first allocation would reserve four. A log that
+            // evicts its entries frees the buffer when it is idle, and a follower then needs two while it is busy.
+            self.entries.reserve_exact(if self.paged.is_some() { 2 } else { 1 });
         }
         self.bytes += entry.cost();
         self.entries.push_back(entry);

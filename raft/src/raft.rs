@@ -497,6 +497,12 @@ impl Raft {
 
 impl Rare {
     fn is_empty(&self) -> bool {
+        self.former.is_empty() && self.has_only_history()
+    }
+
+    /// Whether there is no state but the earlier configurations, which stay until the log is compacted.
+    #[inline(never)]
+    pub(crate) fn has_only_history(&self) -> bool {
         let nothing_queued = self.replies.is_empty()
             && self.pending_reads.is_empty()
             && self.read_requests.is_none()
@@ -506,7 +512,7 @@ impl Rare {
             nothing_planned && self.promotion_target == LogIndex(0) && self.evicted_uncommitted.1 == 0;
         let nothing_planned = nothing_planned && self.apply_limit.is_none();
         let intact = self.limit == DiskLoss::None && self.lifted.is_none();
-        nothing_queued && nothing_planned && intact && self.former.is_empty() && self.pages.is_empty()
+        nothing_queued && nothing_planned && intact && self.pages.is_empty()
     }
 }
 

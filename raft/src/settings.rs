@@ -85,6 +85,12 @@ impl Settings {
     /// Highest value of [`Settings::inflight_appends_max`].
     pub const INFLIGHT_APPENDS_LIMIT: usize = 65_536;
 
+    /// Returns the minimum and the maximum election timeout in nanoseconds. Valid timeouts are ordered, and fit into 64 bits.
+    #[inline(always)]
+    pub(crate) const fn election_timeout_nanos(&self) -> (u64, u64) {
+        (self.election_timeout_min.as_nanos() as u64, self.election_timeout_max.as_nanos() as u64)
+    }
+
     /// Checks every field.
     ///
     /// # Errors

@@ -74,16 +74,22 @@ impl Raft {
     pub fn steady(&mut self) -> Option<Steady<'_>> {
         let is_member = self.slot.is_some() && self.configuration_index <= self.applied;
         // A candidate has no leader.
-        let is_steady = self.rare.is_none() && self.leader != NO_REPLICA && self.flags.has_only(Flag::AcceptanceDue);
+        let is_steady = self.is_ordinary() && self.leader != NO_REPLICA && self.flags.has_only(Flag::AcceptanceDue);
         (is_member && is_steady).then_some(Steady(self))
     }
 
+    /// Whether the replica has no rare state that affects its inputs or outputs.
+    #[inline(always)]
+    fn is_ordinary(&self) -> bool {
+        self.rare.as_ref().is_none_or(|rare| rare.has_only_history())
+    }
+
     /// Returns the member index of the sender, if a member has sent the message to this replica in the current term, and this
-    /// replica has no rare state.
+    /// replica is [ordinary](Raft::is_ordinary).
     #[inline(always)]
     fn sender_slot(&self, from: Sender, message: &Message<'_>) -> Option<usize> {
         let is_current = message.term == self.term && message.group == self.group && message.to == self.replica;
-        if !is_current || self.rare.is_some() {
+        if !is_current || !self.is_ordinary() {
             return None;
         }
         let (slot, member) = self.configuration.find(message.from)?;
@@ -128,7 +134,8 @@ impl Steady<'_> {
     }
 
     /// Passes a leader's appends to `send`, in the order of [`Raft::poll_message`]. If `send` returns false, the peer counts as
-    /// [unreachable](Raft::handle_unreachable). Returns whether the replica has no further message to send.
+    /// [unreachable](Raft::handle_unreachable). If this method returns false, the replica may have further messages,
+    /// and the caller must continue with [`Raft::poll_message`].
     #[must_use]
     #[inline(always)]
     pub fn send_appends(&mut self, mut send: impl FnMut(NodeId, &Message<'_>) -> bool) -> bool {

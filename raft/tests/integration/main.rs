@@ -12,3 +12,4 @@ mod raft_rs;
 mod random_schedules;
 mod receipts;
 mod scenarios;
+mod shortcuts;

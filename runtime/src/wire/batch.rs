@@ -15,6 +15,7 @@ use raftyard_raft::{Body, Entry, EntryKind, GroupId, Instant, LogIndex, LogPosit
 use rkyv::rancor::Failure;
 use rkyv::util::AlignedVec;
 use rkyv::{Archive, Serialize};
+use std::sync::LazyLock;
 
 /// An append of at least this size is the last message of its frame. The receiver can then keep the frame's buffer for the
 /// entries, instead of copying them out of it.
@@ -207,14 +208,18 @@ impl BatchWriter {
     /// Closes the open frame, if there is one.
     pub fn finish(&mut self, out: &mut Vec<u8>) {
         let Some(start) = self.start.take() else { return };
-        let scratch = std::mem::take(&mut self.scratch);
-        let body = rkyv::api::high::to_bytes_in::<_, Failure>(&self.batch, scratch)
-            .expect("serialising integers into a vector cannot fail");
+        /// The archived form of a batch without messages, which ends most frames with heads.
+        static EMPTY: LazyLock<AlignedVec> = LazyLock::new(|| archive(&WireBatch::default(), AlignedVec::new()));
+        let archived = if self.batch.messages.is_empty() {
+            &*EMPTY
+        } else {
+            self.scratch = archive(&self.batch, std::mem::take(&mut self.scratch));
+            &self.scratch
+        };
         let shared_bytes = std::mem::take(&mut self.open_shared_bytes);
         // rkyv's pointers are relative, and the size of a head is a multiple of rkyv's alignment.
-        let parts = [self.heads.as_flattened(), &body];
-        finish_shared_frame(out, start, FrameKind::Messages, &self.shared, shared_bytes, &parts);
-        self.scratch = body;
+        let body = [self.heads.as_flattened(), archived];
+        finish_shared_frame(out, start, FrameKind::Messages, &self.shared, shared_bytes, &body);
         self.clear_body();
     }
 
@@ -232,6 +237,11 @@ impl BatchWriter {
         self.batch.messages.clear();
         self.batch.entries.clear();
     }
+}
+
+/// Appends the archived form of `batch` to `bytes`.
+fn archive(batch: &WireBatch, bytes: AlignedVec) -> AlignedVec {
+    rkyv::api::high::to_bytes_in::<_, Failure>(batch, bytes).expect("serialising integers into a vector cannot fail")
 }
 
 const MESSAGE_BYTES: usize = size_of::<ArchivedWireMessage>() + HEAD_BYTES;
@@ -340,9 +350,9 @@ pub struct Batch<'a> {
 }
 
 /// A message in its compact form. The commands are copied out of the frame only when they are taken from the iterator.
-pub(crate) struct CompactMessage<'a, 'p> {
-    pub(crate) head: Head,
-    pub(crate) commands: CopiedCommands<'a, 'p>,
+pub(crate) enum CompactMessage<'a, 'p> {
+    Acceptance(Head),
+    Append(Head, CopiedCommands<'a, 'p>),
 }
 
 /// The commands of a [`CompactMessage`].
@@ -387,13 +397,22 @@ impl<'a> Batch<'a> {
     #[inline(always)]
     pub(crate) fn offer_compact(&mut self, handle: impl FnOnce(CompactMessage<'a, '_>) -> bool) -> bool {
         let Some((head, later)) = self.heads.split_first() else { return false };
-        let Some(head) = Some(Head::read(head)).filter(|head| !head.is_archived()) else { return false };
-        let Ok((data, rest)) = head.split_commands(self.payload) else { return false };
-        let is_handled = handle(CompactMessage { head, commands: CopiedCommands(data, self.pool) });
-        if is_handled {
-            (self.heads, self.payload) = (later, rest);
+        let head = Head::read(head);
+        if head.is_acceptance() {
+            if !handle(CompactMessage::Acceptance(head)) {
+                return false;
+            }
+        } else {
+            let Some(Ok((data, rest))) = (!head.is_archived()).then(|| head.split_commands(self.payload)) else {
+                return false;
+            };
+            if !handle(CompactMessage::Append(head, CopiedCommands(data, self.pool))) {
+                return false;
+            }
+            self.payload = rest;
         }
-        is_handled
+        self.heads = later;
+        true
     }
 
     /// The identity of the sender of the next message.

@@ -124,7 +124,6 @@ impl Head {
     pub(super) fn split_commands<'a>(&self, payload: &'a [u8]) -> Result<(CommandData<'a>, &'a [u8]), FrameError> {
         let skip = |bytes| Some(split_command(bytes)?.1);
         let rest = match self.count() {
-            0 => Some(payload),
             1 => skip(payload),
             count => (0..count).try_fold(payload, |rest, _| skip(rest)),
         };
@@ -179,4 +178,129 @@ pub(super) const fn length_prefix(data: &[u8]) -> [u8; 2] {
 fn split_command(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk()?;
     rest.split_at_checked(u16::from_le_bytes(*length).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{BatchReader, BatchWriter, Frame};
+    use bytes::Bytes;
+
+    const IDENTITY: [u8; 8] = *b"identity";
+
+    fn commands(after: u64, term: u64, sizes: &[usize]) -> Vec<Entry> {
+        let entry = |(index, &size): (u64, _)| {
+            let data = Bytes::from(vec![index as u8; size]);
+            Entry { term: Term(term), index: LogIndex(index), kind: EntryKind::Command, data }
+        };
+        (after + 1..).zip(sizes).map(entry).collect()
+    }
+
+    fn message(body: Body<'_>) -> Message<'_> {
+        Message { group: GroupId(u64::MAX), from: ReplicaId(2), to: ReplicaId(3), term: Term(4), body }
+    }
+
+    fn append(index: u64, commit: u64, entries: &[Entry]) -> Message<'_> {
+        let previous = LogPosition { index: LogIndex(index), term: Term(4) };
+        message(Body::Append { previous, commit: LogIndex(commit), entries: (entries, &[]) })
+    }
+
+    /// Returns a frame with the messages, and whether each of them is compact.
+    fn write(messages: &[Message<'_>]) -> (Vec<u8>, Vec<bool>) {
+        let (mut writer, mut out, identity) = (BatchWriter::default(), Vec::new(), GroupIdentity::read(&IDENTITY));
+        let mut push = |message: &Message<'_>| {
+            let head = Head::of(identity, message);
+            if let Some(head) = head {
+                writer.push_compact(&mut out, head, message);
+            } else {
+                writer.push(&mut out, message);
+                writer.push_head(message.group, identity);
+            }
+            head.is_some()
+        };
+        let compact = messages.iter().map(&mut push).collect();
+        let estimate = writer.open_bytes(&out);
+        writer.finish(&mut out);
+        assert!(out.len() <= estimate);
+        (out, compact)
+    }
+
+    fn read(frame: &Frame<'_>) -> Result<Vec<String>, FrameError> {
+        let (mut reader, mut messages) = (BatchReader::default(), Vec::new());
+        let mut batch = reader.open(frame)?;
+        while let (identity, Some(message)) = (batch.identity(), batch.read()?) {
+            messages.push(format!("{identity:?} {message:?}"));
+        }
+        Ok(messages)
+    }
+
+    #[test]
+    fn messages_are_compact_up_to_each_limit_and_arrive_unchanged() {
+        let accepted = |matched| message(Body::AppendAccepted { matched: LogIndex(matched) });
+        let [small, eight, nine] = [&[0, 5][..], &[3; 8], &[3; 9]].map(|sizes| commands(70_000, 4, sizes));
+        let [largest, large] = [4096, 4097].map(|size| commands(70_000, 4, &[size]));
+        let (older, empty) = (commands(70_000, 3, &[1]), [Entry { kind: EntryKind::Empty, ..small[0].clone() }]);
+        let cases = [
+            (accepted((1 << 48) - 1), true),
+            (accepted(1 << 48), false),
+            (
+                Message { term: Term((1 << 24) - 1), from: ReplicaId(65_535), to: ReplicaId(65_535), ..accepted(0) },
+                true,
+            ),
+            (Message { term: Term(1 << 24), ..accepted(1) }, false),
+            (Message { from: ReplicaId(65_536), ..accepted(1) }, false),
+            (Message { to: ReplicaId(65_536), ..accepted(1) }, false),
+            (append(70_000, 70_000 - 65_535, &small), true),
+            (append(70_000, 70_000 - 65_536, &small), false),
+            (append(70_000, 70_001, &small), false),
+            (append(70_000, 70_000, &eight), true),
+            (append(70_000, 70_000, &nine), false),
+            (append(70_000, 70_000, &largest), true),
+            (append(70_000, 70_000, &large), false),
+            (append(70_000, 70_000, &older), false),
+            (append(70_000, 70_000, &empty), false),
+            (append(70_000, 70_000, &[]), false),
+            (message(Body::VoteAnswer { granted: true }), false),
+        ];
+        // The first window has only compact messages, and the second has none.
+        for window in [&cases[..1], &cases[3..6], &cases[..]] {
+            let (messages, expected): (Vec<_>, Vec<_>) = window.iter().copied().unzip();
+            let (bytes, compact) = write(&messages);
+            assert_eq!(compact, expected);
+            let sent = messages.iter().map(|message| format!("{:?} {message:?}", GroupIdentity::read(&IDENTITY)));
+            assert_eq!(read(&Frame::parse(&bytes, usize::MAX).unwrap().unwrap().0), Ok(sent.collect()));
+        }
+    }
+
+    #[test]
+    fn layout_of_a_compact_append_is_stable() {
+        let (bytes, _) = write(&[append(0x0605, 0x0604, &commands(0x0605, 4, &[1]))]);
+        let (frame, _) = Frame::parse(&bytes, usize::MAX).unwrap().unwrap();
+        let head = [[0xff; 8], IDENTITY, [5, 6, 0, 0, 0, 0, 1, 0], [4, 0, 0, 2, 0, 3, 0, 1]];
+        assert_eq!((frame.payload, &frame.body[..HEAD_BYTES]), (&[1, 0, 6][..], head.as_flattened()));
+    }
+
+    #[test]
+    fn frames_with_missing_or_surplus_parts_are_rejected() {
+        let entries = commands(5, 4, &[3, 4]);
+        let vote = message(Body::VoteAnswer { granted: true });
+        let (bytes, _) = write(&[append(5, 5, &entries), vote]);
+        let (frame, _) = Frame::parse(&bytes, usize::MAX).unwrap().unwrap();
+        for cut in 0..frame.payload.len() {
+            assert!(read(&Frame { payload: &frame.payload[..cut], ..frame }).is_err(), "{cut} bytes of payload");
+        }
+        assert!(read(&Frame { payload: &[frame.payload, &[0]].concat(), ..frame }).is_err());
+        // An archived message without a head, and a head without an archived message.
+        for (head, count) in [(1, 0), (0, ARCHIVED)] {
+            let mut body = frame.body.to_vec();
+            body[(head + 1) * HEAD_BYTES - 1] = count;
+            let payload = if count == 0 { frame.payload } else { &[] };
+            assert!(read(&Frame { body: &body, payload, ..frame }).is_err());
+        }
+        for bit in 0..frame.body.len() * 8 {
+            let mut body = frame.body.to_vec();
+            body[bit / 8] ^= 1 << (bit % 8);
+            assert!(read(&Frame { body: &body, ..frame }).map_or(true, |messages| messages.len() <= 2));
+        }
+    }
 }

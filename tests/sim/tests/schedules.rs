@@ -1,6 +1,6 @@
 //! Runs a small number of simulator schedules. `scripts/sim.sh` runs many more.
 
-use raftyard_sim::{Coverage, Report, run, run_drill, run_partitions};
+use raftyard_sim::{Coverage, Report, compare_shortcuts, run, run_drill, run_partitions};
 use std::ops::Range;
 
 /// Runs the seeds on two threads, and panics on the first violation.
@@ -39,6 +39,14 @@ fn the_same_seed_gives_the_same_trace() {
     traces.sort_unstable();
     traces.dedup();
     assert_eq!(traces.len(), 30, "different seeds give different traces");
+}
+
+/// CI compares more schedules with the optimised build.
+#[test]
+fn shortcuts_for_steady_groups_do_not_change_a_schedule() {
+    for seed in 0..8 {
+        compare_shortcuts(run, seed, false).unwrap_or_else(|violation| panic!("{violation}"));
+    }
 }
 
 /// Tracing only adds the readable trace to the result.

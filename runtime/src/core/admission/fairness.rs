@@ -14,6 +14,7 @@
 use super::proposals::{ProposeReply, append_proposal};
 use super::{Admission, AdmissionView};
 use crate::core::context::{Context, Phase};
+use crate::core::group::replica::Replica;
 use crate::core::group::{LastRecorded, ReplicaTable};
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
@@ -270,10 +271,10 @@ pub(in crate::core) fn fits_smallest_share(cx: &Context, bytes: usize) -> bool {
 }
 
 /// Charges a proposal to its group's share of the turn.
-pub(super) fn charge_share(replicas: &mut ReplicaTable, slot: Slot, bytes: usize) {
+#[inline]
+pub(super) fn charge_share(replica: &mut Replica, bytes: usize) {
     let units = u16::try_from(1 + bytes / UNIT_BYTES).unwrap_or(u16::MAX);
-    let taken = &mut replicas[slot].share_used;
-    *taken = taken.saturating_add(units);
+    replica.share_used = replica.share_used.saturating_add(units);
 }
 
 #[cfg(test)]

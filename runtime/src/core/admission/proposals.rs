@@ -42,6 +42,7 @@ pub(in crate::core) fn append_proposal(
         |replica, cx| match propose(replica, data) {
             Ok(position) => {
                 replica.wait(position, expires, reply, &mut cx.outputs);
+                charge_share(replica, bytes);
                 if let Some(tracer) = &mut cx.tracer {
                     tracer.note_proposed(&replica.raft);
                 }
@@ -50,12 +51,9 @@ pub(in crate::core) fn append_proposal(
             Err(error) => Err((error, reply)),
         },
     );
-    match proposed {
-        Ok(()) => charge_share(replicas, slot, bytes),
-        Err((error, reply)) => {
-            let why = not_proposed(cx, error);
-            cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why))));
-        }
+    if let Err((error, reply)) = proposed {
+        let why = not_proposed(cx, error);
+        cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why))));
     }
 }
 

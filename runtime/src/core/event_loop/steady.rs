@@ -28,7 +28,8 @@ impl Core {
         self.uses_shortcuts && cx.tracer.is_none() && !log.wal.is_full() && !watch.has_takeovers()
     }
 
-    /// Handles a compact message. `slot` was the slot of its group when the frame was opened. Returns false if the general code must
+    /// Handles a compact message. `slot` was the slot of its group shortly before, and
+    /// is verified. Returns false if the general code must
     /// handle the message.
     #[inline(always)]
     pub(super) fn handle_steady_message(
@@ -36,17 +37,18 @@ impl Core {
         now: Instant,
         remote: RemoteCore,
         slot: Slot,
-        CompactMessage { head, commands }: CompactMessage<'_, '_>,
+        message: CompactMessage<'_, '_>,
         allows_shortcuts: bool,
     ) -> bool {
         let Host { cx, replicas, links, .. } = &mut self.host;
+        let (CompactMessage::Acceptance(head) | CompactMessage::Append(head, _)) = message;
         // The general code updates the route to a group that has moved.
         if remote.cores > 1 && links.core_hosting(remote.from.node, head.group()) != Some(remote.core) {
             return false;
         }
         let applies = |replica: &Replica| replica.runs() && !replica.is_witness && replica.identity == head.identity();
-        if head.is_acceptance() {
-            replicas.try_message(
+        match message {
+            CompactMessage::Acceptance(_) => replicas.try_message(
                 cx,
                 links,
                 slot,
@@ -63,24 +65,27 @@ impl Core {
                     }
                     Some(has_work)
                 },
-            )
-        } else {
-            let may_append = allows_shortcuts && replicas.log_bytes <= cx.config.follower_log_bytes_max();
-            replicas.try_message(
-                cx,
-                links,
-                slot,
-                applies,
-                #[inline(always)]
-                |replica| {
-                    let raft = replica.raft_mut();
-                    (may_append && raft.try_handle_commands(now, remote.from, &head.append(), commands)).then_some(true)
-                },
-            )
+            ),
+            CompactMessage::Append(_, commands) => {
+                let may_append = allows_shortcuts && replicas.log_bytes <= cx.config.follower_log_bytes_max();
+                replicas.try_message(
+                    cx,
+                    links,
+                    slot,
+                    applies,
+                    #[inline(always)]
+                    |replica| {
+                        let raft = replica.raft_mut();
+                        (may_append && raft.try_handle_commands(now, remote.from, &head.append(), commands))
+                            .then_some(true)
+                    },
+                )
+            }
         }
     }
 
-    /// Takes a replica off the list of changed groups, and polls it. Returns false if the general poll must follow. The batch must have space for a record.
+    /// Takes a replica off the list of changed groups, and polls it. Returns false if the general poll must follow. If the turn allows the
+    /// shortcuts, the batch must have space for a record.
     #[inline(always)]
     pub(super) fn poll_steady_group(&mut self, slot: Slot, turn: &mut Turn) -> bool {
         let Host { cx, replicas, log, links, readers, .. } = &mut self.host;
@@ -137,7 +142,8 @@ impl Core {
     }
 }
 
-/// Records the new entries of a steady replica, and sends or holds its messages. Returns whether it has none left.
+/// Records the new entries of a steady replica, and sends or holds its messages. Returns false if the general poll
+/// must follow.
 #[inline(always)]
 fn record_and_send(
     cx: &Context,
@@ -151,11 +157,11 @@ fn record_and_send(
         return false;
     }
     let (group, id, batch) = (replica.raft.group(), replica.raft.replica(), log.wal.active_batch());
-    let taken = replica.bytes_in(batch);
     let Replica { raft, identity, wal_hint, stored, last_batch, batch_bytes, share_used, .. } = &mut **replica;
     let Some(mut raft) = raft.steady() else { return false };
     *share_used = 0;
     if let Some(entries) = raft.entries_to_persist() {
+        let taken = if *last_batch == batch { *batch_bytes as usize } else { 0 };
         let (count, bytes) = match entries {
             // A single entry may exceed both the share and the space in the batch.
             ([only], []) if fits_smallest_share(cx, taken + 1) => (1, only.cost()),

@@ -34,7 +34,17 @@ impl ReplicaTable {
         self.prefetch(groups.take(PREFETCH_MAX).filter_map(|group| self.index.get(&group).copied()));
     }
 
-    /// Fills `slots` with the slots of the groups of the next messages, and prefetches them. Returns the number of slots. A group
+    /// Like [`prefetch_groups`](Self::prefetch_groups), for work that reads none of the replicas' allocations.
+    pub(in crate::core) fn prefetch_inline_state(&self, groups: impl Iterator<Item = GroupId>) {
+        if self.prefetches() {
+            let mut cold = ColdReplicas::default();
+            groups.take(PREFETCH_MAX).filter_map(|group| self.index.get(&group)).for_each(|slot| cold.push(*slot));
+            cold.slots[..cold.count].iter().for_each(|slot| prefetch(&self[*slot]));
+        }
+    }
+
+    /// Fills `slots` with the slots of the groups of the next messages, and prefetches those that are probably not
+    /// cached. Returns the number of slots. A group
     /// that the core does not host gets a slot beyond the table. The flag of each message is whether it acknowledges entries.
     #[inline]
     pub(in crate::core) fn find_and_prefetch(

@@ -236,8 +236,10 @@ impl Liveness<'_> {
             }
         }
         for session_index in 0..self.heartbeats.sessions.len() {
-            let requests = std::mem::take(&mut self.heartbeats.sessions[session_index].requests_to_send);
-            if !requests.is_empty() {
+            let queued = &mut self.heartbeats.sessions[session_index].requests_to_send;
+            if !queued.is_empty() {
+                // The next check probably needs as many requests, so this saves growing the list in steps.
+                let requests = std::mem::replace(queued, Vec::with_capacity(queued.len().min(2 * IDLE_BATCH)));
                 self.send_in_session(session_index, FrameKind::CoalesceRequest, requests, Vec::new(), &[]);
             }
         }
@@ -368,7 +370,7 @@ impl Liveness<'_> {
             }
         } else {
             for some in groups.chunks(PREFETCH_MAX) {
-                self.replicas.prefetch_groups(some.iter().map(|answer| answer.group));
+                self.replicas.prefetch_inline_state(some.iter().map(|answer| answer.group));
                 some.iter().for_each(|answer| self.handle_coalesced(now, session_index, answer));
             }
             self.handle_buckets(now, session_index, buckets);

@@ -154,8 +154,9 @@ impl Replicas {
         }
     }
 
-    /// Passes a message to a shortcut of the protocol, with the same effect as an update. `applies` decides whether the replica
-    /// may get the message. `handle` returns whether the replica has work now, or `None` if it has not handled the message.
+    /// Updates a replica with a message, through a shortcut of the protocol. `applies` decides whether the replica may get the
+    /// message. `handle` returns whether the replica has work now, or `None` if it has not handled the message. The result is then
+    /// false, but the pending heartbeats stay applied.
     #[inline(always)]
     pub(in crate::core) fn try_message(
         &mut self,

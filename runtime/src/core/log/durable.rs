@@ -190,10 +190,11 @@ impl DurableQueue {
         &front[..front.len().min(count_max)]
     }
 
-    /// Removes `count` items from the front, which the caller has handled in place.
+    /// Removes `count` [receipts](Waiting::receiver) from the front, which the caller has handled in place.
     #[inline]
     pub(in crate::core) fn discard(&mut self, count: usize) {
-        self.waiting.drain(..count);
+        // Receipts own nothing, and skipping the drop of the enum is measurably cheaper.
+        self.waiting.drain(..count).for_each(std::mem::forget);
     }
 
     /// Whether a receipt or a message of a replica still waits.
