@@ -186,7 +186,7 @@ mod tests {
     use crate::wire::{BatchReader, BatchWriter, Frame};
     use bytes::Bytes;
 
-    const IDENTITY: [u8; 8] = *b"identity";
+    const IDENTITY: [u8; 8] = *b"historic";
 
     fn commands(after: u64, term: u64, sizes: &[usize]) -> Vec<Entry> {
         let entry = |(index, &size): (u64, _)| {
