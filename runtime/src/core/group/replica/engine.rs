@@ -4,7 +4,8 @@
 //! snapshot therefore includes the entries submitted before it, and the next engine opens only after this engine is closed. The
 //! core submits each entry once. From the protocol's point of view, the entry is applied at that moment.
 
-use super::{Replica, complete};
+use super::Replica;
+use super::apply::complete;
 use crate::core::group::reads::ReadReply;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::jobs::{Jobs, Lane, Outcome};
