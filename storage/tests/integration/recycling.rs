@@ -2,6 +2,7 @@
 
 use raftyard_raft::{GroupId, LogIndex};
 use raftyard_storage::format::batch::BATCH_MAGIC;
+use raftyard_storage::format::segment::BATCHES_OFFSET;
 use raftyard_storage::io::{BLOCK_BYTES, Directory, Disk, FileName, FilePath, IoError, IoOp, IoResult};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::{Wal, WalConfig, read};
@@ -168,6 +169,33 @@ fn recovery_does_not_need_a_freed_segment_even_if_any_one_batch_is_corrupt() {
                 assert!(recovered.stats.first_segment.0 > number, "{case}");
             }
         }
+    }
+}
+
+/// The last batch was written while the one before it was in flight, so recovery discards it if that one is corrupt.
+/// It is then the only evidence that the first segment was freed, and startup must carry that evidence forward.
+#[test]
+fn log_opens_again_if_only_a_discarded_batch_shows_that_a_segment_was_freed() {
+    let mut log = Log::on(SimDisk::new(), WalConfig { depth: 2, ..config(false) });
+    log.fill_until_freed(1);
+    let before = batches(&log.disk);
+    for index in [4, 5] {
+        let entries = vec![entry(1, index, &data(1, index))];
+        log.model.record(&mut log.wal, Step::Write { group: GROUP, hard_state: None, entries });
+        log.wal.submit();
+    }
+    log.settle();
+    let added: Vec<_> = batches(&log.disk).into_iter().filter(|batch| !before.contains(batch)).collect();
+    let intact = [(segment(2), BATCHES_OFFSET as usize), added[1]];
+
+    let mut disk = log.disk.copy();
+    disk.execute(IoOp::Remove(segment(1))).unwrap();
+    for (path, offset) in batches(&disk).into_iter().filter(|batch| !intact.contains(batch)) {
+        disk.damage(path, |content| content[offset] ^= 1);
+    }
+    for seed in [2, 3] {
+        let (_, recovered) = Wal::open(&mut disk, config(true), seed).unwrap();
+        assert_eq!(recovered.stats.first_segment.0, 2);
     }
 }
 

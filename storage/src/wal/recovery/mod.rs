@@ -149,14 +149,14 @@ pub fn read(disk: &mut dyn Disk, wal: WalId) -> Result<Reading, WalError> {
             continue;
         }
         let chain = chain::chain(disk, wal, &files, newest, Some(start.segment), first)?;
-        let walk = replay(disk, &chain, Some(start))?;
+        let walk = replay(disk, &chain, Some(start), first)?;
         // A checkpoint that lost a part is not used.
         if walk.replay.complete.is_some_and(|complete| complete.begin.sequence >= start.sequence) {
             return finish(walk, wal, files, &chain, Some(start));
         }
     }
     let chain = chain::chain(disk, wal, &files, newest, None, first)?;
-    let walk = replay(disk, &chain, None)?;
+    let walk = replay(disk, &chain, None, first)?;
     finish(walk, wal, files, &chain, None)
 }
 
@@ -191,9 +191,17 @@ fn checkpoints(
     Ok((ended.chain(newest.header.checkpoints).flatten().collect(), first))
 }
 
-fn replay(disk: &mut dyn Disk, chain: &[Link], from: Option<BatchPlace>) -> Result<Walk, WalError> {
+fn replay(
+    disk: &mut dyn Disk,
+    chain: &[Link],
+    from: Option<BatchPlace>,
+    first: SegmentNumber,
+) -> Result<Walk, WalError> {
     let whole = chain.first().is_some_and(|link| link.header.previous.is_none());
     let mut walk = Walk::new(from, whole);
+    // The batch that named `first` may follow a gap, in which case the replay discards it. The segments before `first` may
+    // have been removed nevertheless.
+    walk.first_segment = first;
     for (place, link) in chain.iter().enumerate() {
         // Batches past the end that the next segment's header records were truncated and must never come back.
         let end = chain.get(place + 1).and_then(|next| next.header.previous).map_or(u64::MAX, |p| p.end);
