@@ -224,7 +224,7 @@ impl SimNode {
             opened_core.share_entries([1, 64, usize::MAX][self.id.0 as usize % 3]);
             if self.old {
                 opened_core.limit_wire_version(OLD_WIRE_VERSION);
-            } else if boot % 4 == 0 {
+            } else if boot.is_multiple_of(4) {
                 // This version has all features but the compact messages, so restarts change the layout of a link's frames.
                 opened_core.limit_wire_version(8);
             }
