@@ -43,9 +43,10 @@ fn a_restart_counts_elapsed_time_and_ignores_wall_clock_jumps() {
     std::thread::sleep(Duration::from_secs(1));
     nodes.set_clock_offset(0, 3600);
     nodes.start_node(0);
+    // The node accounts for its downtime when it becomes the leader. A `READONLY` read before that may be stale.
+    let mut client = nodes.leader().1;
     assert_eq!(nodes.read(0, "get short"), "$-1");
     assert_alive(&nodes, "long", 100_000, since);
-    let mut client = nodes.leader().1;
     let now: u64 = client.request("time").split(' ').nth(2).unwrap().parse().unwrap();
     client.request(&format!("expireat long {}", now - 1));
     assert_eq!(client.request("exists long"), ":0", "absolute times follow the wall clock");
