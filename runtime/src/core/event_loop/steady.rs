@@ -28,9 +28,8 @@ impl Core {
         self.uses_shortcuts && cx.tracer.is_none() && !log.wal.is_full() && !watch.has_takeovers()
     }
 
-    /// Handles a compact message. `slot` was the slot of its group shortly before, and
-    /// is verified. Returns false if the general code must
-    /// handle the message.
+    /// Handles a compact message. `slot` was the slot of its group shortly before, and is verified. Returns false if
+    /// the general code must handle the message.
     #[inline(always)]
     pub(super) fn handle_steady_message(
         &mut self,
