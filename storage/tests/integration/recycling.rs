@@ -27,6 +27,7 @@ struct Log {
     freed: Vec<SimDisk>,
     /// The length of each file at the moment when it became a segment.
     segment_lengths: Vec<u64>,
+    created_files: usize,
 }
 
 impl Log {
@@ -35,11 +36,15 @@ impl Log {
         Log::on(SimDisk::new(), config(false))
     }
 
-    fn on(mut disk: SimDisk, base: WalConfig) -> Log {
-        let config = WalConfig { checkpoint_bytes: 300 << 10, spare_segments: 1, reserve_segments: 1, ..base };
+    fn on(disk: SimDisk, base: WalConfig) -> Log {
+        Log::with(disk, WalConfig { checkpoint_bytes: 300 << 10, spare_segments: 1, reserve_segments: 1, ..base })
+    }
+
+    fn with(mut disk: SimDisk, config: WalConfig) -> Log {
         let (wal, _) = Wal::open(&mut disk, config, 1).unwrap();
         let (model, freed, segment_lengths) = Default::default();
-        let mut log = Log { disk, wal, model, read_error: None, failed_reads: 0, freed, segment_lengths };
+        let mut log =
+            Log { disk, wal, model, read_error: None, failed_reads: 0, freed, segment_lengths, created_files: 0 };
         log.write(Step::Create(GROUP));
         log.write(Step::Create(FILLER));
         (1..=3).for_each(|index| log.append(1, index));
@@ -61,9 +66,13 @@ impl Log {
 
     /// Writes one batch that is garbage immediately.
     fn fill(&mut self) {
+        self.fill_with(50_000);
+    }
+
+    fn fill_with(&mut self, bytes: usize) {
         let filler = self.model.now.groups.iter().find(|held| held.group == FILLER).unwrap();
         let index = filler.last().index.next();
-        let entries = vec![entry(1, index.0, &[7; 50_000])];
+        let entries = vec![entry(1, index.0, &vec![7; bytes])];
         self.model.record(&mut self.wal, Step::Write { group: FILLER, hard_state: None, entries });
         self.write(Step::Compact(FILLER, index));
     }
@@ -100,6 +109,7 @@ impl Log {
                 self.failed_reads += 1;
                 return Err(IoError { operation: "read", errno });
             }
+            (IoOp::Create(_), _) => self.created_files += 1,
             (IoOp::Rename { from, .. }, _) => self.segment_lengths.push(self.disk.content(*from).unwrap().len() as u64),
             _ => {}
         }
@@ -312,4 +322,27 @@ fn segment_of_an_unusual_length_is_not_recycled() {
     log.segment_lengths.clear();
     log.fill_until_freed(3);
     assert!(log.segment_lengths.iter().all(|length| *length == SEGMENT_BYTES), "{:?}", log.segment_lengths);
+}
+
+/// The settings are the defaults, scaled to small segments. Such a log frees about four segments at once, and needs all of them again.
+#[test]
+fn log_with_little_live_data_recycles_every_segment() {
+    for live_entries in [0, 1, 3] {
+        let mut log = Log::with(SimDisk::new(), WalConfig { checkpoint_bytes: 4 * SEGMENT_BYTES, ..config(false) });
+        for index in 4..4 + live_entries {
+            log.write(Step::Write { group: GROUP, hard_state: None, entries: vec![entry(1, index, &[7; 50_000])] });
+        }
+        // Twice the live data, eight segments, and the opening reserve.
+        let bytes_max = 2 * live_entries * 50_000 + 9 * SEGMENT_BYTES;
+        for round in 0..1000 {
+            if round == 400 {
+                log.created_files = 0;
+            }
+            log.fill_with(10_000);
+            assert!(log.disk.used() <= bytes_max, "{} bytes with {live_entries} live entries", log.disk.used());
+        }
+        assert!(log.freed.len() > 30, "only {} segments were freed", log.freed.len());
+        assert_eq!(log.created_files, 0, "{live_entries} live entries");
+        log.assert_nothing_is_lost();
+    }
 }

@@ -167,8 +167,8 @@ impl Files {
         self.segments.range(segment + 1..).next().map(|(number, _)| *number)
     }
 
-    /// Frees a segment that has become garbage. Its file is kept for recycling while the log's files are smaller than
-    /// `bytes_wanted` plus one segment, and is removed otherwise.
+    /// Frees a segment that has become garbage. Its file is kept for recycling if few files are free, or if the log's files are
+    /// smaller than `bytes_wanted` plus one segment. Otherwise, it is removed.
     pub(crate) fn free_segment(&mut self, segment: u32, bytes_wanted: u64, config: &WalConfig, io: &mut Operations) {
         let Some(file) = self.segments.remove(&segment) else { return };
         self.open.retain(|open| *open != segment);
@@ -178,9 +178,11 @@ impl Files {
         }
         let path = path(self.wal, segment);
         // Several segments become free at once after each checkpoint, and the log needs all of them again before the
-        // next checkpoint.
+        // next checkpoint. With little live data, these are the spare segments. The reserve must not take their place, or
+        // the log would remove written files and then use new ones, which it has to zero-fill.
+        let free_max = config.reserve_segments + config.spare_segments.max(2);
         let used = self.bytes + self.free.len() as u64 * config.segment_bytes;
-        let is_wanted = self.free.len() < config.reserve_segments + 2 || used < bytes_wanted + config.segment_bytes;
+        let is_wanted = self.free.len() < free_max || used < bytes_wanted + config.segment_bytes;
         let is_own = SegmentNumber(u64::from(segment)) >= self.own_from || planted(Bug::EarlierFileReused);
         if is_wanted && is_own && file.bytes == config.segment_bytes && !planted(Bug::SourceFreedEarly) {
             self.add_free(path);
