@@ -122,6 +122,7 @@ pub(crate) fn start(
         .map_err(|error| OpenError::Disk { path: path.clone(), error })?;
     let found = Manifest::load(&mut disk).map_err(|error| OpenError::Manifest { path: path.clone(), error })?;
     found.as_ref().map_or(Ok(()), |manifest| check_manifest(manifest, config))?;
+    wal_dirs.lock_dirs(&mut lock)?;
     wal_dirs.create(config.cores, found.as_ref().map_or(&[], |manifest| &manifest.wals), random()? as u64)?;
     wal_dirs.lock(&mut lock)?;
     wal_dirs.stamp()?;

@@ -13,10 +13,11 @@ use crate::preflight::{DataDirLock, PreflightError};
 use crate::wal_stamps;
 use raftyard_storage::device;
 use raftyard_storage::io::{Directory, WalId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs;
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const LOG_TARGET: &str = "raftyard::wal_dirs";
@@ -87,6 +88,22 @@ impl<'a> WalDirs<'a> {
             }
             if let Some(warning) = device::durability_warning(dir) {
                 tracing::warn!(target: LOG_TARGET, "wal_dirs: {}: {warning}", dir.display());
+            }
+        }
+        Ok(())
+    }
+
+    /// Locks the directories for new logs. Nodes that start at the same time could otherwise share a directory, because neither
+    /// would see a log of the other. Both would then be rejected at their next startup.
+    pub(crate) fn lock_dirs(&self, lock: &mut DataDirLock) -> Result<(), PreflightError> {
+        let mut locked = BTreeSet::new();
+        for dir in self.dirs {
+            let failed = |error: io::Error| self.error(dir, error.kind(), error);
+            let metadata = fs::metadata(dir).map_err(failed)?;
+            if locked.insert((metadata.dev(), metadata.ino())) && !lock.extend_to(dir).map_err(failed)? {
+                let cause = "it is in use by another node; give each node separate directories, or stop the other node if \
+                             its data directory is a copy of this node's data directory";
+                return Err(self.error(dir, ErrorKind::ResourceBusy, cause));
             }
         }
         Ok(())

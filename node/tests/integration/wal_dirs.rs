@@ -193,3 +193,14 @@ fn a_log_can_move_into_the_data_directory_and_back() {
     std::os::unix::fs::symlink(host.path("b/log-1-moved"), host.path("data/wal-1")).expect("linked");
     host.assert_intact(2, &[]);
 }
+
+/// The first node has no log in `b`, like a node that is still starting.
+#[test]
+fn directory_of_a_running_node_is_rejected_even_if_it_has_no_log_yet() {
+    let host = Host::new();
+    let first = host.open("data", 1, &["a", "b", "a/../b"]).expect("a node may list a directory twice");
+    let error = host.open("other", 1, &["b"]).expect_err("the directory is in use").to_string();
+    assert!(error.contains("in use by another node"), "{error}");
+    first.shutdown().expect("the shutdown is clean");
+    host.open("data", 1, &["a", "b"]).expect("the rejected node has left no log behind");
+}
