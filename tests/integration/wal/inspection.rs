@@ -224,3 +224,17 @@ fn a_flipped_byte_is_found_with_its_batch_and_groups() {
     segment.write_all_at(b"g", at).expect("written");
     assert!(succeeded(&wal(&["verify"], dir.path())).contains("wal-0: intact"));
 }
+
+#[test]
+fn log_on_a_missing_drive_is_reported_with_the_target_of_its_link() {
+    let dir = scratch_dir();
+    open(dir.path()).shutdown().expect("the shutdown is clean");
+    let log = dir.path().join("wal-0");
+    std::fs::remove_dir_all(&log).expect("removed");
+    std::os::unix::fs::symlink(dir.path().join("drive/log-0-1"), &log).expect("linked");
+    for output in [wal(&["verify"], dir.path()), wal(&["inspect"], dir.path()), wal(&["dump", "--wal"], &log)] {
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{error}");
+        assert!(error.contains("drive/log-0-1, which does not exist; mount the drive"), "{error}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use raftyard_storage::device::ReadOnlyDisk;
-use raftyard_storage::io::WalId;
+use raftyard_storage::io::{Directory, WalId};
 use raftyard_storage::manifest::{Manifest, ManifestError};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -76,6 +76,7 @@ pub(super) struct SelectedLogs {
 impl Target {
     pub(super) fn find(&self) -> Result<SelectedLogs, TargetError> {
         let named = |source| TargetError::Directory { path: self.directory.clone(), source };
+        check_link(self.directory.clone())?;
         // Canonicalise the path, so that `.` has a name and a parent.
         let path = std::fs::canonicalize(&self.directory).map_err(named)?;
         if !path.is_dir() {
@@ -99,6 +100,7 @@ impl Target {
         let manifest = Manifest::read(&mut disk)
             .map_err(|source| TargetError::Manifest { path: self.directory.clone(), source })?
             .ok_or_else(|| TargetError::NoManifest { path: self.directory.clone() })?;
+        manifest.wals.iter().try_for_each(|wal| check_link(self.directory.join(Directory::Wal(*wal).to_string())))?;
         let live = is_live(&path);
         Ok(SelectedLogs {
             root: self.directory.clone(),
@@ -108,6 +110,13 @@ impl Target {
             live,
         })
     }
+}
+
+/// Fails if `path` is a link whose target does not exist.
+fn check_link(path: PathBuf) -> Result<(), TargetError> {
+    let (Ok(target), Ok(false)) = (std::fs::read_link(&path), path.try_exists()) else { return Ok(()) };
+    let cause = format!("links to {}, which does not exist; mount the drive that holds it", target.display());
+    Err(TargetError::Directory { path, source: std::io::Error::new(std::io::ErrorKind::NotFound, cause) })
 }
 
 /// Splits the path of a log into its parent directory and the log's id.
