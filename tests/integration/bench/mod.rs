@@ -180,11 +180,23 @@ fn report_warns_if_the_paced_baseline_cannot_keep_up() {
 }
 
 #[test]
-fn long_run_has_a_retention_budget_by_default() {
+fn paced_baseline_reports_its_rate_even_if_it_has_time_for_only_one_write() {
     let scratch = scratch_dir();
-    let output = run(scratch.path(), &["--long", "--groups", "2", "--duration", "200ms", "--warmup", "100ms"]);
-    let stdout = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && stdout.contains("67,108,864 B retained per core"), "{output:?}");
+    let flags = "--nodes 1 --groups 2 --rate 2 --arrivals fixed --duration 1s --warmup 50ms --no-pause";
+    let output = run(scratch.path(), &flags.split(' ').collect::<Vec<_>>());
+    assert!(String::from_utf8_lossy(&output.stdout).contains("write paced at 2.00/s"), "{output:?}");
+}
+
+#[test]
+fn long_run_has_a_retention_budget_unless_the_retention_of_groups_is_raised() {
+    let scratch = scratch_dir();
+    for (retention, has_budget) in [("", true), ("--retain-bytes 4194304", true), ("--retain-bytes 99000000", false)] {
+        let flags = format!("--long --groups 2 --duration 200ms --warmup 100ms {retention}");
+        let output = run(scratch.path(), &flags.split_whitespace().collect::<Vec<_>>());
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(stdout.contains("67,108,864 B retained per core"), has_budget, "{stdout}");
+    }
 }
 
 #[test]

@@ -219,8 +219,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, conflicts_with = "target")]
     pub(super) long: bool,
 
-    /// Size of the applied entries that each group's log retains. A lower value makes compaction start sooner [default:
-    /// the library's default, or 64 MiB per core with --long]
+    /// Size of the applied entries that each group's log retains. A lower value makes compaction start sooner. With
+    /// --long, each core also retains at most 64 MiB, unless this is above the default [default: the library's default]
     #[arg(long, value_name = "BYTES", conflicts_with = "target",
           value_parser = integer_in::<u64>(1..=NodeConfig::RETAIN_MAX))]
     pub(super) retain_bytes: Option<u64>,
@@ -311,9 +311,10 @@ impl BenchArgs {
         self.no_pause |= self.long;
     }
 
-    /// The retention budget of each core. Only a long run without `--retain-bytes` has a budget.
+    /// The retention budget of each core. A long run has a budget, unless `--retain-bytes` asks for more than the default.
     pub(super) fn retain_bytes_per_core(&self) -> Option<u64> {
-        (self.long && self.retain_bytes.is_none()).then_some(LONG_RETAIN_BYTES_PER_CORE)
+        let retains_more = self.retain_bytes.is_some_and(|bytes| bytes > NodeConfig::default().retain_bytes);
+        (self.long && !retains_more).then_some(LONG_RETAIN_BYTES_PER_CORE)
     }
 
     /// The exponent of a zipfian load. The default is the value that YCSB uses.

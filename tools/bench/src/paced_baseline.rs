@@ -64,12 +64,15 @@ impl PacedMeter {
             return Ok(None);
         }
         let files = (0..args.nodes).map(|writer| prepare(&directory.join(format!("paced-{writer}"))));
+        // The first write is due immediately, so a measurement must last a whole number of intervals to show the rate.
+        let wanted = (args.duration / 8).clamp(TIME_MIN, TIME_MAX);
+        let writes = (wanted.as_nanos() * u128::from(rate)).div_ceil(1_000_000_000) as u64;
         Ok(Some(PacedMeter {
             files: files.collect::<io::Result<_>>()?,
             rate,
             arrivals: args.arrivals,
             random: Random::new(args.seed),
-            time: (args.duration / 8).clamp(TIME_MIN, TIME_MAX),
+            time: Duration::from_secs(writes) / rate,
             measured_for: Duration::ZERO,
             samples: Vec::new(),
         }))
