@@ -1,13 +1,15 @@
 //! Measures replicated, durable writes without Raft. The threads, sockets and disk writes are those of `raftyard bench`, but
-//! there is no protocol and no group, and all writes in flight move in one lock-step round.
+//! there is no protocol, a group is only a block of memory, and all writes in flight move in one lock-step round.
 //!
 //! The CPU time per write estimates the least that any implementation needs. The latency is such an estimate only for one
 //! node, because a round waits for all nodes and not for a majority.
 //! `cargo run --release -p raftyard-benches --bin bare -- --help`
 
+mod groups;
 mod node;
 
 use clap::Parser;
+use groups::Groups;
 use node::{Node, RECORD_HEADER_BYTES};
 use raftyard_benches::cpu::cpu_time;
 use raftyard_benches::log::Failure;
@@ -15,6 +17,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
+
+/// The allocator of `raftyard bench`. It uses huge pages, which make cache misses cheaper.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Maximum size of the values of one round.
 const ROUND_BYTES_MAX: usize = 16 << 20;
@@ -32,6 +38,12 @@ struct Options {
     /// Size of each value
     #[arg(long, value_name = "BYTES", default_value_t = 128)]
     value_bytes: u32,
+    /// Number of groups, of which each write changes one on every node
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    groups: u32,
+    /// Size of the state of a group on one node
+    #[arg(long, value_name = "BYTES", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    state_bytes: u16,
     /// Start this many rounds per second, instead of starting each round when the previous one has completed
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
@@ -68,7 +80,13 @@ fn run(options: &Options) -> Result<(), Failure> {
         let (sender, rounds) = mpsc::channel::<Vec<u8>>();
         let completed = completed.clone();
         requests.push(sender);
-        std::thread::spawn(move || rounds.iter().try_for_each(|values| completed.send(node.replicate(&values))));
+        let mut groups = Groups::new(options.groups as usize, usize::from(options.state_bytes));
+        std::thread::spawn(move || {
+            rounds.iter().try_for_each(|values| {
+                groups.update(writes);
+                completed.send(node.replicate(&values))
+            })
+        });
     }
     let round = || -> Result<(), Failure> {
         for (node, bytes) in requests.iter().zip(&shares) {
