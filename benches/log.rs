@@ -30,8 +30,8 @@ pub struct Log {
     pub submitted_bytes: u64,
     /// Number of batches submitted to the device.
     pub batches: u64,
-    /// Total size of the submitted batches.
-    pub batch_bytes: u64,
+    /// Number of files that were created.
+    pub created_files: u64,
 }
 
 impl Log {
@@ -47,7 +47,7 @@ impl Log {
             disk.register_eventfd(notifier.as_fd())?;
         }
         let members = Configuration::new(vec![Member { replica: REPLICA, node: NodeId(1) }])?;
-        Ok((Log { wal, disk, members, notifier, submitted_bytes: 0, batches: 0, batch_bytes: 0 }, recovered))
+        Ok((Log { wal, disk, members, notifier, submitted_bytes: 0, batches: 0, created_files: 0 }, recovered))
     }
 
     /// Returns the eventfd that wakes the log's thread, if there is one.
@@ -99,8 +99,8 @@ impl Log {
                 IoOp::Write { buffer, .. } => {
                     self.submitted_bytes += buffer.len() as u64;
                     self.batches += 1;
-                    self.batch_bytes += buffer.len() as u64;
                 }
+                IoOp::Create(_) => self.created_files += 1,
                 IoOp::Zero { len, .. } => self.submitted_bytes += len,
                 _ => {}
             }

@@ -29,9 +29,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// A round of Raftyard's log stops after writing this many bytes, because the benchmark reclaims no space.
-const ROUND_BYTES_MAX: u64 = 3 << 29;
-
 fn main() -> ExitCode {
     match run(Options::parse()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -73,8 +70,9 @@ fn run(options: Options) -> Result<(), Failure> {
 fn print_legend(options: &Options) {
     println!(
         "{} rounds of {} s per side after {} s of warm-up; medians, ratios within a round\n\
-         raftyard: one thread owns the log and its device, and writers are tasks on it, as in a node\n\
+         raftyard: one thread owns the log and its device, and writers are tasks on it, as in a node; {}\n\
          raft-engine 0.4: every writer is a thread, as its API requires; sync on every write, {}\n\
+         device: bare durable writes to written blocks; a new file is zero-filled 256 KiB ahead of the writes\n\
          CPU: us of this process, kernel time included; machine: us of the whole machine, the kernel's own threads and \
          other processes included\n\
          elsewhere: share of the machine's CPU time that this process didn't get; rounds in which other processes used much of \
@@ -83,6 +81,7 @@ fn print_legend(options: &Options) {
         options.rounds,
         options.seconds,
         options.warmup,
+        if options.recycled { "recycled segments" } else { "new segments" },
         if options.rival_unfilled { "new files" } else { "files filled beforehand" },
     );
 }
@@ -120,6 +119,7 @@ impl Bench<'_> {
         self.bar.tick();
         sample::wait_for_quiet(Duration::from_secs(self.options.patience.into()));
         report.floor.push(baseline::run(&self.baseline_file, BLOCK_BYTES, self.options)?);
+        report.floor_of_new_file.push(baseline::run_on_new_file(self.options)?);
         if round.is_multiple_of(2) {
             report.ours.push(self.side(ours::run, &case)?);
             report.rival.push(self.side(rival::run, &case)?);

@@ -57,6 +57,11 @@ pub(crate) struct Options {
     /// Do not prefill raft-engine's files, which is its default
     #[arg(long)]
     pub(crate) rival_unfilled: bool,
+
+    /// Write and compact 1 GiB before each round, so that Raftyard's log reuses its segments as it does in a long run. A round ends
+    /// early if it uses up these segments
+    #[arg(long)]
+    pub(crate) recycled: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize)]

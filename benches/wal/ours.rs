@@ -1,9 +1,9 @@
 //! Runs Raftyard's log with every writer as a task on the log's thread, as in a node.
 
-use crate::ROUND_BYTES_MAX;
 use crate::case::{Case, Payloads, Writer};
 use crate::options::{Options, Wake};
 use crate::sample::{Mark, Sample, latencies, record_latency};
+use bytes::Bytes;
 use hdrhistogram::Histogram;
 use raftyard_benches::log::{Failure, Log};
 use raftyard_raft::GroupId;
@@ -12,6 +12,12 @@ use raftyard_storage::wal::{BatchSeq, WalConfig};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Instant;
+
+/// A round stops after writing this many bytes.
+const ROUND_BYTES_MAX: u64 = 3 << 29;
+/// Segments become free after checkpoints, and a log writes four checkpoints for this many bytes.
+const AGEING_BYTES: u64 = 1 << 30;
+const AGEING_ENTRY_BYTES: usize = 512 << 10;
 
 /// Opens a log in a new directory, and creates all groups that the case writes to.
 pub(crate) fn open(dir: &Path, options: &Options, case: &Case, wake: Wake) -> Result<Log, Failure> {
@@ -22,8 +28,36 @@ pub(crate) fn open(dir: &Path, options: &Options, case: &Case, wake: Wake) -> Re
         ..WalConfig::new(WalId(0))
     };
     let (mut log, _) = Log::open(dir, config, wake == Wake::Eventfd)?;
-    log.create_groups(case.groups.max(case.writers))?;
+    let groups = case.groups.max(case.writers);
+    log.create_groups(groups + u64::from(options.recycled))?;
+    if options.recycled {
+        age(&mut log, groups + 1)?;
+    }
     Ok(log)
+}
+
+/// Writes large entries to a spare group and compacts them. Stops when the log has just freed several segments for reuse.
+fn age(log: &mut Log, group: u64) -> Result<(), Failure> {
+    let data = Bytes::from(vec![7; AGEING_ENTRY_BYTES]);
+    for index in 1.. {
+        while !log.has_room() {
+            log.turn()?;
+        }
+        let before = log.wal.usage().segments;
+        log.record((group, index, data.clone()));
+        log.compact(group, index);
+        log.settle()?;
+        if log.submitted_bytes >= AGEING_BYTES && log.wal.usage().segments < before {
+            break;
+        }
+    }
+    (log.submitted_bytes, log.created_files) = (0, 0);
+    Ok(())
+}
+
+/// Whether a round must end early. A round compacts nothing, so it can use up the disk or the recycled segments.
+pub(crate) fn is_used_up(log: &Log, options: &Options) -> bool {
+    log.submitted_bytes >= ROUND_BYTES_MAX || (options.recycled && log.created_files > 0)
 }
 
 /// The counters of a log at the start of the measured window.
@@ -42,20 +76,24 @@ pub(crate) struct Counted {
 }
 
 impl Window {
-    pub(crate) fn begin(log: &Log) -> Window {
-        Window {
+    pub(crate) fn begin(log: &Log, options: &Options) -> Result<Window, Failure> {
+        if is_used_up(log, options) {
+            return Err("the warm-up used up the log's space for one round; lower --warmup".into());
+        }
+        Ok(Window {
             begin: Mark::now(),
             submitted_bytes: log.submitted_bytes,
             batches: log.batches,
-            batch_bytes: log.batch_bytes,
-        }
+            batch_bytes: log.wal.batch_bytes(),
+        })
     }
 
     pub(crate) fn end(&self, log: &Log) -> Counted {
         Counted {
             marks: (self.begin, Mark::now()),
             submitted_bytes: log.submitted_bytes - self.submitted_bytes,
-            batch_bytes_mean: (log.batch_bytes - self.batch_bytes) as f64 / (log.batches - self.batches).max(1) as f64,
+            batch_bytes_mean: (log.wal.batch_bytes() - self.batch_bytes) as f64
+                / (log.batches - self.batches).max(1) as f64,
         }
     }
 }
@@ -106,9 +144,9 @@ pub(crate) fn run(case: &Case, options: &Options, payloads: &Payloads, dir: &Pat
         match &window {
             None if now - begin >= options.warmup() => {
                 latencies.reset();
-                window = Some((now, Window::begin(&log)));
+                window = Some((now, Window::begin(&log, options)?));
             }
-            Some((since, window)) if now - *since >= options.window() || log.submitted_bytes >= ROUND_BYTES_MAX => {
+            Some((since, window)) if now - *since >= options.window() || is_used_up(&log, options) => {
                 return Ok(window.end(&log).sample(&latencies, case));
             }
             _ => {}

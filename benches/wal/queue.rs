@@ -1,7 +1,6 @@
 //! Runs Raftyard's log with writers on other threads. Each writer sends its entries to the log's thread through a queue, and
 //! sleeps until it is woken. A node does not work like this; the benchmark shows the cost of crossing threads.
 
-use crate::ROUND_BYTES_MAX;
 use crate::case::{Case, Payloads, Writer};
 use crate::options::{Options, Wake};
 use crate::ours::{self, Counted, Window};
@@ -104,9 +103,9 @@ fn serve(log: &mut Log, shared: &Shared, options: &Options) -> Result<Counted, F
         match &window {
             None if begin.elapsed() >= options.warmup() => {
                 shared.is_measuring.store(true, Ordering::SeqCst);
-                window = Some((Instant::now(), Window::begin(log)));
+                window = Some((Instant::now(), Window::begin(log, options)?));
             }
-            Some((since, window)) if since.elapsed() >= options.window() || log.submitted_bytes >= ROUND_BYTES_MAX => {
+            Some((since, window)) if since.elapsed() >= options.window() || ours::is_used_up(log, options) => {
                 return Ok(window.end(log));
             }
             _ => {}

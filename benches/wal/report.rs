@@ -33,6 +33,8 @@ pub(crate) struct CaseReport {
     pub(crate) queue: Vec<Sample>,
     /// The device baseline with 4 KiB writes.
     pub(crate) floor: Vec<Sample>,
+    /// The device baseline with 4 KiB writes to a new file, which has to be zero-filled like a new log.
+    pub(crate) floor_of_new_file: Vec<Sample>,
     /// The device baseline with writes of this case's batch size.
     pub(crate) floor_of_batch: Vec<Sample>,
     /// The rounds that the table uses: the rounds in which the host was quiet, or all rounds if there was none.
@@ -65,6 +67,7 @@ impl CaseReport {
             rival: Vec::new(),
             queue: Vec::new(),
             floor: Vec::new(),
+            floor_of_new_file: Vec::new(),
             floor_of_batch: Vec::new(),
             rounds: Vec::new(),
             quiet: true,
@@ -127,7 +130,12 @@ impl fmt::Display for CaseReport {
             cells.extend((s.write_bytes > 0.0).then(|| thousands(s.write_bytes.round() as u64)));
             row(f, name, &cells)?;
         }
-        for (name, samples) in [("device, 4 KiB", &self.floor), ("device, a batch", &self.floor_of_batch)] {
+        let baselines = [
+            ("device, 4 KiB", &self.floor),
+            ("device, 4 KiB, new file", &self.floor_of_new_file),
+            ("device, a batch", &self.floor_of_batch),
+        ];
+        for (name, samples) in baselines {
             let s = self.medians(samples);
             let mut cells = cells(&s, 1.0).to_vec();
             cells.extend([String::new(), thousands(s.write_bytes.round() as u64)]);
