@@ -6,35 +6,67 @@ use raftyard_raft::GroupId;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 
+/// Marks an id without a group in [`GroupIndex::dense`].
+const VACANT: Slot = Slot::MAX;
+/// The array of slots grows to at most this many ids per group. With consecutive ids, that is enough for a node with 16 cores.
+const DENSE_IDS_PER_GROUP_MAX: u64 = 32;
+
 /// The groups of a core.
 #[derive(Debug, Default)]
 pub(in crate::core) struct GroupIndex {
-    slots: FxHashMap<GroupId, Slot>,
-    /// Invariant: holds the same groups as `slots`.
+    /// The slots of the groups with low ids, indexed by id. Most programs number their groups consecutively. The array is then much
+    /// smaller than a hash table, and a lookup has at most one cache miss instead of two.
+    dense: Vec<Slot>,
+    /// The slots of the groups whose ids are beyond `dense`.
+    sparse: FxHashMap<GroupId, Slot>,
+    /// Invariant: holds the same groups as `dense` and `sparse` together.
     in_order: BTreeMap<GroupId, Slot>,
 }
 
 impl GroupIndex {
+    #[inline(always)]
     pub(in crate::core) fn get(&self, group: &GroupId) -> Option<&Slot> {
-        self.slots.get(group)
+        match self.dense.get(position(*group)) {
+            Some(&VACANT) => None,
+            Some(slot) => Some(slot),
+            None => self.sparse.get(group),
+        }
     }
 
     pub(in crate::core) fn contains_key(&self, group: &GroupId) -> bool {
-        self.slots.contains_key(group)
+        self.get(group).is_some()
     }
 
     pub(in crate::core) fn insert(&mut self, group: GroupId, slot: Slot) {
-        self.slots.insert(group, slot);
         self.in_order.insert(group, slot);
+        match self.dense.get_mut(position(group)) {
+            Some(element) => *element = slot,
+            None => _ = self.sparse.insert(group, slot),
+        }
+        self.extend_dense();
+    }
+
+    /// Moves groups into the array, as far as the number of groups allows. The result does not depend on the order of insertions.
+    fn extend_dense(&mut self) {
+        let limit = self.len() as u64 * DENSE_IDS_PER_GROUP_MAX;
+        let beyond = self.in_order.range(GroupId(self.dense.len() as u64)..);
+        for (group, &slot) in beyond.take_while(|(group, _)| group.0 < limit) {
+            self.sparse.remove(group);
+            self.dense.resize(position(*group), VACANT);
+            self.dense.push(slot);
+        }
     }
 
     pub(in crate::core) fn remove(&mut self, group: &GroupId) {
-        self.slots.remove(group);
         self.in_order.remove(group);
+        match self.dense.get_mut(position(*group)) {
+            Some(element) => *element = VACANT,
+            None => _ = self.sparse.remove(group),
+        }
     }
 
     pub(in crate::core) fn len(&self) -> usize {
-        self.slots.len()
+        self.in_order.len()
     }
 
     pub(in crate::core) fn keys(&self) -> impl Iterator<Item = &GroupId> {
@@ -47,6 +79,11 @@ impl GroupIndex {
         let range = (first <= last).then(|| self.in_order.range(first..=last));
         range.into_iter().flatten().map(|(&group, &slot)| (group, slot))
     }
+}
+
+#[inline(always)]
+fn position(group: GroupId) -> usize {
+    usize::try_from(group.0).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]
@@ -64,5 +101,31 @@ mod tests {
         assert_eq!(between(2, 7), [(GroupId(2), 1), (GroupId(7), 0)]);
         assert_eq!(between(1, u64::MAX).len(), index.len());
         assert_eq!(between(9, 2), [], "an inverted range from a peer is empty");
+    }
+
+    #[test]
+    fn lookups_match_a_map_while_groups_move_into_the_array() {
+        let (mut index, mut expected, mut random) =
+            (GroupIndex::default(), BTreeMap::new(), raftyard_testkit::Rng::new(1));
+        let ids: Vec<GroupId> = (1..200).map(|n| n * n).chain([1 << 32, u64::MAX]).map(GroupId).collect();
+        for slot in 0..2000 {
+            let group = ids[random.index(ids.len())];
+            if random.chance(70) {
+                index.insert(group, slot);
+                expected.insert(group, slot);
+            } else {
+                index.remove(&group);
+                expected.remove(&group);
+            }
+            assert!(ids.iter().all(|group| index.get(group) == expected.get(group)), "step {slot}");
+        }
+        assert!((1000..=ids.len() * DENSE_IDS_PER_GROUP_MAX as usize).contains(&index.dense.len()));
+    }
+
+    #[test]
+    fn consecutive_ids_need_no_hash_table_even_if_they_are_inserted_in_descending_order() {
+        let mut index = GroupIndex::default();
+        (1..=1000).rev().for_each(|id| index.insert(GroupId(id), id as Slot));
+        assert_eq!((index.dense.len(), index.sparse.len()), (1001, 0));
     }
 }
