@@ -1,6 +1,10 @@
 //! Derives one CRC32C from another, so that the bytes of a long record are checksummed only once. The `crc32c` crate
 //! can combine checksums too, but it builds matrices for each call, which takes longer than reading the bytes again.
 
+mod cache;
+
+pub use cache::ChecksumCache;
+
 /// The CRC32C polynomial without its leading term. In this module, the highest bit is the coefficient of x^0.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 /// The polynomial 1.
@@ -8,7 +12,8 @@ const ONE: u32 = 1 << 31;
 
 /// Returns `crc32c_append(checksum, bytes)` without reading the `len` bytes again, if the result of appending the same
 /// bytes to another checksum is known. `before` is that other checksum, and `after` is the result.
-pub(crate) fn append_known(checksum: u32, len: usize, before: u32, after: u32) -> u32 {
+#[must_use]
+pub fn append_known(checksum: u32, len: usize, before: u32, after: u32) -> u32 {
     /// For each `n`, the factor by which 2^n appended bytes multiply a checksum.
     const FACTORS: [u32; usize::BITS as usize] = {
         let mut factors = [power_of_x(8); usize::BITS as usize];
@@ -54,7 +59,7 @@ mod tests {
     use super::*;
     use crc32c::crc32c_append;
 
-    fn noise(len: usize) -> Vec<u8> {
+    pub(super) fn noise(len: usize) -> Vec<u8> {
         (0..len as u32).map(|at| (at.wrapping_mul(0x9e37_79b9).rotate_left(at % 31) >> 13) as u8).collect()
     }
 

@@ -6,7 +6,7 @@
 
 pub mod aligned;
 mod atomic_file;
-mod checksum;
+pub mod checksum;
 mod deprecated;
 pub mod device;
 pub mod format;

@@ -13,6 +13,7 @@ use super::shared::SharedEntries;
 use crate::identity::GroupIdentity;
 use bytes::Bytes;
 use raftyard_raft::{Body, Entry, EntryKind, GroupId, Instant, LogIndex, LogPosition, Message, ReplicaId, Term};
+use raftyard_storage::checksum::ChecksumCache;
 pub use reader::BatchReader;
 pub(crate) use reader::{Batch, CompactMessage};
 use rkyv::rancor::Failure;
@@ -22,7 +23,7 @@ use std::sync::LazyLock;
 
 /// An append of at least this size is the last message of its frame. The receiver can then keep the frame's buffer for the
 /// entries, instead of copying them out of it.
-pub(super) const LARGE_APPEND_BYTES: usize = 64 << 10;
+pub(crate) const LARGE_APPEND_BYTES: usize = 64 << 10;
 
 #[derive(Debug, Default, Archive, Serialize)]
 struct WireBatch {
@@ -133,7 +134,13 @@ impl BatchWriter {
 
     /// Adds a message in its compact form, which is `head`.
     #[inline(always)]
-    pub(crate) fn push_compact(&mut self, out: &mut Vec<u8>, head: Head, message: &Message<'_>) {
+    pub(crate) fn push_compact(
+        &mut self,
+        out: &mut Vec<u8>,
+        head: Head,
+        message: &Message<'_>,
+        checksums: &mut ChecksumCache,
+    ) {
         if self.start.is_none() {
             self.start = Some(start_frame(out));
         }
@@ -141,29 +148,34 @@ impl BatchWriter {
         if let Body::Append { entries, .. } = message.body {
             for entry in entries.0.iter().chain(entries.1) {
                 out.extend_from_slice(&length_prefix(&entry.data));
-                self.push_data(out, &entry.data);
+                self.push_data(out, &entry.data, checksums);
             }
         }
     }
 
     #[inline(always)]
-    fn push_data(&mut self, out: &mut Vec<u8>, data: &Bytes) {
+    fn push_data(&mut self, out: &mut Vec<u8>, data: &Bytes, checksums: &mut ChecksumCache) {
         if data.len() < self.shared_bytes_min {
             out.extend_from_slice(data);
         } else {
             self.open_shared_bytes += data.len();
-            self.shared.push(out.len(), data);
+            self.shared.push(out.len(), data, checksums);
         }
     }
 
     /// Adds a message. The data of its entries is copied straight into `out`, unless this writer shares it.
     pub fn push(&mut self, out: &mut Vec<u8>, message: &Message<'_>) {
+        self.push_archived(out, message, &mut ChecksumCache::new(usize::MAX));
+    }
+
+    /// Like [`push`](BatchWriter::push), but takes the checksums of shared entries from the cache.
+    pub(crate) fn push_archived(&mut self, out: &mut Vec<u8>, message: &Message<'_>, checksums: &mut ChecksumCache) {
         if self.start.is_none() {
             self.start = Some(start_frame(out));
         }
         if let Body::Append { entries, .. } = message.body {
             for entry in entries.0.iter().chain(entries.1) {
-                self.push_data(out, &entry.data);
+                self.push_data(out, &entry.data, checksums);
                 self.body_bytes += ENTRY_BYTES;
                 self.batch.entries.push(WireEntry {
                     term: entry.term.0,
@@ -417,8 +429,8 @@ mod tests {
         let (mut decoder, mut reader, mut received) =
             (crate::wire::Decoder::default(), BatchReader::default(), Vec::new());
         for bytes in stream.chunks(30_000) {
-            let read = |frame: Frame<'_>, buffer: Option<&Bytes>| {
-                let mut batch = reader.open(&frame)?.sharing(buffer);
+            let read = |frame: Frame<'_>, buffer: Option<&crate::wire::FrameBuffer>| {
+                let mut batch = reader.open(&frame)?.sharing(buffer.map(|buffer| &buffer.bytes));
                 while batch.read_without_entries()?.is_some() {
                     let data = batch.entries()[0].data.clone();
                     received.push((frame.payload.as_ptr_range().contains(&data.as_ptr()), data));
@@ -449,7 +461,8 @@ mod tests {
                     let entries: Vec<Entry> = (6..).zip(*sizes).map(entry).collect();
                     let body = Body::Append { previous: position(5, 2), commit: LogIndex(4), entries: (&entries, &[]) };
                     let (from, to) = (ReplicaId(2), ReplicaId(3));
-                    writer.push(&mut out, &Message { group: GroupId(1), from, to, term: Term(2), body });
+                    let message = Message { group: GroupId(1), from, to, term: Term(2), body };
+                    writer.push_archived(&mut out, &message, &mut ChecksumCache::new(40));
                     estimates.push(writer.open_bytes(&out));
                 }
                 writer.finish(&mut out);

@@ -211,7 +211,7 @@ mod tests {
         let mut push = |message: &Message<'_>| {
             let head = Head::of(identity, message);
             if let Some(head) = head {
-                writer.push_compact(&mut out, head, message);
+                writer.push_compact(&mut out, head, message, &mut raftyard_storage::checksum::ChecksumCache::new(1));
             } else {
                 writer.push(&mut out, message);
                 writer.push_head(message.group, identity);

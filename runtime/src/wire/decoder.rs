@@ -12,6 +12,15 @@ pub struct Decoder {
     ///
     /// Invariant: shorter than `bytes_max`, because a header that announces more is rejected.
     partial: Vec<u8>,
+    /// The CRC32C of the payload in `partial`, if the frame has large entries.
+    payload_checksum: u32,
+}
+
+/// The buffer in which a frame with large entries was assembled.
+pub(crate) struct FrameBuffer {
+    pub(crate) bytes: Bytes,
+    /// The CRC32C of the frame's payload alone.
+    pub(crate) payload_checksum: u32,
 }
 
 impl Decoder {
@@ -34,14 +43,14 @@ impl Decoder {
         &mut self,
         mut bytes: &[u8],
         bytes_max: usize,
-        mut each: impl FnMut(Frame<'_>, Option<&Bytes>) -> Result<(), E>,
+        mut each: impl FnMut(Frame<'_>, Option<&FrameBuffer>) -> Result<(), E>,
     ) -> Result<(), E> {
         // Copy only the bytes that the partial frame lacks: first the rest of its header, then the rest of the frame.
         while !self.partial.is_empty() && !bytes.is_empty() {
             let missing = frame_len(&self.partial) - self.partial.len();
             let (part, rest) = bytes.split_at(missing.min(bytes.len()));
             self.partial.reserve(missing.min(PARTIAL_KEPT_BYTES));
-            self.partial.extend_from_slice(part);
+            self.buffer(part);
             bytes = rest;
             self.read_partial(bytes_max, &mut each)?;
         }
@@ -53,24 +62,42 @@ impl Decoder {
                 self.partial = Vec::with_capacity(capacity);
             }
             self.partial.reserve(capacity);
-            self.partial.extend_from_slice(rest);
+            self.payload_checksum = 0;
+            self.buffer(rest);
         }
         Ok(())
+    }
+
+    /// Adds bytes to the partial frame. A large payload is checksummed now, while its bytes are in the CPU's cache.
+    fn buffer(&mut self, bytes: &[u8]) {
+        let start = self.partial.len();
+        self.partial.extend_from_slice(bytes);
+        if let Some((payload, _)) = part_lengths(&self.partial).filter(|_| has_large_entries(&self.partial)) {
+            let [from, to] = [HEADER_BYTES, HEADER_BYTES + payload].map(|at| at.saturating_sub(start).min(bytes.len()));
+            self.payload_checksum = crc32c::crc32c_append(self.payload_checksum, &bytes[from..to]);
+        }
     }
 
     /// Passes on the buffered frame if it is complete.
     fn read_partial<E: From<FrameError>>(
         &mut self,
         bytes_max: usize,
-        each: &mut impl FnMut(Frame<'_>, Option<&Bytes>) -> Result<(), E>,
+        each: &mut impl FnMut(Frame<'_>, Option<&FrameBuffer>) -> Result<(), E>,
     ) -> Result<(), E> {
         let len = frame_len(&self.partial);
         if self.partial.len() == len && self.partial.capacity() == len && has_large_entries(&self.partial) {
-            let buffer = Bytes::from(std::mem::take(&mut self.partial));
-            read_frames(&buffer, bytes_max, |frame| each(frame, Some(&buffer)))?;
-            self.partial = buffer.try_into_mut().map(Vec::from).unwrap_or_default();
-        } else if read_frames(&self.partial, bytes_max, |frame| each(frame, None))? == 0 {
-            return Ok(());
+            let buffer = FrameBuffer {
+                bytes: Bytes::from(std::mem::take(&mut self.partial)),
+                payload_checksum: self.payload_checksum,
+            };
+            if let Some((frame, _)) = Frame::parse_with(&buffer.bytes, bytes_max, Some(buffer.payload_checksum))? {
+                each(frame, Some(&buffer))?;
+            }
+            self.partial = buffer.bytes.try_into_mut().map(Vec::from).unwrap_or_default();
+        } else {
+            let known = has_large_entries(&self.partial).then_some(self.payload_checksum);
+            let Some((frame, _)) = Frame::parse_with(&self.partial, bytes_max, known)? else { return Ok(()) };
+            each(frame, None)?;
         }
         self.partial.clear();
         if self.partial.capacity() > PARTIAL_KEPT_BYTES {
@@ -177,6 +204,33 @@ mod tests {
             decoder.feed::<FrameError>(&frame[..first], 256, |_| Ok(())).unwrap();
             let result = decoder.feed::<FrameError>(&frame[first..1000], 256, |_| Ok(()));
             assert!(matches!(result, Err(FrameError::TooLarge { .. })) && decoder.partial.capacity() <= 256);
+        }
+    }
+
+    #[test]
+    fn large_frame_is_verified_wherever_the_reads_divide_it() {
+        let frame = frame_of(LARGE_APPEND_BYTES);
+        let expected = crc32c::crc32c(&frame[HEADER_BYTES..][..LARGE_APPEND_BYTES]);
+        let count_frames = |decoder: &mut Decoder, reads: [&[u8]; 2]| {
+            let mut count = 0;
+            for bytes in reads {
+                decoder.feed_shared(bytes, usize::MAX, |_, buffer| {
+                    assert!(buffer.is_none_or(|buffer| buffer.payload_checksum == expected));
+                    count += 1;
+                    Ok::<_, FrameError>(())
+                })?;
+            }
+            Ok(count)
+        };
+        let mut decoder = Decoder::default();
+        for cut in (1..HEADER_BYTES + 3).chain([1000]).chain(frame.len() - 3..frame.len()) {
+            assert_eq!(count_frames(&mut decoder, frame.split_at(cut).into()), Ok(1), "cut at {cut}");
+            for flipped in [HEADER_BYTES, 1000, frame.len() - 2, frame.len() - 1] {
+                let mut corrupt = frame.clone();
+                corrupt[flipped] ^= 1;
+                let result = count_frames(&mut Decoder::default(), corrupt.split_at(cut).into());
+                assert_eq!(result, Err(FrameError::Checksum), "cut at {cut}, byte {flipped} flipped");
+            }
         }
     }
 }

@@ -6,6 +6,7 @@
 //! after a corrupt length, the receiver would wait for bytes that never come, and process no other frame meanwhile.
 
 use super::shared::SharedEntries;
+use raftyard_storage::checksum::append_known;
 
 /// The version in the header of every frame. A connection that uses a different version is closed.
 pub const WIRE_VERSION: u8 = 5;
@@ -155,7 +156,7 @@ pub(super) fn finish_shared_frame(
     let check = header_check(header);
     header[CHECK_AT..CHECK_AT + 2].copy_from_slice(&check.to_le_bytes());
     header[CRC_AT..].fill(0);
-    let crc = shared.slices_from(out, start).fold(0, crc32c::crc32c_append);
+    let crc = shared.checksum_from(out, start);
     out[start + CRC_AT..start + HEADER_BYTES].copy_from_slice(&crc.to_le_bytes());
 }
 
@@ -166,6 +167,15 @@ impl<'a> Frame<'a> {
     /// # Errors
     /// Fails if the frame is invalid. The rest of the stream cannot be trusted after that.
     pub fn parse(bytes: &'a [u8], bytes_max: usize) -> Result<Option<(Frame<'a>, usize)>, FrameError> {
+        Frame::parse_with(bytes, bytes_max, None)
+    }
+
+    /// Like [`parse`](Frame::parse). The caller may pass the CRC32C that it has computed over the frame's payload.
+    pub(super) fn parse_with(
+        bytes: &'a [u8],
+        bytes_max: usize,
+        payload_checksum: Option<u32>,
+    ) -> Result<Option<(Frame<'a>, usize)>, FrameError> {
         let Some(header) = bytes.first_chunk::<HEADER_BYTES>() else {
             return check_start(bytes).map(|()| None);
         };
@@ -184,11 +194,14 @@ impl<'a> Frame<'a> {
         let Some(frame) = bytes.get(..len) else { return Ok(None) };
         let mut crc = crc32c::crc32c(&frame[..CRC_AT]);
         crc = crc32c::crc32c_append(crc, &[0; 4]);
-        crc = crc32c::crc32c_append(crc, &frame[HEADER_BYTES..]);
+        let (payload, body) = frame[HEADER_BYTES..].split_at(payload_len as usize);
+        crc = match payload_checksum {
+            Some(known) => crc32c::crc32c_append(append_known(crc, payload.len(), 0, known), body),
+            None => crc32c::crc32c_append(crc, &frame[HEADER_BYTES..]),
+        };
         if crc != read_u32(header, CRC_AT) {
             return Err(FrameError::Checksum);
         }
-        let (payload, body) = frame[HEADER_BYTES..].split_at(payload_len as usize);
         Ok(Some((Frame { kind, payload, body }, len)))
     }
 }

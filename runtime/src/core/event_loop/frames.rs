@@ -11,8 +11,9 @@ use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX}
 use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    Batch, BatchReader, Frame, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal, ReplacementAnswer,
-    ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId, Welcome,
+    Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal,
+    ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId,
+    Welcome,
 };
 use bytes::Bytes;
 use raftyard_raft::{Body, Entry, Instant, Member, Message, NodeId, Sender};
@@ -27,7 +28,12 @@ impl Core {
         let frame_bytes_max = if up { RECEIVED_BYTES_MAX } else { HANDSHAKE_BYTES_MAX };
         let mut reader = std::mem::take(&mut self.host.links.reader);
         let fed = decoder.feed_shared(bytes, frame_bytes_max, |frame, buffer| {
-            self.handle_frame(now, link, &frame, buffer, &mut reader)
+            self.handle_frame(now, link, &frame, buffer.map(|buffer| &buffer.bytes), &mut reader)?;
+            if let Some(FrameBuffer { bytes, payload_checksum }) = buffer.filter(|buffer| !buffer.bytes.is_unique()) {
+                // An entry has kept the buffer, and the log needs its checksum next.
+                self.host.links.checksums.insert(bytes.slice_ref(frame.payload), *payload_checksum);
+            }
+            Ok(())
         });
         self.host.links.reader = reader;
         match fed {

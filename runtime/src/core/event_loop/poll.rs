@@ -255,7 +255,12 @@ impl Core {
             group.stored.entry_bytes += bytes;
             self.admission.note_bytes(id, bytes);
             self.host.log.meter.note_appended(entries.0.len() + entries.1.len(), bytes);
-            let seq = self.host.log.wal.record_hinted(&mut group.wal_hint, id, replica, hard_state, entries);
+            let (wal, checksums) = (&mut self.host.log.wal, &mut self.host.links.checksums);
+            let seq = if checksums.covers(bytes as usize) {
+                wal.record_with_checksums(&mut group.wal_hint, id, replica, hard_state, entries, checksums)
+            } else {
+                wal.record_hinted(&mut group.wal_hint, id, replica, hard_state, entries)
+            };
             if let Some(tracer) = &mut self.host.cx.tracer {
                 tracer.note_recorded(seq, id, entries);
             }

@@ -172,6 +172,9 @@ fn record_and_send(
                 (left.len() + right.len(), bytes)
             }
         };
+        if links.checksums.covers(bytes) {
+            return false;
+        }
         stored.entry_bytes += bytes as u64;
         admission.note_bytes(group, bytes as u64);
         log.meter.note_appended(count, bytes as u64);

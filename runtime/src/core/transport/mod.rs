@@ -22,13 +22,14 @@ use crate::core::config::CoreConfig;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::Output;
 use crate::wire::{
-    BatchReader, BatchWriter, Decoder, FrameKind, Hello, Introduction, Purpose, SharedEntries, WIRE_VERSION_NEWEST,
-    format_descriptor,
+    BatchReader, BatchWriter, Decoder, FrameKind, Hello, Introduction, LARGE_APPEND_BYTES, Purpose, SharedEntries,
+    WIRE_VERSION_NEWEST, format_descriptor,
 };
 use accepted::Received;
 use hosting::Routes;
 use peers::Peer;
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
+use raftyard_storage::checksum::ChecksumCache;
 use raftyard_storage::incarnations::Incarnation;
 use raftyard_storage::wal::{BatchSeq, StoreId};
 use retired::Retired;
@@ -158,6 +159,8 @@ pub(super) struct Links {
     pub(super) format: u32,
     /// Taken out while a frame is read.
     pub(super) reader: BatchReader,
+    /// The checksums of the large entries that were sent, received or recorded in this turn.
+    pub(super) checksums: ChecksumCache,
 }
 
 impl Links {
@@ -212,6 +215,7 @@ impl Links {
             frame_bytes_max: config.frame_bytes_max,
             format: format_descriptor(),
             reader: BatchReader::default(),
+            checksums: ChecksumCache::new(LARGE_APPEND_BYTES),
         }
     }
 

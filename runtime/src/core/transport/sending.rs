@@ -5,14 +5,18 @@ use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    BatchWriter, FrameKind, HEADER_BYTES, Head, HeartbeatPart, Purpose, SharedEntries, finish_frame, start_frame,
+    BatchWriter, FrameKind, HEADER_BYTES, Head, HeartbeatPart, LARGE_APPEND_BYTES, Purpose, SharedEntries,
+    finish_frame, start_frame,
 };
 use raftyard_raft::{Body, GroupId, Message, NodeId};
+use raftyard_storage::checksum::ChecksumCache;
 use raftyard_storage::incarnations::LogMark;
 use std::collections::VecDeque;
 
 /// A send buffer that a burst has grown beyond this is freed.
 const BUFFER_KEPT_BYTES: usize = 4 << 20;
+/// The checksum of a smaller entry is never cached, even if the entry is shared.
+const CACHED_BYTES_MIN: usize = 1 << 10;
 
 impl Links {
     /// Puts a message into the send buffer for the core that hosts its group. Returns false if the message was dropped,
@@ -61,9 +65,9 @@ impl Links {
             out.writer.finish(&mut out.buffer);
         }
         match Head::of(identity, message).filter(|_| out.layout == MessageLayout::Heads) {
-            Some(head) => out.writer.push_compact(&mut out.buffer, head, message),
+            Some(head) => out.writer.push_compact(&mut out.buffer, head, message, &mut self.checksums),
             // The copy lets the compiler keep the fields of a compact message in registers.
-            None => out.put_archived(identity, &{ *message }, bytes),
+            None => out.put_archived(identity, &{ *message }, bytes, &mut self.checksums),
         }
         true
     }
@@ -155,6 +159,7 @@ impl Links {
 
     /// Hands the send buffers to the driver, one at a time for each connection.
     pub(in crate::core) fn flush(&mut self, outputs: &mut VecDeque<Output>) {
+        self.checksums.clear();
         if !self.shared.is_empty() {
             // A driver need not take the entries of a send that it drops because the link has closed.
             let is_queued =
@@ -178,6 +183,7 @@ impl Links {
     /// Leaves entries of at least `bytes_min` bytes out of the send buffers from now on.
     pub(in crate::core) fn share_entries(&mut self, bytes_min: usize) {
         self.shared_bytes_min = bytes_min;
+        self.checksums = ChecksumCache::new(bytes_min.clamp(CACHED_BYTES_MIN, LARGE_APPEND_BYTES));
         self.out.iter_mut().for_each(|out| out.writer.share_from(bytes_min));
     }
 
@@ -199,8 +205,14 @@ impl Links {
 impl OutLink {
     /// Adds a message of about `bytes` bytes in its rkyv form.
     #[inline(never)]
-    fn put_archived(&mut self, identity: GroupIdentity, message: &Message<'_>, bytes: usize) {
-        self.writer.push(&mut self.buffer, message);
+    fn put_archived(
+        &mut self,
+        identity: GroupIdentity,
+        message: &Message<'_>,
+        bytes: usize,
+        checksums: &mut ChecksumCache,
+    ) {
+        self.writer.push_archived(&mut self.buffer, message, checksums);
         match self.layout {
             MessageLayout::Plain => {}
             MessageLayout::Identities => self.writer.push_identity(identity),

@@ -220,7 +220,7 @@ impl SimCluster {
     }
 
     /// Simulates a power failure. The lowest bit of `random` decides whether data that is not durable survives.
-    pub(super) fn crash(&mut self, node: NodeId, random: u64) {
+    pub(crate) fn crash(&mut self, node: NodeId, random: u64) {
         self.stop(node, |disk| disk.crash(&mut || random));
     }
 

@@ -24,7 +24,7 @@ mod two_cores;
 
 pub(crate) use cluster::{CoreAddr, EIO, SimCluster};
 pub(crate) use delays::Traffic;
-pub(crate) use recorder::{PANIC_ONCE, uses_engines};
+pub(crate) use recorder::{PANIC_ONCE, Recorder, uses_engines};
 pub(crate) use requests::{
     PendingProposal, PendingRead, group_config, group_configs, group_on_core, groups_on_core, member, not_proposed,
     overload, try_response, unknown,

@@ -20,6 +20,8 @@ pub(crate) struct Network {
     pub(crate) buffers_sent: BTreeMap<Endpoint, u64>,
     /// The number of bytes that all endpoints have sent.
     pub(crate) bytes_sent: usize,
+    /// Maximum size of a read, for traffic that is neither delayed nor blocked. By default, each buffer is one read.
+    pub(crate) read_bytes_max: Option<usize>,
     /// The core that receives nothing. Its traffic collects in `undelivered`.
     pub(crate) blocked_receiver: Option<CoreAddr>,
     undelivered: Vec<(LinkId, Vec<u8>)>,
@@ -104,13 +106,17 @@ impl SimCluster {
         }
         let Some(&(to, remote_link)) = self.network.connections.get(&local) else { return };
         *self.network.buffers_sent.entry(local).or_default() += 1;
-        self.network.bytes_sent += buffer.len();
-        if self.delays.intercept(from, to, remote_link, &buffer) {
+        let shared = self.cores.get_mut(&from).expect("the sender is running").take_shared(link);
+        let sent = shared.slices(&buffer).collect::<Vec<_>>().concat();
+        self.network.bytes_sent += sent.len();
+        if self.delays.intercept(from, to, remote_link, &sent) {
             // `deliver_delayed` delivers the buffer.
         } else if self.network.blocked_receiver == Some(to) {
-            self.network.undelivered.push((remote_link, buffer.clone()));
+            self.network.undelivered.push((remote_link, sent));
         } else {
-            self.input(to, Input::Bytes { link: remote_link, bytes: &buffer });
+            for bytes in sent.chunks(self.network.read_bytes_max.unwrap_or(usize::MAX)) {
+                self.input(to, Input::Bytes { link: remote_link, bytes });
+            }
         }
         self.input(from, Input::Sent { link, buffer });
     }

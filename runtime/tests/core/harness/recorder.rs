@@ -117,7 +117,7 @@ impl Recorder {
 }
 
 impl Recorder {
-    pub(super) fn factory(&self, engines: bool, options: GroupOptions) -> Arc<dyn StateMachineFactory> {
+    pub(crate) fn factory(&self, engines: bool, options: GroupOptions) -> Arc<dyn StateMachineFactory> {
         let recorder = self.clone();
         if engines {
             Arc::new(ApplyThreads::new(0, move |group| Ok(recorder.open(group))).with_options(move |_| options))

@@ -6,7 +6,7 @@ use super::{
     KIND_STATE, Move, RECORD_HEADER_BYTES, STATE_BYTES, State,
 };
 use crate::aligned::AlignedBuf;
-use crate::checksum::append_known;
+use crate::checksum::{ChecksumCache, append_known};
 use crate::format::StoreId;
 use crate::format::field::put;
 use crc32c::{crc32c, crc32c_append};
@@ -48,7 +48,12 @@ impl GroupHead {
 
 /// Encodes a group record. This is the hot path, so the length is computed first and every field is written in place.
 #[inline(always)]
-pub(crate) fn encode_group(out: &mut AlignedBuf, head: GroupHead, entries: Entries<'_>) {
+pub(crate) fn encode_group(
+    out: &mut AlignedBuf,
+    head: GroupHead,
+    entries: Entries<'_>,
+    checksums: Option<&mut ChecksumCache>,
+) {
     const WITH_LAST: usize = RECORD_HEADER_BYTES + 56;
     const WITHOUT: usize = RECORD_HEADER_BYTES + 40;
     let count = entries.0.len() + entries.1.len();
@@ -74,7 +79,26 @@ pub(crate) fn encode_group(out: &mut AlignedBuf, head: GroupHead, entries: Entri
             (rest, next) = (after, next + 1);
         }
     }
-    sign(record);
+    match checksums {
+        Some(checksums) => sign_with_cache(record, WITHOUT, entries, checksums),
+        None => sign(record),
+    }
+}
+
+/// Like [`sign`], but takes the checksums of large entries from the cache. The first entry's head is at `entries_at`.
+fn sign_with_cache(record: &mut [u8], entries_at: usize, entries: Entries<'_>, checksums: &mut ChecksumCache) {
+    let (mut checksum, mut covered, mut end) = (0, 0, entries_at);
+    for Entry { data, .. } in entries.0.iter().chain(entries.1) {
+        let start = end + ENTRY_OVERHEAD_BYTES;
+        end = start + data.len();
+        if let Some(known) = checksums.checksum(data) {
+            checksum = append_known(crc32c_append(checksum, &record[covered..start]), data.len(), 0, known);
+            covered = end;
+        }
+    }
+    let checksum = crc32c_append(checksum, &record[covered..]);
+    debug_assert_eq!(checksum, crc32c(record));
+    put(record, CHECKSUM_AT, checksum.to_le_bytes());
 }
 
 /// Encodes a record of relocated entries. `entries` must yield exactly the entries in `indexes`, in order.

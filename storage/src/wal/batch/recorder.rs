@@ -3,6 +3,7 @@
 
 use super::{ActiveBatch, StateChange};
 use crate::aligned::AlignedBuf;
+use crate::checksum::ChecksumCache;
 use crate::format::record::{
     CHUNK_OVERHEAD_BYTES, Chunk, EntryIn, GroupHead, Move, MoveStep, RECORD_OVERHEAD_BYTES_MAX, encode_checkpoint,
     encode_chunk, encode_creation, encode_group, encode_move, encode_peer, encode_promise, encode_removal,
@@ -63,6 +64,7 @@ impl<'a> Recorder<'a> {
         (group, replica): (GroupId, ReplicaId),
         hard_state: Option<HardState>,
         entries: Entries<'_>,
+        checksums: Option<&mut ChecksumCache>,
     ) -> BatchSeq {
         let slot = self.index.resolve(hint, group, replica);
         let mut indexed = self.index.group_mut(slot);
@@ -81,7 +83,7 @@ impl<'a> Recorder<'a> {
             self.has_failed,
             group_bytes(entries),
             #[inline(always)]
-            |out| encode_group(out, head, entries),
+            |out| encode_group(out, head, entries, checksums),
         );
         if let Some(hard_state) = hard_state {
             known.hard_state = hard_state;

@@ -2,6 +2,7 @@
 //! index is ahead of the disk. [`Wal::released`] returns which batches are durable.
 
 use super::Wal;
+use crate::checksum::ChecksumCache;
 use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
 use crate::wal::batch::{Recorder, StateChange};
@@ -57,14 +58,30 @@ impl Wal {
     ) -> BatchSeq {
         match entries {
             ([only], []) if hard_state.is_none() => self.record_entry(hint, (group, replica), only),
-            _ => self.record_entries(hint, (group, replica), hard_state, entries),
+            _ => self.record_entries(hint, (group, replica), hard_state, entries, None),
         }
+    }
+
+    /// Like [`record_hinted`](Wal::record_hinted), but faster for large entries that the caller also sends or has received.
+    ///
+    /// # Panics
+    /// Panics in the same cases as [`record_group`](Wal::record_group).
+    pub fn record_with_checksums(
+        &mut self,
+        hint: &mut GroupHint,
+        group: GroupId,
+        replica: ReplicaId,
+        hard_state: Option<HardState>,
+        entries: Entries<'_>,
+        checksums: &mut ChecksumCache,
+    ) -> BatchSeq {
+        self.record_entries(hint, (group, replica), hard_state, entries, Some(checksums))
     }
 
     /// With a constant number of entries, the compiler removes all loops from this copy of the function.
     #[inline(never)]
     fn record_entry(&mut self, hint: &mut GroupHint, ids: (GroupId, ReplicaId), entry: &Entry) -> BatchSeq {
-        self.recorder().record_group(hint, ids, None, (std::slice::from_ref(entry), &[]))
+        self.recorder().record_group(hint, ids, None, (std::slice::from_ref(entry), &[]), None)
     }
 
     #[inline(never)]
@@ -74,8 +91,9 @@ impl Wal {
         ids: (GroupId, ReplicaId),
         hard_state: Option<HardState>,
         entries: Entries<'_>,
+        checksums: Option<&mut ChecksumCache>,
     ) -> BatchSeq {
-        self.recorder().record_group(hint, ids, hard_state, entries)
+        self.recorder().record_group(hint, ids, hard_state, entries, checksums)
     }
 
     /// Like [`prefetch`](Wal::prefetch), for the group to which [`record_hinted`](Wal::record_hinted) has set `hint`.

@@ -1,0 +1,98 @@
+//! Remembers the checksums of large entries between the frames and the record that contain them.
+
+use super::append_known;
+use bytes::Bytes;
+use crc32c::crc32c;
+
+/// Maximum number of buffers in the cache.
+const BUFFERS_MAX: usize = 64;
+
+/// The CRC32C checksums of large buffers that are in use.
+///
+/// A buffer is identified by its address. The cache holds a reference to each buffer, so that its bytes cannot change and its
+/// address cannot be reused. A core therefore calls [`clear`](Self::clear) at the end of every turn.
+#[derive(Debug)]
+pub struct ChecksumCache {
+    bytes_min: usize,
+    known: Vec<(Bytes, u32)>,
+}
+
+impl ChecksumCache {
+    /// Creates a cache for buffers of at least `bytes_min` bytes.
+    #[must_use]
+    pub const fn new(bytes_min: usize) -> ChecksumCache {
+        ChecksumCache { bytes_min, known: Vec::new() }
+    }
+
+    /// Returns whether a buffer of this size is large enough for the cache.
+    #[must_use]
+    #[inline(always)]
+    pub const fn covers(&self, bytes: usize) -> bool {
+        bytes >= self.bytes_min
+    }
+
+    /// Returns the checksum of `data`, or `None` if `data` is too small for the cache. Reads `data` only if it is neither a known
+    /// buffer nor most of the end of one. A large entry is the end of the payload in which it has arrived.
+    pub fn checksum(&mut self, data: &Bytes) -> Option<u32> {
+        if !self.covers(data.len()) {
+            return None;
+        }
+        let derived = self.known.iter().rev().find_map(|(buffer, checksum)| {
+            let (prefix, suffix) = buffer.split_at(buffer.len().checked_sub(data.len())?);
+            let is_useful = suffix.as_ptr() == data.as_ptr() && prefix.len() < suffix.len();
+            is_useful.then(|| append_known(0, data.len(), crc32c(prefix), *checksum))
+        });
+        Some(derived.unwrap_or_else(|| {
+            let checksum = crc32c(data);
+            self.insert(data.clone(), checksum);
+            checksum
+        }))
+    }
+
+    /// Adds a buffer whose checksum the caller has computed, unless the cache is full. A wrong checksum results in corrupt records.
+    pub fn insert(&mut self, buffer: Bytes, checksum: u32) {
+        if self.known.len() < BUFFERS_MAX {
+            self.known.push((buffer, checksum));
+        }
+    }
+
+    /// Drops all buffers.
+    #[inline]
+    pub fn clear(&mut self) {
+        self.known.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::noise;
+    use super::*;
+
+    #[test]
+    fn every_slice_of_a_known_buffer_gets_its_own_checksum() {
+        let (buffer, mut cache) = (Bytes::from(noise(40)), ChecksumCache::new(1));
+        for (start, end) in (0..40).flat_map(|start| (start + 1..=40).map(move |end| (start, end))) {
+            cache.insert(buffer.clone(), crc32c(&buffer));
+            assert_eq!(cache.checksum(&buffer.slice(start..end)), Some(crc32c(&buffer[start..end])), "{start}..{end}");
+        }
+        assert_eq!(cache.known.len(), BUFFERS_MAX);
+    }
+
+    #[test]
+    fn known_buffer_and_its_end_are_not_read_again() {
+        let (buffer, mut cache) = (Bytes::from(noise(1000)), ChecksumCache::new(100));
+        cache.insert(buffer.clone(), crc32c(&buffer) ^ 1);
+        assert_eq!(cache.checksum(&buffer), Some(crc32c(&buffer) ^ 1));
+        assert_eq!(cache.checksum(&buffer.slice(10..)), Some(crc32c(&buffer[10..]) ^ 1));
+        assert_eq!(cache.checksum(&buffer.slice(901..)), None);
+    }
+
+    #[test]
+    fn one_buffer_too_many_causes_only_one_miss() {
+        let mut cache = ChecksumCache::new(1);
+        let buffers: Vec<Bytes> = (0..=BUFFERS_MAX).map(|_| noise(10).into()).collect();
+        buffers.iter().for_each(|buffer| cache.insert(buffer.clone(), crc32c(buffer) ^ 1));
+        let misses = buffers.iter().filter(|buffer| cache.checksum(buffer) == Some(crc32c(buffer)));
+        assert_eq!(misses.count(), 1);
+    }
+}
