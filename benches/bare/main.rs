@@ -83,8 +83,8 @@ fn run(options: &Options) -> Result<(), Failure> {
         let mut groups = Groups::new(options.groups as usize, usize::from(options.state_bytes));
         std::thread::spawn(move || {
             rounds.iter().try_for_each(|values| {
-                groups.update(writes);
-                completed.send(node.replicate(&values))
+                groups.append(writes);
+                completed.send(node.replicate(&values).map(|()| groups.apply()))
             })
         });
     }

@@ -1,5 +1,5 @@
 //! One node without Raft. In each round, it sends its values to its peers, makes everyone's values durable with one
-//! write, and exchanges acknowledgements. It checksums the data when it sends, receives and writes it.
+//! write, and exchanges acknowledgements. It checksums each value once.
 
 use crc32c::crc32c;
 use raftyard_storage::aligned::AlignedBuf;
@@ -79,7 +79,6 @@ impl Node {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        black_box(crc32c(&self.batch));
         if self.offset + self.batch.len() > FILE_BYTES {
             self.offset = 0;
         }
