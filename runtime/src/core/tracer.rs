@@ -1,4 +1,4 @@
-//! Takes the timestamps of a [`Trace`] on one core. The tracer returns nothing to the core, so the core's behaviour never depends
+//! Takes the timestamps of a [`Trace`] on one core. The tracer returns no time to the core, so the core's behaviour never depends
 //! on the tracer's clock. All hooks are cold, so a core without a trace pays only one branch per hook.
 
 use crate::trace::{Trace, TracePoint};
@@ -52,6 +52,14 @@ impl Tracer {
         while let Some((_, group, index)) = self.recorded.pop_front_if(|(seq, ..)| *seq <= released) {
             self.trace.push(group, index, self.node, TracePoint::Durable, *now.get_or_insert_with(self.clock));
         }
+    }
+
+    /// Whether an append that extends the log of `raft` by `commands` entries, or an acknowledgement, may need a timestamp.
+    #[cold]
+    pub(super) fn may_stamp(&self, raft: &Raft, commands: usize) -> bool {
+        let last = raft.last().index.0;
+        let after = if commands > 0 { last } else { raft.commit().0 };
+        (after + 1..=last + commands as u64).any(|index| self.trace.samples(raft.group(), LogIndex(index)))
     }
 
     /// Call it before `raft` handles the message.

@@ -24,8 +24,8 @@ use raftyard_raft::{Entry, Instant};
 impl Core {
     /// Whether the state of the core allows the shortcuts. Neither a message for a steady group nor a poll can end that.
     pub(super) fn allows_shortcuts(&self) -> bool {
-        let Host { cx, log, watch, .. } = &self.host;
-        self.uses_shortcuts && cx.tracer.is_none() && !log.wal.is_full() && !watch.has_takeovers()
+        let Host { log, watch, .. } = &self.host;
+        self.uses_shortcuts && !log.wal.is_full() && !watch.has_takeovers()
     }
 
     /// Handles a compact message. `slot` was the slot of its group shortly before, and is verified. Returns false if
@@ -45,6 +45,12 @@ impl Core {
         if remote.cores > 1 && links.core_hosting(remote.from.node, head.group()) != Some(remote.core) {
             return false;
         }
+        // The general code takes the timestamps of messages.
+        let allows_shortcuts = allows_shortcuts
+            && cx.tracer.as_deref().is_none_or(|tracer| {
+                let commands = if let CompactMessage::Append(_, commands) = &message { commands.len() } else { 0 };
+                replicas.get(slot).is_some_and(|replica| !tracer.may_stamp(&replica.raft, commands))
+            });
         let applies = |replica: &Replica| replica.runs() && !replica.is_witness && replica.identity == head.identity();
         match message {
             CompactMessage::Acceptance(_) => replicas.try_message(
@@ -120,6 +126,9 @@ impl Core {
             let advanced = replica.raft.applied() > before;
             if advanced {
                 readers.note_replica_applied(replica);
+                if let Some(tracer) = &cx.tracer {
+                    tracer.note_applied(&replica.raft, before);
+                }
             }
             if replica.has_entries_to_apply() {
                 self.continue_applying(slot, advanced, turn.budget);
@@ -145,7 +154,7 @@ impl Core {
 /// must follow.
 #[inline(always)]
 fn record_and_send(
-    cx: &Context,
+    cx: &mut Context,
     log: &mut Log,
     links: &mut Links,
     admission: &mut Admission,
@@ -179,6 +188,9 @@ fn record_and_send(
         admission.note_bytes(group, bytes as u64);
         log.meter.note_appended(count, bytes as u64);
         log.wal.record_hinted(wal_hint, group, id, None, entries);
+        if let Some(tracer) = &mut cx.tracer {
+            tracer.note_recorded(batch, group, entries);
+        }
         recorded.note(slot, batch);
         (*batch_bytes, *last_batch) = (u32::try_from(taken + bytes).unwrap_or(u32::MAX), batch);
         let receipt = raft.hand_out_entries();
