@@ -194,11 +194,14 @@ struct Ready {
     address: SocketAddr,
 }
 
+const CONSECUTIVE_PORTS: &str =
+    "each core uses one consecutive replication port, so the ports of nodes on one host must be far enough apart";
+
 /// The reason why a core could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// Another process uses the port.
-    #[error("{address} is in use by another process (check the setting `listen`)")]
+    #[error("{address} is in use by another process (check the setting `listen`); {CONSECUTIVE_PORTS}")]
     PortInUse {
         /// The address.
         address: SocketAddr,
@@ -212,7 +215,7 @@ pub enum StartError {
         error: io::Error,
     },
     /// The core has bound its port, but can't listen on it.
-    #[error("core {} can't listen on its port: {error}", core.0)]
+    #[error("core {} can't listen on its port: {error}; {CONSECUTIVE_PORTS}", core.0)]
     Listen {
         /// The core.
         core: CoreId,
