@@ -10,11 +10,19 @@ const BUFFERS_MAX: usize = 64;
 /// The CRC32C checksums of large buffers that are in use.
 ///
 /// A buffer is identified by its address. The cache holds a reference to each buffer, so that its bytes cannot change and its
-/// address cannot be reused. A core therefore calls [`clear`](Self::clear) at the end of every turn.
+/// address cannot be reused. Call [`release_used`](Self::release_used) and [`clear`](Self::clear) to free that memory.
 #[derive(Debug)]
 pub struct ChecksumCache {
     bytes_min: usize,
-    known: Vec<(Bytes, u32)>,
+    known: Vec<Known>,
+}
+
+#[derive(Debug)]
+struct Known {
+    buffer: Bytes,
+    checksum: u32,
+    /// Whether the checksum of any part of the buffer was requested.
+    is_used: bool,
 }
 
 impl ChecksumCache {
@@ -37,27 +45,40 @@ impl ChecksumCache {
         if !self.covers(data.len()) {
             return None;
         }
-        let derived = self.known.iter().rev().find_map(|(buffer, checksum)| {
+        let derived = self.known.iter_mut().rev().find_map(|Known { buffer, checksum, is_used }| {
+            *is_used |= buffer.as_ptr_range().contains(&data.as_ptr());
             let (prefix, suffix) = buffer.split_at(buffer.len().checked_sub(data.len())?);
             let is_useful = suffix.as_ptr() == data.as_ptr() && prefix.len() < suffix.len();
             is_useful.then(|| append_known(0, data.len(), crc32c(prefix), *checksum))
         });
         Some(derived.unwrap_or_else(|| {
             let checksum = crc32c(data);
-            self.insert(data.clone(), checksum);
+            self.push(Known { buffer: data.clone(), checksum, is_used: true });
             checksum
         }))
     }
 
     /// Adds a buffer whose checksum the caller has computed, unless the cache is full. A wrong checksum results in corrupt records.
     pub fn insert(&mut self, buffer: Bytes, checksum: u32) {
+        self.push(Known { buffer, checksum, is_used: false });
+    }
+
+    fn push(&mut self, known: Known) {
         if self.known.len() < BUFFERS_MAX {
-            self.known.push((buffer, checksum));
+            self.known.push(known);
         }
     }
 
-    /// Drops all buffers.
+    /// Drops all buffers except those that were inserted and have not been used yet. A core calls this at the end of every turn. A
+    /// received entry thus keeps its checksum while it waits for space in a batch, and a proposer's buffer is never kept.
     #[inline]
+    pub fn release_used(&mut self) {
+        if !self.known.is_empty() {
+            self.known.retain(|known| !known.is_used);
+        }
+    }
+
+    /// Drops all buffers. Call this periodically, because a received entry may never be recorded.
     pub fn clear(&mut self) {
         self.known.clear();
     }
@@ -94,5 +115,17 @@ mod tests {
         buffers.iter().for_each(|buffer| cache.insert(buffer.clone(), crc32c(buffer) ^ 1));
         let misses = buffers.iter().filter(|buffer| cache.checksum(buffer) == Some(crc32c(buffer)));
         assert_eq!(misses.count(), 1);
+    }
+
+    #[test]
+    fn inserted_buffer_is_kept_until_a_part_of_it_is_used() {
+        let (payload, mut cache) = (Bytes::from(noise(200)), ChecksumCache::new(1));
+        cache.insert(payload.clone(), crc32c(&payload));
+        cache.release_used();
+        assert!(!payload.is_unique());
+        cache.checksum(&payload.slice(..100));
+        cache.checksum(&payload.slice(100..));
+        cache.release_used();
+        assert!(payload.is_unique());
     }
 }

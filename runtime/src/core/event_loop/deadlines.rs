@@ -18,6 +18,7 @@ impl Core {
         let heartbeat = self.next_heartbeat <= now;
         if heartbeat {
             self.next_heartbeat = self.host.cx.heartbeat_after(now);
+            self.host.links.checksums.clear();
         }
         if self.host.cx.phase == Phase::Failed {
             // A core whose log failed still sends the heartbeats of the node's other cores. Its connections are checked

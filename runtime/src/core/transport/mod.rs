@@ -159,7 +159,7 @@ pub(super) struct Links {
     pub(super) format: u32,
     /// Taken out while a frame is read.
     pub(super) reader: BatchReader,
-    /// The checksums of the large entries that were sent, received or recorded in this turn.
+    /// The checksums of the large entries that were sent or recorded in this turn, or that were received and not recorded yet.
     pub(super) checksums: ChecksumCache,
 }
 

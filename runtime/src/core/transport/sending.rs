@@ -159,7 +159,7 @@ impl Links {
 
     /// Hands the send buffers to the driver, one at a time for each connection.
     pub(in crate::core) fn flush(&mut self, outputs: &mut VecDeque<Output>) {
-        self.checksums.clear();
+        self.checksums.release_used();
         if !self.shared.is_empty() {
             // A driver need not take the entries of a send that it drops because the link has closed.
             let is_queued =
