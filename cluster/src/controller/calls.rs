@@ -7,6 +7,7 @@ use crate::codec::{decode, encode};
 use crate::partition::Attempt;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::calls::Call;
+use raftyard_node::store::Store;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -23,6 +24,8 @@ pub(super) enum Message {
     Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
+    /// Asks a node to fsync its store. The reply is empty, and the call is dropped if the fsync fails.
+    Sync,
 }
 
 /// A stage of a merge that every member of the target must reach.
@@ -74,6 +77,10 @@ impl Controller {
                 self.handle_mismatch(group, call.sender(), mismatch).await;
                 call.reply(encode(&()));
             }
+            (Ok(Message::Sync), _) => match self.router.unblock(Store::sync).await {
+                Ok(()) => call.reply(encode(&())),
+                Err(error) => tracing::warn!(%error, "cannot sync the store before a split or a merge"),
+            },
             _ => {}
         }
     }

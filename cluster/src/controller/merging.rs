@@ -1,7 +1,7 @@
 //! Drives a merge from the target's leader. The target's log decides the outcome, so a new leader simply starts over.
 
 use super::calls::{Confirmation, Message};
-use super::{Controller, Work};
+use super::{Controller, Work, presync};
 use crate::codec::{decode, encode};
 use crate::partition::{Attempt, Command, Phase};
 use futures_util::future::join_all;
@@ -18,6 +18,9 @@ impl Controller {
         let nodes: Vec<NodeId> = target.record.members.nodes().into_iter().collect();
         // The first round finds a slow replica while the source still serves.
         let mut is_ready = self.confirm_all(&nodes, attempt, Confirmation::Prepared).await;
+        if is_ready {
+            presync::before_freeze(router, &nodes).await;
+        }
         is_ready = is_ready && router.step(attempt.source, &Command::Freeze(attempt), timeout).await.is_ok();
         is_ready = is_ready
             && (planted(Bug::FreezeNotConfirmed) || self.confirm_all(&nodes, attempt, Confirmation::Frozen).await);

@@ -9,6 +9,7 @@ mod leading;
 mod merging;
 mod mismatches;
 mod planning;
+pub(crate) mod presync;
 mod replicas;
 mod schedule;
 mod view;

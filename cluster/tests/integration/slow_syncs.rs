@@ -1,0 +1,96 @@
+//! A partition keeps serving while a split or a merge fsyncs the writes that its stores have accumulated.
+
+use crate::{config, route, settled};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, KeyRange, PartitionSink, PartitionStore, Request, Size, WriteBatch};
+use raftyard_node::machine::SnapshotSource;
+use raftyard_node::testing::TestCluster;
+use raftyard_node::{Bytes, NodeId};
+use raftyard_testkit::wait_until;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
+/// A store whose fsyncs wait while a test holds `disk`.
+#[derive(Clone, Default)]
+struct SlowStore {
+    inner: MemoryStore,
+    disk: Arc<Mutex<()>>,
+    syncing: Arc<AtomicUsize>,
+}
+
+impl PartitionStore for SlowStore {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.inner.records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        self.inner.begin()
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.syncing.fetch_add(1, Ordering::SeqCst);
+        drop(self.disk.lock());
+        self.syncing.fetch_sub(1, Ordering::SeqCst);
+        self.inner.sync()
+    }
+
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        self.inner.read(query)
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        self.inner.snapshot(range)
+    }
+
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        self.inner.restore(range)
+    }
+
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.inner.measure(range)
+    }
+}
+
+fn open(network: &TestCluster, nodes: u64, splits: &str) -> (Vec<Cluster>, Vec<SlowStore>) {
+    let stores: Vec<_> = (0..nodes).map(|_| SlowStore::default()).collect();
+    let start = |(id, store): (u64, &SlowStore)| {
+        Cluster::open(network.builder(NodeId(id)), config(nodes, splits), store.clone()).expect("the node starts")
+    };
+    let clusters: Vec<_> = (1..).zip(&stores).map(start).collect();
+    settled(&clusters[0], "the start", |_| true);
+    (clusters, stores)
+}
+
+/// Blocks the first fsync of an operation, and writes to the right half meanwhile.
+fn write_during_the_first_sync(splits: &str, operation: impl FnOnce(&Cluster) + Send) {
+    let (nodes, stores) = open(&TestCluster::new(1), 1, splits);
+    let (cluster, store) = (&nodes[0], &stores[0]);
+    std::thread::scope(|scope| {
+        let _blocked = store.disk.lock();
+        scope.spawn(|| operation(cluster));
+        wait_until("an fsync has started", || store.syncing.load(Ordering::SeqCst) > 0);
+        assert_eq!(cluster.propose("z", "1").wait(), Ok("1".into()));
+    });
+    assert_eq!(cluster.read("z", "").wait(), Ok("1".into()));
+}
+
+#[test]
+fn writes_continue_during_the_first_fsync_of_a_split() {
+    write_during_the_first_sync("", |cluster| drop(cluster.split(&route(cluster, "a"), "m").wait().unwrap()));
+}
+
+#[test]
+fn writes_continue_during_the_first_fsync_of_a_merge() {
+    write_during_the_first_sync("m", |cluster| {
+        cluster.merge(&route(cluster, "a"), &route(cluster, "z")).wait().unwrap();
+    });
+}
+
+#[test]
+fn a_store_whose_fsync_hangs_does_not_prevent_a_split() {
+    let (nodes, stores) = open(&TestCluster::new(3), 3, "");
+    let _blocked = stores[2].disk.lock();
+    nodes[0].split(&route(&nodes[0], "a"), "m").wait().unwrap();
+    assert_eq!(nodes[0].propose_exactly_once("z", "1").wait().unwrap(), "1");
+}
