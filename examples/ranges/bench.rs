@@ -36,6 +36,9 @@ struct Arguments {
     /// The number of writes in flight for the throughput
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4096))]
     in_flight: u32,
+    /// For the pause: the amount of data that is written before each split, and that the stores have not synced yet
+    #[arg(long, value_name = "MIB", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
+    backlog: u32,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -51,18 +54,21 @@ enum Measurement {
 fn main() -> Result<()> {
     let (arguments, root) = (Arguments::parse(), tempfile::Builder::new().prefix("ranges-bench-").tempdir_in(".")?);
     match arguments.measurement {
-        Measurement::Pause => pause(root.path()),
+        Measurement::Pause => pause(root.path(), arguments.backlog),
         Measurement::Throughput => throughput(root.path(), arguments.in_flight),
         Measurement::Catalog => catalog(root.path(), arguments.partitions),
     }
 }
 
-fn pause(root: &Path) -> Result<()> {
+fn pause(root: &Path, backlog_mib: u32) -> Result<()> {
     let nodes = open(root, 3, 1)?;
     let (mut normal, mut longest) = (Vec::new(), Vec::new());
     // The writer's key is in the child of every split.
     let write = || timed(|| Ok(nodes[0].propose(key(u32::MAX), put()).wait()?));
     for split in 1..=SPLITS {
+        for _ in 0..backlog_mib {
+            nodes[0].propose(key(split - 1), vec![command::PUT; 1 << 20]).wait()?;
+        }
         normal.extend((0..100).map(|_| write()).collect::<Result<Vec<_>>>()?);
         let is_done = AtomicBool::new(false);
         longest.push(std::thread::scope(|scope| -> Result<Duration> {

@@ -4,6 +4,7 @@
 pub mod ports;
 pub mod protocol;
 pub mod store;
+mod write_back;
 
 /// A write is allocated on a client's thread and freed on other threads, which is slow with the allocator of glibc.
 #[global_allocator]

@@ -1,5 +1,6 @@
 //! The storage engine: one fjall keyspace with the pairs of all partitions on a node, and Raftyard's records.
 
+use crate::write_back::write_back;
 use fjall::{Database, Iter, Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
 use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use raftyard_node::Bytes;
@@ -7,6 +8,8 @@ use raftyard_node::machine::SnapshotSource;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The first byte of a stored key separates the application's pairs from Raftyard's records.
 const DATA: u8 = 0;
@@ -15,6 +18,8 @@ const RECORD: u8 = 1;
 pub const KEY_BYTES_MAX: usize = 4096;
 /// A scan returns about this many bytes per request.
 const SCAN_BYTES_MAX: usize = 1 << 20;
+/// An upper estimate of the bytes that fjall's journal adds to each change.
+const JOURNAL_OVERHEAD_BYTES: usize = 40;
 
 /// A command is one of these bytes, followed by a value.
 pub mod command {
@@ -31,6 +36,9 @@ pub mod command {
 pub struct Lsm {
     database: Database,
     keyspace: Keyspace,
+    path: Arc<Path>,
+    /// The approximate growth of the journal since the last sync.
+    unsynced_bytes: Arc<AtomicU64>,
 }
 
 impl Lsm {
@@ -47,7 +55,7 @@ impl Lsm {
             io::Error::other(format!("cannot open the database in {}: {cause}", path.display()))
         })?;
         let keyspace = database.keyspace("ranges", KeyspaceCreateOptions::default).map_err(io::Error::other)?;
-        Ok(Lsm { database, keyspace })
+        Ok(Lsm { database, keyspace, path: path.into(), unsynced_bytes: Arc::default() })
     }
 
     /// The pairs from `start` to the end of `range`, as they are at this moment.
@@ -71,6 +79,8 @@ impl PartitionStore for Lsm {
     }
 
     fn sync(&self) -> io::Result<()> {
+        // If this fails, the fsync only takes longer.
+        let _ = write_back(&self.path, self.unsynced_bytes.swap(0, Ordering::Relaxed));
         self.database.persist(PersistMode::SyncData).map_err(io::Error::other)
     }
 
@@ -156,15 +166,18 @@ impl WriteBatch for Batch<'_> {
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
         let (mut batch, keyspace) = (self.store.database.batch(), &self.store.keyspace);
+        let mut bytes = 0;
         let pairs = self.changes.iter().map(|(key, value)| (stored(DATA, key), value.as_deref()));
         for (key, value) in
             pairs.chain(records.iter().map(|record| (stored(RECORD, &record.key), record.value.as_deref())))
         {
+            bytes += JOURNAL_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
             match value {
                 Some(value) => batch.insert(keyspace, key, value),
                 None => batch.remove(keyspace, key),
             }
         }
+        self.store.unsynced_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         batch.commit().map_err(io::Error::other)
     }
 }
