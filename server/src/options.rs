@@ -79,6 +79,7 @@ pub(super) struct Options {
     pub(super) limits: Limits,
     pub(super) node: NodeConfig,
     pub(super) busy_poll: Duration,
+    pub(super) wal_index_bytes_max: Option<u64>,
     pub(super) wal_dirs: Vec<PathBuf>,
     /// Settings that are valid but probably unintended.
     pub(super) warnings: Vec<String>,
@@ -372,6 +373,7 @@ impl Default for Options {
             // Pinning is off by default, because several nodes on one host would all use the same first CPUs.
             node: NodeConfig { pin: false, ..NodeConfig::default() },
             busy_poll: Duration::ZERO,
+            wal_index_bytes_max: None,
             wal_dirs: Vec::new(),
         }
     }

@@ -151,6 +151,7 @@ impl Membership {
         };
         let mut further = NodeOptions::default();
         further.retain_bytes_per_core = retention_budget(options.node.retain_bytes);
+        further.wal_index_bytes_max = options.wal_index_bytes_max;
         further.resolver = Some(Arc::clone(&self.resolver) as _);
         further.busy_poll = options.busy_poll;
         further.wal_dirs.clone_from(&options.wal_dirs);

@@ -50,7 +50,7 @@ const fn key(
     Key { flag, value, help, set }
 }
 
-pub(super) const KEYS: [Key; 49] = [
+pub(super) const KEYS: [Key; 50] = [
     key("node", "N", "This node's id [default: 1 for a single node; the next unused id for a joining node]", |o, v| {
         o.id = Some(NodeId(number(v, 1, u64::MAX)?));
         Ok(())
@@ -425,6 +425,16 @@ pub(super) const KEYS: [Key; 49] = [
          can catch up [default: 16777216]",
         |o, v| {
             o.node.retain_bytes = number(v, 1, NodeConfig::RETAIN_MAX)?;
+            Ok(())
+        },
+    ),
+    key(
+        "wal-index-bytes-max",
+        "N",
+        "Maximum memory for the index of each core's log. Above half of this size, a core compacts its oldest entries \
+         [default: no separate limit]",
+        |o, v| {
+            o.wal_index_bytes_max = Some(number(v, 4096, NodeConfig::RETAIN_MAX)?);
             Ok(())
         },
     ),

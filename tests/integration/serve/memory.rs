@@ -234,3 +234,20 @@ fn a_node_reports_that_its_logs_need_the_release_that_added_rename() {
     assert_eq!(node.request("RENAME k {k}2\r\n"), "+OK\r\n");
     assert!(needs(4));
 }
+
+#[test]
+fn the_log_index_keeps_to_its_limit_although_the_retention_is_raised() {
+    let node = SingleNode::start_with_settings(
+        "groups = 16\ncores = 1\nretain_bytes = 1000000000\nwal_index_bytes_max = 32768",
+    );
+    // Each round adds a record to nearly every group. Without a limit, their index would take about 150 KB.
+    let round: String = (0..32).map(|key| format!("INCR counter{key}\r\n")).collect();
+    for count in 1..=300 {
+        assert_eq!(node.request(&round), format!(":{count}\r\n").repeat(32));
+    }
+    let sample = |series| metric(node.admin, series).unwrap_or_default();
+    wait_until("the metrics show all writes, and an index within its limit", || {
+        sample(r#"raftyard_wal_appended_entries_total{core="0"}"#) >= 300.0 * 32.0
+            && (1.0..=32768.0).contains(&sample(r#"raftyard_wal_index_bytes{core="0"}"#))
+    });
+}
