@@ -184,7 +184,18 @@ fn paced_baseline_reports_its_rate_even_if_it_has_time_for_only_one_write() {
     let scratch = scratch_dir();
     let flags = "--nodes 1 --groups 2 --rate 2 --arrivals fixed --duration 1s --warmup 50ms --no-pause";
     let output = run(scratch.path(), &flags.split(' ').collect::<Vec<_>>());
-    assert!(String::from_utf8_lossy(&output.stdout).contains("write paced at 2.00/s"), "{output:?}");
+    for expected in ["1 node of 1 core, 2 groups", "write paced at 2.00/s", "fewer than 100 paced writes"] {
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+    }
+}
+
+#[test]
+fn reads_are_not_compared_with_the_paced_writes() {
+    let scratch = scratch_dir();
+    let flags = "--nodes 1 --groups 2 --warmup 0s --rate 20 --reads 99 --duration 500ms --no-pause";
+    let output = run(scratch.path(), &flags.split(' ').collect::<Vec<_>>());
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("relative to the baseline") && !stdout.contains("/ paced write"), "{output:?}");
 }
 
 #[test]

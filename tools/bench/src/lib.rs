@@ -96,7 +96,9 @@ pub(crate) enum BenchError {
     #[error("cannot write to standard output: {0}")]
     Stdout(std::io::Error),
     /// Nothing was acknowledged in the window.
-    #[error("no operation was acknowledged during the measurement; the table lists the errors that were returned")]
+    #[error(
+        "no operation was acknowledged during the measurement; if the table lists no errors, raise --duration or --rate"
+    )]
     NothingAcknowledged,
     /// The verification found a violated guarantee.
     #[error(

@@ -43,6 +43,11 @@ impl PacedBaseline {
     pub(super) fn has_missed_its_pace(&self) -> bool {
         self.achieved_per_s < 0.8 * f64::from(self.offered_per_s)
     }
+
+    /// Whether there are too few samples for a 99th percentile.
+    pub(super) const fn has_few_samples(&self) -> bool {
+        self.durable_write_us.count < 100
+    }
 }
 
 /// Measures the paced baseline at several moments, and pools the samples.

@@ -27,13 +27,13 @@ impl Config {
     pub(super) fn description(&self) -> String {
         let args = &self.args;
         let nodes = match args.target.first() {
-            Some(target) => format!("{} nodes at {target}", args.nodes),
-            None => format!("{} nodes of {} cores", args.nodes, args.cores_per_node),
+            Some(target) => format!("{} at {target}", counted(args.nodes, "node")),
+            None => format!("{} of {}", counted(args.nodes, "node"), counted(args.cores_per_node, "core")),
         };
         let up_to = args.value_bytes_max.map(|max| format!(" to {max}")).unwrap_or_default();
         let arrivals = if args.arrivals == Arrivals::Fixed { "fixed" } else { "Poisson" };
         let parts = [
-            Some(format!("{nodes}, {} groups", args.groups)),
+            Some(format!("{nodes}, {}", counted(args.groups, "group"))),
             args.tls.then(|| "TLS".to_owned()),
             (args.busy_poll_us > 0).then(|| format!("busy-polling for {} us", args.busy_poll_us)),
             args.skew().map(|exponent| format!("zipfian {exponent}")),
@@ -52,5 +52,12 @@ impl Config {
             Some(format!("{} s, seed {}", args.duration.as_secs_f64(), args.seed)),
         ];
         parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+    }
+}
+
+fn counted(count: impl Into<u32>, noun: &str) -> String {
+    match count.into() {
+        1 => format!("1 {noun}"),
+        count => format!("{count} {noun}s"),
     }
 }

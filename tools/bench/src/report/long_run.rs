@@ -3,7 +3,7 @@
 use super::sections::{Row, cell, row};
 use super::{Report, ratio};
 use crate::long_run::{MIB, Period};
-use raftyard_terminal::numbers::figure;
+use raftyard_terminal::numbers::{figure, thousands};
 
 /// Maximum number of periods in the table. The JSON report and the charts contain all periods.
 const ROWS_MAX: usize = 30;
@@ -28,9 +28,14 @@ impl Report {
             return Vec::new();
         };
         let shown = earlier.iter().step_by(earlier.len().div_ceil(ROWS_MAX - 1).max(1)).chain([last]);
-        let line = |period: &Period| row(&format!("{} s", figure(period.end_s)), COLUMNS.map(|it| cell(it.1(period))));
+        let line = |period: &Period| {
+            let mut cells = COLUMNS.map(|it| cell(it.1(period)));
+            // A count has no decimals.
+            cells[COLUMNS.len() - 1] = thousands(period.snapshots);
+            row(&format!("{} s", figure(period.end_s)), cells)
+        };
         let change = |value: Figure| ratio(value(last)?, value(first)?);
-        let head = row(&format!("{} s ending at", figure(long.period_s)), COLUMNS.map(|column| column.0));
+        let head = row("period ending at", COLUMNS.map(|column| column.0));
         [head]
             .into_iter()
             .chain(shown.map(line))

@@ -156,7 +156,8 @@ impl Report {
             environment,
             stages,
             traced,
-            paced_floor,
+            // Without a write, the report has no latency to compare with this baseline.
+            paced_floor: paced_floor.filter(|_| load.writes.count() > 0),
             p50_over_paced_floor: None,
             p99_over_paced_floor: None,
             written,

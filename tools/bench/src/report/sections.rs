@@ -209,6 +209,10 @@ impl Report {
                 "the paced writes did not reach the rate of the load, so the ratios to them are not reliable",
             ),
             (
+                self.paced_floor.is_some_and(|it| it.has_few_samples()),
+                "there were fewer than 100 paced writes, so their p99 is only the slowest write",
+            ),
+            (
                 sweep.is_some_and(|it| !it.saturated),
                 "no knee (saturation point) was found: even the highest rate was sustained; pass higher rates to \
                  --sweep",
