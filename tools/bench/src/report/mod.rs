@@ -156,8 +156,8 @@ impl Report {
             environment,
             stages,
             traced,
-            // Without a write, the report has no latency to compare with this baseline.
-            paced_floor: paced_floor.filter(|_| load.writes.count() > 0),
+            // If only reads have completed, their latency must not be compared with this baseline.
+            paced_floor: paced_floor.filter(|_| load.writes.count() > 0 || load.reads.count() == 0),
             p50_over_paced_floor: None,
             p99_over_paced_floor: None,
             written,
