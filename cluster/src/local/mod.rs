@@ -167,7 +167,10 @@ impl Store for Local {
         if let Some(error) = &*failure {
             return Err(io::Error::other(format!("an fsync of the store has failed, so restart the node: {error}")));
         }
-        self.store.sync().inspect_err(|error| *failure = Some(error.to_string()))
+        *failure = Some("the store panicked".to_owned());
+        let result = self.store.sync();
+        *failure = result.as_ref().err().map(io::Error::to_string);
+        result
     }
 
     fn read(&self, group: GroupId, query: &Bytes) -> io::Result<Bytes> {
