@@ -54,7 +54,7 @@ pub struct PartitionConfig {
     /// How reads are confirmed. Default: [`ReadMode::Index`].
     pub read_mode: ReadMode,
     /// How long a merge waits for its replicas before it is aborted. The right partition does not serve during part of this time.
-    /// Default: 2 s.
+    /// A split waits at most this long for its members to sync their stores, and then proceeds. Default: 2 s.
     pub merge_timeout: Duration,
     /// The pause between two attempts of the background work, and between two polls of the catalog. Default: 250 ms.
     pub poll_interval: Duration,

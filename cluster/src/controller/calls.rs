@@ -1,13 +1,13 @@
 //! The calls between the controllers of two nodes.
 
-use super::Controller;
 use super::mismatches::Mismatch;
+use super::{Controller, presync};
 use crate::catalog::{Entry, Head};
 use crate::codec::{decode, encode};
 use crate::partition::Attempt;
+use futures_util::future::join;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::calls::Call;
-use raftyard_node::store::Store;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ pub(super) enum Message {
     Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
-    /// Asks a node to fsync its store. The reply is empty, and the call is dropped if the fsync fails.
+    /// Asks a node to fsync its store. The reply is `true`, and the call is dropped if the fsync fails.
     Sync,
 }
 
@@ -60,11 +60,13 @@ pub(super) struct Changes {
 impl Controller {
     pub(super) async fn serve_calls(&self) {
         let calls = stream::unfold(self.router.node.calls(), async |calls| Some((calls.next().await?, calls)));
-        calls.for_each_concurrent(CALLS_MAX, |call| self.serve(call)).await;
+        let (syncs, waiting) = flume::bounded(presync::WAITING_MAX);
+        let dispatch = async move { calls.for_each_concurrent(CALLS_MAX, |call| self.serve(call, &syncs)).await };
+        join(dispatch, presync::serve(&self.router, waiting)).await;
     }
 
     /// A call that this release does not understand is dropped, which its sender sees as an error.
-    async fn serve(&self, call: Call) {
+    async fn serve(&self, call: Call, syncs: &flume::Sender<Call>) {
         match (decode(call.data()), &self.cluster) {
             (Ok(Message::Confirm(attempt, confirmation)), _) => {
                 call.reply(encode(&self.confirm(attempt, confirmation).await))
@@ -77,10 +79,7 @@ impl Controller {
                 self.handle_mismatch(group, call.sender(), mismatch).await;
                 call.reply(encode(&()));
             }
-            (Ok(Message::Sync), _) => match self.router.unblock(Store::sync).await {
-                Ok(()) => call.reply(encode(&())),
-                Err(error) => tracing::warn!(%error, "cannot sync the store before a split or a merge"),
-            },
+            (Ok(Message::Sync), _) => drop(syncs.try_send(call)),
             _ => {}
         }
     }

@@ -1,12 +1,12 @@
 //! Drives a merge from the target's leader. The target's log decides the outcome, so a new leader simply starts over.
 
 use super::calls::{Confirmation, Message};
-use super::{Controller, Work, presync};
+use super::{Controller, Work};
 use crate::codec::{decode, encode};
 use crate::partition::{Attempt, Command, Phase};
 use futures_util::future::join_all;
-use raftyard_node::NodeId;
 use raftyard_node::store::Store;
+use raftyard_node::{GroupId, NodeId};
 use raftyard_raft::planted::{Bug, planted};
 use std::time::Duration;
 
@@ -16,14 +16,14 @@ impl Controller {
         let (router, timeout) = (&self.router, self.router.config.merge_timeout);
         let Some(target) = router.local.hosted(attempt.target) else { return Work::Done };
         let nodes: Vec<NodeId> = target.record.members.nodes().into_iter().collect();
-        // The first round finds a slow replica while the source still serves.
-        let mut is_ready = self.confirm_all(&nodes, attempt, Confirmation::Prepared).await;
-        if is_ready {
-            presync::before_freeze(router, &nodes).await;
-        }
+        let [prepared, frozen] =
+            [Confirmation::Prepared, Confirmation::Frozen].map(|stage| Message::Confirm(attempt, stage));
+        // The first two rounds find a slow replica, and do most of the work of its fsync, while the source still serves.
+        let mut is_ready = self.confirm_all(&nodes, &prepared, attempt.target).await;
+        is_ready = is_ready && self.confirm_all(&nodes, &Message::Sync, attempt.target).await;
         is_ready = is_ready && router.step(attempt.source, &Command::Freeze(attempt), timeout).await.is_ok();
-        is_ready = is_ready
-            && (planted(Bug::FreezeNotConfirmed) || self.confirm_all(&nodes, attempt, Confirmation::Frozen).await);
+        is_ready =
+            is_ready && (planted(Bug::FreezeNotConfirmed) || self.confirm_all(&nodes, &frozen, attempt.source).await);
         let command = if is_ready { Command::CommitMerge(attempt) } else { Command::AbortMerge(attempt) };
         if planted(Bug::UnfreezeOnTimeout) && is_ready && router.environment.now().as_millis().is_multiple_of(4) {
             self.release_source(attempt).await;
@@ -41,12 +41,10 @@ impl Controller {
         }
     }
 
-    async fn confirm_all(&self, nodes: &[NodeId], attempt: Attempt, confirmation: Confirmation) -> bool {
+    /// Repeats a call until every node has replied with `true`. A node may first have to apply the latest entry of `group`.
+    async fn confirm_all(&self, nodes: &[NodeId], message: &Message, group: GroupId) -> bool {
         let confirm = async |node: &NodeId| {
-            let (message, mut backoff) = (
-                encode(&Message::Confirm(attempt, confirmation)),
-                self.router.backoff(self.router.config.merge_timeout),
-            );
+            let (message, mut backoff) = (encode(message), self.router.backoff(self.router.config.merge_timeout));
             loop {
                 let reply = self
                     .router
@@ -57,7 +55,6 @@ impl Controller {
                     return true;
                 }
                 // Followers learn of a commit with their leader's next message, and a linearizable read sends one now.
-                let group = if let Confirmation::Prepared = confirmation { attempt.target } else { attempt.source };
                 let _ = self.router.describe(group, backoff.remaining()).await;
                 if !backoff.pause().await {
                     return false;

@@ -7,16 +7,23 @@ use super::calls::Message;
 use crate::codec::encode;
 use crate::router::Router;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use raftyard_node::calls::Call;
+use raftyard_node::store::Store;
 use raftyard_node::{GroupId, NodeId};
-use std::time::Duration;
 
-/// Maximum time for which an operation waits for the early fsyncs.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of calls that wait for the next fsync. Further calls are dropped, so a hung store cannot hold up other calls.
+pub(super) const WAITING_MAX: usize = 64;
 
-/// Waits for the leader and a majority, which are all that the child of a split needs to start.
+/// Asks all members to sync, and waits for the leader and a majority. A split must not depend on the slowest member.
 pub(crate) async fn before_split(router: &Router, parent: GroupId) {
     let Some(members) = router.local.routes().locate_group(parent) else { return };
-    let (mut syncs, mut awaited_leader, mut synced) = (start(router, &members.nodes), members.leader, 0);
+    let timeout = router.config.merge_timeout.min(router.config.request_timeout / 2);
+    let sync = |&node: &NodeId| {
+        let reply = router.node.call_within(timeout, node, encode(&Message::Sync));
+        async move { (node, reply.await.is_ok()) }
+    };
+    let mut syncs: FuturesUnordered<_> = members.nodes.iter().map(sync).collect();
+    let (mut awaited_leader, mut synced) = (members.leader, 0);
     while let Some((node, has_synced)) = syncs.next().await {
         synced += usize::from(has_synced);
         awaited_leader.take_if(|leader| *leader == node);
@@ -26,17 +33,13 @@ pub(crate) async fn before_split(router: &Router, parent: GroupId) {
     }
 }
 
-/// Waits for all members, because the source stays frozen until each of them has synced again.
-pub(super) async fn before_freeze(router: &Router, nodes: &[NodeId]) {
-    start(router, nodes).count().await;
-}
-
-/// Asks each node to sync its store. Each future returns its node, and whether that node has synced in time.
-fn start(router: &Router, nodes: &[NodeId]) -> FuturesUnordered<impl Future<Output = (NodeId, bool)> + use<>> {
-    let timeout = WAIT_MAX.min(router.config.request_timeout / 4);
-    let sync = |&node: &NodeId| {
-        let reply = router.node.call_within(timeout, node, encode(&Message::Sync));
-        async move { (node, reply.await.is_ok()) }
-    };
-    nodes.iter().map(sync).collect()
+/// Serves all waiting calls with one fsync. If the fsync fails, the calls are dropped.
+pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
+    while let Ok(first) = waiting.recv_async().await {
+        let calls: Vec<Call> = waiting.drain().chain([first]).collect();
+        match router.unblock(Store::sync).await {
+            Ok(()) => calls.into_iter().for_each(|call| call.reply(encode(&true))),
+            Err(error) => tracing::debug!(%error, "cannot sync the store before a split or a merge"),
+        }
+    }
 }

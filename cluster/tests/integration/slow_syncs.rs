@@ -8,8 +8,12 @@ use raftyard_node::testing::TestCluster;
 use raftyard_node::{Bytes, NodeId};
 use raftyard_testkit::wait_until;
 use std::io;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// A timeout that does not expire during a test.
+const NEVER: Duration = Duration::from_secs(600);
 
 /// A store whose fsyncs wait while a test holds `disk`.
 #[derive(Clone, Default)]
@@ -17,6 +21,8 @@ struct SlowStore {
     inner: MemoryStore,
     disk: Arc<Mutex<()>>,
     syncing: Arc<AtomicUsize>,
+    syncs: Arc<AtomicUsize>,
+    panics_once: Arc<AtomicBool>,
 }
 
 impl PartitionStore for SlowStore {
@@ -29,6 +35,8 @@ impl PartitionStore for SlowStore {
     }
 
     fn sync(&self) -> io::Result<()> {
+        assert!(!self.panics_once.swap(false, Ordering::SeqCst), "the disk has failed");
+        self.syncs.fetch_add(1, Ordering::SeqCst);
         self.syncing.fetch_add(1, Ordering::SeqCst);
         drop(self.disk.lock());
         self.syncing.fetch_sub(1, Ordering::SeqCst);
@@ -52,10 +60,12 @@ impl PartitionStore for SlowStore {
     }
 }
 
-fn open(network: &TestCluster, nodes: u64, splits: &str) -> (Vec<Cluster>, Vec<SlowStore>) {
+fn open(network: &TestCluster, nodes: u64, splits: &str, sync_timeout: Duration) -> (Vec<Cluster>, Vec<SlowStore>) {
+    let mut config = config(nodes, splits);
+    config.partitions.merge_timeout = sync_timeout;
     let stores: Vec<_> = (0..nodes).map(|_| SlowStore::default()).collect();
     let start = |(id, store): (u64, &SlowStore)| {
-        Cluster::open(network.builder(NodeId(id)), config(nodes, splits), store.clone()).expect("the node starts")
+        Cluster::open(network.builder(NodeId(id)), config.clone(), store.clone()).expect("the node starts")
     };
     let clusters: Vec<_> = (1..).zip(&stores).map(start).collect();
     settled(&clusters[0], "the start", |_| true);
@@ -64,7 +74,7 @@ fn open(network: &TestCluster, nodes: u64, splits: &str) -> (Vec<Cluster>, Vec<S
 
 /// Blocks the first fsync of an operation, and writes to the right half meanwhile.
 fn write_during_the_first_sync(splits: &str, operation: impl FnOnce(&Cluster) + Send) {
-    let (nodes, stores) = open(&TestCluster::new(1), 1, splits);
+    let (nodes, stores) = open(&TestCluster::new(1), 1, splits, NEVER);
     let (cluster, store) = (&nodes[0], &stores[0]);
     std::thread::scope(|scope| {
         let _blocked = store.disk.lock();
@@ -89,8 +99,31 @@ fn writes_continue_during_the_first_fsync_of_a_merge() {
 
 #[test]
 fn a_store_whose_fsync_hangs_does_not_prevent_a_split() {
-    let (nodes, stores) = open(&TestCluster::new(3), 3, "");
+    let (nodes, stores) = open(&TestCluster::new(3), 3, "", Duration::from_millis(200));
     let _blocked = stores[2].disk.lock();
     nodes[0].split(&route(&nodes[0], "a"), "m").wait().unwrap();
     assert_eq!(nodes[0].propose_exactly_once("z", "1").wait().unwrap(), "1");
+}
+
+#[test]
+fn concurrent_splits_share_their_early_fsyncs() {
+    let (nodes, stores) = open(&TestCluster::new(1), 1, "", Duration::from_millis(200));
+    let (parent, before, blocked) =
+        (route(&nodes[0], "a"), stores[0].syncs.load(Ordering::SeqCst), stores[0].disk.lock());
+    let splits = (0..100).map(|_| nodes[0].split(&parent, "m"));
+    assert!(futures_lite::future::block_on(futures_util::future::join_all(splits)).iter().any(Result::is_ok));
+    drop(blocked);
+    drop(nodes);
+    assert!(stores[0].syncs.load(Ordering::SeqCst) - before < 20);
+}
+
+#[test]
+fn no_fsync_is_trusted_after_one_has_panicked() {
+    let (mut nodes, stores) = open(&TestCluster::new(1), 1, "", NEVER);
+    let cluster = nodes.remove(0);
+    stores[0].panics_once.store(true, Ordering::SeqCst);
+    let before = stores[0].syncs.load(Ordering::SeqCst);
+    cluster.split(&route(&cluster, "a"), "m").wait().unwrap();
+    cluster.shutdown().unwrap();
+    assert_eq!(stores[0].syncs.load(Ordering::SeqCst), before);
 }
