@@ -95,6 +95,8 @@ impl Controller {
             (Some(_), _) if has_failed => self.restart(group, visit).await,
             (Some(status), Some(_)) if !has_data => self.reopen_with_data(status).await,
             (Some(status), Some(_)) => self.lead(status, &placement, visit).await,
+            // A replacement has opened with the data of its predecessor, just before that data was deleted.
+            (Some(status), None) if status.applied_index > LogIndex(0) => self.reopen(group).await,
             // The replica waits for a snapshot.
             (Some(_), None) => Work::Done,
         };
@@ -201,12 +203,16 @@ impl Controller {
     /// Handles a replica that has joined, and whose data has then arrived through the parent's split. Reopening it keeps its term
     /// and its vote.
     async fn reopen_with_data(&self, status: &GroupStatus) -> Work {
-        let (node, group) = (&self.router.node, status.group);
         if planted(Bug::JoinedChildRecreated) {
-            return self.remove(group).await;
+            return self.remove(status.group).await;
         }
-        if status.last_index == LogIndex(0) && node.close_group(group).await.is_ok() {
-            let _ = node.group(group).restart().await;
+        if status.last_index == LogIndex(0) { self.reopen(status.group).await } else { Work::Pending }
+    }
+
+    /// Makes a running replica read its position from the store again.
+    async fn reopen(&self, group: GroupId) -> Work {
+        if self.router.node.close_group(group).await.is_ok() {
+            let _ = self.router.node.group(group).restart().await;
         }
         Work::Pending
     }

@@ -20,6 +20,8 @@ pub(crate) struct Activity {
     pub(crate) load: u64,
     /// Whether the size or the load may have changed since they were measured.
     pub(crate) needs_measuring: bool,
+    /// Whether the node has opened the store for a replica, and has not destroyed that replica.
+    is_open: bool,
     /// The requests in the current window.
     requests: u64,
     /// The size of the commands since the last measurement.
@@ -115,6 +117,7 @@ impl Activities {
         let activity = self.groups.entry(group).or_default();
         (activity.has_data, activity.leads, activity.has_leader, activity.lacks_source) =
             (has_data, false, false, false);
+        activity.is_open = true;
         self.wake(group);
     }
 
@@ -135,7 +138,17 @@ impl Activities {
         self.groups.entry(target).or_default().lacks_source = true;
     }
 
-    pub(super) fn remove(&mut self, group: GroupId) {
+    pub(super) fn note_destroyed(&mut self, group: GroupId) {
+        self.groups.entry(group).and_modify(|activity| activity.is_open = false);
+    }
+
+    /// The node may open a replacement while the controller deletes the data of its predecessor. The controller must keep watching
+    /// that replica, or it would never be removed.
+    pub(super) fn note_deleted(&mut self, group: GroupId) {
+        if let Some(activity) = self.groups.get_mut(&group).filter(|activity| activity.is_open) {
+            activity.has_data = false;
+            return self.wake(group);
+        }
         self.groups.remove(&group);
         self.elections.remove(&group);
     }
@@ -166,7 +179,20 @@ mod tests {
         let mut activities = Activities::default();
         activities.note_opened(GROUP, true);
         let election = activities.watch_election(GROUP).unwrap();
-        activities.remove(GROUP);
-        assert!(election.is_disconnected());
+        activities.note_destroyed(GROUP);
+        activities.note_deleted(GROUP);
+        assert!(election.is_disconnected() && !activities.is_known(GROUP));
+    }
+
+    #[test]
+    fn a_replica_that_opens_before_the_data_of_its_predecessor_is_deleted_stays_known() {
+        let mut activities = Activities::default();
+        activities.note_opened(GROUP, true);
+        activities.note_destroyed(GROUP);
+        activities.note_opened(GROUP, true);
+        activities.take_woken(Waker::noop());
+        activities.note_deleted(GROUP);
+        assert!(activities.is_known(GROUP) && !activities.get(GROUP).has_data);
+        assert!(activities.take_woken(Waker::noop()).contains(&GROUP));
     }
 }

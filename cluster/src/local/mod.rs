@@ -190,6 +190,7 @@ impl Store for Local {
 
     fn destroy(&self, group: GroupId) -> io::Result<()> {
         self.write(|transaction| {
+            self.activities().note_destroyed(group);
             // The record of a merged source stays until the removal is durable, because only this record says to repeat it.
             let is_merged = self.hosted(group).is_some_and(|hosted| hosted.record.phase == Phase::Merged);
             if is_merged || self.table().is_pinned(group) {

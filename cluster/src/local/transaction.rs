@@ -160,7 +160,7 @@ impl<'a> Transaction<'a> {
             self.records.insert(Key::Partition(group), None);
             self.partitions.insert(group, None);
         }
-        self.local.activities().remove(group);
+        self.local.activities().note_deleted(group);
         Ok(())
     }
 
