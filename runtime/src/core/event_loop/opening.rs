@@ -201,6 +201,7 @@ impl Core {
         match check_removable(&self.host.cx, &self.host.replicas, group, anyway) {
             Ok(slot) => {
                 self.host.replicas.index.remove(&group);
+                self.lifecycle.forget_request(group);
                 let failed = !self.host.replicas[slot].runs();
                 let has_engine = self.host.replicas[slot].engine.is_some();
                 self.stop_replica(slot, ReplicaState::Vacant, Unknown::GroupRemoved);

@@ -180,8 +180,8 @@ impl Lifecycle {
         self.recreation.requests.contains_key(&group)
     }
 
-    /// Ends the request for a group that leaves this core or has its new replica. If the group returns, a late response must be
-    /// ignored.
+    /// Ends the request for a group that is removed, leaves this core or has its new replica. A late response must not create a
+    /// replica.
     pub(in crate::core) fn forget_request(&mut self, group: GroupId) {
         self.recreation.requests.remove(&group);
     }

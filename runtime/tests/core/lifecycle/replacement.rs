@@ -79,6 +79,18 @@ fn a_replacement_cannot_be_removed_before_it_becomes_a_member() {
 }
 
 #[test]
+fn a_replica_that_is_removed_soon_after_it_has_joined_is_not_replaced() {
+    let mut sim = SingleCore::new(config());
+    let link = sim.connect_peer(Purpose::Messages);
+    sim.join_group(1, 3).expect("a new replica");
+    let removed = sim.force_remove(1);
+    sim.settle();
+    assert_eq!(removed.try_recv().expect("the request has completed"), Ok(()));
+    sim.receive(link, &frames::replacement_reply(FIRST_TOKEN, 3));
+    assert_eq!(replica(&mut sim), None);
+}
+
+#[test]
 fn a_crash_leaves_the_old_replica_or_the_new_one() {
     let mut sim = SingleCore::new(config());
     let link = sim.connect_peer(Purpose::Messages);
