@@ -3,6 +3,7 @@
 use super::append_known;
 use bytes::Bytes;
 use crc32c::crc32c;
+use raftyard_raft::Entry;
 
 /// Maximum number of buffers in the cache.
 const BUFFERS_MAX: usize = 64;
@@ -32,17 +33,17 @@ impl ChecksumCache {
         ChecksumCache { bytes_min, known: Vec::new() }
     }
 
-    /// Returns whether a buffer of this size is large enough for the cache.
+    /// Returns whether any of the entries is large enough for the cache. `total_bytes` is at least the sum of their sizes.
     #[must_use]
     #[inline(always)]
-    pub const fn covers(&self, bytes: usize) -> bool {
-        bytes >= self.bytes_min
+    pub fn covers_any(&self, (left, right): (&[Entry], &[Entry]), total_bytes: usize) -> bool {
+        total_bytes >= self.bytes_min && left.iter().chain(right).any(|entry| entry.data.len() >= self.bytes_min)
     }
 
     /// Returns the checksum of `data`, or `None` if `data` is too small for the cache. Reads `data` only if it is neither a known
     /// buffer nor most of the end of one. A large entry is the end of the payload in which it has arrived.
     pub fn checksum(&mut self, data: &Bytes) -> Option<u32> {
-        if !self.covers(data.len()) {
+        if data.len() < self.bytes_min {
             return None;
         }
         let derived = self.known.iter_mut().rev().find_map(|Known { buffer, checksum, is_used }| {
@@ -127,5 +128,15 @@ mod tests {
         cache.checksum(&payload.slice(100..));
         cache.release_used();
         assert!(payload.is_unique());
+    }
+
+    #[test]
+    fn many_small_entries_do_not_need_the_cache() {
+        use raftyard_raft::{EntryKind, LogIndex, Term};
+        let entry =
+            |len| Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Command, data: noise(len).into() };
+        let cache = ChecksumCache::new(100);
+        assert!(!cache.covers_any((&[entry(99)], &[entry(99)]), 198));
+        assert!(cache.covers_any((&[entry(1)], &[entry(100)]), 101));
     }
 }

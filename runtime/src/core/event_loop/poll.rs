@@ -256,7 +256,7 @@ impl Core {
             self.admission.note_bytes(id, bytes);
             self.host.log.meter.note_appended(entries.0.len() + entries.1.len(), bytes);
             let (wal, checksums) = (&mut self.host.log.wal, &mut self.host.links.checksums);
-            let seq = if checksums.covers(bytes as usize) {
+            let seq = if checksums.covers_any(entries, bytes as usize) {
                 wal.record_with_checksums(&mut group.wal_hint, id, replica, hard_state, entries, checksums)
             } else {
                 wal.record_hinted(&mut group.wal_hint, id, replica, hard_state, entries)

@@ -181,7 +181,7 @@ fn record_and_send(
                 (left.len() + right.len(), bytes)
             }
         };
-        if links.checksums.covers(bytes) {
+        if links.checksums.covers_any(entries, bytes) {
             return false;
         }
         stored.entry_bytes += bytes as u64;
