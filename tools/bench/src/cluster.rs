@@ -1,5 +1,6 @@
 //! The cluster under test: all its nodes in this process, on loopback sockets and real files.
 
+use super::cpus::NodeCpus;
 use super::data_dir::DataDir;
 use super::ledger::Ledger;
 use super::options::{BenchArgs, DurabilityArg, ReadModeArg};
@@ -96,7 +97,6 @@ impl Cluster {
         trace: Option<&Trace>,
         interrupt: &Interrupt,
     ) -> Result<Cluster, ClusterError> {
-        let cpus = raftyard_runtime::driver::cpus();
         let listen = ports::free_runs(args.nodes, args.cores_per_node).map_err(ClusterError::Ports)?;
         let addresses = (1..).map(NodeId).zip(listen).collect::<std::collections::BTreeMap<_, _>>();
         let mut options = NodeOptions::default();
@@ -128,8 +128,7 @@ impl Cluster {
                 },
                 ..NodeConfig::default()
             };
-            let first = (node.0 as usize - 1) * usize::from(args.cores_per_node);
-            let cpus = pin.then(|| &cpus[first..first + usize::from(args.cores_per_node)]);
+            let cpus = pin.then(|| NodeCpus::of(args, nodes.len()));
             nodes.push(
                 open_node(config, cpus, options.clone(), Arc::clone(ledger))
                     .map_err(|source| ClusterError::Open { node, source })?,
@@ -286,18 +285,13 @@ impl Cluster {
 /// would otherwise be the same for all nodes in this process.
 fn open_node(
     config: NodeConfig,
-    cpus: Option<&[usize]>,
+    cpus: Option<NodeCpus>,
     options: NodeOptions,
     ledger: Arc<Ledger>,
 ) -> Result<Node, OpenError> {
     let node = config.node;
     let open = || {
-        if let Some(cpus) = cpus {
-            let mut set = rustix::thread::CpuSet::new();
-            cpus.iter().for_each(|cpu| set.set(*cpu));
-            // If this fails, the nodes share CPUs, which is slower but still correct.
-            let _ = rustix::thread::sched_setaffinity(None, &set);
-        }
+        cpus.iter().for_each(NodeCpus::pin_this_thread);
         NodeBuilder::from_settings(config, options).open(move |group| ledger.machine(node, group))
     };
     std::thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))

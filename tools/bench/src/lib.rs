@@ -10,6 +10,7 @@
 mod baseline;
 mod bounded;
 mod cluster;
+mod cpus;
 mod data_dir;
 mod disk;
 mod environment;

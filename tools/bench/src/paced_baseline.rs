@@ -1,9 +1,11 @@
 //! The hardware baseline of an open loop: bare durable writes at the pace of the load.
 //!
 //! A disk and a CPU that are idle between writes respond more slowly than they do to back-to-back writes. A baseline of
-//! back-to-back writes would attribute that delay to Raftyard.
+//! back-to-back writes would attribute that delay to Raftyard. The same holds for the CPU: a write is faster on the CPU that
+//! handles the disk's interrupts, so each writer is pinned like its node.
 
 use super::baseline::Quantiles;
+use super::cpus::NodeCpus;
 use super::load::Schedule;
 use super::options::{Arrivals, BenchArgs};
 use super::random::Random;
@@ -52,7 +54,7 @@ impl PacedBaseline {
 
 /// Measures the paced baseline at several moments, and pools the samples.
 pub(super) struct PacedMeter {
-    files: Vec<File>,
+    writers: Vec<(File, Option<NodeCpus>)>,
     rate: u32,
     arrivals: Arrivals,
     random: Random,
@@ -63,17 +65,19 @@ pub(super) struct PacedMeter {
 
 impl PacedMeter {
     /// Prepares one file per node for a load of `rate` operations per second. Returns `None` if the load has no writes.
-    pub(super) fn new(directory: &Path, args: &BenchArgs, rate: u32) -> io::Result<Option<PacedMeter>> {
+    pub(super) fn new(directory: &Path, args: &BenchArgs, pin: bool, rate: u32) -> io::Result<Option<PacedMeter>> {
         let rate = (rate * (100 - args.reads)).div_ceil(100);
         if rate == 0 {
             return Ok(None);
         }
-        let files = (0..args.nodes).map(|writer| prepare(&directory.join(format!("paced-{writer}"))));
+        let writers = (0..args.nodes.into()).map(|node| {
+            Ok((prepare(&directory.join(format!("paced-{node}")))?, pin.then(|| NodeCpus::of(args, node))))
+        });
         // The first write is due immediately, so a measurement must last a whole number of intervals to show the rate.
         let wanted = (args.duration / 8).clamp(TIME_MIN, TIME_MAX);
         let writes = (wanted.as_nanos() * u128::from(rate)).div_ceil(1_000_000_000) as u64;
         Ok(Some(PacedMeter {
-            files: files.collect::<io::Result<_>>()?,
+            writers: writers.collect::<io::Result<_>>()?,
             rate,
             arrivals: args.arrivals,
             random: Random::new(args.seed),
@@ -87,9 +91,12 @@ impl PacedMeter {
     pub(super) fn measure(&mut self) -> io::Result<()> {
         let (started_at, seed, time) = (Instant::now(), self.random.next(), self.time);
         let samples = std::thread::scope(|scope| {
-            let writers = self.files.iter().map(|file| {
+            let writers = self.writers.iter().map(|(file, cpus)| {
                 let schedule = Schedule::new(self.arrivals, self.rate, seed, 0, time.as_nanos() as u64);
-                std::thread::Builder::new().spawn_scoped(scope, move || write(file, schedule, started_at, time))
+                std::thread::Builder::new().spawn_scoped(scope, move || {
+                    cpus.iter().for_each(NodeCpus::pin_this_thread);
+                    write(file, schedule, started_at, time)
+                })
             });
             let writers = writers.collect::<io::Result<Vec<_>>>()?.into_iter();
             let joined = writers.map(|writer| writer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
@@ -101,7 +108,7 @@ impl PacedMeter {
     }
 
     pub(super) fn finish(self) -> PacedBaseline {
-        let writers = self.files.len() as u16;
+        let writers = self.writers.len() as u16;
         let achieved_per_s = self.samples.len() as f64 / f64::from(writers) / self.measured_for.as_secs_f64();
         PacedBaseline {
             writers,

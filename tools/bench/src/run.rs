@@ -145,7 +145,7 @@ impl Run<'_> {
         let rate = sweep.as_ref().map(Sweep::half_rate).or(args.rate);
         let plan = Plan { rate, warmup: args.warmup, duration: args.duration / if args.no_pause { 1 } else { 2 } };
 
-        let paced = rate.map(|rate| PacedMeter::new(&directory, args, rate));
+        let paced = rate.map(|rate| PacedMeter::new(&directory, args, self.config.pinned, rate));
         let mut paced = paced.transpose().map_err(FloorError::from)?.flatten();
         let mut meter = BaselineMeter::new(directory, args.nodes, args.duration);
         let mut floor = |run: &mut Self| {
