@@ -173,7 +173,7 @@ fn echo(socket: TcpStream) -> Result<(), FloorError> {
         let mut received = Vec::new();
         let mut ended = false;
         ring.events(|event| match event {
-            Event::Received(_, bytes) => received.extend_from_slice(bytes),
+            Event::Received(_, incoming) => received.extend_from_slice(incoming.bytes()),
             Event::Ended(_) => ended = true,
             _ => {}
         })?;
@@ -200,7 +200,7 @@ fn round_trips(socket: TcpStream, should_continue: Rounds<'_>) -> Result<(), Flo
             ring.wait(WAIT_MAX)?;
             let mut ended = false;
             ring.events(|event| match event {
-                Event::Received(_, bytes) => received += bytes.len(),
+                Event::Received(_, incoming) => received += incoming.bytes().len(),
                 Event::Ended(_) => ended = true,
                 _ => {}
             })?;

@@ -11,6 +11,7 @@ mod batching;
 pub mod clock;
 #[cfg(feature = "executor")]
 pub(crate) mod fibers;
+mod incoming;
 mod link;
 #[cfg(feature = "executor")]
 pub(crate) mod local;

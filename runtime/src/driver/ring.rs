@@ -2,6 +2,7 @@
 //! receive on each connection. The log's device uses the same ring, so a single system call submits sends and disk
 //! operations, and sleeps until any operation completes. This file owns the memory of all operations except the disk's.
 
+use super::incoming::Incoming;
 use super::outgoing::Outgoing;
 use super::socket;
 use io_uring::types::Fd;
@@ -15,8 +16,6 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 
-/// The size of a connection's receive buffer.
-pub(super) const RECEIVE_BYTES: usize = 128 * 1024;
 /// How long a stopping core waits for the kernel to release the buffers of cancelled operations.
 const CANCEL_MAX: Duration = Duration::from_secs(2);
 
@@ -42,8 +41,8 @@ pub(super) enum Event<'a> {
     Accept,
     /// An outgoing connection is established and has started to receive.
     Connected(ConnectionIndex),
-    /// Bytes were received.
-    Received(ConnectionIndex, &'a [u8]),
+    /// Bytes were received. The handler may take the frame, and may provide a frame for the next receive.
+    Received(ConnectionIndex, &'a mut Incoming),
     /// A buffer was sent. The buffer is returned.
     Sent(ConnectionIndex, Vec<u8>),
     /// The connection has closed or could not be established, and its slot is free.
@@ -54,7 +53,7 @@ pub(super) enum Event<'a> {
 #[derive(Debug)]
 struct Connection {
     socket: OwnedFd,
-    received: Box<[u8]>,
+    incoming: Incoming,
     /// Whether the connection is being established, in which case a poll is in flight.
     connecting: bool,
     /// Whether a receive is in flight.
@@ -140,7 +139,7 @@ impl Ring {
     ) -> io::Result<ConnectionIndex> {
         let connection = Connection {
             socket,
-            received: Box::default(),
+            incoming: Incoming::default(),
             connecting: false,
             receiving: false,
             sending: None,
@@ -355,10 +354,12 @@ impl Ring {
             return Ok(());
         }
         if len > 0 {
-            let memory = std::mem::take(&mut connection.received);
-            each(Event::Received(index, &memory[..len]));
-            let connection = self.connection(index).expect("a slot is freed only by its last completion");
-            connection.received = memory;
+            #[expect(unsafe_code)]
+            // SAFETY: `len` is the result of the connection's only receive, and `incoming` is changed only between two receives.
+            unsafe {
+                connection.incoming.complete(len);
+            }
+            each(Event::Received(index, &mut connection.incoming));
         }
         self.receive(index)
     }
@@ -423,12 +424,7 @@ impl Ring {
     fn receive(&mut self, index: ConnectionIndex) -> io::Result<()> {
         let Some(connection) = self.connection(index) else { return Ok(()) };
         connection.receiving = true;
-        if connection.received.is_empty() {
-            connection.received = vec![0; RECEIVE_BYTES].into_boxed_slice();
-        }
-        let len = u32::try_from(connection.received.len()).expect("a small buffer");
-        let fd = Fd(connection.socket.as_raw_fd());
-        let entry = opcode::Recv::new(fd, connection.received.as_mut_ptr(), len).build();
+        let entry = connection.incoming.receive(Fd(connection.socket.as_raw_fd()));
         self.push(entry.user_data(RECEIVE | u64::from(index.0)))
     }
 
@@ -444,8 +440,8 @@ impl Ring {
     #[expect(unsafe_code)]
     fn push(&mut self, entry: squeue::Entry) -> io::Result<()> {
         // SAFETY: every entry points into heap memory that this ring owns and keeps until it has seen the entry's
-        // completion. That memory is the eventfd's eight-byte buffer, the alarm's duration, a connection's receive
-        // buffer, or an `Outgoing`. A receive buffer is moved out of its connection only between two receives. A
+        // completion. That memory is the eventfd's eight-byte buffer, the alarm's duration, an `Incoming` or an
+        // `Outgoing`. An `Incoming` is part of a boxed connection, and is changed only between two receives. A
         // connection owns its `Outgoing` while the send is in flight. A connection's slot is freed only when none of
         // its operations is in flight, and `drop` either waits for all operations or leaks their buffers. The ring owns
         // the descriptors in the same way. No entry is linked.
@@ -545,7 +541,8 @@ mod tests {
         rustix::io::write(&other, b"x").expect("there is free space");
         rustix::io::read(&notified, &mut [0; 8]).expect("the eventfd was signalled");
         let mut received = false;
-        ring.events(|event| received = matches!(event, Event::Received(_, b"x"))).expect("the ring works");
+        ring.events(|event| received = matches!(event, Event::Received(_, incoming) if incoming.bytes() == b"x"))
+            .expect("the ring works");
         assert!(received);
         ring.end();
         assert_eq!(ring.in_flight, 0, "the timeout is cancelled too");

@@ -1,7 +1,8 @@
 //! The event loop of a core. Each turn collects inputs, lets the core process them, executes the core's outputs and
 //! sleeps.
 
-use super::ring::{ConnectionIndex, Event, RECEIVE_BYTES};
+use super::incoming::DIRECT_BYTES_MIN;
+use super::ring::{ConnectionIndex, Event};
 use super::state::Driver;
 use super::{CoreLost, clock};
 use crate::core::Core;
@@ -276,14 +277,19 @@ impl Driver {
                         core.handle(now(), Input::LinkUp(link));
                     }
                 }
-                Event::Received(index, bytes) => {
+                Event::Received(index, incoming) => {
                     if let Some(link) = links.link(index) {
-                        behind |= bytes.len() == RECEIVE_BYTES;
+                        behind |= incoming.is_full();
+                        let (frame, bytes) = (incoming.frame.take(), incoming.bytes());
                         #[cfg(feature = "tls")]
                         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(index)) {
                             return tls.handle_bytes(index, link, bytes, |input| core.handle(now(), input));
                         }
-                        core.handle(now(), Input::Bytes { link, bytes });
+                        match frame {
+                            Some(frame) => core.return_frame(now(), link, frame, bytes),
+                            None => core.handle(now(), Input::Bytes { link, bytes }),
+                        }
+                        incoming.frame = core.lend_frame(link, DIRECT_BYTES_MIN);
                     }
                 }
                 Event::Sent(index, buffer) => later.push(After::Sent(index, buffer)),

@@ -23,6 +23,35 @@ pub(crate) struct FrameBuffer {
     pub(crate) payload_checksum: u32,
 }
 
+/// The buffer of a frame that has not arrived completely. A driver can receive the rest of the frame directly into it.
+#[derive(Debug)]
+pub struct PartialFrame {
+    /// Invariant: starts with a valid header, has the capacity for the whole frame, and is not longer than the frame.
+    pub(crate) bytes: Vec<u8>,
+    /// The number of bytes that the decoder has seen.
+    seen: usize,
+}
+
+impl PartialFrame {
+    /// Returns the number of bytes that the frame lacks.
+    #[must_use]
+    pub fn missing(&self) -> usize {
+        frame_len(&self.bytes) - self.bytes.len()
+    }
+
+    /// Appends the next bytes of the stream, and returns the bytes that belong to later frames.
+    pub fn fill<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let (part, rest) = bytes.split_at(self.missing().min(bytes.len()));
+        self.bytes.extend_from_slice(part);
+        rest
+    }
+
+    /// Returns the number of bytes that were appended since the decoder has lent the buffer.
+    pub(crate) const fn added(&self) -> usize {
+        self.bytes.len() - self.seen
+    }
+}
+
 impl Decoder {
     /// Takes the next bytes of the stream and passes each complete frame to `each`, in order.
     ///
@@ -68,13 +97,39 @@ impl Decoder {
         Ok(())
     }
 
-    /// Adds bytes to the partial frame. A large payload is checksummed now, while its bytes are in the CPU's cache.
+    /// Lends the buffer of the partial frame, if the frame lacks at least `missing_min` bytes and has the memory for them. The
+    /// decoder must not be fed until it has [taken the buffer back](Decoder::take_back).
+    pub(crate) fn lend(&mut self, missing_min: usize) -> Option<PartialFrame> {
+        let (seen, len) = (self.partial.len(), frame_len(&self.partial));
+        let is_useful = seen >= HEADER_BYTES && len - seen >= missing_min && len <= self.partial.capacity();
+        is_useful.then(|| PartialFrame { bytes: std::mem::take(&mut self.partial), seen })
+    }
+
+    /// Continues with a buffer that was lent, and passes its frame to `each` if it is complete.
+    pub(crate) fn take_back<E: From<FrameError>>(
+        &mut self,
+        frame: PartialFrame,
+        bytes_max: usize,
+        each: &mut impl FnMut(Frame<'_>, Option<&FrameBuffer>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        assert!(self.partial.is_empty(), "a decoder is not fed while its buffer is lent");
+        self.partial = frame.bytes;
+        self.checksum_from(frame.seen);
+        self.read_partial(bytes_max, each)
+    }
+
+    /// Adds bytes to the partial frame.
     fn buffer(&mut self, bytes: &[u8]) {
         let start = self.partial.len();
         self.partial.extend_from_slice(bytes);
+        self.checksum_from(start);
+    }
+
+    /// A large payload is checksummed as it arrives, while its bytes are in the CPU's cache.
+    fn checksum_from(&mut self, start: usize) {
         if let Some((payload, _)) = part_lengths(&self.partial).filter(|_| has_large_entries(&self.partial)) {
-            let [from, to] = [HEADER_BYTES, HEADER_BYTES + payload].map(|at| at.saturating_sub(start).min(bytes.len()));
-            self.payload_checksum = crc32c::crc32c_append(self.payload_checksum, &bytes[from..to]);
+            let [from, to] = [HEADER_BYTES, HEADER_BYTES + payload].map(|at| at.clamp(start, self.partial.len()));
+            self.payload_checksum = crc32c::crc32c_append(self.payload_checksum, &self.partial[from..to]);
         }
     }
 
@@ -231,6 +286,39 @@ mod tests {
                 let result = count_frames(&mut Decoder::default(), corrupt.split_at(cut).into());
                 assert_eq!(result, Err(FrameError::Checksum), "cut at {cut}, byte {flipped} flipped");
             }
+        }
+    }
+
+    #[test]
+    fn a_lent_frame_is_verified_like_a_copied_frame() {
+        let frame = frame_of(LARGE_APPEND_BYTES);
+        let count_frames = |bytes: &[u8], cut: usize| {
+            let (mut decoder, mut count) = (Decoder::default(), 0);
+            decoder.feed::<FrameError>(&bytes[..cut], usize::MAX, |_| Ok(()))?;
+            for part in bytes[cut..].chunks(30_000) {
+                let mut lent = decoder.lend(1).unwrap();
+                assert!(lent.fill(part).is_empty());
+                decoder.take_back(lent, usize::MAX, &mut |_, _| {
+                    count += 1;
+                    Ok::<_, FrameError>(())
+                })?;
+            }
+            Ok(count)
+        };
+        let mut corrupt = frame.clone();
+        corrupt[40_000] ^= 1;
+        for cut in [HEADER_BYTES, 1000, frame.len() - 1] {
+            assert_eq!(count_frames(&frame, cut), Ok(1));
+            assert_eq!(count_frames(&corrupt, cut), Err(FrameError::Checksum));
+        }
+    }
+
+    #[test]
+    fn a_frame_is_not_lent_without_its_header_or_its_memory() {
+        for start in [&[], &frame_of(100)[..HEADER_BYTES - 1], &frame_of(PARTIAL_KEPT_BYTES)[..1000]] {
+            let mut decoder = Decoder::default();
+            decoder.feed::<FrameError>(start, usize::MAX, |_| Ok(())).unwrap();
+            assert!(decoder.lend(1).is_none());
         }
     }
 }

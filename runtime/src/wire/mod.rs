@@ -22,8 +22,8 @@ pub(crate) use batch::{Batch, CompactMessage, LARGE_APPEND_BYTES};
 pub use batch::{BatchReader, BatchWriter, format_descriptor};
 pub(crate) use checksum::{ChecksumReply, ChecksumRequest};
 pub(crate) use compact::Head;
-pub use decoder::Decoder;
 pub(crate) use decoder::FrameBuffer;
+pub use decoder::{Decoder, PartialFrame};
 pub use drain_level::DrainLevel;
 pub use frame::{
     Frame, FrameError, FrameKind, HEADER_BYTES, WIRE_VERSION, WIRE_VERSION_NEWEST, finish_frame, start_frame,

@@ -9,6 +9,7 @@ pub const CLASSES: &[&str] = &[
     "frame lost",
     "frame duplicated",
     "frame late",
+    "frame received directly",
     "bytes corrupted",
     "connection reset",
     "partition one way",

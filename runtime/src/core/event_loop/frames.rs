@@ -11,7 +11,7 @@ use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX}
 use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, Introduction, Purpose, Redirect, Refusal,
+    Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, Introduction, PartialFrame, Purpose, Redirect, Refusal,
     ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId,
     Welcome,
 };
@@ -19,22 +19,25 @@ use bytes::Bytes;
 use raftyard_raft::{Body, Entry, Instant, Member, Message, NodeId, Sender};
 
 impl Core {
-    pub(super) fn handle_bytes(&mut self, now: Instant, link: LinkId, bytes: &[u8]) {
+    /// Handles the bytes that the driver has appended to a frame, if it had borrowed one, and then `bytes`.
+    pub(super) fn handle_bytes(&mut self, now: Instant, link: LinkId, lent: Option<PartialFrame>, bytes: &[u8]) {
         // The driver may still deliver bytes of a connection that this core has closed.
         let Some(mut decoder) = self.host.links.take_decoder(link) else { return };
-        self.host.links.note_received(now, link, bytes.len());
+        self.host.links.note_received(now, link, lent.as_ref().map_or(0, PartialFrame::added) + bytes.len());
         // A peer that has not completed the handshake must not make this node buffer more than a handshake frame.
         let up = matches!(self.host.links.accepted_state(link), Some(Accepted::Up { .. }));
         let frame_bytes_max = if up { RECEIVED_BYTES_MAX } else { HANDSHAKE_BYTES_MAX };
         let mut reader = std::mem::take(&mut self.host.links.reader);
-        let fed = decoder.feed_shared(bytes, frame_bytes_max, |frame, buffer| {
+        let mut each = |frame: Frame<'_>, buffer: Option<&FrameBuffer>| {
             self.handle_frame(now, link, &frame, buffer.map(|buffer| &buffer.bytes), &mut reader)?;
             if let Some(FrameBuffer { bytes, payload_checksum }) = buffer.filter(|buffer| !buffer.bytes.is_unique()) {
                 // An entry has kept the buffer, and the log needs its checksum next.
                 self.host.links.checksums.insert(bytes.slice_ref(frame.payload), *payload_checksum);
             }
             Ok(())
-        });
+        };
+        let fed = lent.map_or(Ok(()), |frame| decoder.take_back(frame, frame_bytes_max, &mut each));
+        let fed = fed.and_then(|()| decoder.feed_shared(bytes, frame_bytes_max, each));
         self.host.links.reader = reader;
         match fed {
             Ok(()) => self.host.links.put_decoder(link, decoder),

@@ -40,7 +40,7 @@ use crate::core::tracer::Tracer;
 use crate::group::{Responses, StateMachineFactory};
 use crate::request::{Reply, Request};
 use crate::trace::Trace;
-use crate::wire::SharedEntries;
+use crate::wire::{PartialFrame, SharedEntries};
 use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
 use raftyard_storage::wal::{Recovered, Wal, WalError};
 use std::sync::Arc;
@@ -228,7 +228,7 @@ impl Core {
             Input::Mail(request) => self.handle_request(now, request),
             Input::Aggregate(aggregate) => self.host.handle_aggregate(now, aggregate),
             Input::LinkUp(link) => self.host.links.handle_up(now, link, &mut self.host.cx.outputs),
-            Input::Bytes { link, bytes } => self.handle_bytes(now, link, bytes),
+            Input::Bytes { link, bytes } => self.handle_bytes(now, link, None, bytes),
             Input::Behind => self.host.cx.behind = true,
             Input::Sent { link, buffer } => {
                 self.host.links.handle_sent(link, buffer);
@@ -359,6 +359,23 @@ impl Core {
     /// [`SharedEntries::slices`] instead of that buffer.
     pub fn take_shared(&mut self, link: LinkId) -> SharedEntries {
         self.host.links.take_shared(link)
+    }
+
+    /// Lends the buffer of the frame that is arriving on `link`, if that frame lacks at least `missing_min` bytes. Receiving into
+    /// the buffer saves one copy. Unless the link closes, the driver must pass the link's next bytes to
+    /// [`return_frame`](Core::return_frame) instead of [`handle`](Core::handle).
+    pub fn lend_frame(&mut self, link: LinkId, missing_min: usize) -> Option<PartialFrame> {
+        self.host.links.decoder(link)?.lend(missing_min)
+    }
+
+    /// Like [`Input::Bytes`], for the bytes that were appended to a [lent frame](Core::lend_frame) and the bytes that follow them.
+    ///
+    /// # Panics
+    /// May panic if the link has received other bytes since the frame was lent.
+    pub fn return_frame(&mut self, now: Instant, link: LinkId, frame: PartialFrame, following: &[u8]) {
+        self.host.cx.now = now;
+        self.handle_bytes(now, link, Some(frame), following);
+        self.clean_up_failed();
     }
 
     /// Lets the core write timestamps of proposals to `trace`. The core's behaviour never depends on this clock.

@@ -318,7 +318,7 @@ impl Links {
         }
     }
 
-    fn decoder(&mut self, link: LinkId) -> Option<&mut Decoder> {
+    pub(super) fn decoder(&mut self, link: LinkId) -> Option<&mut Decoder> {
         if link.is_accepted() {
             return self.accepted.get_mut(&link).map(|accepted| &mut accepted.decoder);
         }

@@ -152,7 +152,16 @@ impl World {
     pub(crate) fn input(&mut self, node: usize, core: usize, input: Input<'_>) {
         let local = self.nodes[node].local(self.now);
         if let Some(cores) = &mut self.nodes[node].core {
-            cores.cores[core].handle(local, input);
+            // The frames are small, so the limit is low. A shorter rest is copied.
+            if let Input::Bytes { link, bytes } = input
+                && let Some(mut frame) = cores.cores[core].lend_frame(link, 24)
+            {
+                self.coverage.record("frame received directly");
+                let following = frame.fill(bytes);
+                cores.cores[core].return_frame(local, link, frame, following);
+            } else {
+                cores.cores[core].handle(local, input);
+            }
             self.turn_soon(node);
             self.start_pending_pause(node, core);
         }
