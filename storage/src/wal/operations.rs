@@ -16,6 +16,8 @@ pub(crate) enum Purpose {
     Reserve,
     /// Zero-filling a chunk of the active segment.
     Zero,
+    /// The fsync of that chunk.
+    SyncZeroes,
     /// Opening a segment's file to read from it.
     Open { segment: u32 },
     /// A read from a segment.

@@ -18,6 +18,8 @@ struct Log {
     last: u64,
     /// The file and byte range of each write. The mode is `None` for zeroes.
     writes: Vec<(FileId, Range<u64>, Option<WriteMode>)>,
+    /// The file of each separate fsync, and the number of writes before it.
+    syncs: Vec<(FileId, usize)>,
 }
 
 impl Log {
@@ -25,7 +27,7 @@ impl Log {
         let mut disk = SimDisk::new();
         let (mut wal, _) = Wal::open(&mut disk, config, 1).unwrap();
         wal.record_creation(GROUP, REPLICA, &fixture::configuration());
-        Log { disk, wal, last: 0, writes: Vec::new() }
+        Log { disk, wal, last: 0, writes: Vec::new(), syncs: Vec::new() }
     }
 
     /// A log that has just started its second segment, whose blocks are not written.
@@ -68,6 +70,7 @@ impl Log {
                 self.writes.push((*file, *offset..offset + buffer.len() as u64, Some(*mode)));
             }
             IoOp::Zero { file, offset, len } => self.writes.push((*file, *offset..offset + len, None)),
+            IoOp::Sync(file) => self.syncs.push((*file, self.writes.len())),
             _ => {}
         }
         let result = self.disk.execute(op);
@@ -86,6 +89,28 @@ impl Log {
             }
         }
         panic!("the log does not zero-fill");
+    }
+
+    /// Writes small batches until the log fsyncs a chunk. Returns that operation without executing it.
+    fn hold_sync(&mut self) -> IoId {
+        (0..12).for_each(|_| self.write(100));
+        let (id, chunk) = self.hold_chunk();
+        self.execute(id, chunk);
+        let Some((id, IoOp::Sync(_))) = self.poll() else { panic!("the idle log does not fsync the chunk") };
+        id
+    }
+
+    /// Writes small batches with gaps that end while a chunk is in flight.
+    fn write_with_short_gaps(&mut self, entries: u64) {
+        while self.last < entries {
+            self.record(100);
+            while let Some((id, op)) = self.poll() {
+                if matches!(op, IoOp::Zero { .. }) {
+                    self.record(100);
+                }
+                self.execute(id, op);
+            }
+        }
     }
 
     /// Writes batches without a gap: each entry is recorded while the previous batch is in flight.
@@ -127,9 +152,21 @@ impl Log {
 
 #[test]
 fn small_batches_are_written_to_zero_filled_blocks_and_nothing_else_is_zero_filled() {
+    let linked = count_linked_fsyncs(|log| log.write_with_short_gaps(1000));
+    assert!((20..50).contains(&linked), "{linked} batches with a linked fsync");
+}
+
+#[test]
+fn batches_do_not_flush_the_zeroes_if_the_gaps_are_long() {
+    let linked = count_linked_fsyncs(|log| (0..1000).for_each(|_| log.write(100)));
+    assert!(linked < 5, "{linked} batches with a linked fsync");
+}
+
+/// Checks that a load of 1,000 small batches is written to zeroes that are durable. Returns how many batches had to fsync them.
+fn count_linked_fsyncs(load: impl FnOnce(&mut Log)) -> u32 {
     let mut log =
         Log::new(WalConfig { spare_segments: 100, ..WalConfig::new(fixture::WAL).with_segment_bytes(1 << 20) });
-    (0..1000).for_each(|_| log.write(100));
+    load(&mut log);
     assert!(log.zeroed_bytes() <= log.wal.batch_bytes(), "{} bytes of zeroes", log.zeroed_bytes());
     let (mut on_zeroes, mut linked) = (0, 0);
     for (at, (file, batch, mode)) in log.writes.iter().enumerate() {
@@ -138,13 +175,29 @@ fn small_batches_are_written_to_zero_filled_blocks_and_nothing_else_is_zero_fill
         let Some((chunk_at, (_, chunk, _))) = chunk else { continue };
         assert!(chunk.end - chunk.start <= 32 << 10, "{chunk:?}");
         let is_linked = |mode: &Option<WriteMode>| *mode == Some(WriteMode::LinkedSync);
-        let synced = is_linked(mode) || in_file().any(|(at, (.., mode))| at > chunk_at && is_linked(mode));
+        let synced = is_linked(mode)
+            || in_file().any(|(at, (.., mode))| at > chunk_at && is_linked(mode))
+            || log.syncs.iter().any(|(synced, writes)| synced == file && (chunk_at + 1..=at).contains(writes));
         assert!(synced || chunk.end - chunk.start == 4096, "no fsync covers the chunk at {chunk:?}");
         (on_zeroes, linked) = (on_zeroes + 1, linked + u32::from(is_linked(mode)));
     }
     // The first segment, which takes a quarter of the batches, was zero-filled when the log was opened.
-    assert!(on_zeroes > 720 && linked < 50, "{on_zeroes} batches on zeroes, {linked} with a linked fsync");
+    assert!(on_zeroes > 720, "{on_zeroes} batches on zeroes");
     log.assert_all_entries_survive_a_crash();
+    linked
+}
+
+#[test]
+fn batch_that_is_written_during_the_fsync_of_zeroes_is_released_only_if_that_fsync_succeeds() {
+    for errno in [None, Some(libc::EIO), Some(libc::ENOSPC)] {
+        let mut log = Log::in_blank_segment();
+        let (sync, released) = (log.hold_sync(), log.wal.released());
+        log.writes.clear();
+        log.write(100);
+        assert!(!log.writes.is_empty() && log.wal.released() == released);
+        log.wal.handle_io(sync, errno.map_or(Ok(IoOutput::Done), |errno| Err(IoError { operation: "sync", errno })));
+        assert_eq!((log.wal.released() == released, log.wal.failure().is_some()), (errno.is_some(), errno.is_some()));
+    }
 }
 
 #[test]

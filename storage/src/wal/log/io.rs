@@ -153,7 +153,14 @@ impl Wal {
                     .unwrap_or_else(|failure| self.fail(failure));
             }
             (Purpose::Zero, result) => {
-                self.segments.handle_zeroed(result, &self.config).unwrap_or_else(|failure| self.fail(failure));
+                let is_idle = self.is_idle() && self.failure.is_none() && !self.is_closing();
+                self.segments
+                    .handle_zeroed(result, is_idle, &self.config, &mut self.io)
+                    .unwrap_or_else(|failure| self.fail(failure));
+            }
+            (Purpose::SyncZeroes, result) => {
+                self.segments.handle_zeroes_synced(result, &self.config).unwrap_or_else(|failure| self.fail(failure));
+                self.release();
             }
             (Purpose::Open { segment }, result) => self.handle_opened(segment, result),
             (Purpose::Read { read }, result) => self.handle_read(read, result),
@@ -168,9 +175,17 @@ impl Wal {
     /// Handles a successful write. The batch is released once all earlier batches are released.
     fn handle_written(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         self.writes.complete(sequence, buffer);
+        self.release();
+    }
+
+    fn release(&mut self) {
         // After a failure, not even a durable batch is released, because an earlier batch may be missing.
         if self.failure.is_some() {
             return self.writes.handle_failure();
+        }
+        // The kernel reports a failed writeback only once per open file, so a concurrent fsync may have received a batch's error.
+        if self.segments.is_syncing_zeroes() {
+            return;
         }
         self.writes.release(&self.config);
         self.segments.handle_released(self.writes.released());

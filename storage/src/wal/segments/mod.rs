@@ -265,7 +265,17 @@ impl Segments {
 
     /// Handles the result of zero-filling a chunk of the active segment. A returned error is fatal for the log. Batches do
     /// not depend on the zeroes, so a lack of space is not an error.
-    pub(super) fn handle_zeroed(&mut self, result: IoResult, config: &WalConfig) -> Result<(), WalFailure> {
+    pub(super) fn handle_zeroed(
+        &mut self,
+        result: IoResult,
+        is_idle: bool,
+        config: &WalConfig,
+        io: &mut Operations,
+    ) -> Result<(), WalFailure> {
+        if result.is_ok() && is_idle && self.zeroing.begin_sync() {
+            io.issue(Purpose::SyncZeroes, IoOp::Sync(self.active.file));
+            return Ok(());
+        }
         self.zeroing.handle_completed(result.is_ok());
         match result {
             Err(error) if !is_out_of_space(error) => {
@@ -273,5 +283,16 @@ impl Segments {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns whether the fsync of a chunk is in flight.
+    pub(super) const fn is_syncing_zeroes(&self) -> bool {
+        self.zeroing.is_syncing()
+    }
+
+    /// Handles the result of the fsync of a chunk. A returned error is fatal for the log.
+    pub(super) fn handle_zeroes_synced(&mut self, result: IoResult, config: &WalConfig) -> Result<(), WalFailure> {
+        self.zeroing.handle_synced();
+        result.map(drop).map_err(|error| WalFailure { file: FilePath::segment(config.wal, self.active.number), error })
     }
 }

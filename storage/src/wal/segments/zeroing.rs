@@ -4,8 +4,9 @@
 //! update the filesystem's metadata, which takes about as long as the write itself. Zero-filling does this for many
 //! blocks at once. It also doubles the bytes that reach the disk, so it pays only for small batches.
 //!
-//! Zero-filling uses small chunks. While the log has gaps between its batches, it writes the chunks in those gaps. A
-//! saturated log has no gaps, so it appends each chunk to the write of a batch. That saves a write and an fsync.
+//! Zero-filling uses small chunks. While the log has gaps between its batches, it writes the chunks in those gaps, and
+//! fsyncs them too if a gap is long enough. A saturated log has no gaps, so it appends each chunk to the write of a batch.
+//! That saves a write and an fsync.
 //!
 //! Zero-filling must never overwrite a batch. Two rules ensure this:
 //!
@@ -41,6 +42,8 @@ pub(super) struct Zeroing {
     in_flight: Option<Range<u64>>,
     /// The batch to whose write the chunk in flight is appended, if any.
     carrier: Option<Carrier>,
+    /// Whether the chunk in flight is written, and its fsync is in flight.
+    is_syncing: bool,
     /// Whether a batch was submitted since the last chunk. An idle log therefore does no I/O.
     due: bool,
     batch_bytes_mean: u64,
@@ -65,6 +68,7 @@ impl Zeroing {
             synced: u64::MAX,
             in_flight: None,
             carrier: None,
+            is_syncing: false,
             due: false,
             batch_bytes_mean: 0,
             gaps: u16::MAX,
@@ -170,6 +174,23 @@ impl Zeroing {
     fn chunk_bytes(&self, config: &WalConfig, batches: u64) -> u64 {
         let chunk_max = config.zero_chunk_bytes;
         whole_blocks((batches * self.batch_bytes_mean).clamp(chunk_max / SMALLEST_CHUNK_DIVISOR, chunk_max))
+    }
+
+    /// Notes that the chunk in flight is written while the log is idle. Returns whether to fsync the chunk now, so that no batch has to
+    /// flush it. That pays only in a long gap, so no batch must have started since the chunk did.
+    pub(super) const fn begin_sync(&mut self) -> bool {
+        self.is_syncing = !self.due;
+        self.is_syncing
+    }
+
+    pub(super) const fn is_syncing(&self) -> bool {
+        self.is_syncing
+    }
+
+    /// Notes that the fsync of the chunk in flight has completed.
+    pub(super) fn handle_synced(&mut self) {
+        self.handle_completed(true);
+        (self.synced, self.is_syncing) = (self.filled, false);
     }
 
     /// Notes that the chunk in flight has completed. If it failed, the rest of the segment is not zero-filled.
