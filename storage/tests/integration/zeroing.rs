@@ -201,6 +201,32 @@ fn batch_that_is_written_during_the_fsync_of_zeroes_is_released_only_if_that_fsy
 }
 
 #[test]
+fn zeroes_are_not_fsynced_if_a_record_arrives_in_the_turn_in_which_they_complete() {
+    let mut log = Log::in_blank_segment();
+    (0..12).for_each(|_| log.write(100));
+    let (id, chunk) = log.hold_chunk();
+    log.execute(id, chunk);
+    log.record(100);
+    assert!(!std::iter::from_fn(|| log.poll()).any(|(_, op)| matches!(op, IoOp::Sync(_))));
+}
+
+#[test]
+fn next_segment_and_shutdown_wait_for_the_fsync_of_zeroes() {
+    for (depth, bytes) in [(1, 100), (1, 230_000), (2, 100), (2, 230_000)] {
+        let mut log = Log::in_blank_segment_with_depth(depth);
+        let sync = log.hold_sync();
+        log.write(bytes);
+        log.wal.close();
+        log.settle();
+        assert!(!log.wal.is_closed() && log.wal.segment() == segment(2));
+        log.wal.handle_io(sync, Ok(IoOutput::Done));
+        log.settle();
+        assert!(log.wal.is_closed());
+        log.assert_all_entries_survive_a_crash();
+    }
+}
+
+#[test]
 fn saturated_log_appends_zeroes_to_its_batches_and_needs_no_other_write() {
     let mut log =
         Log::new(WalConfig { reserve_segments: 0, ..WalConfig::new(fixture::WAL).with_segment_bytes(4 << 20) });

@@ -57,6 +57,7 @@ pub const CLASSES: &[&str] = &[
     "disk stalled",
     "write failed",
     "sync failed",
+    "write during an fsync",
     "disk full",
     "no space to allocate",
     "no space to overwrite",

@@ -153,10 +153,7 @@ impl Wal {
                     .unwrap_or_else(|failure| self.fail(failure));
             }
             (Purpose::Zero, result) => {
-                let is_idle = self.is_idle() && self.failure.is_none() && !self.is_closing();
-                self.segments
-                    .handle_zeroed(result, is_idle, &self.config, &mut self.io)
-                    .unwrap_or_else(|failure| self.fail(failure));
+                self.segments.handle_zeroed(result, &self.config).unwrap_or_else(|failure| self.fail(failure));
             }
             (Purpose::SyncZeroes, result) => {
                 self.segments.handle_zeroes_synced(result, &self.config).unwrap_or_else(|failure| self.fail(failure));

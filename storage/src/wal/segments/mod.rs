@@ -231,12 +231,14 @@ impl Segments {
         self.pipeline.advance(config, files, is_closing, io);
     }
 
-    /// Zero-fills the next chunk after the active batch, if one is due. `is_idle` is true in a gap between batches.
+    /// Zero-fills the next chunk or fsyncs the last chunk, if that is due. `is_idle` is true in a gap between batches.
     pub(super) fn advance_zeroing(&mut self, batch_bytes: u64, is_idle: bool, config: &WalConfig, io: &mut Operations) {
         let unused = self.active.offset + batch_bytes..self.active.segment_bytes;
         if let Some(chunk) = self.zeroing.poll(config, unused, is_idle) {
             let op = IoOp::Zero { file: self.active.file, offset: chunk.start, len: chunk.end - chunk.start };
             io.issue(Purpose::Zero, op);
+        } else if is_idle && self.zeroing.poll_sync() {
+            io.issue(Purpose::SyncZeroes, IoOp::Sync(self.active.file));
         }
     }
 
@@ -265,17 +267,7 @@ impl Segments {
 
     /// Handles the result of zero-filling a chunk of the active segment. A returned error is fatal for the log. Batches do
     /// not depend on the zeroes, so a lack of space is not an error.
-    pub(super) fn handle_zeroed(
-        &mut self,
-        result: IoResult,
-        is_idle: bool,
-        config: &WalConfig,
-        io: &mut Operations,
-    ) -> Result<(), WalFailure> {
-        if result.is_ok() && is_idle && self.zeroing.begin_sync() {
-            io.issue(Purpose::SyncZeroes, IoOp::Sync(self.active.file));
-            return Ok(());
-        }
+    pub(super) fn handle_zeroed(&mut self, result: IoResult, config: &WalConfig) -> Result<(), WalFailure> {
         self.zeroing.handle_completed(result.is_ok());
         match result {
             Err(error) if !is_out_of_space(error) => {

@@ -42,7 +42,7 @@ pub(super) struct Zeroing {
     in_flight: Option<Range<u64>>,
     /// The batch to whose write the chunk in flight is appended, if any.
     carrier: Option<Carrier>,
-    /// Whether the chunk in flight is written, and its fsync is in flight.
+    /// Whether an fsync of the chunks is in flight.
     is_syncing: bool,
     /// Whether a batch was submitted since the last chunk. An idle log therefore does no I/O.
     due: bool,
@@ -176,18 +176,22 @@ impl Zeroing {
         whole_blocks((batches * self.batch_bytes_mean).clamp(chunk_max / SMALLEST_CHUNK_DIVISOR, chunk_max))
     }
 
-    /// Notes that the chunk in flight is written while the log is idle. Returns whether to fsync the chunk now, so that no batch has to
-    /// flush it. That pays only in a long gap, so no batch must have started since the chunk did.
-    pub(super) const fn begin_sync(&mut self) -> bool {
-        self.is_syncing = !self.due;
-        self.is_syncing
+    /// Returns whether an idle log should fsync its last chunk now, so that no batch has to flush it. That pays only in a long gap, so
+    /// no batch must have started since the chunk did.
+    pub(super) fn poll_sync(&mut self) -> bool {
+        let is_wanted = !self.due && self.in_flight.is_none() && self.synced < self.filled && self.filled != u64::MAX;
+        if is_wanted {
+            // The fsync counts as an empty chunk, so that the segment stays active until it has completed.
+            (self.in_flight, self.is_syncing) = (Some(self.filled..self.filled), true);
+        }
+        is_wanted
     }
 
     pub(super) const fn is_syncing(&self) -> bool {
         self.is_syncing
     }
 
-    /// Notes that the fsync of the chunk in flight has completed.
+    /// Notes that the fsync of the chunks has completed.
     pub(super) fn handle_synced(&mut self) {
         self.handle_completed(true);
         (self.synced, self.is_syncing) = (self.filled, false);

@@ -14,6 +14,7 @@ use crate::shape::{DRIFT_MAX_PPM, Shape};
 use raftyard_cluster::simulation::PreparedCluster;
 use raftyard_raft::{GroupId, Instant, NodeId};
 use raftyard_runtime::core::Counters;
+use raftyard_storage::io::{FileId, IoId};
 use raftyard_storage::sim::SimDisk;
 use raftyard_storage::wal::StoreId;
 use raftyard_testkit::Rng;
@@ -74,6 +75,8 @@ pub(crate) struct SimNode {
     pub(crate) turn_due: bool,
     /// The disk completes no operation until this time.
     pub(crate) stalled_until: Instant,
+    /// The latest fsync with its incarnation and its file, while it is in flight.
+    pub(crate) last_fsync: Option<(IoId, (u64, FileId))>,
     /// The process is paused until this time, while its clock keeps running.
     pub(crate) paused_until: Instant,
     /// The pause of a single core, if any.
@@ -129,6 +132,7 @@ impl SimNode {
             failed_groups: BTreeSet::new(),
             turn_due: false,
             stalled_until: Instant(0),
+            last_fsync: None,
             paused_until: Instant(0),
             core_pause: CorePause::default(),
             lost: false,

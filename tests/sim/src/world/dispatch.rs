@@ -5,7 +5,7 @@ use crate::world::event::{Scheduled, discriminant_of};
 use crate::world::{Event, TICK, World};
 use raftyard_raft::Instant;
 use raftyard_runtime::core::port::Input;
-use raftyard_storage::io::IoId;
+use raftyard_storage::io::{IoId, IoOp};
 
 impl World {
     /// Runs until `until`.
@@ -143,12 +143,25 @@ impl World {
         }
     }
 
+    /// Counts the batches that are written while the log fsyncs the zeroes in their segment.
+    pub(super) fn note_overlap_with_fsync(&mut self, node: usize, id: IoId, op: &IoOp) {
+        let (incarnation, last) = (self.nodes[node].incarnation, &mut self.nodes[node].last_fsync);
+        match op {
+            IoOp::Sync(file) => *last = Some((id, (incarnation, *file))),
+            IoOp::Write { file, .. } if last.is_some_and(|(_, synced)| synced == (incarnation, *file)) => {
+                self.coverage.record("write during an fsync");
+            }
+            _ => {}
+        }
+    }
+
     fn io_done(&mut self, node: usize, incarnation: u64, id: IoId) {
         let stalled_until = self.nodes[node].stalled_until;
         if stalled_until > self.now {
             self.schedule(stalled_until, Event::Io { node, incarnation, id });
             return;
         }
+        self.nodes[node].last_fsync.take_if(|(fsync, _)| *fsync == id);
         let result = self.nodes[node].disk.complete(id);
         if let Err(error) = &result {
             self.log(|_| format!("node {}: {error}", node + 1));

@@ -122,6 +122,7 @@ impl World {
                 if let IoOp::Write { buffer, .. } = &op {
                     self.hash_event(&[crc32c(buffer).into()]);
                 }
+                self.note_overlap_with_fsync(node, id, &op);
                 // An earlier output of this turn may have stopped the process. The next process reuses its ids.
                 if self.nodes[node].core.is_some() {
                     self.nodes[node].disk.submit(id, op);
