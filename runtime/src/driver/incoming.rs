@@ -12,17 +12,17 @@ const BUFFER_BYTES: usize = 128 << 10;
 /// large frame therefore uses only this much of the buffer, which is enough to see the next header.
 const PREVIEW_BYTES: usize = 4 << 10;
 
-/// While a receive is in flight, this value must be neither moved nor changed.
+/// While a receive is in flight, this value must not be changed.
 #[derive(Debug, Default)]
 pub(super) struct Incoming {
     /// The next receive fills this frame before the buffer.
     pub(super) frame: Option<PartialFrame>,
     buffer: Box<[u8]>,
-    /// The number of bytes that the last receive could put into the buffer.
-    offered: usize,
+    /// The size of the last receive.
+    total: usize,
     /// The number of bytes that the last receive has put into the buffer.
     len: usize,
-    vectors: [IoVector; 2],
+    vectors: Box<[IoVector; 2]>,
 }
 
 /// The kernel's `iovec`.
@@ -40,13 +40,12 @@ impl Incoming {
             self.buffer = vec![0; BUFFER_BYTES].into_boxed_slice();
         }
         let Some(frame) = &mut self.frame else {
-            self.offered = BUFFER_BYTES;
             return opcode::Recv::new(socket, self.buffer.as_mut_ptr(), BUFFER_BYTES as u32).build();
         };
         let missing = frame.missing();
-        self.offered = BUFFER_BYTES.saturating_sub(missing).max(PREVIEW_BYTES);
+        let offered = BUFFER_BYTES.saturating_sub(missing).max(PREVIEW_BYTES);
         let rest = &mut frame.bytes.spare_capacity_mut()[..missing];
-        self.vectors = [IoVector::of(rest), IoVector::of(&mut self.buffer[..self.offered])];
+        *self.vectors = [IoVector::of(rest), IoVector::of(&mut self.buffer[..offered])];
         opcode::Readv::new(socket, self.vectors.as_ptr().cast(), 2).build()
     }
 
@@ -57,7 +56,7 @@ impl Incoming {
     /// value since that call.
     #[expect(unsafe_code)]
     pub(super) unsafe fn complete(&mut self, len: usize) {
-        self.len = len;
+        (self.total, self.len) = (len, len);
         if let Some(frame) = &mut self.frame {
             let added = frame.missing().min(len);
             // SAFETY: the first vector was the start of the frame's spare capacity, and the kernel fills the vectors in order.
@@ -71,9 +70,9 @@ impl Incoming {
         &self.buffer[..self.len]
     }
 
-    /// Whether the last receive has used all of its space, so that the socket probably has more bytes.
-    pub(super) const fn is_full(&self) -> bool {
-        self.len == self.offered
+    /// The size of the last receive in whole buffers. Unless it is zero, the socket may have more bytes.
+    pub(super) const fn full_buffers(&self) -> usize {
+        self.total / BUFFER_BYTES
     }
 }
 

@@ -441,7 +441,7 @@ impl Ring {
     fn push(&mut self, entry: squeue::Entry) -> io::Result<()> {
         // SAFETY: every entry points into heap memory that this ring owns and keeps until it has seen the entry's
         // completion. That memory is the eventfd's eight-byte buffer, the alarm's duration, an `Incoming` or an
-        // `Outgoing`. An `Incoming` is part of a boxed connection, and is changed only between two receives. A
+        // `Outgoing`. An `Incoming` is owned by its connection, and is changed only between two receives. A
         // connection owns its `Outgoing` while the send is in flight. A connection's slot is freed only when none of
         // its operations is in flight, and `drop` either waits for all operations or leaks their buffers. The ring owns
         // the descriptors in the same way. No entry is linked.

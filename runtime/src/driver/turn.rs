@@ -258,11 +258,11 @@ impl Driver {
     pub(super) fn receive(&mut self, sleep: Duration) -> io::Result<()> {
         let mut later = Vec::new();
         let mut accepts = false;
-        let mut sleep = sleep;
-        for round in 1.. {
+        let (mut sleep, mut received) = (sleep, 0);
+        loop {
             self.ring.wait(sleep)?;
             let Driver { core, ring, links, .. } = self;
-            let mut behind = false;
+            let mut full_buffers = 0;
             // Read the clock only after all of these events have arrived. If the thread stalled after an earlier
             // reading, a follower's promise not to vote would be timed from before the heartbeat arrived. The promise
             // would then expire before the leader's lease, which depends on it.
@@ -279,7 +279,7 @@ impl Driver {
                 }
                 Event::Received(index, incoming) => {
                     if let Some(link) = links.link(index) {
-                        behind |= incoming.is_full();
+                        full_buffers = incoming.full_buffers().max(full_buffers);
                         let (frame, bytes) = (incoming.frame.take(), incoming.bytes());
                         #[cfg(feature = "tls")]
                         if let Some(tls) = self.tls.as_mut().filter(|tls| tls.has(index)) {
@@ -298,10 +298,11 @@ impl Driver {
             if let Some(now) = read {
                 self.polling.handle_input(now);
             }
-            if !behind {
+            if full_buffers == 0 {
                 break;
             }
-            if round == RECEIVES_PER_TURN_MAX {
+            received += full_buffers;
+            if received >= RECEIVES_PER_TURN_MAX {
                 core.handle(read.unwrap_or_else(clock::now), Input::Behind);
                 break;
             }

@@ -23,7 +23,9 @@ pub(crate) struct FrameBuffer {
     pub(crate) payload_checksum: u32,
 }
 
-/// The buffer of a frame that has not arrived completely. A driver can receive the rest of the frame directly into it.
+/// The buffer of a frame that has not arrived completely. The built-in driver receives the rest of the frame directly into it.
+/// The type is public only for the simulator.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct PartialFrame {
     /// Invariant: starts with a valid header, has the capacity for the whole frame, and is not longer than the frame.

@@ -364,6 +364,7 @@ impl Core {
     /// Lends the buffer of the frame that is arriving on `link`, if that frame lacks at least `missing_min` bytes. Receiving into
     /// the buffer saves one copy. Unless the link closes, the driver must pass the link's next bytes to
     /// [`return_frame`](Core::return_frame) instead of [`handle`](Core::handle).
+    #[doc(hidden)]
     pub fn lend_frame(&mut self, link: LinkId, missing_min: usize) -> Option<PartialFrame> {
         self.host.links.decoder(link)?.lend(missing_min)
     }
@@ -372,6 +373,7 @@ impl Core {
     ///
     /// # Panics
     /// May panic if the link has received other bytes since the frame was lent.
+    #[doc(hidden)]
     pub fn return_frame(&mut self, now: Instant, link: LinkId, frame: PartialFrame, following: &[u8]) {
         self.host.cx.now = now;
         self.handle_bytes(now, link, Some(frame), following);
