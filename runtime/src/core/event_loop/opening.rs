@@ -198,7 +198,9 @@ impl Core {
     /// Removes a group. Requests for it fail from now on. The removal is recorded when the batch has space, and the reply is sent
     /// when the record is durable.
     pub(super) fn handle_remove(&mut self, group: GroupId, anyway: bool, reply: Reply<Result<(), RemoveError>>) {
-        match check_removable(&self.host.cx, &self.host.replicas, group, anyway) {
+        let is_ready =
+            self.host.cx.check_running().and(self.lifecycle.check_not_replacing(group)).map_err(RemoveError::from);
+        match is_ready.and_then(|()| check_removable(&self.host.cx, &self.host.replicas, group, anyway)) {
             Ok(slot) => {
                 self.host.replicas.index.remove(&group);
                 self.lifecycle.forget_request(group);

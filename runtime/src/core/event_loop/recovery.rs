@@ -30,6 +30,7 @@ impl Core {
     /// Stops a replica and closes its state machine. A replica that has already failed keeps its reason.
     pub(super) fn close_group(&mut self, group: GroupId) -> Result<(), Unavailable> {
         self.host.cx.check_running()?;
+        self.lifecycle.check_not_replacing(group)?;
         let slot = *self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
         if self.host.replicas[slot].runs() {
             close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.messages(), slot);

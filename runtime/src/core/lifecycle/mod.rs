@@ -16,10 +16,10 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
-use crate::core::log::durable::{Creation, Waiting};
+use crate::core::log::durable::{Creation, Requester, Waiting};
 use crate::core::log::handles::DepartureLog;
 use crate::core::transport::Links;
-use crate::request::{RemoveError, Reply};
+use crate::request::{RemoveError, Reply, Unavailable};
 use creation::BulkCreation;
 use departure::Moves;
 use failure::Failures;
@@ -42,6 +42,8 @@ pub(super) struct Lifecycle {
     bulk: BulkCreation,
     /// Groups whose creation was requested and is not durable yet.
     creating: FxHashSet<GroupId>,
+    /// The groups in `creating` whose new replica is a replacement, which the application has not asked for.
+    replacing: FxHashSet<GroupId>,
     /// Removals that wait for space in a batch.
     removals: VecDeque<(Slot, Reply<Result<(), RemoveError>>)>,
     failures: Failures,
@@ -87,13 +89,25 @@ impl Lifecycle {
 
     /// Queues a creation until a batch has space for it.
     pub(super) fn enqueue_creation(&mut self, creation: Creation) {
-        self.creating.insert(creation.group);
+        self.begin_creation(creation.group, matches!(creation.requester, Requester::Core));
         self.creations.push_back(Box::new(creation));
+    }
+
+    fn begin_creation(&mut self, group: GroupId, is_replacement: bool) {
+        self.creating.insert(group);
+        self.replacing.extend(is_replacement.then_some(group));
+    }
+
+    /// Fails while a group has no replica because its replacement is not durable yet. A caller that wants to remove or close the
+    /// replica would otherwise conclude that nothing uses its data.
+    pub(super) fn check_not_replacing(&self, group: GroupId) -> Result<(), Unavailable> {
+        if self.replacing.contains(&group) { Err(Unavailable::GroupFailed) } else { Ok(()) }
     }
 
     /// Marks the creation of a group as no longer in progress.
     pub(super) fn end_creation(&mut self, group: GroupId) {
         self.creating.remove(&group);
+        self.replacing.remove(&group);
     }
 
     /// Queues a removal until a batch has space for it.

@@ -69,7 +69,7 @@ impl Lifecycle {
     ) {
         if let OpenReason::Create(..) | OpenReason::Replace(None, _) = open_reason {
             // Block other attempts to create the group meanwhile.
-            self.creating.insert(group.group);
+            self.begin_creation(group.group, matches!(open_reason, OpenReason::Replace(..)));
         }
         let id = self.openings.next_id();
         let progress = self.openings.waits.begin(id, cell.clone(), cx.now);

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use raftyard_raft::{GroupId, MemberChange, ReplicaId};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::RoleName;
-use raftyard_runtime::request::{RemoveError, Request};
+use raftyard_runtime::request::{RemoveError, Request, Unavailable};
 use raftyard_runtime::wire::{FrameKind, Purpose, ReplacementRequest};
 use raftyard_storage::io::{Directory, WalId};
 use raftyard_storage::sim::SimDisk;
@@ -88,6 +88,21 @@ fn a_replica_that_is_removed_soon_after_it_has_joined_is_not_replaced() {
     assert_eq!(removed.try_recv().expect("the request has completed"), Ok(()));
     sim.receive(link, &frames::replacement_reply(FIRST_TOKEN, 3));
     assert_eq!(replica(&mut sim), None);
+}
+
+#[test]
+fn a_removal_during_a_replacement_does_not_report_that_the_group_is_absent() {
+    let mut sim = SingleCore::new(config());
+    let link = sim.connect_peer(Purpose::Messages);
+    sim.join_group(1, 3).expect("a new replica");
+    sim.hold_disk = true;
+    sim.receive(link, &frames::replacement_reply(FIRST_TOKEN, 5));
+    for expected in [Err(Unavailable::GroupFailed.into()), Ok(()), Err(Unavailable::NoSuchGroup.into())] {
+        let removed = sim.force_remove(1);
+        sim.hold_disk = false;
+        sim.settle();
+        assert_eq!(removed.try_recv().expect("the request has completed"), expected);
+    }
 }
 
 #[test]
