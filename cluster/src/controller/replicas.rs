@@ -52,7 +52,7 @@ impl Controller {
         let hosted = local.hosted(group);
         if hosted.as_ref().is_some_and(|hosted| hosted.is_detached || hosted.record.phase == Phase::Merged) {
             self.note_missing(group, false);
-            return self.remove(group).await;
+            return self.remove_and_watch(group, visit).await;
         }
         let status = match node.group(group).status().await {
             Ok(status) => Some(status),
@@ -89,7 +89,7 @@ impl Controller {
         let is_obsolete = standing == Standing::Obsolete;
         let work = match (&status, state) {
             _ if is_obsolete && !local.may_remove(group) => return Work::Pending,
-            _ if is_obsolete => return self.remove(group).await,
+            _ if is_obsolete => return self.remove_and_watch(group, visit).await,
             (None, Some(state)) => self.adopt(group, state).await,
             (None, None) => self.join(group, &placement, visit).await,
             (Some(_), _) if has_failed => self.restart(group, visit).await,
@@ -242,6 +242,13 @@ impl Controller {
         let Some(hosted) = self.router.local.hosted(group) else { return false };
         let own = &hosted.record.descriptor;
         self.router.local.routes().descriptor(group).is_some_and(|known| known.generation > own.generation)
+    }
+
+    /// A replacement may open just after the removal, so the wait for it starts again then.
+    async fn remove_and_watch(&self, group: GroupId, visit: &mut Visit) -> Work {
+        let work = self.remove(group).await;
+        visit.since = self.router.environment.now();
+        work
     }
 
     /// Removes a replica and its data, as soon as no merge can need them.
