@@ -2,7 +2,7 @@
 
 use crate::catalog::CATALOG;
 use crate::config::PartitionConfig;
-use crate::controller::Controller;
+use crate::controller::{Controller, sync_and_split};
 use crate::environment::{BoxFuture, Environment, Host, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::Local;
@@ -177,7 +177,7 @@ impl PartitionedNode {
             if child <= CATALOG || is_known || location != raftyard_node::requests::GroupLocation::Unknown {
                 return Err(Rejection::GroupExists(child).into());
             }
-            router.split(&partition, &key, child).await
+            sync_and_split(&router, &partition, &key, child).await
         })
     }
 

@@ -2,7 +2,6 @@
 
 use crate::codec::{decode, encode};
 use crate::config::PartitionConfig;
-use crate::controller::presync;
 use crate::environment::{Backoff, Environment};
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Local;
@@ -200,12 +199,12 @@ impl Router {
         parent: &Descriptor,
         key: &Bytes,
         child: GroupId,
+        timeout: Duration,
     ) -> Result<(Descriptor, Descriptor), OperationError> {
         let command = |leader| {
             Payload::Propose(encode(&Command::Split { generation: parent.generation, key: key.clone(), child, leader }))
         };
-        let mut attempts = self.attempts(self.config.request_timeout, true);
-        presync::before_split(self, parent.group).await;
+        let mut attempts = self.attempts(timeout, true);
         let record = match attempts.send_to_group(parent.group, command).await {
             Err(OperationError::Rejected(rejection)) if attempts.may_be_applied => {
                 let record = self.describe(parent.group, attempts.backoff.remaining()).await.ok();

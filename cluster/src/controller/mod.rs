@@ -9,11 +9,12 @@ mod leading;
 mod merging;
 mod mismatches;
 mod planning;
-pub(crate) mod presync;
+mod presync;
 mod replicas;
 mod schedule;
 mod view;
 
+pub(crate) use presync::sync_and_split;
 pub(crate) use view::{Addresses, ClusterLink, FRESH_FOR, View};
 
 use crate::environment::BoxFuture;

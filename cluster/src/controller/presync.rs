@@ -5,7 +5,10 @@
 
 use super::calls::Message;
 use crate::codec::encode;
+use crate::error::OperationError;
+use crate::range::Descriptor;
 use crate::router::Router;
+use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::calls::Call;
 use raftyard_node::store::Store;
@@ -14,8 +17,20 @@ use raftyard_node::{GroupId, NodeId};
 /// Maximum number of calls that wait for the next fsync. Further calls are dropped, so a hung store cannot hold up other calls.
 pub(super) const WAITING_MAX: usize = 64;
 
+/// Splits a partition after its members have synced. Both steps share the timeout of a request.
+pub(crate) async fn sync_and_split(
+    router: &Router,
+    parent: &Descriptor,
+    key: &Bytes,
+    child: GroupId,
+) -> Result<(Descriptor, Descriptor), OperationError> {
+    let deadline = router.backoff(router.config.request_timeout);
+    sync_members(router, parent.group).await;
+    router.split(parent, key, child, deadline.remaining()).await
+}
+
 /// Asks all members to sync, and waits for the leader and a majority. A split must not depend on the slowest member.
-pub(crate) async fn before_split(router: &Router, parent: GroupId) {
+async fn sync_members(router: &Router, parent: GroupId) {
     let Some(members) = router.local.routes().locate_group(parent) else { return };
     let timeout = router.config.merge_timeout.min(router.config.request_timeout / 2);
     let sync = |&node: &NodeId| {

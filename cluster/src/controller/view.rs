@@ -2,6 +2,7 @@
 
 use super::calls::{Changes, Message, PollReply};
 use super::coordinator::Contacts;
+use super::presync::sync_and_split;
 use crate::catalog::{CATALOG, Command, Entry, Head, NodeState, Report, Usage};
 use crate::codec::{decode, encode};
 use crate::config::ClusterConfig;
@@ -191,7 +192,7 @@ impl ClusterLink {
                 first
             }
         };
-        self.router.split(parent, key, GroupId(child)).await
+        sync_and_split(&self.router, parent, key, GroupId(child)).await
     }
 
     /// Reports a local partition that is newer than its entry. Returns whether the catalog is known to be up to date.
