@@ -1,7 +1,7 @@
 //! A core whose disk fails or is full. Requests that need no write still succeed on a full disk, and no caller waits
 //! indefinitely for free space.
 
-use crate::harness::{EIO, SingleCore, config, not_proposed, try_response, unknown};
+use crate::harness::{EIO, SingleCore, config, group_config, not_proposed, try_response, unknown};
 use bytes::Bytes;
 use raftyard_raft::GroupId;
 use raftyard_runtime::CoreConfig;
@@ -113,6 +113,31 @@ fn slow_reads_on_a_full_disk_do_not_wait_for_a_timer() {
 fn a_full_disk_does_not_block_shutdown() {
     let mut sim = with_full_disk();
     sim.shut_down();
+}
+
+/// The engines open only after the shutdown has stopped waiting for them.
+#[test]
+fn a_shutdown_on_a_full_disk_closes_the_engines_of_a_creation_and_a_restart() {
+    let mut sim = without_free_space(SingleCore::with_engines);
+    sim.call(|reply| Request::CloseGroup { group: GroupId(2), reply }).expect("the group runs");
+    sim.hold_jobs = true;
+    let _restarted = sim.request_restart(2);
+    let created = sim.request(|reply| Request::CreateGroup { config: group_config(3, &[1]), reply });
+    sim.settle();
+    sim.hold_disk = true;
+    for _ in 0..2_000 {
+        sim.propose(1, &[7; 4000]);
+        sim.turn();
+    }
+    sim.hold_disk = false;
+    sim.settle();
+    let stopped = sim.request_shutdown();
+    sim.settle();
+    sim.hold_jobs = false;
+    sim.settle();
+    stopped.try_recv().expect("the shutdown has completed");
+    assert_eq!(sim.machines.open_count(), 0);
+    assert_eq!(created.try_recv().expect("the request has completed"), Err(CreateGroupError::Stopped));
 }
 
 #[test]

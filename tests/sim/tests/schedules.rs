@@ -60,15 +60,6 @@ fn tracing_does_not_change_a_schedule() {
     }
 }
 
-/// In these schedules a node shuts down on a full disk while it is creating a replica.
-#[test]
-fn a_shutdown_on_a_full_disk_closes_every_engine() {
-    for seed in [6716, 10_354] {
-        let report = run(seed, false).unwrap_or_else(|violation| panic!("{violation}"));
-        assert!(!report.coverage.missing().contains(&"orderly shutdown"), "seed {seed} no longer shuts a node down");
-    }
-}
-
 /// CI runs many more of these schedules with the optimised build.
 #[test]
 fn partitions_survive_a_few_storms_deterministically() {
