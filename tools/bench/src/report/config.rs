@@ -18,8 +18,9 @@ impl Config {
     pub(crate) fn introduction(&self) -> String {
         let mut text = format!("raftyard bench: {}\n", super::table::printable(&self.description()));
         if !self.pinned && self.args.target.is_empty() {
-            let (cores, machine) = (self.args.cores(), self.machine_cores);
-            text += &format!("unpinned: the cluster has {cores} cores in total, but this host has {machine} CPUs\n");
+            let (cores, machine) = (self.args.cores(), counted(self.machine_cores as u32, "CPU"));
+            text +=
+                &format!("unpinned: the cluster has {cores} cores in total, but this process may use only {machine}\n");
         }
         text
     }

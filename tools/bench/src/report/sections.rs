@@ -28,7 +28,9 @@ impl Report {
     pub(super) fn latency_rows(&self) -> Vec<Row> {
         let (writes, reads) = (self.write_latency_us.as_ref(), self.read_latency_us.as_ref());
         let kinds = [("latency, us", Some(&self.latency_us)), ("  writes", writes), ("  reads", reads)];
-        let rows = kinds.into_iter().filter_map(|(name, latency)| Some(row(name, latency?.percentiles().map(figure))));
+        let rows = kinds.into_iter().filter_map(|(name, latency)| {
+            latency.map(|it| row(name, it.percentiles().map(|value| cell((it.max > 0.0).then_some(value)))))
+        });
         [row("", Latency::NAMES)].into_iter().chain(rows).collect()
     }
 
@@ -90,6 +92,9 @@ impl Report {
 
     pub(super) fn ratio_rows(&self) -> Vec<Row> {
         let (latency, floor) = (&self.latency_us, &self.floor.pooled);
+        if latency.max == 0.0 {
+            return Vec::new();
+        }
         let at_knee = self.sweep.as_ref().is_some_and(|sweep| sweep.saturated && sweep.knee_ops_per_s.is_some());
         let p99 = [self.p99_over_contended_floor, Some(latency.p99), floor.contended.map(Pair::p99)];
         let mut rows = vec![

@@ -43,7 +43,12 @@ fn lay_out(tables: &[Vec<Row>], warnings: &[String]) -> String {
     let mut lines = vec!["-".repeat(RULE_WIDTH)];
     for table in tables.iter().filter(|table| !table.is_empty()) {
         for (name, cells) in table {
-            lines.push(cells.iter().fold(format!("{name:NAME_WIDTH$}"), |line, cell| format!("{line} {cell:>WIDTH$}")));
+            // A long name uses the padding of the first cell.
+            let add = |line: String, (column, cell): (usize, &String)| {
+                let width = (NAME_WIDTH + column * (WIDTH + 1) + WIDTH).saturating_sub(line.chars().count());
+                format!("{line} {cell:>width$}")
+            };
+            lines.push(cells.iter().enumerate().fold(format!("{name:NAME_WIDTH$}"), add));
         }
         lines.push("-".repeat(RULE_WIDTH));
     }
@@ -75,5 +80,18 @@ mod tests {
         report.floor.after.insert(report.floor.pooled.clone()).own.durable_write_us.p50 += 100.0;
         let table = of_run(&report);
         assert!(table.contains("NOT VERIFIED") && table.contains("the hardware baseline changed by 50 %"), "{table}");
+    }
+
+    #[test]
+    fn a_long_name_does_not_move_its_number() {
+        let text = lay_out(&[vec![row("unknown", ["0"]), row("error overloaded_mailbox_bytes", ["33"])]], &[]);
+        assert_eq!(text.lines().nth(1).map(str::len), text.lines().nth(2).map(str::len), "{text}");
+    }
+
+    #[test]
+    fn a_run_without_samples_shows_no_latency() {
+        let table = of_run(&Report { latency_us: Default::default(), ..sample() });
+        assert!(table.lines().any(|line| line.starts_with("latency") && line.ends_with('-')), "{table}");
+        assert!(!table.contains("relative to the baseline"), "{table}");
     }
 }
