@@ -263,7 +263,8 @@ impl Node {
     /// If the group's engine hangs (see [`NodeOptions::engine_stall_timeout`]), the call fails with
     /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). Despite the error, the replica has stopped, and
     /// the removal completes when the engine responds. If the node stops before the engine responds, repeat the removal
-    /// after the restart.
+    /// after the restart. The call also fails with that error while the node is replacing a lost replica of the group.
+    /// Nothing is removed in that case, so repeat the call until it succeeds or reports that there is no such group.
     ///
     /// # Examples
     ///

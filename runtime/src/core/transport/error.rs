@@ -13,7 +13,10 @@ pub(in crate::core) enum LinkError {
     RefusedBy { node: NodeId, refusal: Refusal },
     #[error("node {node} is refused: {refusal}")]
     Refused { node: NodeId, refusal: Refusal },
-    #[error("the log has no space to record the identity of node {node}; the connection will be retried")]
+    #[error(
+        "the log has no space to record the identity of node {node}, because its current batch or its disk is full; the \
+         connection will be retried"
+    )]
     Busy { node: NodeId },
     #[error("this core's log has failed, so it accepts no messages from node {node}")]
     LogFailed { node: NodeId },
