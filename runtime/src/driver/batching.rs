@@ -83,6 +83,11 @@ impl Batching {
         self.in_flight.retain(|write| *write != id);
     }
 
+    /// Whether the load is high, and no write is in flight.
+    pub(super) fn is_between_busy_writes(&self, now: Instant) -> bool {
+        now < self.loaded_until && self.in_flight.is_empty()
+    }
+
     /// Returns the time at which the hold expires, or `None` if the core must take proposals now.
     pub(super) fn holds_until(&self, now: Instant) -> Option<Instant> {
         let until = self.last_write.after(HOLD_MAX);

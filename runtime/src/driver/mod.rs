@@ -32,6 +32,7 @@ pub mod tls;
 mod turn;
 #[cfg(feature = "executor")]
 mod watchdog;
+mod yielding;
 
 use crate::core::port::CoreId;
 use crate::core::{CoreConfig, OpenError};

@@ -5,6 +5,7 @@ use super::link::Links;
 use super::pace::Pace;
 use super::polling::Polling;
 use super::ring::Ring;
+use super::yielding::Yielding;
 use super::{CoreLost, Resolver};
 use crate::core::Core;
 use crate::core::port::CoreId;
@@ -58,6 +59,7 @@ pub(super) struct Driver {
     pub(super) engines: Option<super::tasks::CoreEngineExecutor>,
     /// Decides when new proposals wait for the log's write in flight.
     pub(super) batching: Batching,
+    pub(super) yielding: Yielding,
     /// Decides how long the core polls before it sleeps.
     pub(super) polling: Polling,
     /// Disk operations to submit after the turn's sends; empty between turns.

@@ -12,6 +12,7 @@ use super::state::Driver;
 use super::tasks;
 #[cfg(feature = "tls")]
 use super::tls::Tls;
+use super::yielding::Yielding;
 use super::{CoreLost, CoreOptions, CoreStart, Ready, Stage, StartError, StartupCommand, clock, socket};
 use crate::core::{Core, core_of};
 use crate::cores::Cores;
@@ -242,6 +243,7 @@ fn serve(
         answers: Vec::new(),
         shutdown_answers: Vec::new(),
         stop_by: None,
+        yielding: Yielding::default(),
         stopping: false,
         lost: None,
     };

@@ -118,8 +118,13 @@ impl Driver {
     pub(super) fn turn(&mut self) -> io::Result<Pause> {
         let now = clock::now();
         self.gather(now);
-        self.core.end_turn();
+        let defers_write = self.end_turn(now);
         self.execute_outputs(now)?;
+        if defers_write {
+            let from = clock::now();
+            std::thread::yield_now();
+            self.yielding.handle_yield(now, from, clock::now());
+        }
         if self.stop_by.is_some_and(|end| end <= now) {
             tracing::warn!(
                 core = self.id.0,
@@ -127,7 +132,7 @@ impl Driver {
             );
             self.stopping = true;
         }
-        if self.core.has_work() || self.stopping {
+        if defers_write || self.core.has_work() || self.stopping {
             return Ok(Pause { from: now, length: Duration::ZERO, holds: false });
         }
         let held = self.holds_until(now);
@@ -135,6 +140,15 @@ impl Driver {
         let next = deadlines.into_iter().flatten().min();
         let length = next.map_or(SLEEP_MAX, |next| next.since(now).min(SLEEP_MAX));
         Ok(Pause { from: now, length, holds: held.is_some() })
+    }
+
+    /// Returns whether the log's next write waits until the core has yielded its CPU.
+    fn end_turn(&mut self, now: Instant) -> bool {
+        if self.batching.is_between_busy_writes(now) && self.yielding.is_allowed(now) {
+            return self.core.end_turn_without_write();
+        }
+        self.core.end_turn();
+        false
     }
 
     /// Passes all waiting inputs to the core, except bytes from sockets: `receive` has done that already.
@@ -242,6 +256,7 @@ impl Driver {
         for (id, op) in self.disk_operations.drain(..) {
             if let IoOp::Write { .. } = op {
                 self.batching.handle_write(now, id);
+                self.yielding.handle_write();
             }
             self.ring.submit_to_disk(id, op);
         }

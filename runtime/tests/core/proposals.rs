@@ -118,3 +118,19 @@ fn concurrent_proposals_to_many_groups_share_few_disk_writes() {
     assert!(written.iter().all(|response| try_response(response).expect("the request has completed").is_ok()));
     assert!(sim.disk_writes() - before < 5, "{} writes", sim.disk_writes() - before);
 }
+
+#[test]
+fn proposals_of_turns_that_end_without_a_write_share_one_write() {
+    let mut sim = SingleCore::new(config());
+    sim.create_group(1, 1).expect("a new group");
+    assert!(!sim.core_mut().end_turn_without_write(), "no record is waiting");
+    let before = sim.disk_writes();
+    let proposals = [b"a", b"b", b"c"].map(|command| {
+        let proposal = sim.propose(1, command);
+        assert!(sim.core_mut().end_turn_without_write());
+        proposal
+    });
+    sim.settle();
+    assert!(proposals.iter().all(|proposal| matches!(proposal.try_recv(), Ok(Ok(_)))));
+    assert_eq!(sim.disk_writes() - before, 1);
+}

@@ -57,6 +57,7 @@ pub const CLASSES: &[&str] = &[
     "disk stalled",
     "write failed",
     "sync failed",
+    "write deferred",
     "write during an fsync",
     "disk full",
     "no space to allocate",

@@ -16,6 +16,17 @@ const SEAL_AFTER: Duration = Duration::from_millis(5);
 impl Core {
     /// Ends the turn. Call it after handling the available inputs, and then execute all outputs.
     pub fn end_turn(&mut self) {
+        self.finish_turn(false);
+    }
+
+    /// Like [`end_turn`](Core::end_turn), but keeps the log's batch open, so that the records of the next turn can join it. Returns
+    /// whether records are waiting. In that case, the driver must call `end_turn` before it sleeps.
+    #[must_use]
+    pub fn end_turn_without_write(&mut self) -> bool {
+        self.finish_turn(true)
+    }
+
+    fn finish_turn(&mut self, may_defer_write: bool) -> bool {
         if !self.deferred.is_empty() {
             self.resume_deferred();
         }
@@ -68,8 +79,12 @@ impl Core {
         if !self.queries.is_empty() {
             self.queries.collect(&mut self.host.status_view());
         }
-        let filling = self.host.log.wal.active_batch();
-        self.host.log.wal.submit();
+        let wal = &mut self.host.log.wal;
+        let filling = wal.active_batch();
+        let defers = may_defer_write && self.host.cx.phase == Phase::Running && !wal.is_idle() && wal.has_room();
+        if !defers {
+            wal.submit();
+        }
         if self.host.log.wal.active_batch() != filling {
             self.admission.resume_recording(&mut self.host.cx, &mut self.host.replicas, &self.host.links);
         }
@@ -87,6 +102,7 @@ impl Core {
         if let Some(tracer) = &mut self.host.cx.tracer {
             tracer.note_turn_ended();
         }
+        defers
     }
 
     /// Continues everything that waited for a batch that is now durable.

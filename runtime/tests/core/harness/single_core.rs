@@ -102,6 +102,10 @@ impl SingleCore {
         &self.cluster.cores[&CORE]
     }
 
+    pub(crate) fn core_mut(&mut self) -> &mut Core {
+        self.cluster.cores_of(NODE).next().expect("the core runs")
+    }
+
     pub(crate) fn disk(&mut self) -> &mut SimDisk {
         self.cluster.disk(CORE)
     }

@@ -34,9 +34,15 @@ impl World {
         let late = if count > 1 && self.rng.chance(30) { self.rng.index(count) } else { count };
         let (now, core_pause) = (self.now, *core_pause);
         let takes_turn = |position: &usize| *position != late && !core_pause.is_paused(*position, now);
+        let (yields, mut has_deferred) = (self.rng.chance(15), false);
         for position in (0..count).filter(takes_turn) {
             core.receive(position, local);
-            core.cores[position].end_turn();
+            if !yields {
+                core.cores[position].end_turn();
+            } else if core.cores[position].end_turn_without_write() {
+                self.coverage.record("write deferred");
+                has_deferred = true;
+            }
             if self.shape.machines.costly {
                 machines.lock().end_turn();
             }
@@ -84,7 +90,7 @@ impl World {
         }
         let has_work =
             (0..count).any(|position| !core_pause.is_paused(position, self.now) && core.cores[position].has_work());
-        if has_work || late < count {
+        if has_work || has_deferred || late < count {
             self.turn_soon(node);
         }
         if now.snapshots_installed > counted.snapshots_installed {
