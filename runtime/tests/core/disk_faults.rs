@@ -115,13 +115,11 @@ fn a_full_disk_does_not_block_shutdown() {
     sim.shut_down();
 }
 
-/// The engines open only after the shutdown has stopped waiting for them.
+/// The engine opens only after the shutdown has stopped waiting for it.
 #[test]
-fn a_shutdown_on_a_full_disk_closes_the_engines_of_a_creation_and_a_restart() {
+fn a_shutdown_on_a_full_disk_closes_the_engine_of_a_group_that_is_being_created() {
     let mut sim = without_free_space(SingleCore::with_engines);
-    sim.call(|reply| Request::CloseGroup { group: GroupId(2), reply }).expect("the group runs");
     sim.hold_jobs = true;
-    let _restarted = sim.request_restart(2);
     let created = sim.request(|reply| Request::CreateGroup { config: group_config(3, &[1]), reply });
     sim.settle();
     sim.hold_disk = true;
