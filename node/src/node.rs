@@ -264,7 +264,7 @@ impl Node {
     /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). Despite the error, the replica has stopped, and
     /// the removal completes when the engine responds. If the node stops before the engine responds, repeat the removal
     /// after the restart. The call also fails with that error while the node is replacing a lost replica of the group.
-    /// Nothing is removed in that case, so repeat the call until it succeeds or reports that there is no such group.
+    /// Nothing is removed in that case, so repeat the call even though `is_retryable` returns false.
     ///
     /// # Examples
     ///

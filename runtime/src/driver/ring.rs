@@ -267,6 +267,11 @@ impl Ring {
         self.ring.wait(timeout)
     }
 
+    /// Whether completions signal an eventfd, because the thread sleeps in an executor.
+    pub(super) const fn notifies(&self) -> bool {
+        self.notifies
+    }
+
     /// Whether an operation has completed. This makes no system call.
     pub(super) fn has_completions(&mut self) -> bool {
         self.ring.has_completions()

@@ -144,7 +144,8 @@ impl Driver {
 
     /// Returns whether the log's next write waits until the core has yielded its CPU.
     fn end_turn(&mut self, now: Instant) -> bool {
-        if self.batching.is_between_busy_writes(now) && self.yielding.is_allowed(now) {
+        // With an executor, a task could run for milliseconds before the next turn.
+        if !self.ring.notifies() && self.batching.is_between_busy_writes(now) && self.yielding.is_allowed(now) {
             return self.core.end_turn_without_write();
         }
         self.core.end_turn();

@@ -19,8 +19,9 @@ impl Core {
         self.finish_turn(false);
     }
 
-    /// Like [`end_turn`](Core::end_turn), but keeps the log's batch open, so that the records of the next turn can join it. Returns
-    /// whether records are waiting. In that case, the driver must call `end_turn` before it sleeps.
+    /// Like [`end_turn`](Core::end_turn), but keeps the log's batch open, so that the records of the next turn can join it. The batch
+    /// is still written if it is full or the core is stopping. If the result is true, records may be waiting, and the driver must call
+    /// `end_turn` before it sleeps. The method gains nothing while a write is in flight.
     #[must_use]
     pub fn end_turn_without_write(&mut self) -> bool {
         self.finish_turn(true)
