@@ -83,9 +83,11 @@ async function check(page, [first, second, third]) {
   for (const began = Date.now(); !(await fetch(`${first.url}readyz`).catch(() => ({}))).ok; await sleep(100)) {
     assert(Date.now() - began < PATIENCE_MS, "the node is not ready");
   }
-  await page.route("**/large", (route) => route.fulfill({ path: `${out}/large.html` }));
-  await page.goto(`${first.url}large`);
-  await look(page, "large", "100,000 groups");
+  for (const [name, text] of Object.entries({ library: "needs attention", large: "100,000 groups" })) {
+    await page.route(`**/${name}`, (route) => route.fulfill({ path: `${out}/${name}.html` }));
+    await page.goto(first.url + name);
+    await look(page, name, text);
+  }
 
   // From here on the page keeps itself up to date.
   await page.goto(first.url);

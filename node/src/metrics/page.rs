@@ -12,7 +12,7 @@ const HEAD: &str = r#"<!doctype html>
 <meta http-equiv="refresh" content="5">
 <link rel="icon" href="data:,">
 <style>
-:root { color-scheme: light dark; font: 15px system-ui, sans-serif }
+:root { color-scheme: light dark; background: Canvas; font: 15px system-ui, sans-serif }
 body { margin: 1.5em }
 div { overflow-x: auto }
 table { border-collapse: collapse }
