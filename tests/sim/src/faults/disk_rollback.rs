@@ -19,6 +19,9 @@ pub(crate) struct DiskCopy {
     core_change_interrupted: bool,
     /// The node's incarnation when the copy was made.
     incarnation: u64,
+    /// Whether the node was the only voter of a group that other nodes may join. If it is cut off after a rollback, it cannot tell the
+    /// rollback from a restart, and commits alone. docs/operations.md states this limit.
+    is_only_voter: bool,
 }
 
 /// How long after a handshake a peer has durably recorded the node's incarnation.
@@ -28,12 +31,19 @@ const WRITES_AFTER_COPY: usize = 12;
 
 impl World {
     /// Sometimes copies the disk of a node that is down.
-    pub(crate) fn copy_disk(&mut self, node: usize) {
+    pub(crate) fn copy_disk(&mut self, node: usize, is_only_voter: bool) {
         let SimNode { copy, lost, corrupted, full, .. } = &self.nodes[node];
         if copy.is_none() && !lost && !corrupted && !full && self.rng.chance(10) {
-            self.nodes[node].copy = Some(self.nodes[node].copied());
+            self.nodes[node].copy = Some(DiskCopy { is_only_voter, ..self.nodes[node].copied() });
             self.log(|_| format!("the disk of node {} is copied", node + 1));
         }
+    }
+
+    /// Whether a running node is a majority of any of the operator's groups.
+    pub(crate) fn is_only_voter(&self, node: usize) -> bool {
+        let SimNode { id, core, .. } = &self.nodes[node];
+        let mut replicas = self.operator.groups().into_iter().filter_map(|group| core.as_ref()?.replica(group));
+        replicas.any(|raft| raft.configuration().voters().map(|voter| voter.node).eq([*id]))
     }
 
     /// Tries to restore a random node from its disk copy.
@@ -48,7 +58,8 @@ impl World {
     fn try_roll_back(&mut self, node: usize) {
         let all_intact = self.nodes.iter().all(|node| !node.lost && !node.corrupted);
         let older = self.nodes[node].copy.as_ref().is_some_and(|copy| copy.incarnation < self.nodes[node].incarnation);
-        if all_intact && older && self.is_seen_by_all(node) && self.can_lose(node) {
+        let needs_peers = self.nodes[node].copy.as_ref().is_some_and(|copy| !copy.is_only_voter);
+        if all_intact && older && needs_peers && self.is_seen_by_all(node) && self.can_lose(node) {
             self.restore(node);
         }
     }
@@ -105,6 +116,7 @@ impl SimNode {
             running_cores: self.running_cores,
             core_change_interrupted: self.core_change_interrupted,
             incarnation: self.incarnation,
+            is_only_voter: false,
         }
     }
 

@@ -94,10 +94,11 @@ impl World {
         if one_by_one && connections.len() > 1 {
             self.coverage.record("connections broken one by one");
         }
+        let is_only_voter = self.is_only_voter(node);
         self.stop_process(node, power);
         self.nodes[node].disk.clear_faults();
         self.expect_late_writes(node);
-        self.copy_disk(node);
+        self.copy_disk(node, is_only_voter);
         for connection in connections {
             self.reset_within(connection, if one_by_one { 1_500_000 } else { 3_000 });
         }
