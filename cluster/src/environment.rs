@@ -62,8 +62,7 @@ impl Environment for Host {
     fn unblock(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<()> {
         let in_use = self.in_use.upgrade();
         Box::pin(blocking::unblock(move || {
-            // A panic of the store must not stop the background work. The caller sees that the work has no result.
-            drop(std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)));
+            work();
             drop(in_use);
         }))
     }

@@ -79,6 +79,8 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
 pub struct StoredPartition {
     /// The descriptor.
     pub descriptor: Descriptor,
+    /// The right neighbour.
+    pub next: Option<GroupId>,
     /// The members.
     pub members: Arc<Configuration>,
     /// The position of the data.
@@ -102,6 +104,7 @@ pub fn stored_catalog_members(records: &[(Bytes, Bytes)]) -> io::Result<Option<A
 pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
     let describe = |Hosted { record, position, .. }: &Hosted| StoredPartition {
         descriptor: record.descriptor.clone(),
+        next: record.descriptor.next,
         members: Arc::clone(&record.members.configuration),
         position: *position,
         owns_keys: record.phase != Phase::Merged,

@@ -20,6 +20,7 @@ pub(crate) fn catch_panics<T>(schedule: impl FnOnce() -> T) -> std::thread::Resu
             }
         }));
     });
+    LAST_PANIC.set(None);
     IN_SCHEDULE.set(true);
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(schedule));
     IN_SCHEDULE.set(false);

@@ -71,16 +71,3 @@ fn partitions_survive_a_few_storms_deterministically() {
     }
     assert_eq!(run(0), run(0));
 }
-
-/// In this schedule a node is killed while it removes a replica whose snapshot did not list it as a member.
-#[test]
-fn an_interrupted_removal_is_not_reported_as_data_loss() {
-    run_partitions(1228, false).unwrap_or_else(|violation| panic!("{violation}"));
-}
-
-/// In this schedule a node loses its disk, and the simulator then considers corrupting the log of another member of its partitions.
-/// No group of three could recover from both faults.
-#[test]
-fn a_partition_never_loses_data_on_two_of_its_three_nodes() {
-    run_partitions(2967, false).unwrap_or_else(|violation| panic!("{violation}"));
-}

@@ -71,6 +71,17 @@ impl Callers {
         Callers { conditional_changes: rng.chance(30), rng, all }
     }
 
+    /// A random selection of the callers that only disturb the nodes, and do not depend on the groups' commands.
+    pub(crate) fn choose_faults(mut rng: Rng) -> Callers {
+        let mut all: Vec<Box<dyn Caller>> = vec![
+            Box::<compactions::Compactor>::default(),
+            Box::<engine_stalls::Staller>::default(),
+            Box::<shutdowns::Stopper>::default(),
+        ];
+        all.retain(|_| rng.chance(PRESENCE_PERCENT));
+        Callers { rng, all, conditional_changes: false }
+    }
+
     /// Adds applications that call each other.
     pub(crate) fn add_messenger(&mut self) {
         self.all.push(Box::<messages::Messenger>::default());
@@ -131,7 +142,7 @@ fn poll<T>(receiver: &oneshot::Receiver<T>) -> Polled<T> {
 
 /// A random group, and a random node on which a replica of it runs.
 fn any_replica(world: &World, rng: &mut Rng) -> Option<(GroupId, usize)> {
-    let group = world.operator.any_group(rng)?;
+    let group = rng.pick(&world.groups())?;
     let nodes: Vec<usize> = world.replicas(group).map(|(node, _)| node).collect();
     Some((group, rng.pick(&nodes)?))
 }

@@ -34,6 +34,9 @@ impl World {
         if self.rng.chance(6) {
             self.roll_back_any_disk();
         }
+        if self.shape.cluster.is_some() && self.rng.chance(5) {
+            self.fail_store_soon(node);
+        }
         match self.rng.below(1_000) {
             0..160 => {
                 let power = self.rng.chance(50);

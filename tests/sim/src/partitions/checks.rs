@@ -41,8 +41,22 @@ impl Ownership {
         if known == descriptor.range() { Ok(()) } else { Err(format!("{descriptor:?} has also had the range {known}")) }
     }
 
-    /// Checks that no key has two partitions that serve it. That none is left without an owner is checked at the end, because
-    /// this check sees a child only when a member has applied its split.
+    /// Checks that every key has an owner, by following the partitions' references to their right neighbours. An owner may be frozen.
+    fn check_no_gaps(&self) -> Result<(), String> {
+        let mut owner = self.newest.values().find(|partition| partition.descriptor.range().start.is_empty());
+        while let Some(left) = owner {
+            owner = left.next.and_then(|next| self.newest.get(&next));
+            // A child is observed only when one of its members has applied the split.
+            let is_unobserved = left.next.is_some() && owner.is_none();
+            let next_start = owner.map(|right| &right.descriptor.range().start);
+            if !is_unobserved && left.descriptor.range().end.as_ref() != next_start {
+                return Err(format!("the keys after {:?} have no owner; its neighbour is {owner:?}", left.descriptor));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no key has two partitions that serve it.
     fn check_owners(&self) -> Result<(), String> {
         let mut serving: Vec<_> = self
             .newest
@@ -83,8 +97,8 @@ impl World {
     /// Checks a node's store if it has changed.
     pub(crate) fn check_store(&mut self, node: usize) -> Result<(), String> {
         let store = self.nodes[node].machines.lock().store.clone();
-        if store.take_has_failed() {
-            self.coverage.record("store write failed");
+        if let Some(fault) = store.take_fault() {
+            self.handle_store_fault(node, fault);
         }
         let Some(unchecked) = store.take_unchecked() else { return Ok(()) };
         let (hosted, mut pairs) = (self.stored_partitions(node), store.current().pairs());
@@ -107,6 +121,7 @@ impl World {
         }
         self.record_hosted(node, hosted);
         self.partitions.ownership.check_owners()?;
+        self.partitions.ownership.check_no_gaps()?;
         self.maybe_rehearse_recovery(node)
     }
 

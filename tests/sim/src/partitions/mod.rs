@@ -13,10 +13,12 @@ mod workload;
 
 pub(crate) use store::StoreDisk;
 
+use crate::callers::Callers;
 use crate::faults::STORM;
 use crate::node::SimNode;
+use crate::panics::last_panic;
 use crate::shape::Shape;
-use crate::world::{Event, World};
+use crate::world::{Event, FEATURES_STREAM, World};
 use checks::Ownership;
 use executor::Executor;
 use raftyard_cluster::simulation::PreparedCluster;
@@ -30,6 +32,7 @@ use std::cell::RefCell;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
+use store::{Call, Fault};
 use workload::Shared;
 
 /// The random stream of these schedules.
@@ -56,6 +59,10 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "cluster node drained",
     "cluster node removed",
     "store write failed",
+    "store sync failed",
+    "store read failed",
+    "store snapshot failed",
+    "store panicked",
     "store lost unsynced writes",
     "batch of several groups",
     "replica closed",
@@ -128,7 +135,11 @@ impl World {
             ..Shape::random(&mut rng)
         };
         shape.cluster = Some(random_config(&mut rng, shape.leases));
+        let mut features = Rng::stream(seed, FEATURES_STREAM);
+        shape.choose_stall_timeout(&mut features);
+        shape.choose_log_limits(&mut features);
         let mut world = World::stopped(shape, rng, tracing);
+        world.callers = Callers::choose_faults(features);
         world.prepare_recoveries(seed);
         world.start_nodes()
     }
@@ -136,11 +147,14 @@ impl World {
     pub(crate) fn run_partition_phases(&mut self) -> Result<(), String> {
         // Without a calm start, many storms would end before the first partition has a leader.
         self.after(Duration::from_millis(600), Event::Fault);
+        self.start_callers();
         self.run(Instant(0).after(STORM))?;
         self.partitions.shared.borrow_mut().is_over = true;
         self.end_storm()?;
         self.may_lose_snapshot = false;
-        self.check_cluster_recovers()
+        self.check_cluster_recovers()?;
+        // A panic in the store's code fails only a replica, and the cluster restarts that replica.
+        last_panic().map_or(Ok(()), |panic| Err(format!("a contained panic: {panic}")))
     }
 
     /// Starts the controller and the clients of a node whose cores have just opened.
@@ -201,8 +215,26 @@ impl World {
         }
     }
 
-    /// Makes a write of a node's store fail.
+    /// Makes a call of a running node's store fail.
     pub(crate) fn fail_store_soon(&mut self, node: usize) {
-        self.nodes[node].machines.lock().store.fail_next_write(self.rng.chance(50));
+        if self.nodes[node].core.is_some() {
+            self.nodes[node].machines.lock().store.inject(Fault::random(&mut self.rng));
+        }
+    }
+
+    fn handle_store_fault(&mut self, node: usize, fault: Fault) {
+        self.log(|_| format!("the store of node {} fails: {fault:?}", node + 1));
+        self.coverage.record(match fault.call {
+            _ if fault.panics => "store panicked",
+            Call::BeforeWrite | Call::AfterWrite => "store write failed",
+            Call::Sync => "store sync failed",
+            Call::Read | Call::Measure => "store read failed",
+            Call::Snapshot | Call::Restore | Call::Chunk => "store snapshot failed",
+        });
+        if fault.call == Call::Sync {
+            // A node never trusts its store after a failed fsync, so the operator restarts the node.
+            let (pause, incarnation) = (self.rng.micros(50_000, 900_000), self.nodes[node].incarnation);
+            self.after(pause, Event::Kill { node, incarnation });
+        }
     }
 }

@@ -1,5 +1,6 @@
-//! The store of a simulated node. It can fail, and a power failure loses some or all of its unsynced writes.
+//! The store of a simulated node. Its calls can fail or panic, and a power failure loses some or all of its unsynced writes.
 
+use crate::machine::INJECTED_PANIC;
 use bytes::Bytes;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
@@ -22,9 +23,40 @@ struct Versions {
     writes: u64,
     synced_writes: u64,
     unchecked: Option<Unchecked>,
-    /// If set, the next write returns an error. The value says whether the write takes effect anyway.
-    failure: Option<bool>,
-    has_failed: bool,
+    upcoming_fault: Option<Fault>,
+    /// The fault that has happened since the last check.
+    unreported_fault: Option<Fault>,
+}
+
+/// The next call of one kind returns an error or panics.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fault {
+    pub(super) call: Call,
+    pub(super) panics: bool,
+}
+
+/// A point at which the store can fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Call {
+    BeforeWrite,
+    /// The write takes effect although it fails.
+    AfterWrite,
+    Sync,
+    Read,
+    Snapshot,
+    Restore,
+    Chunk,
+    Measure,
+}
+
+impl Fault {
+    pub(super) fn random(rng: &mut Rng) -> Fault {
+        let calls: &[Call] = match rng.chance(50) {
+            true => &[Call::BeforeWrite, Call::AfterWrite],
+            false => &[Call::Sync, Call::Sync, Call::Read, Call::Snapshot, Call::Restore, Call::Chunk, Call::Measure],
+        };
+        Fault { call: calls[rng.index(calls.len())], panics: rng.chance(30) }
+    }
 }
 
 /// The writes since the last check.
@@ -57,7 +89,7 @@ impl StoreDisk {
     /// Returns whether writes were lost.
     pub(crate) fn crash(&self, power: bool, rng: &mut Rng) -> bool {
         let mut versions = self.lock();
-        versions.failure = None;
+        (versions.upcoming_fault, versions.unreported_fault) = (None, None);
         if !power || versions.writes == versions.synced_writes {
             return false;
         }
@@ -68,12 +100,12 @@ impl StoreDisk {
         true
     }
 
-    pub(super) fn fail_next_write(&self, takes_effect: bool) {
-        self.lock().failure = Some(takes_effect);
+    pub(super) fn inject(&self, fault: Fault) {
+        self.lock().upcoming_fault = Some(fault);
     }
 
     pub(crate) fn cancel_failure(&self) {
-        self.lock().failure = None;
+        self.lock().upcoming_fault = None;
     }
 
     /// Returns the writes since the last call, if there were any.
@@ -81,25 +113,30 @@ impl StoreDisk {
         self.lock().unchecked.take()
     }
 
-    pub(super) fn take_has_failed(&self) -> bool {
-        std::mem::take(&mut self.lock().has_failed)
+    pub(super) fn take_fault(&self) -> Option<Fault> {
+        self.lock().unreported_fault.take()
+    }
+
+    fn fail_if_due(&self, call: Call) -> io::Result<()> {
+        let Some(fault) = self.lock().upcoming_fault.take_if(|fault| fault.call == call) else { return Ok(()) };
+        self.lock().unreported_fault = Some(fault);
+        assert!(!fault.panics, "{INJECTED_PANIC}");
+        Err(io::Error::other("injected store failure"))
     }
 
     fn write(&self, is_snapshot: bool, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.fail_if_due(Call::BeforeWrite)?;
+        write()?;
         let mut versions = self.lock();
-        let failure = versions.failure.take();
-        if failure != Some(false) {
-            write()?;
-            versions.writes += 1;
-            let unchecked = versions.unchecked.get_or_insert_default();
-            unchecked.writes += 1;
-            unchecked.is_snapshot |= is_snapshot;
-            if versions.writes.is_multiple_of(FLUSH_EVERY) {
-                versions.flushed = Some(versions.current.copy());
-            }
+        versions.writes += 1;
+        let unchecked = versions.unchecked.get_or_insert_default();
+        unchecked.writes += 1;
+        unchecked.is_snapshot |= is_snapshot;
+        if versions.writes.is_multiple_of(FLUSH_EVERY) {
+            versions.flushed = Some(versions.current.copy());
         }
-        versions.has_failed |= failure.is_some();
-        failure.map_or(Ok(()), |_| Err(io::Error::other("injected store failure")))
+        drop(versions);
+        self.fail_if_due(Call::AfterWrite)
     }
 }
 
@@ -113,6 +150,7 @@ impl PartitionStore for StoreDisk {
     }
 
     fn sync(&self) -> io::Result<()> {
+        self.fail_if_due(Call::Sync)?;
         let mut versions = self.lock();
         if versions.writes != versions.synced_writes {
             (versions.synced, versions.synced_writes, versions.flushed) =
@@ -122,18 +160,22 @@ impl PartitionStore for StoreDisk {
     }
 
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        self.fail_if_due(Call::Read)?;
         self.current().read(query)
     }
 
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        self.fail_if_due(Call::Snapshot)?;
         self.current().snapshot(range)
     }
 
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        self.fail_if_due(Call::Restore)?;
         Ok(Box::new(Sink { disk: self.clone(), sink: self.current().restore(range)? }))
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.fail_if_due(Call::Measure)?;
         self.current().measure(range)
     }
 }
@@ -164,6 +206,7 @@ struct Sink {
 
 impl PartitionSink for Sink {
     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        self.disk.fail_if_due(Call::Chunk)?;
         self.sink.write(chunk)
     }
 

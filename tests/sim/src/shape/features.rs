@@ -20,10 +20,18 @@ impl Shape {
         if !self.rebalances_leaders && rng.chance(25) {
             self.priorities = (0..self.node_count()).map(|_| rng.below(3) as u8).collect();
         }
-        self.engine_stall_timeout = rng.chance(50).then(|| rng.micros(600_000, 1_500_000));
+        self.choose_stall_timeout(rng);
         if rng.chance(15) {
             self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
         }
+        self.choose_log_limits(rng);
+    }
+
+    pub(crate) fn choose_stall_timeout(&mut self, rng: &mut Rng) {
+        self.engine_stall_timeout = rng.chance(50).then(|| rng.micros(600_000, 1_500_000));
+    }
+
+    pub(crate) fn choose_log_limits(&mut self, rng: &mut Rng) {
         match rng.chance(25).then(|| rng.below(6)) {
             Some(size @ (1 | 3)) => self.index_limit = Some(500 << size),
             size => self.retention_budget = size.map(|size| 1_000 << size),

@@ -64,7 +64,7 @@ pub(crate) struct World {
 }
 
 /// The random stream that selects the optional features of a seed.
-const FEATURES_STREAM: u64 = 1;
+pub(crate) const FEATURES_STREAM: u64 = 1;
 /// The random stream that selects whether a seed sends requests between nodes.
 const CALLS_STREAM: u64 = 3;
 pub(crate) const TICK: Duration = Duration::from_millis(10);
@@ -191,11 +191,16 @@ impl World {
 
     /// A random group for a fault to aim at.
     pub(crate) fn any_group(&mut self) -> Option<GroupId> {
+        let groups = self.groups();
+        self.rng.pick(&groups)
+    }
+
+    /// The operator's groups, or the group of each running replica if the nodes run a `Cluster`.
+    pub(crate) fn groups(&self) -> Vec<GroupId> {
         if self.shape.cluster.is_none() {
-            return self.operator.any_group(&mut self.rng);
+            return self.operator.groups();
         }
-        let replicas = self.nodes.iter().flat_map(|node| &node.core).flat_map(|cores| cores.replicas());
-        self.rng.pick(&replicas.map(Raft::group).collect::<Vec<_>>())
+        self.nodes.iter().flat_map(|node| &node.core).flat_map(|cores| cores.replicas()).map(Raft::group).collect()
     }
 
     /// The replicas of a group that are up, with their nodes.
