@@ -9,6 +9,7 @@ use crate::local::Local;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::Descriptor;
 use crate::router::{OUT_OF_CONTACT, Router, check_merge, check_split};
+use crate::service::PartitionService;
 use crate::store::PartitionStore;
 use bytes::Bytes;
 use raftyard_node::cores::CoreId;
@@ -32,7 +33,7 @@ const TEST_CLUSTER_PORT: u16 = 1;
 /// that node.
 pub struct Cluster {
     link: Arc<ClusterLink>,
-    partitions: PartitionedNode,
+    node: Node,
 }
 
 /// The nodes and the partitions of a cluster, according to its catalog.
@@ -103,24 +104,24 @@ impl Cluster {
             .filter(|listen| resolver.preferred.is_none() && listen.port() != TEST_CLUSTER_PORT);
         let node = builder.resolver(Arc::new(resolver)).open_store(Arc::clone(&prepared.local))?;
         let mut link = None;
-        let partitions = PartitionedNode::start(node, |node, environment| {
+        let node = PartitionService::start(node, |node, environment| {
             let (created, controller) = prepared.link(node, environment);
             (Arc::clone(&link.insert(created).router), controller)
         })?;
         let link = link.expect("the controller was created");
         listen.into_iter().for_each(|listen| link.expect_address(listen));
-        Ok(Cluster { link, partitions })
+        Ok(Cluster { link, node })
     }
 
     /// Returns the underlying node, for its health, its events and the status of its replicas.
     #[must_use]
     pub const fn node(&self) -> &Node {
-        self.partitions.node()
+        &self.node
     }
 
     /// Applies a command at most once. See [`PartitionedNode::propose`].
     pub fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        self.partitions.propose(key, command)
+        self.node.propose(key, command)
     }
 
     /// Applies a command exactly once, even if its leader fails. See [`PartitionedNode::propose_exactly_once`].
@@ -129,24 +130,24 @@ impl Cluster {
         key: impl Into<Bytes>,
         command: impl Into<Bytes>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        self.partitions.propose_exactly_once(key, command)
+        self.node.propose_exactly_once(key, command)
     }
 
     /// Performs a linearizable read. See [`PartitionedNode::read`].
     pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        self.partitions.read(key, query)
+        self.node.read(key, query)
     }
 
     /// Returns the partition that has `key`, as far as this node knows. See [`PartitionedNode::route`].
     #[must_use]
     pub fn route(&self, key: &[u8]) -> Option<Descriptor> {
-        self.partitions.route(key)
+        self.node.route(key)
     }
 
     /// Returns the partitions whose data is on this node, in the order of their keys.
     #[must_use]
     pub fn local_partitions(&self) -> Vec<Descriptor> {
-        self.partitions.local_partitions()
+        self.node.local_partitions()
     }
 
     /// Splits a partition at `key`, and returns both parts. No data is copied.
@@ -271,19 +272,19 @@ impl Cluster {
         })
     }
 
-    /// Stops the background work, and returns the node. Use this to pass the node to `TestCluster::lose_power`. Pending operations
-    /// fail as they do after a shutdown.
+    /// Returns the node, which stays a member until it stops. Use this to call [`Node::begin_shutdown`] or `TestCluster::lose_power`.
     #[must_use]
     pub fn into_node(self) -> Node {
-        self.partitions.into_node()
+        self.node
     }
 
-    /// Stops this node. See [`PartitionedNode::shutdown`].
+    /// Stops this node, blocks until it has stopped, and syncs the store. The store is dropped when the last [`Operation`] is dropped.
     ///
     /// # Errors
-    /// Returns the errors of [`Node::shutdown`].
+    /// Returns the errors of [`Node::shutdown`]. A failed sync is only logged, because the node's log still has the writes.
     pub fn shutdown(self) -> Result<(), CoreLost> {
-        self.partitions.shutdown()
+        drop(self.link);
+        self.node.shutdown()
     }
 
     fn change_nodes(&self, change: NodeChange) -> Operation<Result<(), OperationError>> {
@@ -373,8 +374,8 @@ impl PreparedCluster {
     #[must_use]
     pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
         let (link, controller) = self.link(node.detached(), environment);
-        let partitions = PartitionedNode::without_thread(node, Arc::clone(&link.router));
-        (Cluster { link, partitions }, controller)
+        let node = node.with_service(PartitionService::without_thread(Arc::clone(&link.router)));
+        (Cluster { link, node }, controller)
     }
 
     fn link(self, node: Node, environment: Arc<dyn Environment>) -> (Arc<ClusterLink>, BoxFuture<()>) {

@@ -6,7 +6,7 @@
 //! | Type | Use it if |
 //! |---|---|
 //! | [`Cluster`] | Raftyard should place, route, split, merge and repair the partitions. |
-//! | [`PartitionedNode`] | You have your own placement service, and need only splits and merges. |
+//! | `Node`, with the trait [`PartitionedNode`] | You have your own placement service, and need only splits and merges. |
 //!
 //! `docs/library/partitions.md` is the guide, and `docs/internals/partitions.md` explains why the protocols are safe.
 //!
@@ -48,6 +48,7 @@ mod range;
 mod range_map;
 mod router;
 mod routes;
+mod service;
 mod store;
 
 pub use catalog::{NodeState, Usage};

@@ -16,6 +16,8 @@ pub mod machine;
 pub mod metrics;
 pub mod offline;
 pub mod requests;
+#[doc(hidden)]
+pub mod service;
 pub mod sessions;
 pub mod settings;
 pub mod status;

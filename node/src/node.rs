@@ -9,6 +9,7 @@ use crate::options::NodeOptions;
 use crate::pending::Pending;
 use crate::preflight::DataDirLock;
 use crate::requests::{CloseGroup, CreateGroup, MoveGroup, RemoveGroup};
+use crate::service::Service;
 use crate::shutdown::{self, StoppingNode};
 use crate::startup::{self, OpenError, Started};
 use crate::statuses::Statuses;
@@ -20,6 +21,7 @@ use raftyard_runtime::group::{CoreStatus, GroupConfig, Joining, StateMachineFact
 use raftyard_runtime::mailbox::Mailbox;
 use raftyard_runtime::request::{Request, StatusFilter};
 use raftyard_runtime::subscription::Events;
+use std::any::Any;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -67,6 +69,7 @@ pub struct Node {
     close_timeout: Option<Duration>,
     /// Whether the node has ever lost log records.
     forgetful: bool,
+    service: Option<Box<dyn Service>>,
 }
 
 /// The result of [`Node::begin_shutdown`].
@@ -127,12 +130,12 @@ impl Node {
     ) -> Result<Node, OpenError> {
         let close_timeout = machines.apply_threads().map(|_| options.engine_close_timeout);
         let Started { cores, router, lock, forgetful } = startup::start(config, options, machines)?;
-        Ok(Node { cores, router, node: config.node, lock: Some(lock), close_timeout, forgetful })
+        Ok(Node { cores, router, node: config.node, lock: Some(lock), close_timeout, forgetful, service: None })
     }
 
     /// Creates an in-memory node for tests.
     pub(crate) fn in_memory(node: NodeId, core: CoreRunning, router: Arc<Cores>) -> Node {
-        Node { cores: vec![core], router, node, lock: None, close_timeout: None, forgetful: false }
+        Node { cores: vec![core], router, node, lock: None, close_timeout: None, forgetful: false, service: None }
     }
 
     /// Returns a node that sends requests to `router` but owns no threads, so dropping it stops nothing. It has no address. The
@@ -140,7 +143,7 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn from_mailboxes(node: NodeId, router: Arc<Cores>) -> Node {
-        Node { cores: Vec::new(), router, node, lock: None, close_timeout: None, forgetful: false }
+        Node { cores: Vec::new(), router, node, lock: None, close_timeout: None, forgetful: false, service: None }
     }
 
     /// Returns a node that sends requests to this node, as [`from_mailboxes`](Node::from_mailboxes) does.
@@ -148,6 +151,26 @@ impl Node {
     #[must_use]
     pub fn detached(&self) -> Node {
         Node::from_mailboxes(self.node, Arc::clone(&self.router))
+    }
+
+    /// Attaches background work that stops with this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_service(mut self, service: impl Service) -> Node {
+        self.service = Some(Box::new(service));
+        self
+    }
+
+    /// Returns the attached background work, if it has this type.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn service<S: Service>(&self) -> Option<&S> {
+        (self.service.as_deref()? as &dyn Any).downcast_ref()
+    }
+
+    /// Stops the attached background work without letting it save its state.
+    pub(crate) fn abort_service(&mut self) {
+        self.service = None;
     }
 
     pub(crate) const fn router(&self) -> &Arc<Cores> {
@@ -558,10 +581,12 @@ impl Node {
 
     /// Asks all cores to stop before waiting for any core, so that they shut down in parallel.
     fn stop_cores(&mut self) -> StoppingNode {
+        self.service.iter_mut().for_each(|service| service.stop());
         self.cores.iter().for_each(CoreRunning::shut_down);
         StoppingNode {
             cores: std::mem::take(&mut self.cores),
             router: Arc::clone(&self.router),
+            service: self.service.take(),
             _lock: self.lock.take(),
             timeout: self.close_timeout,
         }

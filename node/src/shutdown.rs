@@ -2,6 +2,7 @@
 //! node of this process waits for that thread, because it may need the same directory, ports and engines.
 
 use crate::preflight::DataDirLock;
+use crate::service::Service;
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStarting};
@@ -17,6 +18,7 @@ use std::time::Duration;
 pub(crate) struct StoppingNode {
     pub(crate) cores: Vec<CoreRunning>,
     pub(crate) router: Arc<Cores>,
+    pub(crate) service: Option<Box<dyn Service>>,
     /// Held until every core has stopped, so that no other node opens an engine that is still in use.
     pub(crate) _lock: Option<DataDirLock>,
     /// Maximum time to wait, if the node has engines.
@@ -56,13 +58,15 @@ impl StoppingNode {
         spawn(move || on_stopped(self.wait()))
     }
 
-    /// Waits for the cores in order, and stores the number of the core that it is waiting for in `current`.
+    /// Waits for the cores in order, and stores the number of the core that it is waiting for in `current`. Then closes
+    /// the service.
     fn join(&mut self, current: &AtomicU16) -> Result<(), CoreLost> {
         let mut result = Ok(());
         for (number, core) in (0..).zip(self.cores.drain(..)) {
             current.store(number, Ordering::Relaxed);
             result = result.and(core.join());
         }
+        self.service.take().into_iter().for_each(Service::close);
         result
     }
 }

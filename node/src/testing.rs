@@ -203,7 +203,8 @@ impl TestCluster {
     /// assert!(node.group(GroupId(1)).status().wait().is_ok());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn lose_power(&self, node: Node) {
+    pub fn lose_power(&self, mut node: Node) {
+        node.abort_service();
         self.simulation.network.lose_power(node.id());
         drop(node.shutdown());
     }

@@ -32,7 +32,7 @@ use std::time::Duration;
 
 pub(crate) struct Controller {
     router: Arc<Router>,
-    /// `None` on a `PartitionedNode`.
+    /// `None` on a node without a catalog.
     cluster: Option<Arc<ClusterLink>>,
 }
 

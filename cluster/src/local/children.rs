@@ -1,8 +1,8 @@
 //! Decides when a lagging replica may delete keys that have gone to the children of later splits.
 //!
 //! This node may have acknowledged a split that it has not applied, and may have the only copy of the child's keys that is left. The
-//! keys therefore stay until each of their partitions that has a member here is seen to have a leader. A `PartitionedNode` does not
-//! learn of those partitions, and does not wait.
+//! keys therefore stay until each of their partitions that has a member here is seen to have a leader. A node without a catalog
+//! does not learn of those partitions, and does not wait.
 
 use super::Local;
 use crate::partition::Phase;

@@ -40,7 +40,7 @@ pub(crate) struct Local {
     pub(crate) own: NodeId,
     pub(crate) store: Box<dyn PartitionStore>,
     /// Whether the routes eventually include every partition.
-    has_catalog: bool,
+    pub(crate) has_catalog: bool,
     /// Held for a whole transaction. It is locked before any of the other mutexes, which are held only briefly.
     writer: Mutex<Writer>,
     table: Mutex<Table>,

@@ -1,9 +1,9 @@
 //! Splits and merges without a catalog.
 
-use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{PartitionConfig, PartitionedNode, Rejection};
+use raftyard_cluster::testing::{Journal, MemoryStore};
+use raftyard_cluster::{OperationError, PartitionConfig, PartitionedNode, Rejection, RequestError};
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{GroupId, NodeId};
+use raftyard_node::{GroupId, Node, NodeId};
 use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn partitions_split_and_merge_and_an_aborted_merge_leaves_both_serving() {
     config.merge_timeout = Duration::from_millis(500);
     let first = network.group_of_all(GroupId(2));
     let nodes = [1, 2, 3].map(|id| {
-        PartitionedNode::open(network.builder(NodeId(id)), config.clone(), &first, MemoryStore::default()).unwrap()
+        Node::open_partitions(network.builder(NodeId(id)), config.clone(), &first, MemoryStore::default()).unwrap()
     });
     nodes[0].propose_exactly_once("z", "1").wait().unwrap();
     let all = nodes[1].route(b"z").unwrap();
@@ -21,9 +21,7 @@ fn partitions_split_and_merge_and_an_aborted_merge_leaves_both_serving() {
         assert_eq!(nodes[1].split(&all, "m", id).wait(), Err(Rejection::GroupExists(id).into()));
     }
     let (left, right) = nodes[1].split(&all, "m", GroupId(3)).wait().unwrap();
-    wait_until("all nodes have the child", || {
-        nodes.iter().all(|node| node.node().group(GroupId(3)).status().wait().is_ok())
-    });
+    wait_until("all nodes have the child", || nodes.iter().all(|node| node.group(GroupId(3)).status().wait().is_ok()));
 
     network.cut_off(NodeId(3), true);
     assert_eq!(nodes[0].merge(&left, &right).wait(), Err(Rejection::Aborted.into()));
@@ -32,9 +30,7 @@ fn partitions_split_and_merge_and_an_aborted_merge_leaves_both_serving() {
     let merged = eventually("a merge", || nodes[0].merge(&nodes[0].route(b"a")?, &nodes[0].route(b"z")?).wait().ok());
     assert_eq!(merged.range(), all.range());
     assert_eq!(nodes[2].read("z", "").wait().unwrap(), "12");
-    wait_until("the source is removed", || {
-        nodes.iter().all(|node| node.node().group(GroupId(3)).status().wait().is_err())
-    });
+    wait_until("the source is removed", || nodes.iter().all(|node| node.group(GroupId(3)).status().wait().is_err()));
     assert_eq!(nodes[0].split(&merged, "m", GroupId(3)).wait(), Err(Rejection::GroupExists(GroupId(3)).into()));
 }
 
@@ -44,7 +40,41 @@ fn an_empty_store_gets_the_first_partition_only_if_the_node_may_bootstrap() {
         let (network, mut config) = (TestCluster::new(1), PartitionConfig::default());
         config.may_bootstrap = may_bootstrap;
         let first = network.group_of_all(GroupId(2));
-        let node = PartitionedNode::open(network.builder(NodeId(1)), config, &first, MemoryStore::default()).unwrap();
+        let node = Node::open_partitions(network.builder(NodeId(1)), config, &first, MemoryStore::default()).unwrap();
         assert_eq!(node.route(b"a").is_some(), may_bootstrap);
     }
+}
+
+#[test]
+fn the_node_of_a_cluster_and_a_node_without_partitions_reject_splits_and_merges() {
+    let cluster = crate::open(&TestCluster::new(1), 1, &crate::config(1, "m"), &MemoryStore::default());
+    // This handle has the same cores, but no partitions.
+    let plain = cluster.node().detached();
+    let [left, right] = ["a", "z"].map(|key| crate::route(&cluster, key));
+    for (node, remedy) in [(cluster.node(), "Cluster::split"), (&plain, "Node::open_partitions")] {
+        for error in [node.split(&left, "f", GroupId(99)).wait().err(), node.merge(&left, &right).wait().err()] {
+            assert!(
+                matches!(error, Some(OperationError::Request(RequestError::Failed(text))) if text.contains(remedy))
+            );
+        }
+    }
+    assert_eq!(cluster.local_partitions(), [left, right]);
+    assert_eq!((plain.route(b"a"), plain.local_partitions()), (None, Vec::new()));
+}
+
+#[test]
+fn every_way_to_stop_a_node_syncs_its_store_except_a_power_failure() {
+    let unsynced_after = |stop: fn(&TestCluster, Node)| {
+        let (network, journal) = (TestCluster::new(1), Journal::default());
+        let (first, store) = (network.group_of_all(GroupId(2)), journal.recover(MemoryStore::default()).unwrap());
+        let node =
+            Node::open_partitions(network.builder(NodeId(1)), PartitionConfig::default(), &first, store).unwrap();
+        node.propose("a", "1").wait().unwrap();
+        stop(&network, node);
+        journal.unsynced()
+    };
+    assert_eq!(unsynced_after(|_, node| node.shutdown().unwrap()), 0);
+    assert_eq!(unsynced_after(|_, node| node.begin_shutdown().wait().unwrap()), 0);
+    assert_eq!(unsynced_after(|_, node| drop(node)), 0);
+    assert!(unsynced_after(TestCluster::lose_power) > 0);
 }

@@ -4,7 +4,7 @@ use crate::{config, open, open_all, replicas_on, route, settled};
 use raftyard_cluster::PartitionedNode;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{GroupId, NodeId, ReplicaId};
+use raftyard_node::{GroupId, Node, NodeId, ReplicaId};
 use raftyard_testkit::wait_until;
 
 /// The state after a node has replaced a lost replica, if the partition has moved away before it has added the replacement.
@@ -22,9 +22,9 @@ fn a_replica_that_its_group_never_added_is_deleted_with_its_data() {
     // Another store is opened meanwhile, so that the node's own store keeps its data, as it does in a replacement.
     let replacement = ReplicaId(status.partitions[0].members.highest_replica().0 + 1);
     let (builder, unrelated) = (network.builder(NodeId(3)), TestCluster::new(1).group_of_all(GroupId(99)));
-    let node = PartitionedNode::open(builder, config.partitions.clone(), &unrelated, MemoryStore::default()).unwrap();
-    node.node().remove_group_anyway(group).wait().unwrap();
-    node.node().join_group(group, replacement).wait().unwrap();
+    let node = Node::open_partitions(builder, config.partitions.clone(), &unrelated, MemoryStore::default()).unwrap();
+    node.remove_group_anyway(group).wait().unwrap();
+    node.join_group(group, replacement).wait().unwrap();
     node.shutdown().unwrap();
 
     let returned = open(&network, 3, &config, &stores[2]);

@@ -1,0 +1,74 @@
+//! Ties the controller's thread to the lifetime of its node.
+
+use crate::environment::{BoxFuture, Environment, Host};
+use crate::lock;
+use crate::router::{Membership, Router};
+use futures_lite::FutureExt;
+use raftyard_node::Node;
+use raftyard_node::service::Service;
+use raftyard_node::store::Store;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::thread::JoinHandle;
+use std::{fmt, io};
+
+/// The partitions of a node. Dropping this stops the controller, and waits for its calls to the store.
+pub(crate) struct PartitionService {
+    pub(crate) router: Arc<Router>,
+    /// The controller runs until this sender is dropped.
+    running: Option<flume::Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl PartitionService {
+    /// Runs the controller that `create` returns on a new thread, until the node stops.
+    pub(crate) fn start(
+        node: Node,
+        create: impl FnOnce(Node, Arc<dyn Environment>) -> (Arc<Router>, BoxFuture<()>),
+    ) -> io::Result<Node> {
+        let ((running, stopped), (in_use, released)) = (flume::bounded::<()>(0), flume::bounded::<()>(0));
+        let (router, controller) = create(node.detached(), Arc::new(Host::new(&in_use)));
+        let stopping = Arc::clone(&router);
+        let thread = std::thread::Builder::new().name("raftyard-cluster".to_owned()).spawn(move || {
+            futures_lite::future::block_on(async { stopped.recv_async().await.unwrap_or_default() }.or(controller));
+            *lock(&stopping.membership) = Membership::Stopped;
+            drop((stopping, in_use));
+            let _ = released.recv();
+        })?;
+        Ok(node.with_service(PartitionService { router, running: Some(running), thread: Some(thread) }))
+    }
+
+    /// The service of a node whose controller the caller runs.
+    pub(crate) const fn without_thread(router: Arc<Router>) -> PartitionService {
+        PartitionService { router, running: None, thread: None }
+    }
+}
+
+impl Service for PartitionService {
+    fn stop(&mut self) {
+        self.running = None;
+    }
+
+    fn close(self: Box<Self>) {
+        let local = Arc::clone(&self.router.local);
+        drop(self);
+        // A restart would replay the unsynced writes from the log, but a recovery reads only the store.
+        let synced = catch_unwind(AssertUnwindSafe(|| local.sync()));
+        if let Err(error) = synced.unwrap_or_else(|_| Err(io::Error::other("the store panicked"))) {
+            tracing::warn!(%error, "cannot sync the store, so it may lack the latest writes until the node restarts");
+        }
+    }
+}
+
+impl Drop for PartitionService {
+    fn drop(&mut self) {
+        self.stop();
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+impl fmt::Debug for PartitionService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PartitionService").finish_non_exhaustive()
+    }
+}
