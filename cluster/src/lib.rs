@@ -30,6 +30,7 @@
 #![forbid(unsafe_code)]
 
 pub mod placement;
+pub mod reconcile;
 pub mod recovery;
 pub mod steps;
 pub mod testing;

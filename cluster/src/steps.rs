@@ -9,7 +9,7 @@
 use raftyard_node::entries::LogIndex;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::GroupStatus;
-use raftyard_node::{Member, NodeId, ReplicaId};
+use raftyard_node::{Member, NodeId};
 
 /// An action of a group's leader.
 #[derive(Debug, PartialEq, Eq)]
@@ -140,20 +140,13 @@ impl Group<'_> {
 
     /// Returns whether the group may depend on a member for its majority.
     fn is_ready(&self, member: &Member) -> bool {
-        let needed = self.committed.max(self.status.configuration_index);
-        let has_log = self.status.configuration.is_voter(member.replica)
+        // A voter may lag, but a voter that has acknowledged nothing may not have a replica at all.
+        let is_voter = self.status.configuration.is_voter(member.replica);
+        let needed = if is_voter { LogIndex(1) } else { self.committed.max(self.status.configuration_index) };
+        let has_log = member.replica == self.status.replica
             || self.status.peers.iter().any(|peer| peer.replica == member.replica && peer.match_index >= needed);
         has_log && self.is_healthy(member) && self.agreeing.contains(&member.node)
     }
-}
-
-/// Returns whether a committed configuration proves that a node's `replica` is not a member and never will be.
-///
-/// `member` is the configuration's replica on that node, and `highest` is its highest replica id. A configuration from before the
-/// replica was added has a lower highest id, so an outdated configuration cannot cause a wrong deletion.
-#[must_use]
-pub fn is_removed(replica: ReplicaId, member: Option<ReplicaId>, highest: ReplicaId, is_wanted: bool) -> bool {
-    member.map_or(highest >= replica && !is_wanted, |member| member > replica)
 }
 
 fn remove(member: Member) -> MemberChange {
@@ -172,7 +165,7 @@ mod tests {
     use super::*;
     use raftyard_node::entries::Term;
     use raftyard_node::status::{PeerStatus, RoleName};
-    use raftyard_node::{Configuration, GroupId};
+    use raftyard_node::{Configuration, GroupId, ReplicaId};
 
     type Id = u64;
 
@@ -243,6 +236,13 @@ mod tests {
         let mut status = status(&[1, 2, 3], &[], 2);
         status.peers.iter_mut().for_each(|peer| peer.reachable = false);
         assert_eq!(step_of(&status, 2, &[1, 2]), None);
+    }
+
+    #[test]
+    fn a_healthy_voter_stays_while_a_wanted_voter_has_acknowledged_nothing() {
+        let mut status = status(&[1, 2, 3], &[4], 0);
+        status.peers[0].match_index = LogIndex(0);
+        assert_eq!(step_of(&status, 0, &[1, 2, 4]), None);
     }
 
     #[test]

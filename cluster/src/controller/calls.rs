@@ -1,10 +1,10 @@
 //! The calls between the controllers of two nodes.
 
-use super::mismatches::Mismatch;
 use super::{Controller, presync};
 use crate::catalog::{Entry, Head};
 use crate::codec::{decode, encode};
 use crate::partition::Attempt;
+use crate::reconcile::Mismatch;
 use futures_util::future::join;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::calls::Call;

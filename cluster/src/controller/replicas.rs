@@ -1,15 +1,14 @@
 //! Creates, restarts and removes this node's replicas.
 
-use super::mismatches::Mismatch;
 use super::view::Placement;
 use super::{Controller, Visit, Work};
 use crate::catalog::CATALOG;
 use crate::partition::{INITIAL_POSITION, Members, Phase};
-use crate::steps::is_removed;
+use crate::reconcile::{Listing, Mismatch, Standing};
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::errors::{CreateGroupError, RemoveError, Unavailable};
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_node::{Configuration, GroupConfig, GroupId, NodeId, ReadMode, ReplicaId};
+use raftyard_node::{Configuration, GroupConfig, GroupId, ReadMode, ReplicaId};
 use raftyard_raft::planted::{Bug, planted};
 use std::time::Duration;
 
@@ -21,18 +20,6 @@ const UNLISTED_AFTER: u32 = 40;
 const CAMPAIGN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two restarts doubles at most this many times.
 const RESTART_BACKOFF_MAX: u32 = 6;
-
-/// What the catalog and the routes show about this node's replica of a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
-    /// The node is a member, is about to become a member, or knows too little about the group.
-    Expected,
-    /// The replica will never be a member again, or its group no longer exists.
-    Obsolete,
-    /// The node is neither a member nor wanted, but the replica's id is above all ids that the group is known to have used. Either
-    /// the group has never added the replica, or the catalog is outdated and the replica may be a voter.
-    NotAdded,
-}
 
 impl Controller {
     /// Takes the next step for one group.
@@ -74,7 +61,8 @@ impl Controller {
             }
             Placement::Listed { members, wanted } => {
                 let replica = replica.or(state.as_ref().map(|_| ReplicaId(0)));
-                replica.map_or(Standing::Expected, |replica| Standing::of(replica, local.own, members, wanted))
+                let listing = Listing::new(local.own, &members.configuration, wanted);
+                replica.map_or(Standing::Expected, |replica| listing.standing(replica))
             }
             // An empty replica has no range, so nothing proves that its group was merged away.
             Placement::Unlisted if state.is_none() && status.is_some() => {
@@ -269,20 +257,6 @@ impl Controller {
         {
             let what = if group == CATALOG { "the catalog" } else { "a partition" };
             tracing::warn!(%group, %error, "cannot delete the data of {what}");
-        }
-    }
-}
-
-impl Standing {
-    fn of(replica: ReplicaId, own: NodeId, members: &Members, wanted: &[NodeId]) -> Standing {
-        let (configuration, is_wanted) = (&members.configuration, wanted.contains(&own));
-        let member = configuration.member_on(own).map(|member| member.replica);
-        if is_removed(replica, member, configuration.highest_replica(), is_wanted) {
-            Standing::Obsolete
-        } else if is_wanted || member.is_some() {
-            Standing::Expected
-        } else {
-            Standing::NotAdded
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::nodes::{Nodes, Ports};
 use raftyard_beacon::Address;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_node::{GroupId, Member};
+use raftyard_node::{GroupId, Member, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -33,6 +33,8 @@ pub(super) struct ClusterState {
     pub(super) local: BTreeMap<usize, GroupStatus>,
     /// This node's replicas of groups that a resharding has made obsolete.
     pub(super) obsolete: Vec<GroupId>,
+    /// The last replica of each group that this node could not create, because its log has a tombstone for it.
+    pub(super) tombstones: BTreeMap<GroupId, ReplicaId>,
     pub(super) boundary: Arc<Boundary>,
     /// The last response from each polled address. Invariant: once this node has a topology, the group indexes in these
     /// reports refer to its layout, and not to the layout of the report's topology.
@@ -76,6 +78,7 @@ impl ClusterState {
                 beacon_trouble: None,
                 has_lost_records: false,
                 boundary: 0,
+                mismatches: Vec::new(),
                 serial: random(),
                 topology,
                 leads,
@@ -85,6 +88,7 @@ impl ClusterState {
             is_outdated: false,
             local: BTreeMap::new(),
             obsolete: Vec::new(),
+            tombstones: BTreeMap::new(),
             boundary: Arc::default(),
             responses: HashMap::new(),
             asked_at: HashMap::new(),

@@ -219,10 +219,11 @@ impl Membership {
             }
         };
         let reconcile = async {
+            let mut reconciler = reconcile::Reconciler::default();
             while let Some(topology) = self.topology() {
                 self.poll_groups().await;
                 self.exports.expire();
-                reconcile::run(&self.cluster_state(), node);
+                reconciler.run(&mut self.cluster_state(), node);
                 tokio::time::sleep(TICK + TICK_PER_GROUP * topology.topology_group_index() as u32).await;
             }
         };

@@ -9,7 +9,8 @@ use crate::nodes::Ports;
 use crate::options::GROUPS;
 use crate::slots::Slots;
 use raftyard_beacon::Address;
-use raftyard_node::{Configuration, Member, ReplicaId};
+use raftyard_cluster::reconcile::Mismatch;
+use raftyard_node::{Configuration, GroupId, Member, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -278,6 +279,9 @@ pub(crate) struct Report {
     /// The node's encoded [`Boundary`](crate::layout::Boundary). Zero in the reports of earlier releases.
     #[serde(default)]
     pub(super) boundary: u32,
+    /// The groups whose leaders must change their members for this node. Earlier releases omit and ignore this field.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) mismatches: Vec<(GroupId, Mismatch)>,
     /// Changes whenever one of the next two fields changes.
     pub(super) serial: u64,
     pub(super) topology: Option<Arc<Topology>>,

@@ -1,16 +1,21 @@
-//! Moves groups to the nodes that the topology assigns to them, one [step](steps) at a time.
+//! Moves groups to the nodes that the topology assigns to them, one [step](Step) at a time.
 //!
 //! A new member sees itself in the leader's report and creates its replica. A removed member sees that it is gone and
 //! deletes its replica. No node waits for a reply or remembers a step, because the next step follows from the group's
 //! current state. Each step is safe by itself, so an outdated topology only causes extra work.
+//!
+//! A node that can neither create nor delete its replica puts a [`Mismatch`] into its report, and the leader resolves it.
 
 use super::Phase;
 use super::cluster_state::ClusterState;
 use super::protocol::Lead;
 use super::topology::{Id, Topology, initial_config};
-use raftyard_cluster::steps::{self, Group, Step};
+use futures_lite::future::{block_on, poll_once};
+use raftyard_cluster::reconcile::{Listing, Mismatch, Standing};
+use raftyard_cluster::steps::{Group, Step};
 use raftyard_node::entries::LogIndex;
-use raftyard_node::requests::MemberChange;
+use raftyard_node::errors::CreateGroupError;
+use raftyard_node::requests::{CreateGroup, MemberChange};
 use raftyard_node::{GroupConfig, GroupId, Member, Node, NodeId, ReplicaId};
 use std::collections::BTreeMap;
 
@@ -20,6 +25,8 @@ const LOG_TARGET: &str = "raftyard::serve::membership::reconcile";
 /// that it leads.
 const FILLS_MAX: usize = 8;
 const GROUPS_PER_FILL: usize = 32;
+/// Maximum number of mismatches in a report. The node reports the others when these have been resolved.
+const MISMATCHES_MAX: usize = 256;
 
 /// An operation on this node's replica of a group.
 #[derive(Debug)]
@@ -33,36 +40,82 @@ pub(super) enum Action {
     Change(LogIndex, Vec<MemberChange>),
 }
 
-/// Starts the actions that are due. An action that fails is planned again in a later call.
-pub(super) fn run(cluster_state: &ClusterState, node: &Node) {
-    for (group, action) in plan(cluster_state) {
-        tracing::debug!(target: LOG_TARGET, %group, "{action:?}");
-        match action {
-            Action::Create(config) => drop(node.create_group(config)),
-            Action::Join(replica) => drop(node.join_group(group, replica)),
-            Action::Delete => drop(node.remove_group_anyway(group)),
-            Action::Transfer(to) => drop(node.group(group).transfer_leadership(to)),
-            Action::Change(index, changes) => drop(node.group(group).change_membership_if(index, changes, "")),
+/// Performs the planned actions on a node.
+#[derive(Default)]
+pub(super) struct Reconciler {
+    /// The joins that are in flight.
+    joins: BTreeMap<(GroupId, ReplicaId), CreateGroup>,
+}
+
+impl Reconciler {
+    /// Starts the actions that are due, without waiting for them. An action that fails is planned again in a later call.
+    pub(super) fn run(&mut self, cluster_state: &mut ClusterState, node: &Node) {
+        self.joins.retain(|&(group, replica), join| {
+            let result = block_on(poll_once(join));
+            if matches!(result, Some(Err(CreateGroupError::Removed { .. }))) {
+                cluster_state.tombstones.insert(group, replica);
+            }
+            result.is_none()
+        });
+        for (group, action) in plan(cluster_state) {
+            tracing::debug!(target: LOG_TARGET, %group, "{action:?}");
+            match action {
+                Action::Create(config) => drop(node.create_group(config)),
+                Action::Join(replica) => {
+                    self.joins.entry((group, replica)).or_insert_with(|| node.join_group(group, replica));
+                }
+                Action::Delete => drop(node.remove_group_anyway(group)),
+                Action::Transfer(to) => drop(node.group(group).transfer_leadership(to)),
+                Action::Change(index, changes) => drop(node.group(group).change_membership_if(index, changes, "")),
+            }
         }
     }
 }
 
-pub(super) fn plan(cluster_state: &ClusterState) -> Vec<(GroupId, Action)> {
-    let Some(topology) = &cluster_state.own.topology else { return Vec::new() };
-    let mut actions = move_led_groups(cluster_state, topology);
+/// Returns the actions that are due, and updates the mismatches in this node's report.
+pub(super) fn plan(cluster_state: &mut ClusterState) -> Vec<(GroupId, Action)> {
+    let Some(topology) = cluster_state.own.topology.clone() else { return Vec::new() };
+    let resolutions = resolve_mismatches(cluster_state, &topology);
+    let mut leads = cluster_state.own.leads.iter();
+    if leads.any(|lead| resolutions.contains_key(&lead.group_index) && lead.has_one_voter()) {
+        cluster_state.marks.issue();
+    }
+    let mut actions = move_led_groups(cluster_state, &topology, resolutions);
     actions.extend(cluster_state.obsolete.iter().map(|group| (*group, Action::Delete)));
-    actions.extend(create_next_groups(cluster_state, topology));
+    actions.extend(create_next_groups(cluster_state, &topology));
+    cluster_state.own.mismatches = follow_leaders(cluster_state, &topology, &mut actions);
+    actions
+}
+
+/// Adds the joins and deletions that the leaders' reports call for. Returns the mismatches that the leaders must resolve.
+fn follow_leaders(
+    cluster_state: &ClusterState,
+    topology: &Topology,
+    actions: &mut Vec<(GroupId, Action)>,
+) -> Vec<(GroupId, Mismatch)> {
+    let (own, mut mismatches) = (cluster_state.own.node, Vec::new());
     for (_, lead) in cluster_state.leads().into_iter().flatten().filter(|(_, lead)| lead.committed) {
-        let (own, group) = (cluster_state.own.node, topology.layout().group(lead.group_index));
-        match (cluster_state.local.get(&lead.group_index), lead.replica_on(own)) {
-            (None, Some(replica)) => actions.push((group, Action::Join(ReplicaId(replica)))),
-            (Some(status), _) if is_removed(lead, own, status.replica.0, &topology.placement[lead.group_index]) => {
-                actions.push((group, Action::Delete));
+        let group = topology.layout().group(lead.group_index);
+        let listing = Listing {
+            member: lead.replica_on(own).map(ReplicaId),
+            highest: ReplicaId(lead.highest),
+            is_wanted: topology.placement[lead.group_index].contains(&own),
+        };
+        match (cluster_state.local.get(&lead.group_index), listing.member) {
+            (Some(status), _) => match listing.standing(status.replica) {
+                Standing::Expected => {}
+                Standing::Obsolete => actions.push((group, Action::Delete)),
+                Standing::NotAdded => mismatches.push((group, Mismatch::NotAdded(status.replica))),
+            },
+            (None, Some(member)) if cluster_state.tombstones.get(&group) == Some(&member) => {
+                mismatches.push((group, Mismatch::Removed(member)));
             }
-            _ => {}
+            (None, Some(member)) => actions.push((group, Action::Join(member))),
+            (None, None) => {}
         }
     }
-    actions
+    mismatches.truncate(MISMATCHES_MAX);
+    mismatches
 }
 
 /// A node that misses this epoch joins the groups later, when their leaders list it as a member.
@@ -76,12 +129,21 @@ fn create_next_groups(cluster_state: &ClusterState, topology: &Topology) -> impl
     configs.map(|config| (config.group, Action::Create(config)))
 }
 
-fn is_removed(lead: &Lead, node: Id, replica: u64, wanted: &[Id]) -> bool {
-    let member = lead.replica_on(node).map(ReplicaId);
-    steps::is_removed(ReplicaId(replica), member, ReplicaId(lead.highest), wanted.contains(&node))
+/// Returns one change for each local group that has a reported mismatch, by the group's index.
+fn resolve_mismatches(cluster_state: &ClusterState, topology: &Topology) -> BTreeMap<usize, MemberChange> {
+    let resolve = |node: Id, &(group, mismatch): &(GroupId, Mismatch)| {
+        let (group_index, status) = cluster_state.local.get_key_value(&topology.layout().index_of(group)?)?;
+        Some((*group_index, mismatch.resolution(NodeId(node), &status.configuration)?))
+    };
+    let reports = cluster_state.serving();
+    reports.flat_map(|report| report.mismatches.iter().filter_map(|found| resolve(report.node, found))).collect()
 }
 
-fn move_led_groups(cluster_state: &ClusterState, topology: &Topology) -> Vec<(GroupId, Action)> {
+fn move_led_groups(
+    cluster_state: &ClusterState,
+    topology: &Topology,
+    mut resolutions: BTreeMap<usize, MemberChange>,
+) -> Vec<(GroupId, Action)> {
     let agrees = |id: &Id| {
         cluster_state
             .report(*id)
@@ -112,7 +174,8 @@ fn move_led_groups(cluster_state: &ClusterState, topology: &Topology) -> Vec<(Gr
         }
         let group = group_of(lead);
         let index = group.status.configuration_index;
-        let action = match group.next_step(room > 0) {
+        let resolution = resolutions.remove(&lead.group_index).filter(|_| group.may_share);
+        let action = match resolution.map(|change| Step::Change(vec![change])).or_else(|| group.next_step(room > 0)) {
             None => continue,
             Some(Step::Transfer(to)) => Action::Transfer(to),
             Some(Step::Change(changes)) => Action::Change(index, changes),
@@ -125,19 +188,4 @@ fn move_led_groups(cluster_state: &ClusterState, topology: &Topology) -> Vec<(Gr
         actions.push((group.status.group, action));
     }
     actions
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stale_report_does_not_delete_a_new_replica() {
-        let lead =
-            Lead { group_index: 0, term: 1, members: vec![(1, 1, true), (2, 5, false)], highest: 5, committed: true };
-        assert!(is_removed(&lead, 3, 3, &[1, 2]) && is_removed(&lead, 2, 2, &[1, 2]));
-        assert!(
-            !is_removed(&lead, 3, 6, &[1, 2]) && !is_removed(&lead, 2, 6, &[1, 2]) && !is_removed(&lead, 2, 5, &[1])
-        );
-    }
 }

@@ -77,6 +77,10 @@ impl Group {
         id
     }
 
+    pub(super) fn has_tombstone(&self, node: Id, id: ReplicaId) -> bool {
+        self.deleted.get(&node) >= Some(&id)
+    }
+
     /// Runs the group for one tick on the nodes that are `up`.
     pub(super) fn tick(&mut self, up: &BTreeSet<Id>, rng: &mut Rng) {
         if !self.has_quorum(&self.configuration, up, 0) {
@@ -183,7 +187,7 @@ impl Group {
 
     /// The library rejects a second replica on a node, and the id of a replica that the node has deleted.
     fn add_replica(&mut self, node: Id, replica: Replica) {
-        if self.deleted.get(&node) < Some(&replica.id) {
+        if !self.has_tombstone(node, replica.id) {
             self.replicas.entry(node).or_insert(replica);
         }
     }

@@ -33,6 +33,10 @@ enum Command {
     AwaitSlots,
     /// A node dies. It returns only if the schedule chooses it as a victim.
     Kill(Id),
+    /// See [`World::create_orphans`].
+    CreateOrphans(Id),
+    /// See [`World::delete_members`].
+    DeleteMembers(Id),
 }
 
 #[derive(Debug)]
@@ -105,6 +109,14 @@ impl Scenario {
                 Some(Command::Pause | Command::AwaitSlots) => Ok(()),
                 Some(Command::Kill(node)) => {
                     world.kill(*node);
+                    Ok(())
+                }
+                Some(Command::CreateOrphans(node)) => {
+                    world.create_orphans(*node);
+                    Ok(())
+                }
+                Some(Command::DeleteMembers(node)) => {
+                    world.delete_members(*node);
                     Ok(())
                 }
                 None if world.is_settled() && faults.iter().all(|fault| fault.starts < tick) => return tick,
@@ -229,6 +241,19 @@ fn a_resharding_finishes_while_a_dead_node_is_replaced() {
 fn a_resharding_finishes_after_a_recovery() {
     let lose_majority = [reshard(2), Command::Kill(2), Command::Kill(3), Command::Recover];
     scenario(3, 0, &[], &[&lose_majority[..], &[remove(2, Some(1)), remove(3, Some(1))]].concat()).explore();
+}
+
+#[test]
+fn a_replica_that_its_group_never_added_is_deleted() {
+    scenario(4, 0, &[], &[Command::CreateOrphans(4)]).explore();
+    scenario(4, 0, &[], &[Command::CreateOrphans(4), drain(1, false)]).explore();
+    Scenario { replicas: 1, ..scenario(3, 0, &[], &[Command::CreateOrphans(3)]) }.explore();
+}
+
+#[test]
+fn a_member_that_its_node_has_deleted_is_replaced() {
+    scenario(3, 0, &[], &[Command::DeleteMembers(3)]).explore();
+    scenario(4, 0, &[], &[Command::DeleteMembers(3), drain(1, false)]).explore();
 }
 
 #[test]

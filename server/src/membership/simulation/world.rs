@@ -156,13 +156,32 @@ impl World {
         Ok(())
     }
 
-    /// Returns whether all groups are led and on their assigned nodes, no node is still leaving, and no
-    /// resharding is in progress or has left replicas behind.
+    /// Gives a node an empty replica of each group that it does not host. This is the state of a replacement whose group
+    /// has moved away before it added the replacement.
+    pub(super) fn create_orphans(&mut self, node: Id) {
+        for group in self.groups.values_mut() {
+            group.join(node, ReplicaId(group.configuration.highest_replica().0 + 1));
+        }
+    }
+
+    /// Deletes a node's replicas although they are members. A recovery can return a group to such a configuration.
+    pub(super) fn delete_members(&mut self, node: Id) {
+        for group in self.groups.values_mut().filter(|group| group.replicas.contains_key(&node)) {
+            group.delete(node);
+        }
+    }
+
+    /// Returns whether all groups are led and have replicas on exactly their assigned nodes, no node is still leaving,
+    /// and no resharding is in progress or has left replicas behind.
     pub(super) fn is_settled(&self) -> bool {
         let is_in_place = |(group, wanted): (&Group, &Vec<Id>)| {
             let voters: BTreeSet<Id> = group.configuration.voters().map(|voter| voter.node.0).collect();
             let has_only_voters = group.configuration.members().len() == voters.len();
-            group.leader == Some(wanted[0]) && has_only_voters && voters == wanted.iter().copied().collect()
+            let holders = group.replicas.keys().filter(|id| !self.topology.removed.contains(id));
+            group.leader == Some(wanted[0])
+                && has_only_voters
+                && voters == wanted.iter().copied().collect()
+                && holders.eq(&voters)
         };
         let layout = self.topology.layout();
         let mut obsolete = self.groups.values().filter(|group| layout.index_of(group.id).is_none());
@@ -199,7 +218,7 @@ impl World {
             let (reachable, now) = (self.reachable(), self.now);
             let statuses = self.groups.values().filter_map(|group| group.status(id, &reachable)).collect();
             self.cluster_state_mut(id).observe(statuses, now);
-            for (group, action) in reconcile::plan(self.cluster_state(id)) {
+            for (group, action) in reconcile::plan(self.cluster_state_mut(id)) {
                 self.act(id, group, action);
             }
             self.check_leads(id);
@@ -293,6 +312,10 @@ impl World {
         let group = self.groups.get_mut(&group).expect("a group of a committed epoch");
         match action {
             Action::Create(config) => group.create(id, &config),
+            Action::Join(replica) if group.has_tombstone(id, replica) => {
+                let group = group.id;
+                self.cluster_state_mut(id).tombstones.insert(group, replica);
+            }
             Action::Join(replica) => group.join(id, replica),
             Action::Delete => {
                 let deleted = group.delete(id);

@@ -3,6 +3,8 @@
 use super::backups::{corrupt_log, set};
 use crate::program::PROGRAM;
 use crate::serve::harness::Cluster;
+use raftyard::{Node, NodeId};
+use raftyard_testkit::doc_examples::Counter;
 use raftyard_testkit::{free_address, wait_until};
 use std::process::Command;
 
@@ -87,6 +89,28 @@ fn recover_restarts_a_group_whose_majority_depends_on_a_replica_that_lost_entrie
     cluster.cluster_command(0, "recover --yes", 0);
     cluster.assert_has_all_keys(0);
     assert_eq!(cluster.groups_per_node(0), [(1, 1), (3, 1)]);
+}
+
+#[test]
+fn a_member_that_its_node_has_deleted_is_replaced() {
+    let mut cluster = Cluster::new();
+    cluster.flags.fill(vec!["--cores=1".to_owned()]);
+    cluster.start_all();
+    cluster.write_keys();
+    cluster.kill(2);
+    // A recovery can return a group to a configuration from before a deletion. Deleting members has the same result.
+    let builder = Node::builder(NodeId(3), cluster.dir().join("raftyard-3")).segment_bytes(1 << 20);
+    let node = builder.open(|_| Counter::default()).expect("the directory is not in use");
+    let statuses = node.statuses().wait().expect("the node runs");
+    assert_eq!(statuses.len(), 17);
+    statuses.iter().for_each(|status| node.remove_group_anyway(status.group).wait().expect("the replica exists"));
+    node.shutdown().expect("the node runs");
+
+    cluster.start_node(2);
+    let verify = format!("cluster verify --target {}", cluster.addresses[0]);
+    cluster.wait_until_balanced();
+    wait_until("node 3 has all replicas again", || cluster.run(&verify).status.success());
+    cluster.assert_has_all_keys(2);
 }
 
 #[test]
