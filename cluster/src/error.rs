@@ -103,3 +103,53 @@ pub enum Rejection {
     #[error("{0}")]
     Invalid(String),
 }
+
+impl RequestError {
+    /// Returns whether it is both safe and useful to repeat the request: it has had no effect, and the cause is temporary.
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        matches!(self, RequestError::Unavailable(_))
+    }
+}
+
+impl OperationError {
+    /// Returns whether the operation has not been performed, and may succeed later. Get the current descriptors before you repeat a
+    /// split or a merge.
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        match self {
+            OperationError::Rejected(rejection) => rejection.is_retryable(),
+            OperationError::Request(error) => error.is_retryable(),
+            OperationError::InProgress => false,
+        }
+    }
+}
+
+impl Rejection {
+    /// Returns whether the operation may succeed later, with the descriptors that are current then.
+    #[must_use]
+    pub const fn is_retryable(&self) -> bool {
+        matches!(self, Rejection::Stale(_) | Rejection::Conflict(_) | Rejection::Aborted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_temporary_errors_without_an_effect_are_retryable() {
+        for (error, is_retryable) in [
+            (OperationError::InProgress, false),
+            (RequestError::Unknown(String::new()).into(), false),
+            (RequestError::Failed(String::new()).into(), false),
+            (RequestError::Unavailable(String::new()).into(), true),
+            (Rejection::NotAdjacent.into(), false),
+            (Rejection::Stale(GroupId(2)).into(), true),
+            (Rejection::Conflict(GroupId(2)).into(), true),
+            (Rejection::Aborted.into(), true),
+        ] {
+            assert_eq!(error.is_retryable(), is_retryable, "{error:?}");
+        }
+    }
+}

@@ -146,3 +146,20 @@ fn draining_a_leaving_node_does_not_cancel_its_removal() {
     nodes[0].drain_node(NodeId(2)).wait().unwrap();
     assert_eq!(nodes[0].status().wait().unwrap().nodes[1].state, NodeState::Leaving);
 }
+
+#[test]
+fn partitions_serve_while_the_catalog_has_no_leader() {
+    let (network, mut config) = (TestCluster::new(5), config(5, "cfjmq"));
+    (config.replicas, config.partitions.request_timeout) = (1, Duration::from_secs(3));
+    let (nodes, _) = open_all(&network, 5, &config);
+    let status = settled(&nodes[3], "the cluster has started", |_| true);
+    // These nodes host the catalog.
+    (1..=3).for_each(|id| network.cut_off(NodeId(id), true));
+    assert!(nodes[3].status().wait().is_err_and(|error| error.is_retryable()));
+    for host in [NodeId(4), NodeId(5)] {
+        let partition = status.partitions.iter().find(|partition| partition.wanted == [host]).unwrap();
+        let key = &partition.descriptor.range().start;
+        nodes[3].propose_exactly_once(key.clone(), "served").wait().unwrap();
+        assert_eq!(nodes[3].read(key.clone(), "").wait().unwrap(), "served");
+    }
+}
