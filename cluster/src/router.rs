@@ -14,7 +14,6 @@ use futures_lite::FutureExt;
 use raftyard_node::errors::{ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable};
 use raftyard_node::{Configuration, GroupId, Node, NodeId, ReadMode};
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -135,10 +134,8 @@ impl Router {
         work: impl FnOnce(&Local) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let (local, (sender, receiver)) = (Arc::clone(&self.local), flume::bounded(1));
-        // A panic of the store must not stop the background work.
-        let contained = move || drop(catch_unwind(AssertUnwindSafe(|| sender.send(work(&local)))));
-        self.environment.unblock(Box::new(contained)).await;
-        receiver.try_recv().unwrap_or_else(|_| Err(io::Error::other("the store panicked")))
+        self.environment.unblock(Box::new(move || drop(sender.send(local.catch_panic(work))))).await;
+        receiver.try_recv().map_err(io::Error::other)?
     }
 
     pub(crate) async fn write(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {

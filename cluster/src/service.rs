@@ -7,7 +7,6 @@ use futures_lite::FutureExt;
 use raftyard_node::Node;
 use raftyard_node::service::Service;
 use raftyard_node::store::Store;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::{fmt, io};
@@ -53,8 +52,7 @@ impl Service for PartitionService {
         let local = Arc::clone(&self.router.local);
         drop(self);
         // A restart would replay the unsynced writes from the log, but a recovery reads only the store.
-        let synced = catch_unwind(AssertUnwindSafe(|| local.sync()));
-        if let Err(error) = synced.unwrap_or_else(|_| Err(io::Error::other("the store panicked"))) {
+        if let Err(error) = local.catch_panic(Store::sync) {
             tracing::warn!(%error, "cannot sync the store, so it may lack the latest writes until the node restarts");
         }
     }

@@ -21,7 +21,6 @@ use raftyard_runtime::group::{CoreStatus, GroupConfig, Joining, StateMachineFact
 use raftyard_runtime::mailbox::Mailbox;
 use raftyard_runtime::request::{Request, StatusFilter};
 use raftyard_runtime::subscription::Events;
-use std::any::Any;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -69,7 +68,7 @@ pub struct Node {
     close_timeout: Option<Duration>,
     /// Whether the node has ever lost log records.
     forgetful: bool,
-    service: Option<Box<dyn Service>>,
+    pub(crate) service: Option<Box<dyn Service>>,
 }
 
 /// The result of [`Node::begin_shutdown`].
@@ -151,26 +150,6 @@ impl Node {
     #[must_use]
     pub fn detached(&self) -> Node {
         Node::from_mailboxes(self.node, Arc::clone(&self.router))
-    }
-
-    /// Attaches background work that stops with this node.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_service(mut self, service: impl Service) -> Node {
-        self.service = Some(Box::new(service));
-        self
-    }
-
-    /// Returns the attached background work, if it has this type.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn service<S: Service>(&self) -> Option<&S> {
-        (self.service.as_deref()? as &dyn Any).downcast_ref()
-    }
-
-    /// Stops the attached background work without letting it save its state.
-    pub(crate) fn abort_service(&mut self) {
-        self.service = None;
     }
 
     pub(crate) const fn router(&self) -> &Arc<Cores> {

@@ -1,5 +1,6 @@
 //! Background work that another crate of Raftyard attaches to a node. This is not part of the supported API.
 
+use crate::Node;
 use std::any::Any;
 use std::fmt::Debug;
 
@@ -10,4 +11,26 @@ pub trait Service: Any + Debug + Send + Sync {
 
     /// Waits for the work and saves its state, after the cores have stopped.
     fn close(self: Box<Self>);
+}
+
+impl Node {
+    /// Attaches background work that stops with this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_service(mut self, service: impl Service) -> Node {
+        self.service = Some(Box::new(service));
+        self
+    }
+
+    /// Returns the attached background work, if it has this type.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn service<S: Service>(&self) -> Option<&S> {
+        (self.service.as_deref()? as &dyn Any).downcast_ref()
+    }
+
+    /// Stops the attached background work without letting it save its state.
+    pub(crate) fn abort_service(&mut self) {
+        self.service = None;
+    }
 }

@@ -33,6 +33,7 @@ use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::planted::{Bug, planted};
 use snapshots::Reservations;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use transaction::Writer;
 
@@ -114,6 +115,11 @@ impl Local {
             return self.catalog().as_ref().map(|catalog| (catalog.position, catalog.head.members.clone()));
         }
         self.table().get(group).map(|hosted| (hosted.position, hosted.record.members.clone()))
+    }
+
+    /// Runs `work` outside of the apply threads, and turns a panic of the store into an error.
+    pub(crate) fn catch_panic<T>(&self, work: impl FnOnce(&Local) -> io::Result<T>) -> io::Result<T> {
+        catch_unwind(AssertUnwindSafe(|| work(self))).unwrap_or_else(|_| Err(io::Error::other("the store panicked")))
     }
 
     /// Runs `change` as one atomic write.
