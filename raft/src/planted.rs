@@ -151,4 +151,6 @@ pub enum Bug {
     GenerationIgnored = 196,
     MergeNotResumed = 197,
     RecoveryIgnoresGeneration = 198,
+    WriteRangeNotChecked = 199,
+    NeighbourForgotten = 200,
 }

@@ -80,7 +80,7 @@ impl Applying<'_, '_> {
     fn write(&mut self, key: &Bytes, data: &Bytes, session: Option<(ClientId, u64)>) -> io::Result<Reply> {
         let record = &self.hosted.record;
         let (group, range) = (record.group(), &record.descriptor.range);
-        if !record.is_serving() || !range.contains(key) {
+        if !record.is_serving() || !range.contains(key) && !planted(Bug::WriteRangeNotChecked) {
             return Ok(Reply::Elsewhere(Arc::clone(record)));
         }
         match session.map(|(client, stamp)| self.transaction.sessions(group).check(client, stamp, record.horizon)) {

@@ -174,7 +174,8 @@ impl Record {
         if child == self.group() || Some(child) == self.descriptor.next {
             return Err(Rejection::GroupExists(child));
         }
-        let (left, right) = self.descriptor.split(key, child);
+        let (left, mut right) = self.descriptor.split(key, child);
+        right.next.take_if(|_| planted(Bug::NeighbourForgotten));
         let members = Members::initial(Configuration::clone(&self.members.configuration).preferring(leader));
         let child = Record { horizon: self.horizon, ..Record::new(right, members, self.sessions_max) };
         Ok([Record { descriptor: left, ..self.clone() }, child])

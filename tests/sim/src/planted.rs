@@ -45,7 +45,6 @@ found_by_tests! {
         EarlierFileReused;
     "storage/tests/integration/corruption/mod.rs": EchoIgnored TornTaken WholeCut;
     "storage/src/device/queue.rs": PartedSyncCounts;
-    "cluster/src/local/apply/tests.rs": ForeignChildKept MergeAcrossChange;
 }
 
 macro_rules! registry {
@@ -264,7 +263,7 @@ registry! {
     /// The positions that a store has applied count as durable without a sync.
     UnsyncedCompacted: simulator,
     /// Split trap 1: a node that is not a member of the child keeps the child's data when it replays a split.
-    ForeignChildKept: test,
+    ForeignChildKept: simulator,
     /// Split trap 2: a partition is split during a joint configuration.
     SplitWhileJoint: simulator,
     /// Split trap 3: a node that has joined the child, and then applies the split, removes that replica.
@@ -282,7 +281,7 @@ registry! {
     /// Split trap 9: no replica campaigns for the child before an election timeout.
     ChildWaitsForTimeout: simulator,
     /// Merge trap 1: a merge continues after the target's members have changed.
-    MergeAcrossChange: test,
+    MergeAcrossChange: simulator,
     /// Merge trap 2: a frozen partition serves requests.
     FrozenServes: simulator,
     /// Merge trap 3: a merge commits before every replica of the source is durably frozen.
@@ -299,6 +298,10 @@ registry! {
     MergeNotResumed: simulator,
     /// A recovery chooses the copy of a key by its applied index only.
     RecoveryIgnoresGeneration: simulator,
+    /// Split trap 7: a command is applied without checking the partition's range.
+    WriteRangeNotChecked: simulator,
+    /// The child of a split has no reference to its right neighbour.
+    NeighbourForgotten: simulator,
 }
 
 #[cfg(test)]

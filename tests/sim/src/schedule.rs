@@ -88,7 +88,9 @@ fn conclude(
     world: Option<World>,
     outcome: std::thread::Result<Result<(), String>>,
 ) -> Result<Report, Violation> {
-    let description = match outcome {
+    // A node contains a panic in the code of a store or a state machine, and fails only a replica.
+    let check_panics = |()| last_panic().map_or(Ok(()), |panic| Err(format!("a contained panic: {panic}")));
+    let description = match outcome.map(|result| result.and_then(check_panics)) {
         Ok(Ok(())) => {
             let world = world.expect("the schedule has run");
             let trace_lines = world.trace_lines.map(Vec::from).unwrap_or_default();

@@ -57,6 +57,17 @@ impl Replica {
     fn split(&self) {
         self.step(LEFT, Command::Split { generation: 1, key: "m".into(), child: RIGHT, leader: NodeId(1) });
     }
+
+    /// Splits the partition, begins to merge both halves, and freezes the source.
+    fn freeze(&self) -> Attempt {
+        self.split();
+        self.step(LEFT, Command::BeginMerge { generation: 2, source: RIGHT, source_generation: 2 });
+        let Phase::Merging(attempt) = self.local.hosted(LEFT).unwrap().record.phase else {
+            panic!("the merge has not begun")
+        };
+        self.step(RIGHT, Command::Freeze(attempt));
+        attempt
+    }
 }
 
 #[test]
@@ -70,12 +81,7 @@ fn a_node_outside_the_child_deletes_its_half_when_it_replays_a_split() {
 #[test]
 fn a_membership_change_in_the_target_aborts_a_merge() {
     let replica = Replica::new(1);
-    replica.split();
-    replica.step(LEFT, Command::BeginMerge { generation: 2, source: RIGHT, source_generation: 2 });
-    let Phase::Merging(attempt) = replica.local.hosted(LEFT).unwrap().record.phase else {
-        panic!("the merge has not begun")
-    };
-    replica.step(RIGHT, Command::Freeze(attempt));
+    let attempt = replica.freeze();
     let reply = replica.with(LEFT, |partition| {
         partition.hosted.record = Arc::new(partition.hosted.record.with_members(members(4)));
         partition.restructure(Command::CommitMerge(attempt), partition.hosted.position)
@@ -83,16 +89,14 @@ fn a_membership_change_in_the_target_aborts_a_merge() {
     assert!(matches!(reply, Reply::Rejected(Rejection::Stale(LEFT))), "{reply:?}");
 }
 
-#[cfg(raftyard_planted)]
 #[test]
-fn planted_bugs_are_found() {
-    let tests: [(Bug, fn()); 2] = [
-        (Bug::ForeignChildKept, a_node_outside_the_child_deletes_its_half_when_it_replays_a_split),
-        (Bug::MergeAcrossChange, a_membership_change_in_the_target_aborts_a_merge),
-    ];
-    for (bug, test) in tests {
-        raftyard_raft::planted::plant(Some(bug));
-        assert!(std::panic::catch_unwind(test).is_err(), "{bug:?} is not found");
-    }
-    raftyard_raft::planted::plant(None);
+fn a_frozen_source_keeps_its_data_when_its_replica_is_removed() {
+    let replica = Replica::new(1);
+    let (attempt, pairs) = (replica.freeze(), replica.store.pairs());
+    raftyard_node::store::Store::destroy(&*replica.local, RIGHT).unwrap();
+    replica.local.forget(RIGHT).unwrap();
+    replica.step(LEFT, Command::CommitMerge(attempt));
+    replica.local.forget(RIGHT).unwrap();
+    assert!(replica.local.hosted(RIGHT).is_none());
+    assert_eq!(replica.store.pairs(), pairs);
 }

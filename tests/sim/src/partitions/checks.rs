@@ -112,6 +112,7 @@ impl World {
             if let Some(other) = owners[..index].iter().find(|other| other.descriptor.range().overlaps(range)) {
                 return Err(format!("node {}: {:?} overlaps {:?}", node + 1, partition.descriptor, other.descriptor));
             }
+            self.check_merge_was_confirmed(node, partition)?;
             self.partitions
                 .ownership
                 .observe(partition, pairs.extract_if(.., |key, _| range.contains(key)).collect())?;
@@ -123,6 +124,25 @@ impl World {
         self.partitions.ownership.check_owners()?;
         self.partitions.ownership.check_no_gaps()?;
         self.maybe_rehearse_recovery(node)
+    }
+
+    /// If `node` is the first to commit a merge, checks that the target's other members have the source.
+    fn check_merge_was_confirmed(&self, node: usize, target: &StoredPartition) -> Result<(), String> {
+        let (Ownership { newest, hosted, .. }, group) = (&self.partitions.ownership, target.descriptor.group());
+        let Some(before) = newest.get(&group).filter(|before| before.position.index < target.position.index) else {
+            return Ok(());
+        };
+        let has_grown =
+            before.descriptor.range().end.as_ref().is_some_and(|end| target.descriptor.range().contains(end));
+        let Some(source) = before.next.filter(|_| has_grown) else { return Ok(()) };
+        for member in before.members.members().iter().filter(|member| target.members.members().contains(member)) {
+            let other = member.node.0 as usize - 1;
+            let is_excused = other == node || self.nodes[other].corrupted || self.nodes[other].lost;
+            if !is_excused && hosted.get(&other).is_none_or(|stored| !stored.contains_key(&source)) {
+                return Err(format!("partition {group} absorbs partition {source}, which node {} lacks", member.node));
+            }
+        }
+        Ok(())
     }
 
     fn record_hosted(&mut self, node: usize, hosted: BTreeMap<GroupId, StoredPartition>) {
@@ -162,6 +182,11 @@ impl World {
                 }
                 Some(old) if old.is_frozen && !new.is_frozen => self.coverage.record("merge aborted"),
                 Some(_) if has_shrunk && is_snapshot => self.coverage.record("split skipped by a snapshot"),
+                Some(old) if old.is_idle && !new.is_idle && self.rng.chance(4) => {
+                    let mut shared = self.partitions.shared.borrow_mut();
+                    let due = (!shared.is_over).then_some(*group);
+                    shared.learners_due.extend(due);
+                }
                 _ => {}
             }
         }

@@ -6,6 +6,7 @@
 mod checks;
 mod executor;
 mod history;
+mod learners;
 mod recovery;
 mod settling;
 mod store;
@@ -16,7 +17,6 @@ pub(crate) use store::StoreDisk;
 use crate::callers::Callers;
 use crate::faults::STORM;
 use crate::node::SimNode;
-use crate::panics::last_panic;
 use crate::shape::Shape;
 use crate::world::{Event, FEATURES_STREAM, World};
 use checks::Ownership;
@@ -52,6 +52,7 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "partition absorbed",
     "several partitions in one write",
     "merge aborted",
+    "learner added during a split or a merge",
     "split skipped by a snapshot",
     "merge skipped by a snapshot",
     "partition left a node",
@@ -152,9 +153,7 @@ impl World {
         self.partitions.shared.borrow_mut().is_over = true;
         self.end_storm()?;
         self.may_lose_snapshot = false;
-        self.check_cluster_recovers()?;
-        // A panic in the store's code fails only a replica, and the cluster restarts that replica.
-        last_panic().map_or(Ok(()), |panic| Err(format!("a contained panic: {panic}")))
+        self.check_cluster_recovers()
     }
 
     /// Starts the controller and the clients of a node whose cores have just opened.
@@ -201,6 +200,7 @@ impl World {
             self.coverage.record(class);
             self.log(|_| line);
         }
+        shared.learners_due.drain(..).for_each(|group| self.add_unwanted_learner(group));
         shared.descriptors.drain(..).try_for_each(|descriptor| self.partitions.ownership.expect(&descriptor))?;
         shared.violation.take().map_or(Ok(()), Err)
     }

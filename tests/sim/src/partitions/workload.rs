@@ -6,7 +6,7 @@ use super::{KEYS, node_spec};
 use raftyard_cluster::simulation::Environment;
 use raftyard_cluster::{Cluster, Descriptor, OperationError, RequestError};
 use raftyard_node::status::{GroupStatus, RoleName};
-use raftyard_raft::NodeId;
+use raftyard_raft::{GroupId, NodeId};
 use raftyard_testkit::Rng;
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -27,6 +27,8 @@ pub(super) struct Shared {
     pub(super) events: Vec<(&'static str, String)>,
     /// The descriptors that splits have returned.
     pub(super) descriptors: Vec<Descriptor>,
+    /// The partitions that are being split or merged, and should get a learner now.
+    pub(super) learners_due: Vec<GroupId>,
     pub(super) violation: Option<String>,
 }
 
@@ -117,9 +119,15 @@ impl Task {
         }
     }
 
-    async fn split(&self, partition: &Descriptor, key: u8) -> Result<(), OperationError> {
+    async fn split(&mut self, partition: &Descriptor, key: u8) -> Result<(), OperationError> {
         self.wait_for_joint_change(partition).await;
-        let (left, right) = self.cluster.split(partition, vec![key]).await?;
+        let split = self.cluster.split(partition, vec![key]);
+        let add_learner = async {
+            if self.rng.chance(25) && self.pause(100, 8_000).await {
+                self.shared.borrow_mut().learners_due.push(partition.group());
+            }
+        };
+        let (left, right) = futures_lite::future::zip(split, add_learner).await.0?;
         self.shared.borrow_mut().descriptors.extend([left, right]);
         Ok(())
     }
