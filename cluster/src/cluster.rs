@@ -174,7 +174,10 @@ impl Cluster {
 
     /// Merges a partition with its right neighbour, and returns the result. The cluster first moves the right partition to the nodes
     /// of the left one. The merge continues if this node fails, and waits for replicas that are down until they return or are
-    /// replaced.
+    /// replaced. Repeating the call waits for the same merge.
+    ///
+    /// Until the replicas have moved, a split can still cancel the merge, which then returns [`Rejection::Conflict`]. That happens if a
+    /// partition outgrows its limits, or if a node splits it before that node has learned of the merge.
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the partitions are not adjacent, a descriptor is outdated, or another merge involves one of them.
@@ -281,7 +284,8 @@ impl Cluster {
     /// Stops this node, blocks until it has stopped, and syncs the store. The store is dropped when the last [`Operation`] is dropped.
     ///
     /// # Errors
-    /// Returns the errors of [`Node::shutdown`]. A failed sync is only logged, because the node's log still has the writes.
+    /// Returns the errors of [`Node::shutdown`]. The sync counts towards `engine_close_timeout`. A failed sync is only logged, because
+    /// the node's log still has the writes.
     pub fn shutdown(self) -> Result<(), CoreLost> {
         drop(self.link);
         self.node.shutdown()
