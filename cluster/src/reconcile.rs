@@ -67,12 +67,16 @@ impl Listing {
 impl Mismatch {
     /// Returns the change that resolves a mismatch on `node`, or `None` if the leader's `configuration` does not have the mismatch.
     /// The configuration must be committed and not joint. Make the change with `change_membership_if`.
+    ///
+    /// If the group's membership may ever have been forced, give a new learner a higher id than this change does. The node's replica
+    /// may have been a member in the history that was discarded, and the higher id makes the node delete it.
     #[must_use]
     pub fn resolution(self, node: NodeId, configuration: &Configuration) -> Option<MemberChange> {
         let member = configuration.member_on(node).map(|member| member.replica);
+        let has_room = configuration.members().len() < Configuration::MEMBERS_MAX;
         match self {
             // The leader removes the learner again, unless its node is wanted by then.
-            Mismatch::NotAdded(replica) => (member.is_none() && replica > configuration.highest_replica())
+            Mismatch::NotAdded(replica) => (member.is_none() && has_room && replica > configuration.highest_replica())
                 .then_some(MemberChange::AddLearner(Member { replica, node })),
             // The leader then adds a learner with a higher id, if the node is wanted.
             Mismatch::Removed(replica) => (member == Some(replica)).then_some(MemberChange::Remove(replica)),
@@ -109,5 +113,12 @@ mod tests {
         assert_eq!(resolve(Mismatch::NotAdded(ReplicaId(4)), 3), None, "the id has been used");
         assert_eq!(resolve(Mismatch::Removed(ReplicaId(4)), 2), None, "the node has a newer member");
         assert_eq!(resolve(Mismatch::Removed(ReplicaId(5)), 3), None, "the member is on another node");
+    }
+
+    #[test]
+    fn a_full_group_adds_no_learner() {
+        let member = |id| Member { replica: ReplicaId(id), node: NodeId(id) };
+        let full = Configuration::new((1..=Configuration::MEMBERS_MAX as u64).map(member).collect()).unwrap();
+        assert_eq!(Mismatch::NotAdded(ReplicaId(99)).resolution(NodeId(99), &full), None);
     }
 }

@@ -174,14 +174,19 @@ fn move_led_groups(
         }
         let group = group_of(lead);
         let index = group.status.configuration_index;
-        let resolution = resolutions.remove(&lead.group_index).filter(|_| group.may_share);
-        let action = match resolution.map(|change| Step::Change(vec![change])).or_else(|| group.next_step(room > 0)) {
+        let (step, highest) = match resolutions.remove(&lead.group_index).filter(|_| group.may_share) {
+            // The node's replica may hold entries that a recovery has discarded. A higher id makes the node delete it.
+            Some(MemberChange::AddLearner(orphan)) if room > 0 => (Some(Step::Add(orphan.node)), orphan.replica.0),
+            Some(MemberChange::AddLearner(_)) | None => (group.next_step(room > 0), lead.highest),
+            Some(change) => (Some(Step::Change(vec![change])), lead.highest),
+        };
+        let action = match step {
             None => continue,
             Some(Step::Transfer(to)) => Action::Transfer(to),
             Some(Step::Change(changes)) => Action::Change(index, changes),
             Some(Step::Add(node)) => {
                 room -= 1;
-                let replica = ReplicaId(lead.highest.saturating_add(1).max(topology.first_replica()));
+                let replica = ReplicaId(highest.saturating_add(1).max(topology.first_replica()));
                 Action::Change(index, vec![MemberChange::AddLearner(Member { replica, node })])
             }
         };

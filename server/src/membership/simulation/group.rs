@@ -29,6 +29,8 @@ pub(super) struct Group {
     last: u64,
     commit: u64,
     pub(super) replicas: BTreeMap<Id, Replica>,
+    /// A replica that may hold entries that a recovery has discarded, and so must never become a member.
+    pub(super) orphan: Option<ReplicaId>,
     /// The last replica that each node has deleted.
     deleted: BTreeMap<Id, ReplicaId>,
 }
@@ -48,6 +50,7 @@ impl Group {
             last: 1,
             commit: 0,
             replicas,
+            orphan: None,
             deleted,
         }
     }
@@ -128,6 +131,7 @@ impl Group {
         self.append(self.configuration.changed(changes).expect("a valid change"));
         let leader = self.leader.expect("the leader makes the change");
         assert!(self.configuration.voters().any(|voter| voter.node.0 == leader), "the leader removed itself");
+        assert_eq!(self.orphan.and_then(|orphan| self.configuration.node_of(orphan)), None, "an orphan was added");
     }
 
     /// Makes a node's replica the only voter, and creates the replica if the node has no data.

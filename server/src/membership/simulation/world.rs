@@ -156,11 +156,13 @@ impl World {
         Ok(())
     }
 
-    /// Gives a node an empty replica of each group that it does not host. This is the state of a replacement whose group
-    /// has moved away before it added the replacement.
+    /// Gives a node a replica of each group that it does not host, with an id that the group has not used. This is the
+    /// state of a replacement whose group has moved away, or of a learner that a recovery has forgotten.
     pub(super) fn create_orphans(&mut self, node: Id) {
-        for group in self.groups.values_mut() {
-            group.join(node, ReplicaId(group.configuration.highest_replica().0 + 1));
+        for group in self.groups.values_mut().filter(|group| !group.replicas.contains_key(&node)) {
+            let replica = ReplicaId(group.configuration.highest_replica().0 + 1);
+            group.join(node, replica);
+            group.orphan = Some(replica);
         }
     }
 
