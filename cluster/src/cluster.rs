@@ -353,14 +353,12 @@ impl PreparedCluster {
     ) -> Result<PreparedCluster, OpenError> {
         config.validate()?;
         let (local, seen_head) = Local::load(own, true, Box::new(store))?;
-        local.write(|transaction| {
+        local.prepare(|transaction| {
             let is_initial = config.initial_nodes.iter().any(|node| node.id == own);
             if transaction.is_store_new() && is_initial && config.partitions.may_bootstrap {
                 transaction.bootstrap(bootstrap(&config), config.partitions.sessions_max);
             }
-            Ok(())
         })?;
-        local.sync()?;
         let seen = seen_head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
         let addresses = config.initial_nodes.iter().chain(seen).map(|node| (node.id, node.address)).collect();
         // The list is needed only once, and may be long.

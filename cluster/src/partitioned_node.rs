@@ -12,7 +12,6 @@ use crate::router::{Router, check_merge, check_split};
 use crate::service::PartitionService;
 use crate::store::PartitionStore;
 use bytes::Bytes;
-use raftyard_node::store::Store;
 use raftyard_node::{GroupConfig, GroupId, Node, NodeBuilder};
 use std::sync::Arc;
 
@@ -140,7 +139,7 @@ impl PartitionedNode for Node {
             ));
         }
         let (local, _) = Local::load(builder.config().node, false, Box::new(store))?;
-        local.write(|transaction| {
+        local.prepare(|transaction| {
             if transaction.is_store_new() && config.may_bootstrap && first.configuration.member_on(local.own).is_some()
             {
                 let descriptor =
@@ -151,9 +150,7 @@ impl PartitionedNode for Node {
                     .fold(first.configuration.clone(), |members, node| members.preferring(node));
                 transaction.create(Record::new(descriptor, Members::initial(members), config.sessions_max));
             }
-            Ok(())
         })?;
-        local.sync()?;
         let node = builder.open_store(Arc::clone(&local))?;
         let start = |node, environment| {
             let router = Arc::new(Router::new(node, local, environment, config));

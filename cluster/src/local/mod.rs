@@ -130,6 +130,17 @@ impl Local {
         Ok(result)
     }
 
+    /// Makes a durable write before the node starts. The next transaction reads the records again, because it runs when the node has
+    /// locked its directory. Until then, a node that is stopping in the background may still apply commands to the same store.
+    pub(crate) fn prepare(&self, bootstrap: impl FnOnce(&mut Transaction<'_>)) -> io::Result<()> {
+        self.write(|transaction| {
+            bootstrap(transaction);
+            Ok(())
+        })?;
+        lock(&self.writer).invalidate();
+        self.sync()
+    }
+
     /// Deletes the data of a group whose replica does not run, unless a merge may still need it.
     pub(crate) fn forget(&self, group: GroupId) -> io::Result<()> {
         self.write(|transaction| if self.table().is_pinned(group) { Ok(()) } else { transaction.delete(group) })?;
@@ -151,7 +162,7 @@ impl Local {
 
 impl Store for Local {
     fn open(&self, group: GroupId) -> io::Result<LogPosition> {
-        // Beginning a transaction reloads the records after a failed write.
+        // Beginning a transaction reloads the records at the start, and after a failed write.
         self.write(|_| {
             let position = self.state_of(group).map(|(position, _)| position);
             self.activities().note_opened(group, position.is_some());

@@ -29,6 +29,11 @@ impl Writer {
     pub(super) const fn new(sessions: BTreeMap<GroupId, Sessions>, has_owner: bool) -> Writer {
         Writer { sessions, has_owner, is_dirty: false }
     }
+
+    /// Makes the next transaction read the records from the store.
+    pub(super) const fn invalidate(&mut self) {
+        self.is_dirty = true;
+    }
 }
 
 pub(crate) struct Transaction<'a> {

@@ -1,11 +1,13 @@
-//! A partition keeps serving while a split or a merge fsyncs the writes that its stores have accumulated.
+//! Slow stores. For example, a partition keeps serving while a split or a merge fsyncs the writes that its stores have accumulated.
 
 use crate::{config, route, settled};
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, KeyRange, PartitionSink, PartitionStore, Request, Size, WriteBatch};
+use raftyard_cluster::{
+    Cluster, KeyRange, PartitionConfig, PartitionSink, PartitionStore, PartitionedNode, Request, Size, WriteBatch,
+};
 use raftyard_node::machine::SnapshotSource;
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{Bytes, NodeId};
+use raftyard_node::{Bytes, GroupId, Node, NodeId};
 use raftyard_testkit::wait_until;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -23,6 +25,8 @@ struct SlowStore {
     syncing: Arc<AtomicUsize>,
     syncs: Arc<AtomicUsize>,
     panics_once: Arc<AtomicBool>,
+    /// Whether the next batch waits until another fsync has started.
+    delays_batch: Arc<AtomicBool>,
 }
 
 impl PartitionStore for SlowStore {
@@ -31,6 +35,10 @@ impl PartitionStore for SlowStore {
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        let syncs = self.syncs.load(Ordering::SeqCst);
+        if self.delays_batch.swap(false, Ordering::SeqCst) {
+            wait_until("another fsync", || self.syncs.load(Ordering::SeqCst) > syncs);
+        }
         self.inner.begin()
     }
 
@@ -126,4 +134,21 @@ fn no_fsync_is_trusted_after_one_has_panicked() {
     cluster.split(&route(&cluster, "a"), "m").wait().unwrap();
     cluster.shutdown().unwrap();
     assert_eq!(stores[0].syncs.load(Ordering::SeqCst), before);
+}
+
+#[test]
+fn a_reopened_node_does_not_repeat_a_command_that_its_predecessor_was_still_applying() {
+    let network = TestCluster::new(1);
+    let (store, first) = (SlowStore::default(), network.group_of_all(GroupId(2)));
+    let open = || Node::open_partitions(network.builder(NodeId(1)), PartitionConfig::default(), &first, store.clone());
+    let node = open().unwrap();
+    node.propose("a", "1").wait().unwrap();
+    // The next fsync is that of the new node, just after it has read the records.
+    store.delays_batch.store(true, Ordering::SeqCst);
+    let write = node.propose("a", "2");
+    std::thread::spawn(move || write.wait());
+    wait_until("the batch has started", || !store.delays_batch.load(Ordering::SeqCst));
+    // On the thread of an executor, the node stops in the background.
+    std::thread::Builder::new().name("tokio-test".to_owned()).spawn(move || drop(node)).unwrap().join().unwrap();
+    assert_eq!(open().unwrap().read("a", "").wait().unwrap(), "12");
 }
