@@ -69,7 +69,7 @@ pub enum Rejection {
     #[error("partition {0} is being merged or is changing its members; try again when that has finished")]
     Conflict(GroupId),
     /// The two partitions are not on the same nodes.
-    #[error("both partitions must have their replicas on the same nodes, including this node; move the replicas first")]
+    #[error("both partitions must have their replicas on the same nodes; move the replicas first")]
     NotColocated,
     /// The id for a new partition is invalid or in use.
     #[error("group id {0} is reserved or in use; choose an id above 1 that the cluster has never used")]

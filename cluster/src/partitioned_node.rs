@@ -19,12 +19,14 @@ use std::sync::Arc;
 ///
 /// Start the node with [`open_partitions`](PartitionedNode::open_partitions). The node then creates the replicas of a split's child,
 /// removes those of a merge's source, and syncs the store when it shuts down. Your program chooses group ids and changes memberships.
-/// It also has two duties that a [`Cluster`](crate::Cluster) performs automatically:
+/// It also has these duties, which a [`Cluster`](crate::Cluster) performs automatically:
 ///
 /// - A node that has caught up by a snapshot may have skipped a split. Call `join_group` there, with the replica id that the child's
 ///   configuration has for that node.
 /// - Remove the replicas that are no longer members, and those of a source on nodes that do not host its target. A node defers every
 ///   snapshot that overlaps such a replica.
+/// - Restart the replicas that have failed. Replace a replica that fails because it lacks the source of a merge.
+/// - Send each request, split and merge to a node that has a replica of the partition. Other nodes may not know where it is.
 ///
 /// The node uses [`Node::calls`] for its own messages, so your program must not receive calls.
 ///
@@ -100,7 +102,8 @@ pub trait PartitionedNode: sealed::Sealed {
     /// No data is copied. The cluster must **never have used** the id `child`.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the key is outside the range, the descriptor is outdated, or the partition is busy.
+    /// Returns a [`Rejection`] if the key is outside the range, the descriptor is outdated, the partition is busy, or this node knows
+    /// the id `child`. After [`RequestError::Unknown`], the split may still happen, so do not use that id for another split.
     fn split(
         &self,
         partition: &Descriptor,
@@ -113,7 +116,8 @@ pub trait PartitionedNode: sealed::Sealed {
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the partitions are not adjacent or not on the same nodes, if a descriptor is outdated, or if a
-    /// partition is busy. If a replica does not respond within `merge_timeout`, the error is [`Rejection::Aborted`].
+    /// partition is busy. If a replica does not respond within `merge_timeout`, the error is [`Rejection::Aborted`]. After
+    /// [`OperationError::InProgress`] or [`RequestError::Unknown`], the merge may still complete.
     fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>>;
 }
 
@@ -198,8 +202,10 @@ impl PartitionedNode for Node {
             let router = router?;
             check_split(&router.local, &partition, &key)?;
             let is_known = router.local.routes().descriptor(child).is_some();
-            let location =
-                router.node.group(child).locate().await.map_err(|error| RequestError::Failed(error.to_string()))?;
+            let location = router.node.group(child).locate().await.map_err(|error| match error.is_retryable() {
+                true => RequestError::Unavailable(error.to_string()),
+                false => RequestError::Failed(error.to_string()),
+            })?;
             if child <= CATALOG || is_known || location != raftyard_node::requests::GroupLocation::Unknown {
                 return Err(Rejection::GroupExists(child).into());
             }

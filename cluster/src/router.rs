@@ -214,6 +214,11 @@ impl Router {
                     _ => return Err(uncertain(&rejection)),
                 }
             }
+            Err(error @ OperationError::Rejected(Rejection::Stale(_))) => {
+                // This updates the route, from which the caller takes the descriptor for its next attempt.
+                let _ = self.describe(parent.group, attempts.backoff.remaining()).await;
+                return Err(error);
+            }
             result => result?,
         };
         let (left, right) = parent.split(key, child);

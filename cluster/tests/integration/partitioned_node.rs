@@ -2,8 +2,9 @@
 
 use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{OperationError, PartitionConfig, PartitionedNode, Rejection, RequestError};
+use raftyard_node::requests::MemberChange;
 use raftyard_node::testing::TestCluster;
-use raftyard_node::{GroupId, Node, NodeId};
+use raftyard_node::{GroupId, Node, NodeId, ReplicaId};
 use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
 
@@ -77,4 +78,41 @@ fn every_way_to_stop_a_node_syncs_its_store_except_a_power_failure() {
     assert_eq!(unsynced_after(|_, node| node.begin_shutdown().wait().unwrap()), 0);
     assert_eq!(unsynced_after(|_, node| drop(node)), 0);
     assert!(unsynced_after(TestCluster::lose_power) > 0);
+}
+
+#[test]
+fn a_stale_split_refreshes_the_route() {
+    let network = TestCluster::new(2);
+    let first = network.group_of_all(GroupId(2));
+    let nodes = [1, 2].map(|id| {
+        Node::open_partitions(network.builder(NodeId(id)), PartitionConfig::default(), &first, MemoryStore::default())
+            .unwrap()
+    });
+    let all = nodes[1].route(b"f").unwrap();
+    wait_until("node 2 has left", || {
+        for node in &nodes {
+            let _ = node.group(first.group).change_membership(vec![MemberChange::Remove(ReplicaId(2))], "").wait();
+        }
+        let status = nodes[0].group(first.group).status().wait();
+        status.is_ok_and(|status| status.leader == Some(NodeId(1)) && status.configuration.members().len() == 1)
+    });
+    let _ = nodes[1].remove_group_anyway(first.group).wait();
+    let (left, _) = nodes[0].split(&all, "m", GroupId(3)).wait().unwrap();
+    assert_eq!(nodes[1].split(&all, "f", GroupId(4)).wait(), Err(Rejection::Stale(first.group).into()));
+    assert_eq!(nodes[1].route(b"f"), Some(left));
+}
+
+#[test]
+fn a_split_that_meets_a_full_mailbox_is_retryable() {
+    let network = TestCluster::new(1);
+    let (builder, first) = (network.builder(NodeId(1)).mailbox_max(1), network.group_of_all(GroupId(2)));
+    let node = Node::open_partitions(builder, PartitionConfig::default(), &first, MemoryStore::default()).unwrap();
+    let all = node.route(b"").unwrap();
+    let error = eventually("a full mailbox", || {
+        // If the mailbox has room, the split is rejected for its id.
+        let split = node.split(&all, "m", first.group);
+        (0..8).for_each(|_| drop(node.group(first.group).status()));
+        split.wait().err().filter(|error| !matches!(error, OperationError::Rejected(_)))
+    });
+    assert!(error.is_retryable(), "{error}");
 }
