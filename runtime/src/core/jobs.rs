@@ -151,6 +151,11 @@ impl Jobs {
         Jobs(Rc::new(RefCell::new(Queue { core, store, elsewhere, waiting, count: 0 })))
     }
 
+    /// The store that serves all groups, if the node has one.
+    pub(super) fn store(&self) -> Option<Arc<SharedStore>> {
+        self.0.borrow().store.clone()
+    }
+
     /// The core on which the engine of this lane was opened, or would be.
     pub(super) fn core_of(&self, lane: Lane) -> CoreId {
         let queue = self.0.borrow();

@@ -118,7 +118,7 @@ impl Call {
             },
             Call::Apply(entries) => {
                 let mut result = Ok(Responses::default());
-                store.apply(&mut [GroupBatch { group, entries, result: &mut result }])?;
+                store.apply(&mut [GroupBatch { group, entries, responses_due: 0, result: &mut result }])?;
                 result.map(drop)
             }
             Call::Install { header, data, base } => {

@@ -116,6 +116,8 @@ pub struct GroupBatch<'a> {
     group: GroupId,
     /// Never empty. Only the last entry may be a configuration.
     entries: &'a [Entry],
+    /// The number of responses that `result` must have after this batch.
+    responses_due: usize,
     result: &'a mut io::Result<Responses>,
 }
 

@@ -3,6 +3,7 @@
 use super::snapshot::{OfferedSink, WithHeader};
 use super::{GroupBatch, Store};
 use crate::consistency::Checksum;
+use crate::core::machine::contain;
 use crate::engine::{Engine, EngineFactory, EngineSink};
 use crate::group::{Commands, Responses, SnapshotSource};
 use bytes::Bytes;
@@ -69,11 +70,11 @@ impl SharedStore {
 
     /// Applies the entries of several groups, and returns the responses of each. A membership change ends a group's part of a
     /// batch, so the entries after it go into another batch.
-    pub(crate) fn apply(&self, mut remaining: Vec<(GroupId, &[Entry])>) -> io::Result<Vec<io::Result<Responses>>> {
+    pub(crate) fn apply(&self, mut remaining: Vec<(GroupId, &[Entry])>) -> Vec<io::Result<Responses>> {
         let mut results: Vec<io::Result<Responses>> = remaining.iter().map(|_| Ok(Responses::default())).collect();
         let _applying = lock(&self.applying);
         while remaining.iter().any(|(_, entries)| !entries.is_empty()) {
-            let (mut batch, mut counts) = (Vec::with_capacity(remaining.len()), Vec::with_capacity(remaining.len()));
+            let mut batch = Vec::with_capacity(remaining.len());
             for ((group, rest), result) in remaining.iter_mut().zip(&mut results) {
                 let change = rest.iter().position(|entry| entry.kind == EntryKind::Configuration);
                 let entries;
@@ -82,18 +83,19 @@ impl SharedStore {
                 if let Some(responded) =
                     result.as_ref().ok().map(Responses::len).filter(|_| commands > 0 || change.is_some())
                 {
-                    counts.push(responded + commands);
-                    batch.push(GroupBatch { group: *group, entries, result });
+                    batch.push(GroupBatch { group: *group, entries, responses_due: responded + commands, result });
                 }
             }
-            if !batch.is_empty() {
-                self.apply_batch(&mut batch)?;
+            if !batch.is_empty()
+                && let Err(failed) = contain(|| self.apply_batch(&mut batch))
+            {
+                batch.iter_mut().for_each(|part| part.fail(io::Error::other(failed.reason.clone())));
             }
-            for (part, count) in batch.into_iter().zip(counts) {
-                part.result.iter_mut().for_each(|responses| responses.fill_up(count));
+            for part in batch {
+                part.result.iter_mut().for_each(|responses| responses.fill_up(part.responses_due));
             }
         }
-        Ok(results)
+        results
     }
 
     fn apply_batch(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
@@ -147,6 +149,18 @@ impl SharedStore {
         result?;
         lock(&self.progress).durable.extend(covered);
         Ok(())
+    }
+
+    /// Deletes a group's data durably.
+    pub(crate) fn destroy(&self, group: GroupId) -> io::Result<()> {
+        let writing = self.begin_write();
+        // The group may be created again, and must not inherit a position.
+        lock(&self.progress).unsynced.remove(&group);
+        let destroyed = self.store.destroy(group);
+        drop(writing);
+        let synced = self.sync();
+        lock(&self.progress).durable.remove(&group);
+        destroyed.and(synced)
     }
 
     /// Returns the engine of a group whose data is durable up to `base`. No earlier position of the group may await a sync.
@@ -209,14 +223,7 @@ impl Engine for StoreEngine {
     }
 
     fn destroy(self: Box<Self>) -> io::Result<()> {
-        let writing = self.shared.begin_write();
-        // The group may be created again, and must not inherit a position.
-        lock(&self.shared.progress).unsynced.remove(&self.group);
-        let destroyed = self.shared.store.destroy(self.group);
-        drop(writing);
-        let synced = self.shared.sync();
-        lock(&self.shared.progress).durable.remove(&self.group);
-        destroyed.and(synced)
+        self.shared.destroy(self.group)
     }
 
     fn snapshot(&mut self) -> io::Result<Option<Box<dyn SnapshotSource + Send>>> {
@@ -230,5 +237,73 @@ impl Engine for StoreEngine {
 
     fn restore(&mut self) -> io::Result<Option<Box<dyn EngineSink>>> {
         Ok(Some(Box::new(OfferedSink::new(Arc::clone(&self.shared), self.group))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{Offer, Snapshot};
+
+    /// Sorts its batch by group, and responds to each command with its data.
+    struct Sorting;
+
+    impl Store for Sorting {
+        fn open(&self, _: GroupId) -> io::Result<LogPosition> {
+            Ok(LogPosition::default())
+        }
+
+        fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+            batch.sort_by_key(GroupBatch::group);
+            for part in batch {
+                for command in part.commands() {
+                    assert_ne!(command.data, "panic");
+                    if command.data == "fail" {
+                        return Err(io::Error::other("the disk has failed"));
+                    }
+                    part.respond(command.data.clone());
+                }
+            }
+            Ok(())
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn snapshot(&self, _: GroupId) -> io::Result<Option<Snapshot>> {
+            Ok(None)
+        }
+
+        fn offer(&self, _: GroupId, _: &[u8]) -> io::Result<Offer> {
+            Ok(Offer::Reject)
+        }
+
+        fn destroy(&self, _: GroupId) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// Applies a command to group 2, and two entries to group 1. Returns each group's number of responses, unless it has failed.
+    fn apply(first: EntryKind, second: &'static str) -> Vec<Option<usize>> {
+        let entry =
+            |index, kind, data: &'static str| Entry { term: Term(1), index: LogIndex(index), kind, data: data.into() };
+        let (short, long) =
+            ([entry(1, EntryKind::Command, "")], [entry(1, first, ""), entry(2, EntryKind::Command, second)]);
+        let results = SharedStore::new(Arc::new(Sorting)).apply(vec![(GroupId(2), &short), (GroupId(1), &long)]);
+        results.iter().map(|result| result.as_ref().ok().map(Responses::len)).collect()
+    }
+
+    #[test]
+    fn a_store_may_reorder_its_batch() {
+        assert_eq!(apply(EntryKind::Command, ""), [Some(1), Some(2)]);
+    }
+
+    #[test]
+    fn a_failure_stops_only_the_groups_of_its_call() {
+        for command in ["fail", "panic"] {
+            assert_eq!(apply(EntryKind::Configuration, command), [Some(1), None]);
+            assert_eq!(apply(EntryKind::Command, command), [None, None]);
+        }
     }
 }

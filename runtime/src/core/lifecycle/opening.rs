@@ -201,7 +201,7 @@ impl Lifecycle {
 }
 
 /// Starts a job in which an engine deletes its data. If the engine has failed, the job opens another instance for the
-/// deletion.
+/// deletion. A store needs no instance, and may be unable to open the group.
 fn start_destroy_job(
     cx: &Context,
     replicas: &ReplicaTable,
@@ -211,8 +211,12 @@ fn start_destroy_job(
     progress: JobProgress,
 ) {
     let (group, machines) = (replicas[slot].raft.group(), Arc::clone(&cx.machines));
+    let store = cx.jobs.store();
     cx.jobs.give(Lane::of(group), move || {
         progress.track(&*machines, || {
+            if let Some(store) = store.filter(|_| cell.open().is_none()) {
+                return Outcome::Destroyed { id, slot, result: contain(|| store.destroy(group)) };
+            }
             let opened =
                 if cell.open().is_some() { Ok(()) } else { Machine::open(&*machines, group, cell.clone()).map(drop) };
             let engine = cell.open().take();

@@ -19,8 +19,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// A state machine panicked or returned an error, and can no longer be used.
 #[derive(Debug)]
-pub(super) struct MachineFailed {
-    pub(super) reason: String,
+pub(crate) struct MachineFailed {
+    pub(crate) reason: String,
     /// The last entry passed to it, if it failed while applying entries.
     pub(super) at: Option<LogIndex>,
 }
@@ -197,7 +197,7 @@ pub(super) struct OpenedMachine {
 
 /// Calls a state machine, and converts an error or a panic into `MachineFailed`.
 #[inline(always)]
-pub(super) fn contain<T>(call: impl FnOnce() -> io::Result<T>) -> Result<T, MachineFailed> {
+pub(crate) fn contain<T>(call: impl FnOnce() -> io::Result<T>) -> Result<T, MachineFailed> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(error)) => Err(MachineFailed { reason: error.to_string(), at: None }),
