@@ -434,3 +434,32 @@ fn install(store: &impl Store, group: GroupId) -> io::Result<()> {
     let position = LogPosition { index: LogIndex(70), term: Term(3) };
     sink.finish(&Base { position, ..Base::initial(Configuration::joining().into()) })
 }
+
+#[test]
+fn an_adopted_replica_on_a_replaced_disk_is_lost() {
+    let (cluster, position) = (TestCluster::new(2), LogPosition { index: LogIndex(70), term: Term(3) });
+    let adopt = |id| {
+        let (node, store) = open(&cluster, id);
+        store.state().groups.insert(GROUP, (position, b"old".to_vec()));
+        node.adopt_group(cluster.group_of_all(GROUP), position).wait().unwrap();
+        node
+    };
+    let (first, second) = (adopt(1), adopt(2));
+    eventually("a write", || [&first, &second].iter().find_map(|node| node.group(GROUP).propose("x").wait().ok()));
+    second.shutdown().unwrap();
+    cluster.erase_disk(NodeId(2));
+    cluster.cut_off(NodeId(2), true);
+    let second = adopt(2);
+    cluster.cut_off(NodeId(2), false);
+    wait_until("the loss", || second.group(GROUP).status().wait().is_ok_and(|status| status.role == RoleName::Lost));
+}
+
+#[test]
+fn a_removal_after_a_failed_sync_deletes_the_data() {
+    let (node, store) = open(&TestCluster::new(1), 1);
+    create(&node, GROUP);
+    store.state().fails_sync = true;
+    wait_until("the replica fails", || node.group(GROUP).propose("").wait().is_err());
+    node.remove_group_anyway(GROUP).wait().unwrap();
+    assert!(store.state().groups.is_empty());
+}

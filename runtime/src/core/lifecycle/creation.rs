@@ -419,17 +419,21 @@ impl Lifecycle {
 }
 
 /// Whether this node may have had another replica of a group that it shares with `peer`. A replica that contains commands is
-/// never discarded on a peer's claim.
+/// never discarded on a peer's claim, and neither is an adopted replica that has any entry.
 pub(in crate::core) fn may_have_had_other_replica(replicas: &ReplicaTable, slot: Slot, peer: NodeId) -> bool {
     let replica = &replicas[slot];
-    let raft = &replica.raft;
-    let all_in_memory = raft.base().position.index == LogIndex(0) && raft.first_in_memory() <= LogIndex(1);
+    let (raft, base) = (&replica.raft, replica.raft.base());
+    let all_in_memory = base.position.index == LogIndex(0) && raft.first_in_memory() <= LogIndex(1);
     let (left, right) = raft.entries(LogIndex(1), raft.last().index);
+    let is_empty = all_in_memory && left.iter().chain(right).all(|entry| entry.kind != EntryKind::Command);
+    let is_just_adopted = || {
+        raft.last() == base.position
+            && replica.identity == GroupIdentity::imported(&base.configuration, base.position, 0)
+    };
     matches!(replica.state, ReplicaState::Running | ReplicaState::Failed(_))
         && raft.limit() == DiskLoss::None
         && raft.configuration().member_on(peer).is_some()
-        && all_in_memory
-        && left.iter().chain(right).all(|entry| entry.kind != EntryKind::Command)
+        && (is_empty || is_just_adopted())
 }
 
 pub(in crate::core) fn check_removable(
