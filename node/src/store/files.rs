@@ -9,13 +9,13 @@ use crate::Bytes;
 use crate::machine::SnapshotSource;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -100,6 +100,8 @@ impl SnapshotSource for FileSource {
 #[derive(Debug)]
 pub struct Staging {
     root: PathBuf,
+    /// The locked directory. Each transfer also holds it, so that no other `Staging` deletes its files.
+    lock: Arc<File>,
     next: AtomicU64,
     /// The ids of the files that earlier transfers have read, by their device, inode, length and modification time.
     ids: Mutex<BTreeMap<[u64; 5], FileId>>,
@@ -110,17 +112,18 @@ impl Staging {
     /// startup. The directory should be on the same filesystem as the store.
     ///
     /// # Errors
-    /// Returns an error if the directory cannot be created or cleaned.
+    /// Returns an error if the directory cannot be created or cleaned, or if another `Staging` or its transfers still use it.
     pub fn open(root: impl Into<PathBuf>) -> io::Result<Staging> {
         let root = root.into();
         fs::create_dir_all(&root)?;
+        let lock = Arc::new(lock_directory(&root)?);
         for entry in fs::read_dir(&root)? {
             let entry = entry?;
             if entry.file_name().as_bytes().starts_with(PREFIX.as_bytes()) {
                 fs::remove_dir_all(entry.path())?;
             }
         }
-        Ok(Staging { root, next: AtomicU64::new(0), ids: Mutex::default() })
+        Ok(Staging { root, lock, next: AtomicU64::new(0), ids: Mutex::default() })
     }
 
     /// Starts to receive the files of a [`FileSource`].
@@ -145,7 +148,7 @@ impl Staging {
                 links.extend(self.id_of(&link, start.elapsed() < HASHING_TIME_MAX)?.map(|id| (id, link)));
             }
         }
-        Ok(FileSink { directory, links, head: Vec::new(), current: None })
+        Ok(FileSink { directory, links, head: Vec::new(), current: None, lock: Arc::clone(&self.lock) })
     }
 
     fn id_of(&self, path: &Path, may_read: bool) -> io::Result<Option<FileId>> {
@@ -175,6 +178,7 @@ pub struct FileSink {
     head: Vec<u8>,
     /// The file that is being written, and the number of bytes that it still lacks.
     current: Option<(File, u64)>,
+    lock: Arc<File>,
 }
 
 impl FileSink {
@@ -219,7 +223,7 @@ impl FileSink {
         }
         let path = self.directory.files();
         File::open(&path)?.sync_all()?;
-        Ok(StagedFiles { path, _directory: self.directory })
+        Ok(StagedFiles { path, _directory: self.directory, _lock: self.lock })
     }
 
     /// The size of the start of the current record, as far as it is known.
@@ -252,6 +256,7 @@ impl FileSink {
 pub struct StagedFiles {
     path: PathBuf,
     _directory: TemporaryDirectory,
+    _lock: Arc<File>,
 }
 
 impl StagedFiles {
@@ -278,6 +283,23 @@ impl Drop for TemporaryDirectory {
         {
             tracing::warn!(path = %self.0.display(), %error, "cannot delete the files of a snapshot");
         }
+    }
+}
+
+fn lock_directory(path: &Path) -> io::Result<File> {
+    let directory = File::open(path)?;
+    let locked = directory.try_lock().or_else(|_| {
+        // A node that this process has dropped may still be stopping.
+        crate::shutdown::wait_for_background_shutdowns();
+        directory.try_lock()
+    });
+    match locked {
+        Ok(()) => Ok(directory),
+        Err(TryLockError::WouldBlock) => {
+            let problem = format!("{} is in use by another store; close that store first", path.display());
+            Err(io::Error::new(io::ErrorKind::ResourceBusy, problem))
+        }
+        Err(TryLockError::Error(error)) => Err(error),
     }
 }
 
@@ -385,10 +407,20 @@ mod tests {
     #[test]
     fn startup_removes_only_stale_transfers() {
         let root = tempfile::tempdir().unwrap();
-        std::mem::forget(Staging::open(root.path()).unwrap().receive([""; 0]).unwrap());
+        std::mem::forget(Staging::open(root.path()).unwrap().receive([""; 0]).unwrap().directory);
         fs::write(root.path().join("keep"), "").unwrap();
         Staging::open(root.path()).unwrap();
         let names: Vec<_> = fs::read_dir(root.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         assert_eq!(names, ["keep"]);
+    }
+
+    #[test]
+    fn a_directory_cannot_be_opened_again_while_it_has_a_transfer() {
+        let root = tempfile::tempdir().unwrap();
+        let staged = Staging::open(root.path()).unwrap().receive([""; 0]).unwrap().finish().unwrap();
+        assert_eq!(Staging::open(root.path()).unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+        assert!(staged.path().exists());
+        drop(staged);
+        Staging::open(root.path()).unwrap();
     }
 }
