@@ -1,15 +1,18 @@
 //! Sends requests to the leaders of groups, and retries them while that is safe.
 
+mod clients;
+
 use crate::codec::{decode, encode};
 use crate::config::PartitionConfig;
 use crate::environment::{Backoff, Environment};
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Local;
 use crate::lock;
-use crate::partition::{ClientId, Command, KEY_BYTES_MAX, Members, Phase, Query, Record, Reply};
+use crate::partition::{Command, KEY_BYTES_MAX, Members, Phase, Query, Record, Reply};
 use crate::range::Descriptor;
 use crate::routes::{Destination, Routes};
 use bytes::Bytes;
+use clients::Clients;
 use futures_lite::FutureExt;
 use raftyard_node::errors::{ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable};
 use raftyard_node::{Configuration, GroupId, Node, NodeId, ReadMode};
@@ -30,7 +33,7 @@ pub(crate) struct Router {
     /// A message makes the node poll the catalog now.
     pub(crate) refresh: (flume::Sender<()>, flume::Receiver<()>),
     pub(crate) membership: Mutex<Membership>,
-    clients: Mutex<Clients>,
+    clients: Clients,
 }
 
 /// What this node knows about its own part in a cluster.
@@ -43,15 +46,6 @@ pub(crate) enum Membership {
     Removed,
     /// The node's background work has stopped.
     Stopped,
-}
-
-/// The sessions of this process.
-struct Clients {
-    nonce: u64,
-    created: u32,
-    idle: Vec<u32>,
-    /// The highest stamp that was used or has expired.
-    stamp: u64,
 }
 
 /// What an attempt sends.
@@ -94,7 +88,7 @@ impl Router {
         environment: Arc<dyn Environment>,
         config: PartitionConfig,
     ) -> Router {
-        let clients = Mutex::new(Clients { nonce: environment.nonce(), created: 0, idle: Vec::new(), stamp: 0 });
+        let clients = Clients::new(environment.nonce());
         Router { node, local, environment, config, refresh: flume::bounded(1), membership: Mutex::default(), clients }
     }
 
@@ -145,12 +139,12 @@ impl Router {
     }
 
     pub(crate) async fn write_exactly_once(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
-        let client = lock(&self.clients).take();
+        let client = self.clients.take();
         let (mut attempts, mut horizon) = (self.attempts(self.config.request_timeout, true), 0);
-        let result = loop {
-            let stamp = lock(&self.clients).next_stamp(self.environment.timestamp().max(horizon));
+        loop {
+            let stamp = self.clients.next_stamp(self.environment.timestamp().max(horizon));
             let command =
-                encode(&Command::Write { key: key.clone(), data: data.clone(), session: Some((client, stamp)) });
+                encode(&Command::Write { key: key.clone(), data: data.clone(), session: Some((client.id, stamp)) });
             match attempts.send_to_key(&key, || Payload::Propose(command.clone())).await {
                 Ok(Reply::Expired(_)) if attempts.may_be_applied => {
                     break Err(RequestError::Unknown(
@@ -166,9 +160,7 @@ impl Router {
                 }
                 result => break result.and_then(response),
             }
-        };
-        lock(&self.clients).idle.push(client.1);
-        result
+        }
     }
 
     pub(crate) async fn read(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
@@ -453,21 +445,6 @@ impl Attempts<'_> {
             cause = format!("{cause}. Also, {OUT_OF_CONTACT}");
         }
         if self.may_be_applied { RequestError::Unknown(cause) } else { RequestError::Unavailable(cause) }
-    }
-}
-
-impl Clients {
-    fn take(&mut self) -> ClientId {
-        let number = self.idle.pop().unwrap_or_else(|| {
-            self.created = self.created.wrapping_add(1);
-            self.created
-        });
-        (self.nonce, number)
-    }
-
-    fn next_stamp(&mut self, after: u64) -> u64 {
-        self.stamp = self.stamp.max(after) + 1;
-        self.stamp
     }
 }
 

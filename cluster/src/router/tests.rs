@@ -64,3 +64,16 @@ fn a_request_continues_at_once_if_an_election_ends_during_a_retry() {
     };
     futures_lite::future::block_on(three_attempts.or(send).or(timeout));
 }
+
+#[test]
+fn a_dropped_request_returns_its_client() {
+    let network = TestCluster::new(1);
+    let (local, _) = Local::load(NodeId(1), false, Box::new(MemoryStore::default())).unwrap();
+    let node = network.builder(NodeId(1)).open_store(Arc::clone(&local)).unwrap();
+    let router = Router::new(node, local, Arc::new(OneSleep::default()), PartitionConfig::default());
+    for _ in 0..3 {
+        let write = router.write_exactly_once("a".into(), "1".into());
+        assert!(futures_lite::future::block_on(futures_lite::future::poll_once(write)).is_none());
+    }
+    assert_eq!(router.clients.take().id.1, 1);
+}
