@@ -127,13 +127,16 @@ impl Controller {
         }
         router.local.activities().note_measured(group);
         let range = record.descriptor.range.clone();
-        let size = match router.unblock(move |local| local.store.measure(&range)).await {
-            Ok(size) => size,
-            Err(error) => {
-                tracing::warn!(%group, %error, "cannot measure a partition");
-                return unchanged;
-            }
-        };
+        // The empty write waits for a batch whose commands were counted, but are not visible yet.
+        let size =
+            match router.unblock(move |local| local.write(|_| Ok(())).and_then(|()| local.store.measure(&range))).await
+            {
+                Ok(size) => size,
+                Err(error) => {
+                    tracing::warn!(%group, %error, "cannot measure a partition");
+                    return unchanged;
+                }
+            };
         let measured = Usage { bytes: size.bytes, load: activity.load };
         if usage.is_none_or(|usage| cluster.differ(usage, measured)) {
             cluster.report(&record, Some(measured));

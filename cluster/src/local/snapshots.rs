@@ -55,10 +55,11 @@ pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Re
     };
     let range = &record.descriptor.range;
     local.routes().learn_record(&record);
+    // The lock comes first, because an installation moves its range from the reservations to the table.
+    let mut reservations = lock(&local.reservations);
     if !can_install(local, &record) || !may_drop_keys_after(local, &record) {
         return Ok(Offer::Later);
     }
-    let mut reservations = lock(&local.reservations);
     if reservations.ranges.values().any(|(other, reserved)| *other != group && reserved.overlaps(range)) {
         return Ok(Offer::Later);
     }

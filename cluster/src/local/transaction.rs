@@ -53,6 +53,7 @@ impl<'a> Transaction<'a> {
             (writer.sessions, writer.has_owner) = (loaded.sessions, loaded.owner.is_some());
             // A write that has reported an error may have been committed.
             let groups: Vec<GroupId> = loaded.table.values().map(|hosted| hosted.record.group()).collect();
+            loaded.table.values().for_each(|hosted| local.routes().learn_record(&hosted.record));
             *local.table() = loaded.table;
             *local.catalog() = loaded.catalog;
             groups.into_iter().for_each(|group| local.activities().wake(group));

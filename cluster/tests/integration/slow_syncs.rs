@@ -3,7 +3,8 @@
 use crate::{config, route, settled};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{
-    Cluster, KeyRange, PartitionConfig, PartitionSink, PartitionStore, PartitionedNode, Request, Size, WriteBatch,
+    Cluster, KeyRange, PartitionConfig, PartitionSink, PartitionStore, PartitionedNode, RecordChange, Request, Size,
+    WriteBatch,
 };
 use raftyard_node::machine::SnapshotSource;
 use raftyard_node::testing::TestCluster;
@@ -39,7 +40,7 @@ impl PartitionStore for SlowStore {
         if self.delays_batch.swap(false, Ordering::SeqCst) {
             wait_until("another fsync", || self.syncs.load(Ordering::SeqCst) > syncs);
         }
-        self.inner.begin()
+        Ok(Box::new(SlowBatch { inner: self.inner.begin()?, is_slow: false }))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -65,6 +66,30 @@ impl PartitionStore for SlowStore {
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
         self.inner.measure(range)
+    }
+}
+
+/// A batch whose commit takes several policy intervals if it writes the key "slow".
+struct SlowBatch<'a> {
+    inner: Box<dyn WriteBatch + 'a>,
+    is_slow: bool,
+}
+
+impl WriteBatch for SlowBatch<'_> {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        self.is_slow |= command.key == "slow";
+        self.inner.apply(command)
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.inner.clear(range)
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        if self.is_slow {
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        self.inner.commit(records)
     }
 }
 
@@ -151,4 +176,14 @@ fn a_reopened_node_does_not_repeat_a_command_that_its_predecessor_was_still_appl
     // On the thread of an executor, the node stops in the background.
     std::thread::Builder::new().name("tokio-test".to_owned()).spawn(move || drop(node)).unwrap().join().unwrap();
     assert_eq!(open().unwrap().read("a", "").wait().unwrap(), "12");
+}
+
+#[test]
+fn a_write_with_a_slow_commit_is_measured() {
+    let (network, mut config) = (TestCluster::new(1), config(1, ""));
+    (config.split_bytes, config.merge_bytes) = (1000, 0);
+    let cluster = Cluster::open(network.builder(NodeId(1)), config, SlowStore::default()).unwrap();
+    settled(&cluster, "the first size", |status| status.partitions[0].usage.is_some());
+    cluster.propose("slow", vec![1; 500]).wait().unwrap();
+    settled(&cluster, "the new size", |status| status.partitions[0].usage.is_some_and(|usage| usage.bytes >= 500));
 }

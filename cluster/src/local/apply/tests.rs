@@ -100,3 +100,14 @@ fn a_frozen_source_keeps_its_data_when_its_replica_is_removed() {
     assert!(replica.local.hosted(RIGHT).is_none());
     assert_eq!(replica.store.pairs(), pairs);
 }
+
+#[test]
+fn a_reopened_node_routes_by_the_last_merge_of_its_predecessor() {
+    let old = Replica::new(1);
+    let attempt = old.freeze();
+    let (new, _) = Local::load(NodeId(1), false, Box::new(old.store.clone())).unwrap();
+    new.prepare(|_| {}).unwrap();
+    old.step(LEFT, Command::CommitMerge(attempt));
+    raftyard_node::store::Store::open(&*new, LEFT).unwrap();
+    assert_eq!(new.routes().locate_key(b"z").unwrap().group, LEFT);
+}

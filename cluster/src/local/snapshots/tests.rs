@@ -109,3 +109,18 @@ fn an_obsolete_target_that_lags_behind_its_merge_does_not_wait_for_its_own_leade
     local.routes().learn_record(&left.absorb(&right));
     assert!(local.may_remove(target.group()));
 }
+
+#[test]
+fn an_offer_sees_a_snapshot_that_was_installed_during_its_checks() {
+    let (local, [_, child]) = (node_with(1, &[]), split(&only_partition(), "m", 3));
+    std::thread::scope(|scope| {
+        let reservations = lock(&local.reservations);
+        let offer = scope.spawn(|| is_deferred(&local, &child));
+        raftyard_testkit::wait_until("the offer", || local.routes().descriptor(child.group()).is_some());
+        std::thread::sleep(std::time::Duration::from_millis(100));
+        // This write stands for the installation of the parent's snapshot.
+        local.prepare(|transaction| transaction.create(only_partition())).unwrap();
+        drop(reservations);
+        assert!(offer.join().unwrap());
+    });
+}
