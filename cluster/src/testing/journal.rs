@@ -30,10 +30,14 @@ use std::sync::{Arc, Mutex};
 #[derive(Clone, Debug, Default)]
 pub struct Journal(Arc<Mutex<Writes>>);
 
+type Write = (Vec<Action>, Vec<RecordChange>);
+
 #[derive(Debug, Default)]
 struct Writes {
-    all: Vec<(Vec<Action>, Vec<RecordChange>)>,
+    all: Vec<Write>,
     synced: usize,
+    /// The write that is in flight or has failed, and whether a sync has followed it.
+    unconfirmed: Option<(Write, bool)>,
 }
 
 #[derive(Debug)]
@@ -51,7 +55,8 @@ impl Journal {
     /// # Errors
     /// Returns the errors of the store.
     pub fn recover<S: PartitionStore>(&self, empty: S) -> io::Result<Journaled<S>> {
-        let Writes { all, synced } = &mut *lock(&self.0);
+        let Writes { all, synced, unconfirmed } = &mut *lock(&self.0);
+        *unconfirmed = None;
         all.truncate(*synced);
         for (actions, records) in all {
             if let [Action::Install(range, replaced, data)] = &actions[..] {
@@ -80,8 +85,26 @@ impl Journal {
         writes.all.len() - writes.synced
     }
 
-    fn append(&self, actions: Vec<Action>, records: &[RecordChange]) {
-        lock(&self.0).all.push((actions, records.to_vec()));
+    fn record(&self, write: Write, perform: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        lock(&self.0).unconfirmed = Some((write, false));
+        perform()?;
+        let Writes { all, unconfirmed, .. } = &mut *lock(&self.0);
+        all.extend(unconfirmed.take().map(|(write, _)| write));
+        Ok(())
+    }
+
+    /// Keeps a failed write if the stored records show its effect. Raftyard reads the records after every failed write.
+    fn confirm(&self, stored: &[(Bytes, Bytes)]) {
+        let Writes { all, synced, unconfirmed } = &mut *lock(&self.0);
+        let is_stored = |change: &RecordChange| {
+            stored.iter().find(|(key, _)| *key == change.key).map(|(_, value)| value) == change.value.as_ref()
+        };
+        if let Some((write, is_synced)) = unconfirmed.take_if(|((_, changes), _)| changes.iter().all(is_stored)) {
+            all.push(write);
+            if is_synced {
+                *synced = all.len();
+            }
+        }
     }
 }
 
@@ -94,7 +117,7 @@ pub struct Journaled<S> {
 
 impl<S: PartitionStore> PartitionStore for Journaled<S> {
     fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
-        self.store.records()
+        self.store.records().inspect(|stored| self.journal.confirm(stored))
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
@@ -106,6 +129,7 @@ impl<S: PartitionStore> PartitionStore for Journaled<S> {
         self.store.sync()?;
         let mut writes = lock(&self.journal.0);
         writes.synced = writes.synced.max(covered);
+        writes.unconfirmed.iter_mut().for_each(|(_, is_synced)| *is_synced = true);
         Ok(())
     }
 
@@ -145,9 +169,8 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
-        self.batch.commit(records)?;
-        self.journal.append(self.actions, records);
-        Ok(())
+        let Batch { batch, journal, actions } = *self;
+        journal.record((actions, records.to_vec()), || batch.commit(records))
     }
 }
 
@@ -166,8 +189,8 @@ impl PartitionSink for Sink {
     }
 
     fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
-        self.sink.finish(replaced, records)?;
-        self.journal.append(vec![Action::Install(self.range, replaced.clone(), self.data)], records);
-        Ok(())
+        let Sink { sink, journal, range, data } = *self;
+        let actions = vec![Action::Install(range, replaced.clone(), data)];
+        journal.record((actions, records.to_vec()), || sink.finish(replaced, records))
     }
 }

@@ -5,7 +5,7 @@ mod operations;
 mod partitioned_node;
 mod recovery;
 mod replicas;
-mod slow_syncs;
+mod slow_stores;
 
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, Descriptor, NodeSpec};

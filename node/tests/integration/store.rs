@@ -81,6 +81,10 @@ impl Store for Recorder {
             }
             *position = part.position();
         }
+        if state.fails_late && state.groups.values().any(|(_, data)| data.ends_with(b"panic")) {
+            drop(state);
+            panic!("the store fails after its write");
+        }
         state.finish_write()
     }
 
@@ -380,7 +384,7 @@ fn a_journal_counts_a_write_as_synced_if_the_sync_starts_while_the_write_is_in_f
 
 #[test]
 fn a_journal_keeps_a_failed_command_only_if_it_took_effect() {
-    for (command, expected) in [("b", "ab"), ("fail", "a")] {
+    for (command, expected) in [("b", "ab"), ("fail", "a"), ("panic", "apanic")] {
         let (cluster, journal) = (TestCluster::new(1), StoreJournal::default());
         let store = Arc::new(journal.recover(Recorder::default()).unwrap());
         let node = cluster.builder(NodeId(1)).open_store(store.clone()).unwrap();

@@ -25,19 +25,15 @@ struct Calls {
     all: Vec<(GroupId, Call)>,
     /// The number of calls that a sync has covered.
     synced: usize,
-    /// The writes that returned an error. Such a write may have taken effect, and the group's position reveals this when the
+    /// The writes that have not succeeded. Such a write may have taken effect, and the group's position reveals this when the
     /// group is next opened.
     failed: BTreeMap<GroupId, Call>,
 }
 
 impl Calls {
-    fn record_write(&mut self, group: GroupId, call: Call, has_succeeded: bool) {
-        if has_succeeded {
-            self.failed.remove(&group);
-            self.all.push((group, call));
-        } else {
-            self.failed.insert(group, call);
-        }
+    /// A write counts as failed until this call, because the store may panic.
+    fn record_success(&mut self, group: GroupId) {
+        self.all.extend(self.failed.remove_entry(&group));
     }
 
     fn record_open(&mut self, group: GroupId, position: LogPosition) {
@@ -86,9 +82,8 @@ impl StoreJournal {
     /// Holds the lock during the write, so that a sync cannot miss a write that is already visible.
     fn record(&self, group: GroupId, call: Call, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut calls = self.lock();
-        let result = write();
-        calls.record_write(group, call, result.is_ok());
-        result
+        calls.failed.insert(group, call);
+        write().inspect(|()| calls.record_success(group))
     }
 }
 
@@ -161,11 +156,10 @@ impl<S: Store> Store for JournaledStore<S> {
 
     fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
         let mut calls = self.journal.lock();
-        let result = self.store.apply(batch);
-        for part in batch {
-            calls.record_write(part.group, Call::Apply(part.entries.to_vec()), result.is_ok() && part.result.is_ok());
-        }
-        result
+        calls.failed.extend(batch.iter().map(|part| (part.group, Call::Apply(part.entries.to_vec()))));
+        self.store.apply(batch)?;
+        batch.iter().filter(|part| part.result.is_ok()).for_each(|part| calls.record_success(part.group));
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -1,7 +1,7 @@
-//! Slow stores. For example, a partition keeps serving while a split or a merge fsyncs the writes that its stores have accumulated.
+//! Stores whose writes and fsyncs are slow, or fail.
 
 use crate::{config, route, settled};
-use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{
     Cluster, KeyRange, PartitionConfig, PartitionSink, PartitionStore, PartitionedNode, RecordChange, Request, Size,
     WriteBatch,
@@ -69,7 +69,8 @@ impl PartitionStore for SlowStore {
     }
 }
 
-/// A batch whose commit takes several policy intervals if it writes the key "slow".
+/// A batch whose commit takes several policy intervals if it writes the key "slow". A commit of the record "early" fails before
+/// its write, and a commit of the record "late" fails after it.
 struct SlowBatch<'a> {
     inner: Box<dyn WriteBatch + 'a>,
     is_slow: bool,
@@ -89,7 +90,12 @@ impl WriteBatch for SlowBatch<'_> {
         if self.is_slow {
             std::thread::sleep(Duration::from_millis(500));
         }
-        self.inner.commit(records)
+        let fail_for = |key: &str| match records.iter().any(|record| record.key == key) {
+            true => Err(io::Error::other("the disk has failed")),
+            false => Ok(()),
+        };
+        fail_for("early")?;
+        self.inner.commit(records).and(fail_for("late"))
     }
 }
 
@@ -186,4 +192,16 @@ fn a_write_with_a_slow_commit_is_measured() {
     settled(&cluster, "the first size", |status| status.partitions[0].usage.is_some());
     cluster.propose("slow", vec![1; 500]).wait().unwrap();
     settled(&cluster, "the new size", |status| status.partitions[0].usage.is_some_and(|usage| usage.bytes >= 500));
+}
+
+#[test]
+fn a_journal_keeps_a_failed_write_only_if_it_took_effect() {
+    for (key, kept) in [("early", 0), ("late", 1)] {
+        let journal = Journal::default();
+        let store = journal.recover(SlowStore::default()).unwrap();
+        store.begin().unwrap().commit(&[RecordChange { key: key.into(), value: Some("1".into()) }]).unwrap_err();
+        store.sync().unwrap();
+        assert_eq!(store.records().unwrap().len(), kept);
+        assert_eq!(journal.recover(MemoryStore::default()).unwrap().records().unwrap().len(), kept);
+    }
 }
