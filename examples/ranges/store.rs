@@ -16,6 +16,8 @@ const DATA: u8 = 0;
 const RECORD: u8 = 1;
 /// Maximum length of a key.
 pub const KEY_BYTES_MAX: usize = 4096;
+/// Maximum length of a value. A scan that ends with such a value can still be forwarded.
+const VALUE_BYTES_MAX: usize = 2 << 20;
 /// A scan returns about this many bytes per request.
 const SCAN_BYTES_MAX: usize = 1 << 20;
 /// An upper estimate of the bytes that fjall's journal adds to each change.
@@ -48,6 +50,11 @@ impl Lsm {
             let cause = match error {
                 fjall::Error::Locked => {
                     "another process uses it; stop that process, or choose another directory".to_owned()
+                }
+                // fjall cannot tell a batch that a power failure has torn from the corruption of synced data.
+                fjall::Error::JournalRecovery(error) => format!("its journal is corrupt ({error}); replace this node"),
+                fjall::Error::Io(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                    "its creation was interrupted; if this node has never run, delete the directory".to_owned()
                 }
                 fjall::Error::Io(error) => error.to_string(),
                 error => error.to_string(),
@@ -153,6 +160,9 @@ impl WriteBatch for Batch<'_> {
             Some((&command::DELETE, _)) => None,
             _ => return Ok("the command is unknown".into()),
         };
+        if value.as_ref().is_some_and(|value| value.len() > VALUE_BYTES_MAX) {
+            return Ok(format!("a value can have at most {VALUE_BYTES_MAX} bytes").into());
+        }
         self.changes.insert(key.clone(), value);
         Ok(Bytes::new())
     }
@@ -254,4 +264,38 @@ pub fn decode_pairs(mut bytes: Bytes) -> io::Result<Vec<(Bytes, Bytes)>> {
         pairs.push((part(&mut bytes)?, part(&mut bytes)?));
     }
     Ok(pairs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::FileExt;
+
+    #[test]
+    fn an_append_cannot_make_a_value_too_large_to_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Lsm::open(directory.path()).unwrap();
+        let (key, data, mut batch) = ("a".into(), vec![command::APPEND; 1_000_000].into(), store.begin().unwrap());
+        let mut append = || batch.apply(Request::new(&key, &data, &KeyRange::default())).unwrap().is_empty();
+        assert_eq!([append(), append(), append()], [true, true, false]);
+    }
+
+    #[test]
+    fn the_error_for_a_torn_journal_names_a_remedy() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Lsm::open(directory.path()).unwrap();
+        let record = RecordChange { key: "a".into(), value: Some(vec![7; 20_000].into()) };
+        store.begin().unwrap().commit(&[record]).unwrap();
+        drop(store);
+        let journal = std::fs::File::options().write(true).open(directory.path().join("0.jnl")).unwrap();
+        journal.write_all_at(&[0; 4096], 4096).unwrap();
+        assert!(Lsm::open(directory.path()).err().unwrap().to_string().contains("replace this node"));
+    }
+
+    #[test]
+    fn the_error_for_an_interrupted_creation_names_a_remedy() {
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::write(directory.path().join("0.jnl"), "").unwrap();
+        assert!(Lsm::open(directory.path()).err().unwrap().to_string().contains("delete the directory"));
+    }
 }
