@@ -5,6 +5,9 @@ use crate::health::{CoreHealth, Health, WriteLatency};
 use std::fmt::{self, Formatter};
 use std::time::Duration;
 
+/// A log counts as stalled while a write has been in flight for longer than this.
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+
 const HEAD: &str = r#"<!doctype html>
 <html lang="en">
 <meta charset="utf-8">
@@ -75,10 +78,11 @@ impl fmt::Display for Page<'_> {
     }
 }
 
-const fn log_state(core: &CoreHealth) -> &'static str {
+fn log_state(core: &CoreHealth) -> &'static str {
     match (&core.disk.failure, core.disk.full) {
         (Some(_), _) => "failed",
         (None, true) => "disk full",
+        (None, false) if core.disk.pending_for > STALLED_AFTER => "stalled",
         (None, false) => "ok",
     }
 }

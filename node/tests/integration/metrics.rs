@@ -41,3 +41,14 @@ fn histograms_show_a_slow_engine_and_the_page_shows_a_failed_group() {
         std::fs::write(path, page).unwrap();
     }
 }
+
+#[test]
+fn the_page_shows_a_write_that_hangs() {
+    let cluster = TestCluster::new(1);
+    let node = cluster.builder(NodeId(1)).open_engines(|_| Ok(Slow)).unwrap();
+    let mut health = node.health().wait().unwrap();
+    for (seconds, expected) in [(0, "healthy"), (600, "needs attention")] {
+        health.cores[0].disk.pending_for = Duration::from_secs(seconds);
+        assert!(respond(node.id(), &health, "/").unwrap().body.contains(expected));
+    }
+}
