@@ -4,6 +4,8 @@ use super::Response;
 use super::serving::Responder;
 use bytes::Bytes;
 use raftyard_raft::NodeId;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -29,7 +31,16 @@ impl Calls {
     ///
     /// The future works on any executor. It is cancel safe: dropping it does not lose a call.
     pub async fn next(&self) -> Option<Call> {
-        self.0.receiver.recv_async().await.ok()
+        let mut next = pin!(self.0.receiver.recv_async());
+        poll_fn(|cx| {
+            let polled = next.as_mut().poll(cx);
+            // If another receiver took the call that woke this future, flume misses a call that arrives while it registers again.
+            if polled.is_pending() && !self.0.receiver.is_empty() {
+                cx.waker().wake_by_ref();
+            }
+            polled.map(Result::ok)
+        })
+        .await
     }
 
     /// Blocks this thread until the next call arrives. Returns `None` once the node has stopped and the queue is empty.
