@@ -152,3 +152,13 @@ fn first_task_on_an_idle_core_starts_without_waiting_for_a_timer() {
     // Allow several attempts, because a busy host can be slow.
     assert!((0..5).any(starts_promptly));
 }
+
+#[test]
+fn a_loop_over_calls_on_a_core_ends_with_the_node() {
+    let (cluster, _) = start();
+    let calls = cluster.node(1).calls();
+    let task = cluster.node(1).spawn_on(CoreId(0), move || async move { while calls.next().await.is_some() {} });
+    cluster.node(1).spawn_on(CoreId(0), || async {}).wait().unwrap();
+    drop(cluster);
+    assert_eq!(task.wait(), Ok(()));
+}

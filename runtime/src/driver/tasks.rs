@@ -217,7 +217,7 @@ impl Driver {
             self.serve_other_cores(&hosting.end(), &running).await;
         }
         // Reject further requests from the tasks.
-        self.mailbox.close();
+        self.close_queues();
         wake.ended.set(true);
         ring(&notifier);
         running.end(self.id).await;

@@ -258,11 +258,19 @@ fn serve(
 
 impl Driver {
     fn end(mut self) -> Result<(), CoreLost> {
-        self.mailbox.close();
+        self.close_queues();
         // Free the port before any caller learns that the core has stopped.
         self.listener = None;
         self.ring.end();
         self.shutdown_answers.drain(..).for_each(Answer::deliver);
         self.lost.take().map_or(Ok(()), Err)
+    }
+
+    /// Core 0 receives the application's calls. A task on any core may wait for the next call, and its core waits for that task.
+    pub(super) fn close_queues(&self) {
+        self.mailbox.close();
+        if self.id.0 == 0 {
+            self.cores.inbox().close();
+        }
     }
 }

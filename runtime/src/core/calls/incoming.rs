@@ -57,7 +57,8 @@ impl Incoming {
 
     pub(super) fn release(&mut self, cx: &Context, ticket: Ticket) {
         self.quotas.release(ticket.share);
-        if ticket.share.is_forwarded && ticket.share.node != cx.config.node {
+        // The application's replies must not prolong a shutdown that has already started.
+        if (ticket.share.is_forwarded || cx.check_running().is_ok()) && ticket.share.node != cx.config.node {
             self.flushed_by = cx.now.after(cx.config.heartbeat_interval);
         }
     }

@@ -233,3 +233,10 @@ fn failed_core_does_not_dial_to_send_a_reply() {
     fixture.calls.handle_served(&mut fixture.host.call_view(), ServedCall { ticket, response: Response::Dropped });
     assert!(!fixture.host.links.knows(PEER, CoreId(0)));
 }
+
+#[test]
+fn a_shutdown_gives_the_applications_reply_time_to_leave() {
+    let mut fixture = Fixture::connected(|_| ());
+    fixture.serve(1, Operation::Application, Response::Application("ok".into()));
+    assert!(fixture.calls.is_forwarding(fixture.host.cx.now));
+}
