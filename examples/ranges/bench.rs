@@ -33,6 +33,9 @@ struct Arguments {
     /// The number of partitions of the large catalog
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=1_000_000))]
     partitions: u32,
+    /// For the catalog: the number of nodes in each cluster
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
+    nodes: u8,
     /// The number of writes in flight for the throughput
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4096))]
     in_flight: u32,
@@ -56,13 +59,13 @@ fn main() -> Result<()> {
     match arguments.measurement {
         Measurement::Pause => pause(root.path(), arguments.backlog),
         Measurement::Throughput => throughput(root.path(), arguments.in_flight),
-        Measurement::Catalog => catalog(root.path(), arguments.partitions),
+        Measurement::Catalog => catalog(root.path(), arguments.nodes.into(), arguments.partitions),
     }
 }
 
 fn pause(root: &Path, backlog_mib: u32) -> Result<()> {
     let nodes = open(root, 3, 1)?;
-    let (mut normal, mut longest) = (Vec::new(), Vec::new());
+    let (mut normal, mut with_split, mut without_split) = (Vec::new(), Vec::new(), Vec::new());
     // The writer's key is in the child of every split.
     let write = || timed(|| Ok(nodes[0].propose(key(u32::MAX), put()).wait()?));
     for split in 1..=SPLITS {
@@ -70,8 +73,8 @@ fn pause(root: &Path, backlog_mib: u32) -> Result<()> {
             nodes[0].propose(key(split - 1), vec![command::PUT; 1 << 20]).wait()?;
         }
         normal.extend((0..100).map(|_| write()).collect::<Result<Vec<_>>>()?);
-        let is_done = AtomicBool::new(false);
-        longest.push(std::thread::scope(|scope| -> Result<Duration> {
+        let (is_done, start) = (AtomicBool::new(false), Instant::now());
+        with_split.push(std::thread::scope(|scope| -> Result<Duration> {
             let splitter = scope.spawn(|| (split_at(&nodes[0], split), is_done.store(true, Ordering::Relaxed)).0);
             let mut longest = Duration::ZERO;
             while !is_done.load(Ordering::Relaxed) {
@@ -80,14 +83,32 @@ fn pause(root: &Path, backlog_mib: u32) -> Result<()> {
             splitter.join().expect("it returns its errors")?;
             (0..10).try_fold(longest, |longest, _| Ok(longest.max(write()?)))
         })?);
+        // The host also pauses writers. A period of the same length shows how much, once the split's reports have been written.
+        let length = start.elapsed();
+        longest_within(Duration::from_millis(100), write)?;
+        without_split.push(longest_within(length, write)?);
     }
-    let [outlier, worst] = [&normal, &longest].map(|times| times.iter().copied().max().unwrap_or_default());
-    let (normal, longest) = (median(normal), median(longest));
-    println!("normal write, median:              {normal:.2?}");
-    println!("longest write without a split:     {outlier:.2?} ({:.1} times)", outlier.div_duration_f64(normal));
-    println!("longest write per split, median:   {longest:.2?} ({:.1} times)", longest.div_duration_f64(normal));
-    println!("longest write of all {SPLITS} splits:    {worst:.2?} ({:.1} times)", worst.div_duration_f64(normal));
+    let normal = median(normal);
+    println!("normal write, median: {normal:.2?}");
+    println!("longest write in each of {SPLITS} periods:");
+    for (name, mut times) in [("with a split", with_split), ("without a split", without_split)] {
+        times.sort_unstable();
+        let [p50, p90, max] = [50, 90, 100].map(|percent| {
+            let time = times[(times.len() - 1) * percent / 100];
+            format!("{time:.2?} ({:.1} times)", time.div_duration_f64(normal))
+        });
+        println!("  {name:16} p50 {p50:22} p90 {p90:22} max {max}");
+    }
     Ok(())
+}
+
+/// Repeats a write for a period, and returns the longest time that it took.
+fn longest_within(period: Duration, write: impl Fn() -> Result<Duration>) -> Result<Duration> {
+    let (start, mut longest) = (Instant::now(), Duration::ZERO);
+    while start.elapsed() < period {
+        longest = longest.max(write()?);
+    }
+    Ok(longest)
 }
 
 fn throughput(root: &Path, in_flight: u32) -> Result<()> {
@@ -154,8 +175,8 @@ fn spread(number: u32) -> Bytes {
     key(number.wrapping_mul(2_654_435_761) % (PARTITIONS * KEYS_PER_PARTITION))
 }
 
-fn catalog(root: &Path, partitions: u32) -> Result<()> {
-    let large = open(&root.join("large"), 1, partitions)?;
+fn catalog(root: &Path, nodes: usize, partitions: u32) -> Result<()> {
+    let large = open(&root.join("large"), nodes, partitions)?;
     let cpu = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime));
     // The first review of the catalog follows its last change, after a pause that grows with its size.
     let settle = Duration::from_secs(10) + Duration::from_millis(partitions.into());
@@ -163,11 +184,12 @@ fn catalog(root: &Path, partitions: u32) -> Result<()> {
     std::thread::sleep(settle);
     let (before, window) = (cpu()?, Duration::from_secs(10));
     std::thread::sleep(window);
+    let percent = (cpu()? - before).div_duration_f64(window) * 100.0;
     println!(
-        "idle CPU of the process with {partitions} partitions: {:.2} % of a core",
-        (cpu()? - before).div_duration_f64(window) * 100.0
+        "idle CPU with {partitions} partitions: {percent:.2} % of a core, {:.2} % per node",
+        percent / nodes as f64
     );
-    let small = open(&root.join("small"), 1, 100)?;
+    let small = open(&root.join("small"), nodes, 100)?;
     let mut times = [Vec::new(), Vec::new()];
     for split in 0..SPLITS {
         for (times, cluster) in times.iter_mut().zip([&small[0], &large[0]]) {
