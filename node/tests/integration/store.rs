@@ -467,3 +467,13 @@ fn a_removal_after_a_failed_sync_deletes_the_data() {
     node.remove_group_anyway(GROUP).wait().unwrap();
     assert!(store.state().groups.is_empty());
 }
+
+#[test]
+fn a_journal_keeps_a_failed_write_of_a_group_that_is_then_destroyed() {
+    let journal = StoreJournal::default();
+    let store = journal.recover(Recorder::default()).unwrap();
+    store.inner().state().fails_late = true;
+    install(&store, GROUP).unwrap_err();
+    store.destroy(GROUP).unwrap();
+    assert_eq!(journal.unsynced(), 2);
+}

@@ -189,6 +189,10 @@ impl<S: Store> Store for JournaledStore<S> {
     }
 
     fn destroy(&self, group: GroupId) -> io::Result<()> {
+        if self.journal.lock().failed.contains_key(&group) {
+            // The failed write may have had effects that outlive the group, and only the group's position reveals them.
+            let _ = self.open(group);
+        }
         self.journal.record(group, Call::Destroy, || self.store.destroy(group))
     }
 

@@ -89,7 +89,8 @@ pub trait Store: Send + Sync + 'static {
     /// Return an error if the storage has failed.
     fn offer(&self, group: GroupId, header: &[u8]) -> io::Result<Offer>;
 
-    /// Deletes a group's data and its position, because this node's replica is being removed.
+    /// Deletes a group's data and its position, because this node's replica is being removed. If the replica has failed or was
+    /// closed, Raftyard does not [`open`](Store::open) the group again before this call.
     ///
     /// # Errors
     /// Return an error if some data could not be deleted. The node logs the error and continues with the removal.
