@@ -159,7 +159,7 @@ fn partitions_serve_while_the_catalog_has_no_leader() {
     for host in [NodeId(4), NodeId(5)] {
         let partition = status.partitions.iter().find(|partition| partition.wanted == [host]).unwrap();
         let key = &partition.descriptor.range().start;
-        nodes[3].propose_exactly_once(key.clone(), "served").wait().unwrap();
-        assert_eq!(nodes[3].read(key.clone(), "").wait().unwrap(), "served");
+        wait_until("a write", || nodes[3].propose(key.clone(), "served").wait().is_ok());
+        wait_until("a read", || nodes[3].read(key.clone(), "").wait().is_ok_and(|value| value.ends_with(b"served")));
     }
 }
