@@ -1,14 +1,14 @@
 //! Compares a node's replica with the members of its group. This module performs no I/O. A [`Cluster`](crate::Cluster) and
 //! Raftyard's server both use it, and your own placement service can use it too.
 //!
-//! A node that is not a member hears nothing from the group, so it depends on a [`Listing`] from the placement service. That listing
+//! A node that is not a member gets no messages from the group, so it depends on a [`Listing`] from the placement service. That listing
 //! may be outdated. An outdated listing can delay a deletion, but it never causes a wrong deletion.
 
 use raftyard_node::requests::MemberChange;
 use raftyard_node::{Configuration, Member, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
-/// What a committed configuration and the placement say about one node.
+/// One node's part in a committed configuration and in the placement.
 #[derive(Clone, Copy, Debug)]
 pub struct Listing {
     /// The configuration's replica on the node.

@@ -27,7 +27,7 @@ pub struct Call {
 }
 
 impl Calls {
-    /// Returns the next call, or `None` once the node has stopped and the queue is empty.
+    /// Returns the next call, or `None` once the node has stopped receiving and the queue is empty.
     ///
     /// The future works on any executor. It is cancel safe: dropping it does not lose a call.
     pub async fn next(&self) -> Option<Call> {
@@ -43,7 +43,7 @@ impl Calls {
         .await
     }
 
-    /// Blocks this thread until the next call arrives. Returns `None` once the node has stopped and the queue is empty.
+    /// Blocks this thread until the next call arrives. Returns `None` once the node has stopped receiving and the queue is empty.
     /// Do not call this on an async executor or on a core's thread.
     #[must_use]
     pub fn wait(&self) -> Option<Call> {

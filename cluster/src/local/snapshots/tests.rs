@@ -117,6 +117,7 @@ fn an_offer_sees_a_snapshot_that_was_installed_during_its_checks() {
         let reservations = lock(&local.reservations);
         let offer = scope.spawn(|| is_deferred(&local, &child));
         raftyard_testkit::wait_until("the offer", || local.routes().descriptor(child.group()).is_some());
+        // The pause only widens the race.
         std::thread::sleep(std::time::Duration::from_millis(100));
         // This write stands for the installation of the parent's snapshot.
         local.prepare(|transaction| transaction.create(only_partition())).unwrap();

@@ -17,7 +17,7 @@ pub(super) struct Incoming {
     quotas: Quotas,
     /// The admitted calls that the driver has not taken yet.
     admitted: VecDeque<IncomingCall>,
-    /// A shutdown waits until this time, so that the reply to the last forwarded request can leave the send buffer.
+    /// A shutdown waits until this time, so that the last reply can leave the send buffer.
     flushed_by: Instant,
 }
 

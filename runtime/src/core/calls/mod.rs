@@ -140,7 +140,8 @@ impl Calls {
         self.outgoing.handle_link_down(cx, links, link);
     }
 
-    /// Whether a forwarded request is in flight in either direction. A shutdown waits for those, as it does for local requests.
+    /// Whether a forwarded request is in flight in either direction, or a reply may still be in a send buffer. A shutdown waits for
+    /// those, as it does for local requests.
     pub(super) fn is_forwarding(&self, now: Instant) -> bool {
         self.outgoing.is_forwarding() || self.incoming.is_forwarding(now)
     }

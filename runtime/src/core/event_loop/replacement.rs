@@ -21,7 +21,7 @@ use std::sync::Arc;
 impl Core {
     /// Handles a peer that knows this node by another data directory. That directory's replicas and votes are unknown here. The
     /// node therefore stops creating groups, and treats the replicas that it created before this discovery as lost, unless they
-    /// contain commands. Their leaders then assign new replicas to this node.
+    /// are already in use. Their leaders then assign new replicas to this node.
     pub(super) fn handle_other_directory(&mut self, peer: NodeId) {
         self.lifecycle.note_lost_replicas();
         let suspects: Vec<Slot> = self

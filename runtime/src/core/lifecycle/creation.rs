@@ -419,7 +419,8 @@ impl Lifecycle {
 }
 
 /// Whether this node may have had another replica of a group that it shares with `peer`. A replica that contains commands is
-/// never discarded on a peer's claim, and neither is an adopted replica that has any entry.
+/// never discarded on a peer's claim. An adopted replica has data without any command, so any entry protects it: a wrong claim could
+/// otherwise stop all idle replicas of such a group.
 pub(in crate::core) fn may_have_had_other_replica(replicas: &ReplicaTable, slot: Slot, peer: NodeId) -> bool {
     let replica = &replicas[slot];
     let (raft, base) = (&replica.raft, replica.raft.base());
