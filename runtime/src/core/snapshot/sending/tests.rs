@@ -1,7 +1,7 @@
 use super::*;
 use crate::core::testing::TestHost;
 use crate::wire::{FrameKind, TransferId};
-use raftyard_raft::{Body, GroupId};
+use raftyard_raft::{Body, GroupId, Member, MemberChange};
 
 const PIECE: u64 = 64 << 10;
 
@@ -205,4 +205,36 @@ fn log_is_held_after_a_snapshot_only_while_the_peer_catches_up() {
         stored
     });
     assert_eq!(stored, [true, true, false], "the peer accepts no entries after the snapshot");
+}
+
+/// A leader that has appended a change which adds replica 2, and that is asked for a snapshot before the change has committed.
+fn leader_that_adds(add: fn(Member) -> MemberChange) -> (Snapshots, TestHost) {
+    let mut host = TestHost::with(|config| config.retain_entries = 2);
+    host.lead_group(1, &[1], &[]);
+    let raft = &mut host.replicas[0].raft;
+    raft.compact(raft.last().index).expect("it is applied");
+    let change = add(Member { replica: ReplicaId(2), node: NodeId(2) });
+    raft.change_membership(&[change], Bytes::new()).expect("it leads");
+    host.connect(2);
+    host.links.snapshot_link(NodeId(2), GroupId(1));
+    host.connect(2);
+    let mut snapshots = Snapshots::new(1);
+    snapshots.queue_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
+    (snapshots, host)
+}
+
+#[test]
+fn snapshot_for_a_new_learner_waits_until_its_addition_is_applied() {
+    for add in [MemberChange::AddLearner, MemberChange::AddVoterWhenCaughtUp] {
+        let (mut snapshots, mut host) = leader_that_adds(add);
+        assert_eq!(send(&mut snapshots, &mut host).0, []);
+        host.settle(0);
+        assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
+    }
+}
+
+#[test]
+fn new_voter_gets_a_snapshot_so_that_its_addition_can_commit() {
+    let (mut snapshots, mut host) = leader_that_adds(MemberChange::AddVoter);
+    assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
 }
