@@ -158,7 +158,7 @@ impl Snapshots {
         let slot_expired = request.slot.as_ref().is_some_and(|(_, since)| since.after(timeout) <= now);
         let needed =
             replicas[receiver.slot].runs() && still_leads(replicas, receiver) && needs_snapshot(replicas, receiver);
-        if !needed || self.stalls.contains(replicas, receiver.slot) || slot_expired && request.is_admitted() {
+        if !needed || self.must_wait(replicas, receiver) || slot_expired && request.is_admitted() {
             request.withdraw(links);
             self.sending.want(receiver);
             return false;
@@ -187,17 +187,11 @@ impl Snapshots {
         let (receiver, raft) = (request.receiver, &view.replicas[request.receiver.slot].raft);
         let (slot, group) = (receiver.slot, raft.group());
         let Some(base) = raft.base_at(raft.applied()) else { return false };
-        // A new member must not start from a snapshot that does not list it, because it would apply commands that precede its
-        // addition. The exception is a voter whose addition has not committed, because the commit may need that voter.
-        let omits_receiver = |base: &Base| base.configuration.node_of(receiver.to).is_none();
-        let may_be_needed = !raft.configuration().is_learner(receiver.to)
-            && raft.committed_configuration().0.node_of(receiver.to).is_none();
-        if omits_receiver(&base) && !may_be_needed {
-            return false;
-        }
-        // The engine may have taken an older snapshot for a request that has ended since.
+        // The engine may have taken a snapshot for a request that has ended since. A new member must not start from that
+        // snapshot, because it would apply commands that were committed before it was added.
         let applied = base.position.index;
-        let predates_receiver = |base: &Base| base.position.index < applied && omits_receiver(base);
+        let predates_receiver =
+            |base: &Base| base.position.index < applied && base.configuration.node_of(receiver.to).is_none();
         let (base, source) = match request_snapshot(view.cx, view.replicas, slot, base) {
             Ok(Snapshot::OnCore(base, source)) => (base, source),
             Ok(Snapshot::OfEngine(base, source))

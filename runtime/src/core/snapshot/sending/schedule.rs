@@ -12,7 +12,7 @@ use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::views::{SendingView, SnapshotView};
 use crate::core::transport::handles::SnapshotSender;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{NodeId, ReplicaId, Term};
+use raftyard_raft::{NodeId, Raft, ReplicaId, Term};
 use std::ops::Bound;
 
 impl Snapshots {
@@ -88,12 +88,17 @@ impl Snapshots {
         let Some(link) = links.snapshot_link(receiver.node, group.raft.group()) else { return false };
         // One receiving core is not asked for more slots than this core could use.
         let waiting = self.sending.requests.iter().filter(|request| request.link == link && !request.has_slot());
-        if waiting.count() >= free_slots || self.stalls.contains(replicas, receiver.slot) {
+        if waiting.count() >= free_slots || self.must_wait(replicas, receiver) {
             return false;
         }
         let transfer = self.sending.next_id();
         self.sending.requests.push_back(SlotRequest::new(cx, links, receiver, transfer, link));
         true
+    }
+
+    /// Whether the state machine cannot provide a snapshot for this peer yet. The peer then waits without a slot.
+    pub(super) fn must_wait(&self, replicas: &ReplicaTable, receiver: Receiver) -> bool {
+        self.stalls.contains(replicas, receiver.slot) || awaits_addition(&replicas[receiver.slot].raft, receiver.to)
     }
 
     fn advance_transfer(&mut self, view: &mut SendingView<'_>, mut out: Outgoing) {
@@ -125,4 +130,12 @@ impl Snapshots {
             }
         }
     }
+}
+
+/// Whether the leader must apply the addition of a new member first. With an earlier snapshot, the member would apply commands that
+/// precede its addition. A voter does not wait while its addition is uncommitted, because the commit may need that voter.
+fn awaits_addition(raft: &Raft, member: ReplicaId) -> bool {
+    let is_committed = raft.committed_configuration().0.node_of(member).is_some();
+    (is_committed || raft.configuration().is_learner(member))
+        && raft.base_at(raft.applied()).is_some_and(|base| base.configuration.node_of(member).is_none())
 }

@@ -238,3 +238,23 @@ fn new_voter_gets_a_snapshot_so_that_its_addition_can_commit() {
     let (mut snapshots, mut host) = leader_that_adds(MemberChange::AddVoter);
     assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
 }
+
+#[test]
+fn learner_that_waits_for_its_addition_holds_no_permit() {
+    let (mut snapshots, mut host) = leader_that_adds(MemberChange::AddLearner);
+    host.cx.config.snapshots_out = crate::core::Permits::new(1);
+    assert_eq!(send(&mut snapshots, &mut host).0, []);
+    assert!(host.cx.config.snapshots_out.take().is_some());
+}
+
+#[test]
+fn learner_that_waits_for_its_addition_does_not_delay_other_groups() {
+    let (mut snapshots, mut host) = leader_that_adds(MemberChange::AddLearner);
+    host.cx.config.snapshots_max = 1;
+    assert_eq!(send(&mut snapshots, &mut host).0, []);
+    let other = host.lead_group(2, &[1], &[2]);
+    let raft = &mut host.replicas[other].raft;
+    raft.compact(raft.last().index).expect("it is applied");
+    snapshots.queue_snapshot(&mut host.snapshot_view(), other, NodeId(2), ReplicaId(2), Term(1));
+    assert_eq!(send(&mut snapshots, &mut host).0.len(), 1);
+}
