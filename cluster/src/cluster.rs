@@ -203,8 +203,10 @@ impl Cluster {
                     return None;
                 }
                 match (view.entries.get(right.group), target) {
-                    (None, Some(target)) => Some(Ok(target.descriptor.clone())),
-                    (None, None) => Some(Ok(left.merge(&right))),
+                    (None, Some(target)) if target.descriptor.next != Some(right.group) => {
+                        Some(Ok(target.descriptor.clone()))
+                    }
+                    (None, _) => Some(Ok(left.merge(&right))),
                     // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
                     (Some(_), _) => view.entries.is_complete().then_some(Err(Rejection::Conflict(right.group).into())),
                 }

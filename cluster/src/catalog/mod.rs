@@ -51,7 +51,8 @@ pub(crate) struct Entry {
     pub(crate) wanted: Vec<NodeId>,
     /// `None` until the current range has been measured.
     pub(crate) usage: Option<Usage>,
-    /// The right neighbour, if this partition should absorb it. That neighbour then has the same `wanted` nodes.
+    /// The right neighbour, if this partition should absorb it. That neighbour is then the next entry, has the same `wanted`
+    /// nodes, and absorbs nothing itself.
     pub(crate) absorbs: Option<GroupId>,
     /// The catalog's version at the last change. No two entries have the same version.
     pub(crate) version: u64,
@@ -179,7 +180,13 @@ impl Catalog {
 
     fn report(&mut self, Report { descriptor, members, usage }: Report, changed: &mut BTreeSet<GroupId>) {
         let Some(known) = self.entries.get(descriptor.group).cloned() else {
-            return self.put(Entry { usage, ..Entry::new(descriptor, members) }, changed);
+            // A child can be reported before its parent. It then separates that parent from the source of its requested merge.
+            let (group, left) = (descriptor.group, self.entries.before(&descriptor.range.start).cloned());
+            self.put(Entry { usage, ..Entry::new(descriptor, members) }, changed);
+            if let Some(left) = left.filter(|_| self.entries.get(group).is_some()) {
+                self.put(Entry { absorbs: None, ..left }, changed);
+            }
+            return;
         };
         let mut entry = Entry { descriptor, members, usage: usage.or(known.usage), ..known.clone() };
         if entry.version() < known.version() {
@@ -228,6 +235,10 @@ impl Catalog {
         if left.next != Some(right.group) {
             return Err(Rejection::NotAdjacent);
         }
+        if self.entries.before(&right.range.start) != Some(&target) {
+            // The catalog knows a child of the left partition, but not yet the split that has created it.
+            return Err(Rejection::Stale(left.group));
+        }
         self.put_with_source(Entry { absorbs: Some(right.group), ..target }, changed);
         Ok(())
     }
@@ -255,3 +266,6 @@ impl Catalog {
         changed.insert(group);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,91 @@
+use super::*;
+use crate::config::{ClusterConfig, NodeSpec};
+use bytes::Bytes;
+use raftyard_testkit::Rng;
+
+const NODES: u16 = 5;
+
+/// A catalog with a partition for the keys below 3, one for the keys from 3 to 5, and one for all other keys.
+fn three_partitions() -> (Catalog, [Descriptor; 3]) {
+    let node = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
+    let mut config = ClusterConfig::new((1..=NODES).map(node));
+    config.initial_splits = vec![key(3), key(6)];
+    let catalog = bootstrap(&config);
+    let descriptors = [2, 3, 4].map(|group| catalog.entries.get(GroupId(group)).unwrap().descriptor.clone());
+    (catalog, descriptors)
+}
+
+fn key(byte: u8) -> Bytes {
+    vec![byte].into()
+}
+
+fn apply(catalog: &mut Catalog, command: Command) -> Result<u64, Rejection> {
+    catalog.apply(command, &mut BTreeSet::new())
+}
+
+fn report(catalog: &mut Catalog, descriptor: Descriptor) {
+    let report = Report { descriptor, members: catalog.head.members.clone(), usage: None };
+    apply(catalog, Command::Report(vec![report])).unwrap();
+}
+
+#[test]
+fn the_report_of_a_child_cancels_the_merge_of_its_parent() {
+    let (mut catalog, [left, middle, _]) = three_partitions();
+    apply(&mut catalog, Command::Merge(left.clone(), middle)).unwrap();
+    report(&mut catalog, left.split(&key(1), GroupId(9)).1);
+    assert_eq!(catalog.entries.get(left.group).unwrap().absorbs, None);
+}
+
+#[test]
+fn a_merge_across_a_reported_child_is_rejected() {
+    let (mut catalog, [left, middle, _]) = three_partitions();
+    report(&mut catalog, left.split(&key(1), GroupId(9)).1);
+    assert_eq!(apply(&mut catalog, Command::Merge(left.clone(), middle)), Err(Rejection::Stale(left.group)));
+}
+
+/// A merge starts only when both partitions are on the same nodes, so it would otherwise stay pending permanently.
+#[test]
+fn a_requested_merge_keeps_its_partitions_together_in_any_order_of_reports() {
+    for seed in 0..2000 {
+        let (mut rng, (mut catalog, current)) = (Rng::new(seed), three_partitions());
+        let (mut current, mut unreported) = (current.to_vec(), Vec::new());
+        for child in (10..90).map(GroupId) {
+            let listed = catalog.entries.values().nth(rng.index(catalog.entries.len())).unwrap().descriptor.clone();
+            match rng.below(5) {
+                0 => unreported.extend(split_or_merge(&mut current, child, &mut rng)),
+                1 => {
+                    if let Some(right) = listed.next.and_then(|next| catalog.entries.get(next)).cloned() {
+                        let _ = apply(&mut catalog, Command::Merge(listed, right.descriptor));
+                    }
+                }
+                2 | 3 if !unreported.is_empty() => {
+                    report(&mut catalog, unreported.swap_remove(rng.index(unreported.len())));
+                }
+                _ => {
+                    let node = NodeId(1 + rng.below(NODES.into()));
+                    apply(&mut catalog, Command::Assign(vec![(listed.group, vec![node])])).unwrap();
+                }
+            }
+        }
+        unreported.into_iter().for_each(|descriptor| report(&mut catalog, descriptor));
+        for target in catalog.entries.values().filter(|entry| entry.absorbs.is_some()) {
+            assert_eq!(target.absorbs, target.descriptor.next, "seed {seed}");
+            let source = catalog.entries.get(target.absorbs.unwrap()).unwrap();
+            assert_eq!((&source.wanted, source.absorbs), (&target.wanted, None), "seed {seed}");
+        }
+    }
+}
+
+/// Changes a random partition, and returns the new descriptors.
+fn split_or_merge(current: &mut Vec<Descriptor>, child: GroupId, rng: &mut Rng) -> Vec<Descriptor> {
+    let key = key(rng.below(9) as u8);
+    let index = current.iter().position(|descriptor| descriptor.range.contains(&key)).unwrap();
+    let (replaced, new) = if current[index].range.can_split_at(&key) {
+        let (left, right) = current[index].split(&key, child);
+        (index..=index, vec![left, right])
+    } else {
+        (index - 1..=index, vec![current[index - 1].merge(&current[index])])
+    };
+    current.splice(replaced, new.clone());
+    new
+}
