@@ -123,6 +123,10 @@ impl Controller {
         let activity = router.local.activities().get(group);
         let is_oversized = usage.is_some_and(|usage| usage.bytes > cluster.config.split_bytes);
         if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
+            // An earlier leader may have reported a load that has ended since.
+            if usage.is_some_and(|usage| cluster.differ(usage, Usage { load: activity.load, ..usage })) {
+                router.local.activities().note_outdated_report(group);
+            }
             return unchanged;
         }
         router.local.activities().note_measured(group);

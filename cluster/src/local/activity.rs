@@ -20,6 +20,8 @@ pub(crate) struct Activity {
     pub(crate) load: u64,
     /// Whether the size or the load may have changed since they were measured.
     pub(crate) needs_measuring: bool,
+    /// Whether the catalog has another load, so that the load of this window must be reported even if it is low.
+    is_report_outdated: bool,
     /// Whether the node has opened the store for a replica, and has not destroyed that replica.
     is_open: bool,
     /// The requests in the current window.
@@ -79,6 +81,7 @@ impl Activities {
             activity.load = (requests as f64 / length.as_secs_f64()) as u64;
             let has_grown = activity.written >= bytes_step || activity.written > 0 && requests == 0;
             activity.needs_measuring |= has_grown || activity.load.max(before) >= load_step;
+            activity.needs_measuring |= std::mem::take(&mut activity.is_report_outdated);
             if requests > 0 {
                 self.busy.insert(group);
             }
@@ -86,6 +89,11 @@ impl Activities {
                 self.wake(group);
             }
         }
+    }
+
+    pub(crate) fn note_outdated_report(&mut self, group: GroupId) {
+        self.groups.entry(group).and_modify(|activity| activity.is_report_outdated = true);
+        self.busy.insert(group);
     }
 
     pub(crate) fn note_measured(&mut self, group: GroupId) {

@@ -81,6 +81,21 @@ fn a_busy_partition_is_split() {
 }
 
 #[test]
+fn a_new_leader_corrects_the_load_that_its_predecessor_has_reported() {
+    let (network, store, mut config) = (TestCluster::new(1), MemoryStore::default(), config(1, ""));
+    (config.split_load, config.policy_interval) = (16, Duration::from_millis(500));
+    let load = |cluster: &Cluster| Some(cluster.status().wait().ok()?.partitions[0].usage?.load);
+    let cluster = crate::open(&network, 1, &config, &store);
+    wait_until("the load is reported", || {
+        (0..20).for_each(|_| drop(cluster.read("a", "").wait()));
+        load(&cluster) > Some(1)
+    });
+    cluster.into_node().shutdown().unwrap();
+    let cluster = crate::open(&network, 1, &config, &store);
+    wait_until("the load is corrected", || load(&cluster) == Some(0));
+}
+
+#[test]
 fn a_power_failure_drops_unsynced_writes_and_the_log_restores_them() {
     let (network, journal) = (TestCluster::new(1), Journal::default());
     let open = |store: &MemoryStore| {
