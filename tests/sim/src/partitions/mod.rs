@@ -97,6 +97,7 @@ fn random_config(rng: &mut Rng, leases: bool) -> ClusterConfig {
     let mut config = ClusterConfig::new((1..=3).map(NodeId).map(node_spec));
     config.initial_splits = (2..=KEYS).filter(|_| rng.chance(20)).map(|key| vec![key].into()).collect();
     config.split_bytes = if rng.chance(40) { 100 + rng.below(500) } else { 1 << 20 };
+    config.split_load = if rng.chance(25) { 8 + rng.below(60) } else { 20_000 };
     config.merge_bytes = if rng.chance(30) { config.split_bytes / 2 } else { 0 };
     config.merge_after = rng.micros(100_000, 2_000_000);
     config.down_after = rng.micros(700_000, 3_000_000).max(Duration::from_millis(800));

@@ -88,6 +88,12 @@ impl World {
         if !status.is_settled || status.partitions.iter().any(|partition| partition.wanted.len() != 3) {
             return Err(format!("the catalog is not settled: {status:?}"));
         }
+        // The clients have stopped. A leader reports only changes above a sixteenth of `split_load`.
+        let load_max = self.shape.cluster.as_ref().map_or(0, |config| config.split_load / 16);
+        let mut partitions = status.partitions.iter();
+        if let Some(outdated) = partitions.find(|partition| partition.usage.is_none_or(|usage| usage.load > load_max)) {
+            return Err(format!("the catalog has an outdated usage: {outdated:?}"));
+        }
         for listed in &status.nodes {
             let (id, node) = (listed.spec.id, listed.spec.id.0 as usize - 1);
             let Some(cores) =
