@@ -58,7 +58,8 @@ pub(crate) struct Entry {
     pub(crate) version: u64,
 }
 
-/// The size and the load of a partition, as its leader has last reported them. Small changes are not reported.
+/// The size and the load of a partition, as its leader has last reported them. Small changes are not reported. A change in
+/// size just before a restart or an election may be reported only after the partition's next write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Usage {
@@ -104,6 +105,13 @@ impl Versioned for Entry {
 
     fn version(&self) -> (u64, LogIndex) {
         (self.descriptor.generation, self.members.index)
+    }
+}
+
+impl Report {
+    /// Keeps the measurement of an older report that the catalog has not received, unless this report outdates it.
+    pub(crate) fn inherit_usage(&mut self, older: &Report) {
+        self.usage = self.usage.or(older.usage.filter(|_| older.descriptor == self.descriptor));
     }
 }
 

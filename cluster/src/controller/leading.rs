@@ -138,6 +138,7 @@ impl Controller {
                 Ok(size) => size,
                 Err(error) => {
                     tracing::warn!(%group, %error, "cannot measure a partition");
+                    router.local.activities().note_outdated_report(group);
                     return unchanged;
                 }
             };

@@ -213,12 +213,11 @@ impl ClusterLink {
 
     pub(super) fn report(&self, record: &Record, usage: Option<Usage>) {
         let mut reports = lock(&self.reports);
-        let queued = reports.get(&record.group()).filter(|queued| queued.descriptor == record.descriptor);
-        let usage = usage.or(queued.and_then(|queued| queued.usage));
-        reports.insert(
-            record.group(),
-            Report { descriptor: record.descriptor.clone(), members: record.members.clone(), usage },
-        );
+        let mut report = Report { descriptor: record.descriptor.clone(), members: record.members.clone(), usage };
+        if let Some(queued) = reports.get(&record.group()) {
+            report.inherit_usage(queued);
+        }
+        reports.insert(record.group(), report);
         let _ = self.has_reports.0.try_send(());
     }
 
@@ -249,7 +248,10 @@ impl ClusterLink {
                     .is_err()
                 {
                     for report in batch {
-                        lock(&self.reports).entry(report.descriptor.group).or_insert(report);
+                        lock(&self.reports)
+                            .entry(report.descriptor.group)
+                            .and_modify(|newer| newer.inherit_usage(&report))
+                            .or_insert(report);
                     }
                     self.router.environment.sleep(self.router.config.poll_interval).await;
                 }

@@ -20,7 +20,7 @@ pub(crate) struct Activity {
     pub(crate) load: u64,
     /// Whether the size or the load may have changed since they were measured.
     pub(crate) needs_measuring: bool,
-    /// Whether the catalog has another load, so that the load of this window must be reported even if it is low.
+    /// Whether the last report may be wrong, so that the partition is measured after this window even if it is idle.
     is_report_outdated: bool,
     /// Whether the node has opened the store for a replica, and has not destroyed that replica.
     is_open: bool,

@@ -26,6 +26,8 @@ struct SlowStore {
     syncing: Arc<AtomicUsize>,
     syncs: Arc<AtomicUsize>,
     panics_once: Arc<AtomicBool>,
+    /// Whether the next measurement of a range that has data fails.
+    fails_measurement: Arc<AtomicBool>,
     /// Whether the next batch waits until another fsync has started.
     delays_batch: Arc<AtomicBool>,
 }
@@ -65,7 +67,11 @@ impl PartitionStore for SlowStore {
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
-        self.inner.measure(range)
+        let size = self.inner.measure(range)?;
+        if size.bytes > 0 && self.fails_measurement.swap(false, Ordering::SeqCst) {
+            return Err(io::Error::other("the read has failed"));
+        }
+        Ok(size)
     }
 }
 
@@ -204,4 +210,15 @@ fn a_journal_keeps_a_failed_write_only_if_it_took_effect() {
         assert_eq!(store.records().unwrap().len(), kept);
         assert_eq!(journal.recover(MemoryStore::default()).unwrap().records().unwrap().len(), kept);
     }
+}
+
+#[test]
+fn a_failed_measurement_is_repeated() {
+    let (network, mut config, store) = (TestCluster::new(1), config(1, ""), SlowStore::default());
+    (config.split_bytes, config.merge_bytes) = (1000, 0);
+    store.fails_measurement.store(true, Ordering::SeqCst);
+    let cluster = Cluster::open(network.builder(NodeId(1)), config, store).unwrap();
+    settled(&cluster, "the first size", |status| status.partitions[0].usage.is_some());
+    cluster.propose("a", vec![1; 500]).wait().unwrap();
+    settled(&cluster, "the new size", |status| status.partitions[0].usage.is_some_and(|usage| usage.bytes >= 500));
 }
