@@ -177,7 +177,8 @@ impl Cluster {
     /// replaced. Repeating the call waits for the same merge.
     ///
     /// Until the replicas have moved, a split can still cancel the merge, which then returns [`Rejection::Conflict`]. That happens if a
-    /// partition outgrows its limits, or if a node splits it before that node has learned of the merge.
+    /// partition outgrows its limits, or if a node splits it before that node has learned of the merge. Success means that the right
+    /// partition no longer exists. The returned descriptor may already show later splits.
     ///
     /// # Errors
     /// Returns a [`Rejection`] if the partitions are not adjacent, a descriptor is outdated, or another merge involves one of them.
@@ -197,20 +198,7 @@ impl Cluster {
                 link.wait_for(timeout, |view| (is_listed(view, &left) && is_listed(view, &right)).then_some(())).await;
             listed.ok_or_else(|| link.router.unavailable_or_failed("the catalog does not list both partitions"))?;
             let version = link.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
-            let outcome = |view: &View| {
-                let target = view.entries.get(left.group).filter(|_| view.version >= version);
-                if target.is_some_and(|target| target.absorbs == Some(right.group)) || view.version < version {
-                    return None;
-                }
-                match (view.entries.get(right.group), target) {
-                    (None, Some(target)) if target.descriptor.next != Some(right.group) => {
-                        Some(Ok(target.descriptor.clone()))
-                    }
-                    (None, _) => Some(Ok(left.merge(&right))),
-                    // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
-                    (Some(_), _) => view.entries.is_complete().then_some(Err(Rejection::Conflict(right.group).into())),
-                }
-            };
+            let outcome = |view: &View| merge_outcome(view, &left, &right, version);
             link.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))
         })
     }
@@ -304,6 +292,28 @@ impl Cluster {
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cluster").field("node", &self.node().id()).finish_non_exhaustive()
+    }
+}
+
+/// The result of a merge that the catalog has accepted at `version`, or `None` if the view does not show it yet.
+pub(crate) fn merge_outcome(
+    view: &View,
+    left: &Descriptor,
+    right: &Descriptor,
+    version: u64,
+) -> Option<Result<Descriptor, OperationError>> {
+    // A partial poll may lack the request, if the target's entry has changed again since.
+    let is_partial = view.head.as_ref().is_some_and(|head| head.version > view.version);
+    let target = view.entries.get(left.group);
+    if view.version < version || is_partial || target.is_some_and(|target| target.absorbs == Some(right.group)) {
+        return None;
+    }
+    let (merged, cancelled) = (left.merge(right), Err(Rejection::Conflict(right.group).into()));
+    match (view.entries.get(right.group), target.map(|target| &target.descriptor)) {
+        (None, None) => Some(Ok(merged)),
+        (None, Some(target)) if *target == merged || target.generation > merged.generation => Some(Ok(target.clone())),
+        // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
+        _ => view.entries.is_complete().then_some(cancelled),
     }
 }
 

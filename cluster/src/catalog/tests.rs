@@ -1,5 +1,7 @@
 use super::*;
+use crate::cluster::merge_outcome;
 use crate::config::{ClusterConfig, NodeSpec};
+use crate::controller::View;
 use bytes::Bytes;
 use raftyard_testkit::Rng;
 
@@ -88,4 +90,47 @@ fn split_or_merge(current: &mut Vec<Descriptor>, child: GroupId, rng: &mut Rng) 
     };
     current.splice(replaced, new.clone());
     new
+}
+
+fn view_of(catalog: &Catalog) -> View {
+    let mut view = View::default();
+    (view.entries, view.version) = (catalog.entries.clone(), catalog.head.version);
+    view
+}
+
+#[test]
+fn a_partial_poll_does_not_show_a_merge_as_cancelled() {
+    let (mut catalog, [left, middle, right]) = three_partitions();
+    let mut view = view_of(&catalog);
+    let version = apply(&mut catalog, Command::Merge(left.clone(), middle.clone())).unwrap();
+    let moves = [right.group, left.group].map(|group| (group, vec![NodeId(5)]));
+    apply(&mut catalog, Command::Assign(moves.into())).unwrap();
+    let (page, complete_to) = catalog.changes_after(view.version, 1);
+    page.into_iter().for_each(|entry| drop(view.entries.insert(entry)));
+    (view.version, view.head) = (complete_to, Some(catalog.head.clone()));
+    assert_eq!(merge_outcome(&view, &left, &middle, version), None);
+}
+
+#[test]
+fn a_merge_is_cancelled_if_a_child_of_the_target_absorbs_the_source() {
+    let (mut catalog, [left, middle, _]) = three_partitions();
+    let version = apply(&mut catalog, Command::Merge(left.clone(), middle.clone())).unwrap();
+    let outcome = |catalog: &Catalog| merge_outcome(&view_of(catalog), &left, &middle, version);
+    let (parent, child) = left.split(&key(1), GroupId(9));
+    report(&mut catalog, child.merge(&middle));
+    assert_eq!(outcome(&catalog), None);
+    report(&mut catalog, parent);
+    assert_eq!(outcome(&catalog), Some(Err(Rejection::Conflict(middle.group).into())));
+}
+
+#[test]
+fn a_report_keeps_an_unsent_measurement_of_the_same_range() {
+    let (catalog, [left, ..]) = three_partitions();
+    let usage = Some(Usage { bytes: 7, load: 0 });
+    let older = Report { descriptor: left.clone(), members: catalog.head.members, usage };
+    for (descriptor, expected) in [(left.clone(), usage), (left.split(&key(1), GroupId(9)).0, None)] {
+        let mut newer = Report { descriptor, usage: None, ..older.clone() };
+        newer.inherit_usage(&older);
+        assert_eq!(newer.usage, expected);
+    }
 }
