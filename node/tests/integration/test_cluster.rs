@@ -217,3 +217,16 @@ fn real_settings_allow_the_largest_command_and_limit_the_mailbox() {
     });
     assert_eq!(overload.limit, Limit::Mailbox);
 }
+
+/// A node that stops right after its start is still preparing a segment.
+#[test]
+fn a_restart_does_not_execute_the_disk_operations_of_the_previous_run() {
+    for _ in 0..200 {
+        let cluster = TestCluster::new(1);
+        let open = || cluster.builder(NodeId(1)).open(|_| Counter::new()).unwrap();
+        (0..3).for_each(|_| open().shutdown().unwrap());
+        let node = open();
+        node.create_group(cluster.group_of_all(GROUP)).wait().unwrap();
+        node.shutdown().unwrap();
+    }
+}

@@ -298,6 +298,8 @@ impl Runner {
             self.execute_outputs(output, &mut written);
         }
         if !self.ends.is_empty() {
+            // The next start uses the same disk and the same ids, so no operation may stay in flight.
+            written.into_iter().for_each(|id| drop(self.disk.complete(id)));
             return false;
         }
         let busy = !written.is_empty() || self.core.has_work();
