@@ -4,6 +4,7 @@
 #   29 to 31                                          the random schedules of one group
 #   2, 60, 64, 71, 120 to 126, 140 to 154, 157, 158   the tests of one leader or a few cores
 #   75, 81, 86, 90, 95                                the tests of a log or a data directory
+#   181                                               the tests of one node's partitions
 # Usage: scripts/bugs.sh [NUMBER,..] [A..B]    (default: all, each within seeds 0..2000; about ten minutes on two cores)
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -12,7 +13,7 @@ cd "$(dirname "$0")/.."
 export RUSTFLAGS="${RUSTFLAGS:-} --cfg raftyard_planted"
 export CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_DEBUG=false
 
-simulated="$(tr ',' '\n' <<<"${1:-}" | grep -vxE '2|29|30|31|60|64|71|75|81|86|90|95|12[0-6]|14[0-9]|15[0-4]|157|158' | paste -sd, || true)"
+simulated="$(tr ',' '\n' <<<"${1:-}" | grep -vxE '2|29|30|31|60|64|71|75|81|86|90|95|12[0-6]|14[0-9]|15[0-4]|157|158|181' | paste -sd, || true)"
 if [[ "$simulated" != "${1:-}" || -z "${1:-}" ]]; then
     cargo test -p raftyard-raft --release --locked --target-dir target/planted --test integration -- --nocapture \
         --test-threads 1 planted_ 2>&1 | grep -E "is found|is not found|^test |^error" >&2
@@ -20,6 +21,8 @@ if [[ "$simulated" != "${1:-}" || -z "${1:-}" ]]; then
         --nocapture --test-threads 1 planted_bugs_of_cores_are_found 2>&1 | grep -E "is found|is not found|^test |^error" >&2
     cargo test -p raftyard-storage --release --locked --target-dir target/planted --lib --test integration -- \
         --test-threads 1 planted fsync_separated_from_its_write_is 2>&1 | grep -E "^test |^error" >&2
+    cargo test -p raftyard-cluster --release --locked --target-dir target/planted --lib -- planted_bugs 2>&1 |
+        grep -E "is not found|^test |^error" >&2
 fi
 if [[ -z "$simulated" && -n "${1:-}" ]]; then
     exit

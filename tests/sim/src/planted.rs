@@ -27,6 +27,7 @@ macro_rules! found_by_tests {
 }
 
 found_by_tests! {
+    "cluster/src/local/apply/tests.rs": ForeignChildKept;
     "raft/tests/integration/random_schedules/mod.rs": BoundIgnored AmnesiaVotes RaisedTooEarly;
     "raft/tests/integration/leases.rs": ReadByOldRound ReadJoinsEarlier LeaseAfterTransfer;
     "runtime/tests/core/planted.rs": AgreementFromBefore FirstCoreNotTold AgreedWithOtherCores HeardBeforeItCame
@@ -263,7 +264,7 @@ registry! {
     /// The positions that a store has applied count as durable without a sync.
     UnsyncedCompacted: simulator,
     /// Split trap 1: a node that is not a member of the child keeps the child's data when it replays a split.
-    ForeignChildKept: simulator,
+    ForeignChildKept: test,
     /// Split trap 2: a partition is split during a joint configuration.
     SplitWhileJoint: simulator,
     /// Split trap 3: a node that has joined the child, and then applies the split, removes that replica.

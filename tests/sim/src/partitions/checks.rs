@@ -102,6 +102,7 @@ impl World {
         }
         let Some(unchecked) = store.take_unchecked() else { return Ok(()) };
         let (hosted, mut pairs) = (self.stored_partitions(node), store.current().pairs());
+        self.check_deletions(node, &hosted)?;
         self.record_changes(node, &hosted, unchecked);
         self.record_catalog(node, &store.records().expect("the store is in memory"));
         // A node with a new disk bootstraps again, and its peers ignore it.
@@ -140,6 +141,21 @@ impl World {
             let is_excused = other == node || self.nodes[other].corrupted || self.nodes[other].lost;
             if !is_excused && hosted.get(&other).is_none_or(|stored| !stored.contains_key(&source)) {
                 return Err(format!("partition {group} absorbs partition {source}, which node {} lacks", member.node));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a node whose disk is intact does not delete a voter of a partition that still serves. The cluster would replace that
+    /// voter, so the checks after the storm cannot see the deletion.
+    fn check_deletions(&self, node: usize, remaining: &BTreeMap<GroupId, StoredPartition>) -> Result<(), String> {
+        let (Ownership { newest, hosted, .. }, host) = (&self.partitions.ownership, &self.nodes[node]);
+        let before = hosted.get(&node).filter(|_| !host.corrupted && !host.lost).into_iter().flatten();
+        for (group, deleted) in before.filter(|(group, _)| !remaining.contains_key(group)) {
+            if let Some(member) = deleted.members.member_on(host.id)
+                && newest.get(group).is_some_and(|newest| !newest.is_frozen && newest.members.is_voter(member.replica))
+            {
+                return Err(format!("node {} deletes a voter of partition {group}", host.id));
             }
         }
         Ok(())
