@@ -15,6 +15,11 @@ fn leader(bytes: usize) -> (Snapshots, TestHost) {
     }
     let last = host.replicas[0].raft.last().index;
     host.replicas[0].raft.compact(last).expect("it is applied");
+    request_snapshot(host)
+}
+
+/// Connects node 2, and queues a snapshot of group 1 for it.
+fn request_snapshot(mut host: TestHost) -> (Snapshots, TestHost) {
     host.connect(2);
     host.links.snapshot_link(NodeId(2), GroupId(1));
     host.connect(2);
@@ -215,12 +220,7 @@ fn leader_that_adds(add: fn(Member) -> MemberChange) -> (Snapshots, TestHost) {
     raft.compact(raft.last().index).expect("it is applied");
     let change = add(Member { replica: ReplicaId(2), node: NodeId(2) });
     raft.change_membership(&[change], Bytes::new()).expect("it leads");
-    host.connect(2);
-    host.links.snapshot_link(NodeId(2), GroupId(1));
-    host.connect(2);
-    let mut snapshots = Snapshots::new(1);
-    snapshots.queue_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
-    (snapshots, host)
+    request_snapshot(host)
 }
 
 #[test]
