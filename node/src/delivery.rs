@@ -15,7 +15,9 @@ pub(crate) fn send_request<T, E: DeliveryError>(
     mailbox: &Mailbox,
     request: impl FnOnce(Reply<Result<T, E>>) -> Request,
 ) -> Pending<Result<T, E>> {
-    if let Some(overload) = mailbox.refuses() {
+    if E::IS_PROPOSAL
+        && let Some(overload) = mailbox.refuses()
+    {
         // Checking first makes rejections cheap for the senders during a flood, and free for the core.
         return Pending::ready(Err(E::full(overload)));
     }
@@ -33,6 +35,8 @@ pub(crate) trait DeliveryError: Sized {
     const CLOSED: Self;
     /// The core accepted the request, but stopped without replying.
     const LOST: Self;
+    /// Whether the request is a proposal. Other requests may use the reserves of a full mailbox.
+    const IS_PROPOSAL: bool = false;
 
     /// The mailbox is full.
     fn full(overload: Overload) -> Self;
@@ -41,6 +45,7 @@ pub(crate) trait DeliveryError: Sized {
 impl DeliveryError for ProposeError {
     const CLOSED: ProposeError = ProposeError::NotProposed(NotProposed::ShuttingDown);
     const LOST: ProposeError = ProposeError::Unknown(Unknown::Stopped);
+    const IS_PROPOSAL: bool = true;
 
     fn full(overload: Overload) -> ProposeError {
         ProposeError::NotProposed(NotProposed::Overloaded(overload))

@@ -226,8 +226,14 @@ impl Raft {
     /// returns this entry even if it exceeds the byte limit.
     #[must_use]
     pub fn next_to_persist(&self) -> usize {
+        self.bytes_to_persist(0)
+    }
+
+    /// Returns the size in bytes of the entries that [`poll_persist`](Raft::poll_persist) would return for this limit.
+    #[must_use]
+    pub fn bytes_to_persist(&self, bytes_max: usize) -> usize {
         let (handed, last) = (self.log.handed(), self.log.last_index());
-        if handed < last { self.log.prefix(handed.next(), last, 0).1 } else { 0 }
+        if handed < last { self.log.prefix(handed.next(), last, bytes_max).1 } else { 0 }
     }
 
     /// Returns whether any poll may return something. There can be false positives, but no false negatives. A caller with

@@ -153,4 +153,8 @@ pub enum Bug {
     RecoveryIgnoresGeneration = 198,
     WriteRangeNotChecked = 199,
     NeighbourForgotten = 200,
+    MaintenanceStarved = 201,
+    SmallMessagesQueued = 202,
+    WaitingTimeIgnored = 203,
+    ReplyDropped = 204,
 }

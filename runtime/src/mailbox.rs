@@ -18,6 +18,9 @@
 //! drains the queue. A sender pushes and then checks `closed`, and drains the queue itself if the flag is set. Dropping
 //! a request drops its reply channel, which notifies the caller that the core has stopped.
 //!
+//! **Reserves.** Proposals may fill the mailbox only up to its limits. Reads and calls may exceed the limits by an eighth, and all
+//! other requests by a quarter, so that a flood of one kind of request does not make the mailbox reject the rarer kinds.
+//!
 //! Heartbeats from other cores of the node have a separate queue, so that a flood of requests can't delay them and
 //! cause elections.
 
@@ -43,6 +46,11 @@ const HELD_BYTES_MAX: usize = 256 << 10;
 /// the mailbox reject requests.
 const HELD_SHARE: usize = 4;
 
+/// A reserve is one in this many of the mailbox's slots and bytes.
+const RESERVE_SHARE: usize = 8;
+/// The number of reserves.
+const RESERVES: usize = 2;
+
 /// The core checks the queue without being woken.
 const AWAKE: u8 = 0;
 /// Any request must wake the core.
@@ -53,6 +61,8 @@ const HOLDING: u8 = 2;
 /// The bounded queue of requests to one core.
 pub struct Mailbox {
     queue: ArrayQueue<Request>,
+    /// The capacity of the queue without its reserves.
+    requests_max: usize,
     /// The total size of the queued requests, in bytes.
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -95,7 +105,8 @@ impl Mailbox {
     #[must_use]
     pub fn new(requests_max: usize, bytes_max: usize, wake: impl Fn() + Send + Sync + 'static) -> Mailbox {
         Mailbox {
-            queue: ArrayQueue::new(requests_max.max(1)),
+            queue: ArrayQueue::new(with_reserves(requests_max.max(1), RESERVES)),
+            requests_max: requests_max.max(1),
             bytes: AtomicUsize::new(0),
             bytes_max,
             others: AtomicUsize::new(0),
@@ -134,7 +145,7 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Whether the queue is full, and when to try again. Checking this first avoids creating a request that would be
+    /// Whether the queue is too full for a proposal, and when to try again. Checking this first avoids creating a request that would be
     /// rejected, and writes to no memory that the core uses.
     #[must_use]
     pub fn refuses(&self) -> Option<Overload> {
@@ -142,13 +153,20 @@ impl Mailbox {
         if local::is_own(self) {
             return None;
         }
-        let full = self.queue.is_full() && !self.closed.load(Ordering::Relaxed);
+        let full = self.queue.len() >= self.requests_max && !self.closed.load(Ordering::Relaxed);
         full.then(|| self.overload(Limit::Mailbox))
     }
 
-    /// Whether a request of size `bytes` fits when `waiting` bytes are already queued.
-    pub(crate) fn has_room(&self, waiting: usize, bytes: usize) -> bool {
-        waiting == 0 || bytes == 0 || waiting.saturating_add(bytes) <= self.bytes_max
+    /// Returns the limit that `request` would exceed in a queue of `count` requests and `waiting` bytes.
+    #[inline]
+    pub(crate) fn exceeded_limit(&self, request: &Request, count: usize, waiting: usize) -> Option<Limit> {
+        let (bytes, reserves) = (request.bytes(), reserves_of(request));
+        if count >= with_reserves(self.requests_max, reserves) {
+            return Some(Limit::Mailbox);
+        }
+        let fits =
+            waiting == 0 || bytes == 0 || waiting.saturating_add(bytes) <= with_reserves(self.bytes_max, reserves);
+        (!fits).then_some(Limit::MailboxBytes)
     }
 
     pub(crate) fn overload(&self, limit: Limit) -> Overload {
@@ -159,9 +177,9 @@ impl Mailbox {
         let refused = |limit, request| Err(SendError::Full(request, self.overload(limit)));
         let bytes = request.bytes();
         let before = if bytes == 0 { 0 } else { self.bytes.fetch_add(bytes, Ordering::Relaxed) };
-        if !self.has_room(before, bytes) {
+        if let Some(limit) = self.exceeded_limit(&request, self.queue.len(), before) {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return refused(Limit::MailboxBytes, request);
+            return refused(limit, request);
         }
         if !may_be_held(&request) {
             self.others.fetch_add(1, Ordering::Relaxed);
@@ -203,10 +221,10 @@ impl Mailbox {
         count > self.capacity() / HELD_SHARE || bytes > HELD_BYTES_MAX.min(self.bytes_max / HELD_SHARE)
     }
 
-    /// The number of requests that the queue can hold.
+    /// The number of requests that the queue can hold without its reserves.
     #[must_use]
     pub fn capacity(&self) -> usize {
-        self.queue.capacity()
+        self.requests_max
     }
 
     /// For the core: sets the delay suggested to senders that are rejected from now on.
@@ -353,11 +371,26 @@ pub(crate) const fn may_be_held(request: &Request) -> bool {
     matches!(request, Request::Propose { .. })
 }
 
+/// The number of reserves that a request may use.
+#[inline]
+const fn reserves_of(request: &Request) -> usize {
+    match request {
+        Request::Propose { .. } => 0,
+        Request::Read { .. } | Request::ReadBarrier { .. } | Request::ReadStale { .. } | Request::Call(_) => 1,
+        _ => RESERVES,
+    }
+}
+
+#[inline]
+const fn with_reserves(limit: usize, reserves: usize) -> usize {
+    limit.saturating_add(limit / RESERVE_SHARE * reserves)
+}
+
 impl fmt::Debug for Mailbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mailbox")
             .field("len", &self.queue.len())
-            .field("capacity", &self.queue.capacity())
+            .field("capacity", &self.requests_max)
             .field("asleep", &(self.state.load(Ordering::Relaxed) != AWAKE))
             .field("closed", &self.closed)
             .finish_non_exhaustive()

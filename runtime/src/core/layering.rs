@@ -11,6 +11,7 @@ const BASE: &[(&str, &[&str])] = &[
     ("ids", &[]),
     ("counters", &[]),
     ("permits", &[]),
+    ("fair_queue", &[]),
     ("tracer", &[]),
     ("machine", &[]),
     ("placement", &["ids"]),

@@ -13,6 +13,7 @@ mod consistency;
 mod context;
 mod counters;
 mod event_loop;
+mod fair_queue;
 mod group;
 mod host;
 mod identity;

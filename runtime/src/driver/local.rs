@@ -4,7 +4,7 @@
 
 use super::tasks::wake_here;
 use crate::mailbox::{Mailbox, SendError, may_be_held};
-use crate::request::{Limit, Request};
+use crate::request::Request;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::ptr;
@@ -53,11 +53,8 @@ pub(crate) fn is_own(mailbox: &Mailbox) -> bool {
 
 pub(crate) fn send(mailbox: &Mailbox, request: Request) -> Result<(), SendError> {
     let wakes = QUEUE.with_borrow_mut(|queue| {
-        if queue.requests.len() >= mailbox.capacity() {
-            return Err(SendError::Full(request, mailbox.overload(Limit::Mailbox)));
-        }
-        if !mailbox.has_room(queue.bytes, request.bytes()) {
-            return Err(SendError::Full(request, mailbox.overload(Limit::MailboxBytes)));
+        if let Some(limit) = mailbox.exceeded_limit(&request, queue.requests.len(), queue.bytes) {
+            return Err(SendError::Full(request, mailbox.overload(limit)));
         }
         queue.bytes += request.bytes();
         queue.others += usize::from(!may_be_held(&request));

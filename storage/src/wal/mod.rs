@@ -42,7 +42,7 @@ mod writes;
 #[allow(deprecated, reason = "a released name")]
 pub use crate::deprecated::carry;
 pub use crate::format::{BatchSeq, StoreId};
-pub use batch::StateChange;
+pub use batch::{Share, StateChange};
 pub use config::{WalConfig, WalConfigError};
 pub use copy::move_groups;
 pub(crate) use copy::{copy, copy_bytes};

@@ -267,7 +267,13 @@ pub(in crate::core) fn free_bytes_in_batch(cx: &Context, replicas: &ReplicaTable
 /// Whether every group may have `bytes` bytes of entries in one batch.
 #[inline]
 pub(in crate::core) fn fits_smallest_share(cx: &Context, bytes: usize) -> bool {
-    bytes <= usize::from(cx.config.turn_share) * UNIT_BYTES
+    bytes <= smallest_share_bytes(cx)
+}
+
+/// The bytes of entries that every group may have in one batch.
+#[inline]
+pub(in crate::core) fn smallest_share_bytes(cx: &Context) -> usize {
+    usize::from(cx.config.turn_share) * UNIT_BYTES
 }
 
 /// Charges a proposal to its group's share of the turn.

@@ -42,7 +42,7 @@ use crate::request::{Reply, Request};
 use crate::trace::Trace;
 use crate::wire::{PartialFrame, SharedEntries};
 use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
-use raftyard_storage::wal::{Recovered, Wal, WalError};
+use raftyard_storage::wal::{Recovered, Share, Wal, WalError};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,6 +94,8 @@ pub struct Core {
     durability: DurabilityChecks,
     following: Following,
     shutdowns: Vec<Reply<()>>,
+    /// Whether a shutdown waits only for the writes that the log has already started.
+    is_flushing: bool,
     pub(super) responses: Responses,
     /// When the next heartbeats are due.
     next_heartbeat: Instant,
@@ -123,7 +125,7 @@ impl Core {
     /// Like [`open`](Core::open), but calls `observe` before it opens each group.
     pub(crate) fn open_observed(
         config: CoreConfig,
-        wal: Wal,
+        mut wal: Wal,
         recovered: Recovered,
         machines: Arc<dyn StateMachineFactory>,
         (load, observe): (LoadSnapshot<'_>, &mut dyn FnMut(GroupId)),
@@ -135,6 +137,7 @@ impl Core {
             !config.raft.leases || wal.promise() >= config.raft.promise_after_restart(),
             "a promise is durable before peers rely on it"
         );
+        wal.select_share(Share::Immediate);
         let mut core = Core {
             admission: Admission::default(),
             leadership: Leadership::new(now),
@@ -148,6 +151,7 @@ impl Core {
             durability: DurabilityChecks::default(),
             following: Following::default(),
             shutdowns: Vec::new(),
+            is_flushing: false,
             responses: Responses::default(),
             snapshot_loader: SnapshotLoader::default(),
             next_heartbeat: now,
@@ -300,12 +304,12 @@ impl Core {
     /// start another turn soon.
     #[must_use]
     pub fn has_work(&self) -> bool {
-        let wait = !self.host.replicas.dirty.is_empty()
-            || self.admission.has_work()
-            || self.lifecycle.has_work(&self.host.replicas)
-            || self.snapshots.has_work();
-        let runs = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping);
-        let may_go_on = wait && self.host.log.wal.has_room() || self.can_poll_postponed();
+        let wal = &self.host.log.wal;
+        let runs = matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) && !self.is_flushing;
+        let may_go_on = self.can_poll()
+            || self.admission.has_work() && wal.has_room_in(Share::Entries)
+            || self.lifecycle.has_work(&self.host.replicas, wal)
+            || self.snapshots.has_work(wal);
         let has_requests = !self.queries.is_empty() || self.checks.has_work() || self.host.readers.has_work();
         runs && may_go_on || has_requests || self.calls.has_work()
     }

@@ -1,9 +1,10 @@
 //! Polls the replicas that have changed: adds their records to the batch, sends or holds their messages, and applies their
-//! committed entries.
+//! committed entries. A full batch delays only a replica's records, and never the other steps of a poll.
 
 use super::Core;
-use crate::core::admission::fairness::free_bytes_in_batch;
+use crate::core::admission::fairness::{free_bytes_in_batch, smallest_share_bytes};
 use crate::core::group::replica::Replica;
+use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::core::leadership::witness::hand_over_as_witness;
 use crate::core::log::disk::evict_applied;
@@ -12,7 +13,7 @@ use crate::core::operations::events::report_changes;
 use crate::core::operations::removal::report_former_member;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, Durability, Entry, NodeId, Outgoing, Persist, ReplicaId, Term};
-use raftyard_storage::wal::StateChange;
+use raftyard_storage::wal::{Share, StateChange};
 use std::time::Duration;
 
 /// Maximum size of the entries applied per group per turn. The rest follows in the next turn, so that other groups are not
@@ -32,24 +33,44 @@ pub(super) struct Turn {
     /// Recording and fetching entries do not change this.
     is_disk_full: bool,
     pub(super) allows_shortcuts: bool,
+    /// Whether the batch has space for any record of a group.
+    pub(super) has_room: bool,
 }
 
 impl Core {
     /// Spends the turn's cost budget on the groups that have waited longest.
     fn poll_postponed(&mut self, turn: &mut Turn) {
         for _ in 0..POLLED_MAX {
-            if turn.budget.is_zero() || !self.can_poll_postponed() {
-                break;
-            }
-            let slot = self.host.replicas.postponed.pop_front().expect("a postponed group exists");
+            let Some(slot) = self.host.replicas.postponed.pop_front_if(|_| !turn.budget.is_zero()) else { break };
             self.host.replicas[slot].postponed = false;
             self.poll_group(slot, turn);
         }
     }
 
-    pub(super) fn can_poll_postponed(&self) -> bool {
+    /// Gives the space in the batch to the groups that have waited for it.
+    #[cold]
+    fn poll_unrecorded(&mut self, turn: &mut Turn) {
+        for _ in 0..POLLED_MAX {
+            if !self.can_poll_unrecorded() {
+                break;
+            }
+            let slot = self.host.replicas.unrecorded.pop().expect("a group is waiting");
+            self.host.replicas[slot].waits_for_batch = false;
+            self.poll_group(slot, turn);
+        }
+    }
+
+    fn can_poll_unrecorded(&self) -> bool {
         let wal = &self.host.log.wal;
-        !self.host.replicas.postponed.is_empty() && (wal.is_confined() || wal.has_room())
+        !self.host.replicas.unrecorded.is_empty() && (wal.is_confined() || wal.has_room_in(Share::Entries))
+    }
+
+    /// Whether polling the groups in another turn could make progress.
+    pub(super) fn can_poll(&self) -> bool {
+        let (replicas, wal) = (&self.host.replicas, &self.host.log.wal);
+        // On a full disk, the groups whose records do not fit stay on the list of changed groups.
+        let has_changed = !replicas.dirty.is_empty() && (!wal.is_confined() || wal.has_room_in(Share::Entries));
+        has_changed || !replicas.postponed.is_empty() || self.can_poll_unrecorded()
     }
 
     #[inline(never)]
@@ -58,25 +79,23 @@ impl Core {
             budget: COST_MAX,
             is_disk_full: self.host.log.wal.is_full(),
             allows_shortcuts: self.allows_shortcuts(),
+            has_room: self.host.log.wal.has_room(),
         };
+        if !self.host.replicas.unrecorded.is_empty() {
+            self.poll_unrecorded(&mut turn);
+        }
         self.poll_postponed(&mut turn);
-        let mut polled = 0;
         let mut dirty = std::mem::take(&mut self.host.replicas.dirty);
-        // On a full disk, the batch may have no space for a long time. Groups that have nothing to record must not wait for it.
-        let cramped = self.host.log.wal.is_confined();
-        let count = if cramped || self.host.log.wal.has_room() { dirty.len().min(POLLED_MAX) } else { 0 };
-        'polls: for slots in dirty[..count].chunks(Self::PREFETCH_MAX) {
+        let polled = dirty.len().min(POLLED_MAX);
+        for slots in dirty[..polled].chunks(Self::PREFETCH_MAX) {
             if dirty.len() > 1 && self.host.replicas.prefetches() {
                 self.prefetch_polls(slots, dirty.len());
             }
             for &slot in slots {
-                if !cramped && self.host.log.wal.is_batch_full() {
-                    break 'polls;
-                }
+                turn.has_room &= !self.host.log.wal.is_batch_full();
                 if !self.poll_steady_group(slot, &mut turn) {
                     self.poll_group(slot, &mut turn);
                 }
-                polled += 1;
             }
         }
         dirty.drain(..polled);
@@ -270,8 +289,20 @@ impl Core {
                 return;
             }
         }
-        // The batch is full. The rest goes into the next one.
-        self.host.replicas.poll_again(&mut self.host.cx, &self.host.links, slot);
+        self.wait_for_space(slot);
+    }
+
+    /// Makes a replica wait for a later batch, because the current batch does not accept its next record.
+    #[cold]
+    fn wait_for_space(&mut self, slot: Slot) {
+        let Host { cx, replicas, log, links, .. } = &mut self.host;
+        if log.wal.is_confined() {
+            // A full disk may still have space for small records, so no group may wait behind another.
+            replicas.poll_again(cx, links, slot);
+        } else if !std::mem::replace(&mut replicas[slot].waits_for_batch, true) {
+            let bytes = replicas[slot].raft.bytes_to_persist(smallest_share_bytes(cx));
+            replicas.unrecorded.push(slot, bytes);
+        }
     }
 
     /// How many bytes of entries the batch accepts, or `None` if it does not accept the replica's next record.

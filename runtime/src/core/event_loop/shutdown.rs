@@ -91,11 +91,10 @@ impl Core {
         }
         let created = self.lifecycle.is_idle(&self.host.replicas) || cramped;
         let finished = || created && self.host.replicas.iter().all(|group| group.next_expiry().is_none());
-        if self.host.cx.phase == Phase::Stopping
+        self.is_flushing = self.host.cx.phase == Phase::Stopping
             && (cramped || !self.calls.is_forwarding(self.host.cx.now))
-            && finished()
-            && (self.host.log.wal.is_idle() || self.host.log.wal.awaits_room())
-        {
+            && finished();
+        if self.is_flushing && (self.host.log.wal.is_idle() || self.host.log.wal.awaits_room()) {
             self.host.cx.phase = Phase::Closing;
             self.snapshots.drop_all_snapshots(
                 &mut self.host.cx,

@@ -89,15 +89,14 @@ impl Core {
         }
     }
 
-    /// Takes a replica off the list of changed groups, and polls it. Returns false if the general poll must follow. If the turn allows the
-    /// shortcuts, the batch must have space for a record.
+    /// Takes a replica off the list of changed groups, and polls it. Returns false if the general poll must follow.
     #[inline(always)]
     pub(super) fn poll_steady_group(&mut self, slot: Slot, turn: &mut Turn) -> bool {
         let Host { cx, replicas, log, links, readers, .. } = &mut self.host;
         let mut changing = replicas.change(slot);
         changing.replica.dirty = false;
         let may_start = turn.allows_shortcuts && !turn.budget.is_zero();
-        if !may_start || !record_and_send(cx, log, links, &mut self.admission, slot, &mut changing) {
+        if !may_start || !record_and_send(cx, log, links, &mut self.admission, (slot, turn.has_room), &mut changing) {
             return false;
         }
         let replica = &mut *changing.replica;
@@ -151,14 +150,14 @@ impl Core {
 }
 
 /// Records the new entries of a steady replica, and sends or holds its messages. Returns false if the general poll
-/// must follow.
+/// must follow. `has_room` is whether the batch has space for a record.
 #[inline(always)]
 fn record_and_send(
     cx: &mut Context,
     log: &mut Log,
     links: &mut Links,
     admission: &mut Admission,
-    slot: Slot,
+    (slot, has_room): (Slot, bool),
     Changing { replica, recorded, .. }: &mut Changing<'_>,
 ) -> bool {
     if !replica.is_steady() {
@@ -181,7 +180,7 @@ fn record_and_send(
                 (left.len() + right.len(), bytes)
             }
         };
-        if links.checksums.covers_any(entries, bytes) {
+        if !has_room || links.checksums.covers_any(entries, bytes) {
             return false;
         }
         stored.entry_bytes += bytes as u64;

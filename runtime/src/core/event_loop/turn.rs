@@ -8,6 +8,7 @@ use crate::core::port::Notice;
 use crate::event::Event;
 use crate::request::Answer;
 use raftyard_raft::Instant;
+use raftyard_storage::wal::Share;
 use std::time::Duration;
 
 /// After this long without a batch the log writes an empty one, which proves that the previous batch is durable.
@@ -45,26 +46,9 @@ impl Core {
         self.host.watch.respond_to_status_requests(&mut self.host.cx);
         self.admission.serve_backlog(&mut self.host.admission_view());
         self.host.log.note_progress(&self.host.cx);
-        if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) {
-            self.host.log.record_losses();
-            self.host.links.retired.record(&mut self.host.log.wal);
-            self.lifecycle.record_restarts(&self.host.replicas, &mut self.host.log);
-            self.lifecycle.record_removals(&self.host.replicas, &mut self.host.log);
-            self.lifecycle.create_in_bulk(&mut self.host.creation_view());
-            self.lifecycle.record_creations(&self.host.replicas, &mut self.host.log);
-            self.leadership.begin_campaigns(&mut self.host.campaign_view());
-            if self.leadership.draining.has_work() {
-                let begun = self.leadership.draining.hand_over(&mut self.host.handover_view());
-                self.hold_proposals(self.host.cx.now, begun);
-            }
-            self.host.liveness().check_idle_groups();
-            for slot in self.snapshots.receive_snapshots(&mut self.host.receiving_view()) {
-                self.host.readers.note_applied(&self.host.replicas, slot);
-            }
-            self.poll_groups();
-            self.advance_moves();
-            self.lifecycle.respond_to_replacements(&self.host.replicas, &mut self.host.links.frames());
-            self.snapshots.compact_logs(&mut self.host.compaction_view());
+        // A shutdown must not wait for other leaders to stop sending entries.
+        if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) && !self.is_flushing {
+            self.run_steps_that_record();
             self.snapshots.send_snapshots(&mut self.host.sending_view());
             self.host.log.evict(&self.host.cx, &mut self.host.replicas);
             self.host.liveness().respond_to_requests();
@@ -82,7 +66,11 @@ impl Core {
         }
         let wal = &mut self.host.log.wal;
         let filling = wal.active_batch();
-        let defers = may_defer_write && self.host.cx.phase == Phase::Running && !wal.is_idle() && wal.has_room();
+        let defers = may_defer_write
+            && self.host.cx.phase == Phase::Running
+            && !wal.is_idle()
+            && wal.has_room()
+            && !wal.is_batch_full();
         if !defers {
             wal.submit();
         }
@@ -104,6 +92,38 @@ impl Core {
             tracer.note_turn_ended();
         }
         defers
+    }
+
+    /// Runs the steps of a turn that add records to the batch. Each step has its own share of the batch, so neither the entries
+    /// of groups nor another step can starve it.
+    #[inline(always)]
+    fn run_steps_that_record(&mut self) {
+        self.host.log.wal.select_share(Share::Replicas);
+        self.host.log.record_losses();
+        self.host.links.retired.record(&mut self.host.log.wal);
+        self.lifecycle.record_restarts(&self.host.replicas, &mut self.host.log);
+        self.lifecycle.record_removals(&self.host.replicas, &mut self.host.log);
+        self.host.log.wal.select_share(Share::Creations);
+        self.lifecycle.create_in_bulk(&mut self.host.creation_view());
+        self.lifecycle.record_creations(&self.host.replicas, &mut self.host.log);
+        self.leadership.begin_campaigns(&mut self.host.campaign_view());
+        if self.leadership.draining.has_work() {
+            let begun = self.leadership.draining.hand_over(&mut self.host.handover_view());
+            self.hold_proposals(self.host.cx.now, begun);
+        }
+        self.host.liveness().check_idle_groups();
+        self.host.log.wal.select_share(Share::ReceivedSnapshots);
+        for slot in self.snapshots.receive_snapshots(&mut self.host.receiving_view()) {
+            self.host.readers.note_applied(&self.host.replicas, slot);
+        }
+        self.host.log.wal.select_share(Share::Entries);
+        self.poll_groups();
+        self.host.log.wal.select_share(Share::Moves);
+        self.advance_moves();
+        self.lifecycle.respond_to_replacements(&self.host.replicas, &mut self.host.links.frames());
+        self.host.log.wal.select_share(Share::Compactions);
+        self.snapshots.compact_logs(&mut self.host.compaction_view());
+        self.host.log.wal.select_share(Share::Immediate);
     }
 
     /// Continues everything that waited for a batch that is now durable.

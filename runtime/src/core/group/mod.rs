@@ -15,6 +15,7 @@ mod scheduling;
 pub(super) mod state;
 
 use crate::core::context::Context;
+use crate::core::fair_queue::FairQueue;
 use crate::core::ids::Slot;
 use crate::core::machine::engine::EngineCell;
 use crate::event::Event;
@@ -69,6 +70,8 @@ pub(super) struct ReplicaTable {
     pub(super) dirty: Vec<Slot>,
     /// Groups whose costly commands or reads wait for the budget of a later turn; each at most once.
     pub(super) postponed: VecDeque<Slot>,
+    /// Groups whose records wait for space in a batch of the log; each at most once.
+    pub(super) unrecorded: FairQueue<Slot>,
     /// The deadlines of the slots, including stale ones. See `scheduling`.
     deadlines: BinaryHeap<Reverse<(Instant, Slot)>>,
     /// Groups that have just failed, and whose state the other components of the core have yet to drop.
@@ -147,6 +150,7 @@ impl ReplicaTable {
         after.dirty = std::mem::take(&mut before.dirty);
         after.watched = std::mem::take(&mut before.watched);
         after.postponed = std::mem::take(&mut before.postponed);
+        after.waits_for_batch = std::mem::take(&mut before.waits_for_batch);
         after.waits_to_campaign = std::mem::take(&mut before.waits_to_campaign);
         after.coalescing.listed = std::mem::take(&mut before.coalescing).listed;
         before

@@ -69,6 +69,8 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) dirty: bool,
     /// Whether it is on the core's list of groups that wait for the budget of a later turn.
     pub(in crate::core) postponed: bool,
+    /// Whether it is in the core's queue of groups that wait for space in a batch.
+    pub(in crate::core) waits_for_batch: bool,
     /// Whether it is on the core's list of replicas whose apply progress is sampled.
     pub(in crate::core) watched: bool,
     /// How much of its share of this turn the group has used, in units.
@@ -128,6 +130,7 @@ impl Replica {
             scheduled: Instant::NEVER,
             dirty: false,
             postponed: false,
+            waits_for_batch: false,
             watched: false,
             share_used: 0,
             waits_to_campaign: false,

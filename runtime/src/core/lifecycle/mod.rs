@@ -26,7 +26,7 @@ use failure::Failures;
 use former_members::FailedReplicas;
 use opening::Openings;
 use raftyard_raft::GroupId;
-use raftyard_storage::wal::Wal;
+use raftyard_storage::wal::{Share, Wal};
 use recreation::Recreation;
 use replacement::PendingRequest;
 use rereplication::PendingDiscards;
@@ -76,10 +76,11 @@ pub(super) struct DepartureView<'a> {
 }
 
 impl Lifecycle {
-    /// Whether a bulk creation or a move is waiting for space in the log.
-    pub(super) fn has_work(&self, groups: &ReplicaTable) -> bool {
+    /// Whether another turn could continue a bulk creation or a move.
+    pub(super) fn has_work(&self, groups: &ReplicaTable, wal: &Wal) -> bool {
         let waits = self.creations.is_empty() && self.openings.len() > 0;
-        self.bulk.has_work() && !waits || self.moves.has_work(groups)
+        self.bulk.has_work() && !waits && wal.has_room_in(Share::Creations)
+            || self.moves.has_work(groups) && wal.has_room_in(Share::Moves)
     }
 
     /// Whether no group is being created or moved, and no caller waits for an engine to delete its data.

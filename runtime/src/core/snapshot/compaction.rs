@@ -21,12 +21,10 @@ use crate::core::transport::handles::SnapshotControl;
 use crate::request::{Answer, CompactError, Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
-use raftyard_storage::wal::{BatchSeq, StateChange, Wal};
+use raftyard_storage::wal::{BatchSeq, Share, StateChange, Wal};
 
 /// Maximum number of groups whose logs are checked or compacted per turn.
 const COMPACTIONS_MAX: u32 = 256;
-/// Maximum number of additional times per turn that snapshots are saved to free their slots for more groups.
-const SAVES_MAX: u32 = 8;
 /// Maximum number of pending compaction requests.
 const REQUESTS_MAX: usize = 1024;
 
@@ -86,17 +84,17 @@ impl Snapshots {
         }
         self.sweep_floors(&mut view.narrow());
         self.serve_requests(view);
-        let (room, mut saves) = (view.wal.room_bytes(), 0);
-        self.save_snapshots(view);
+        if self.saving.is_empty() && self.compactions.is_empty() {
+            return;
+        }
+        // Saving a snapshot must keep up with the entries, or the logs would grow faster than they are compacted.
+        let mut budget = TURN_BYTES_MAX.max(view.wal.batch_bytes_of(Share::Entries));
+        let mut frees_slots =
+            self.save_snapshots(view, &mut budget) || self.saving.len() < view.cx.config.snapshots_max;
         for _ in 0..self.compactions.len().min(COMPACTIONS_MAX as usize) {
-            // With many groups, entries expire in more groups per turn than there are slots for their small snapshots.
-            if self.saving.len() >= view.cx.config.snapshots_max
-                && saves < SAVES_MAX
-                && self.compactions.front().is_some_and(|slot| view.replicas[*slot].stored.has_expired)
-                && room.saturating_sub(view.wal.room_bytes()) < TURN_BYTES_MAX / 2
-            {
-                saves += 1;
-                self.save_snapshots(view);
+            // With many groups, more logs become due per turn than there are slots for their small snapshots.
+            if frees_slots && self.saving.len() >= view.cx.config.snapshots_max {
+                frees_slots = self.save_snapshots(view, &mut budget);
             }
             if !view.wal.has_room_for(0) {
                 return;

@@ -23,6 +23,7 @@ use expiry::Expiry;
 use exporting::Export;
 use importing::Imports;
 use raftyard_raft::Instant;
+use raftyard_storage::wal::{Share, Wal};
 use receiving::Receiving;
 use saving::{CompactionRequest, Saving};
 use sending::Sending;
@@ -85,8 +86,9 @@ impl Snapshots {
     }
 
     /// Whether a snapshot is waiting for space in the log.
-    pub(super) fn has_work(&self) -> bool {
-        self.saving.iter().any(Saving::has_work) || self.receiving.needs_batch_space()
+    pub(super) fn has_work(&self, wal: &Wal) -> bool {
+        self.saving.iter().any(Saving::has_work) && wal.has_room_in(Share::SavedSnapshots)
+            || self.receiving.needs_batch_space() && wal.has_room_in(Share::ReceivedSnapshots)
     }
 
     /// Whether a move of a replica has to wait for a snapshot that is being saved, received or exported.

@@ -17,9 +17,9 @@ use crate::request::{Answer, CompactError, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, ReplicaId};
-use raftyard_storage::wal::Wal;
+use raftyard_storage::wal::{Share, Wal};
 
-/// Maximum number of snapshot bytes recorded per turn. They share the batch with proposals.
+/// Maximum number of snapshot bytes recorded per turn. A turn may save more if the batch has more bytes of entries.
 pub(super) const TURN_BYTES_MAX: usize = 256 << 10;
 /// Maximum size of a chunk, in the log and on the wire.
 pub(super) const CHUNK_BYTES_MAX: usize = 64 << 10;
@@ -150,11 +150,11 @@ impl Snapshots {
         true
     }
 
-    /// Records more of each snapshot until the batch is full.
-    pub(super) fn save_snapshots(&mut self, view: &mut CompactionView<'_>) {
-        let mut budget = TURN_BYTES_MAX;
+    /// Records more of each snapshot, until their share of the batch or `budget` bytes are used up. Returns whether a save has ended.
+    pub(super) fn save_snapshots(&mut self, view: &mut CompactionView<'_>, budget: &mut usize) -> bool {
+        let (count, selected) = (self.saving.len(), view.wal.select_share(Share::SavedSnapshots));
         for mut saving in std::mem::take(&mut self.saving) {
-            match record_chunks(view.cx, view.wal, &mut saving, &mut budget) {
+            match record_chunks(view.cx, view.wal, &mut saving, budget) {
                 Ok(false) if saving.progress_at.after(view.cx.config.snapshot_timeout) <= view.cx.now => {
                     tracing::warn!(group = %saving.group, "the state machine returned no snapshot data within snapshot_timeout");
                     self.stalls.insert(view.cx, view.replicas, saving.slot);
@@ -171,6 +171,8 @@ impl Snapshots {
                 }
             }
         }
+        view.wal.select_share(selected);
+        self.saving.len() < count
     }
 
     /// Called when all chunks are recorded. Writes the record that makes the snapshot current and advances the log's base.

@@ -1,8 +1,10 @@
 //! The active batch, which collects records until it is written. A record is added either completely or not at all.
 //!
-//! [`Space`] decides whether the batch accepts a record. [`Recorder`] adds the record and applies it to the index.
+//! [`Space`] decides whether the batch accepts a record, and `shares` guarantees each kind of work a part of the batch.
+//! [`Recorder`] adds the record and applies it to the index.
 
 mod recorder;
+mod shares;
 mod space;
 mod state_change;
 
@@ -16,6 +18,8 @@ use crate::wal::config::WalConfig;
 use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location, Slot, Touched, Tracked};
 use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
 pub(super) use recorder::Recorder;
+pub use shares::Share;
+use shares::{Amount, Shares};
 pub(super) use space::Space;
 pub use state_change::StateChange;
 use std::ops::Range;
@@ -31,6 +35,7 @@ pub(super) struct ActiveBatch {
     /// The checksum of the previous batch.
     previous_checksum: u32,
     content: Content,
+    shares: Shares,
     /// The groups that this batch touches, without duplicates. The next batch starts with their echoes.
     touched: Vec<Touched>,
     /// The slot and first index of each record with entries, except for the records that `touched` lists. The index
@@ -49,6 +54,7 @@ impl ActiveBatch {
             sequence: last.next(),
             previous_checksum: checksum,
             content: Content::empty(),
+            shares: Shares::default(),
             touched: Vec::new(),
             entries: Vec::new(),
             chunks: Vec::new(),
@@ -80,6 +86,27 @@ impl ActiveBatch {
     #[inline]
     pub(super) fn is_full(&self, config: &WalConfig) -> bool {
         self.records_len() >= config.batch_bytes_max || self.record_count() as usize >= config.batch_groups_max
+    }
+
+    /// Charges later records to `share`, and returns the previous selection.
+    #[inline]
+    pub(super) fn select_share(&mut self, share: Share) -> Share {
+        self.shares.select(share, self.amount())
+    }
+
+    /// Returns the size of the records that were charged to `share`.
+    pub(super) fn bytes_of(&self, share: Share) -> usize {
+        self.shares.used_by(share, self.amount()).bytes
+    }
+
+    /// Returns the unused bytes of the guaranteed part of `share`, or of the selected share.
+    fn share_bytes_left(&self, share: Option<Share>, config: &WalConfig) -> usize {
+        self.shares.bytes_left(share.unwrap_or(self.shares.selected()), self.amount(), config)
+    }
+
+    #[inline]
+    fn amount(&self) -> Amount {
+        Amount { bytes: self.records_len(), records: self.record_count() as usize }
     }
 
     /// Returns the total size of the records in bytes.
@@ -179,6 +206,7 @@ impl ActiveBatch {
             std::mem::replace(&mut self.content, Content::new(buffer, self.touched.len()));
         index.locate_and_echo(&self.touched, segment, offset, self.content.echoes_mut());
         self.touched.clear();
+        self.shares.reset();
         finished.pad_to_block();
         self.previous_checksum = seal_with_records(&mut finished, header, seed, offset.into(), &long);
         self.sequence = self.sequence.next();
@@ -188,6 +216,7 @@ impl ActiveBatch {
     /// Discards the records after the log has failed.
     pub(super) fn clear(&mut self) {
         self.content = Content::empty();
+        self.shares.reset();
     }
 }
 

@@ -4,10 +4,11 @@
 //! segment. The batch can therefore always be written, votes and terms can still be recorded for a long time, and the
 //! log can be shut down.
 
-use super::{ActiveBatch, padded};
+use super::{ActiveBatch, Share, padded};
 use crate::format::record::{ENTRY_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES_MAX};
 use crate::io::BLOCK_BYTES;
 use crate::wal::config::WalConfig;
+use raftyard_raft::planted::{Bug, planted};
 
 /// The space in the last segment that checkpoints and rewritten records leave free for votes.
 const VOTES_BYTES: usize = 32 << 10;
@@ -25,11 +26,17 @@ pub(crate) struct Space<'a> {
 }
 
 impl Space<'_> {
-    /// Returns whether the batch accepts another record with `entry_bytes` bytes of entries.
+    /// Returns whether the batch accepts another record of the selected share, with `entry_bytes` bytes of entries.
     #[inline(always)]
     pub(crate) fn accepts(&self, batch: &ActiveBatch, entry_bytes: usize) -> bool {
+        self.accepts_in(batch, None, entry_bytes)
+    }
+
+    /// Like [`accepts`](Space::accepts), for `share` if that is given.
+    #[inline(always)]
+    pub(crate) fn accepts_in(&self, batch: &ActiveBatch, share: Option<Share>, entry_bytes: usize) -> bool {
         self.accepts_records
-            && !batch.is_full(self.config)
+            && (!batch.is_full(self.config) || self.bytes_beyond_limit(batch, share) > 0)
             && (!self.is_confined
                 || entry_bytes + ENTRY_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES_MAX <= self.bytes_left(batch))
     }
@@ -37,11 +44,25 @@ impl Space<'_> {
     /// Returns how many bytes of entries the next record may have.
     #[inline(always)]
     pub(crate) fn entry_bytes_left(&self, batch: &ActiveBatch) -> usize {
-        if self.accepts(batch, 0) {
-            (self.config.batch_bytes_max - batch.records_len()).min(self.bytes_left(batch))
-        } else {
-            0
+        if !self.accepts(batch, 0) {
+            return 0;
         }
+        let left = match batch.is_full(self.config) {
+            false => self.config.batch_bytes_max - batch.records_len(),
+            true => self.bytes_beyond_limit(batch, None),
+        };
+        left.min(self.bytes_left(batch))
+    }
+
+    /// Returns how many bytes a share may add to a full batch. The shares must leave the batch short enough for a segment. One
+    /// record may still exceed that length, in which case the log prepares a longer segment.
+    #[cold]
+    fn bytes_beyond_limit(&self, batch: &ActiveBatch, share: Option<Share>) -> usize {
+        if planted(Bug::MaintenanceStarved) {
+            return 0;
+        }
+        let in_segment = self.config.batch_bytes_hard_max().saturating_sub(batch.len() + RECORD_OVERHEAD_BYTES_MAX);
+        batch.share_bytes_left(share, self.config).min(in_segment)
     }
 
     /// Returns how many bytes checkpoints and rewritten records may add to the batch. They must leave space for votes.

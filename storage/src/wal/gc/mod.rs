@@ -49,6 +49,8 @@ pub(super) struct GarbageCollection {
     retired: VecDeque<(u32, BatchSeq)>,
     /// The number of bytes that may currently be read.
     budget: u64,
+    /// The budget that the last batch has added.
+    earned: u64,
     /// The size of the log's internal records in the active batch: rewritten records and checkpoints. They do not add
     /// to the budget, because an idle log would otherwise keep rewriting itself forever.
     internal_bytes: u64,
@@ -107,8 +109,8 @@ impl GarbageCollection {
     pub(super) fn handle_written(&mut self, bytes: u64, records: u64) {
         let internal_bytes = std::mem::take(&mut self.internal_bytes);
         let others = if internal_bytes < records { bytes - internal_bytes } else { 0 };
-        let earned = PACE * others;
-        self.budget = (self.budget + earned).min(earned.max(BURST_BYTES));
+        self.earned = PACE * others;
+        self.budget = (self.budget + self.earned).min(self.earned.max(BURST_BYTES));
     }
 
     /// Whether another batch would free a segment, even one without records.
@@ -157,7 +159,7 @@ impl GarbageCollection {
             if !relocation.has_space() {
                 break;
             }
-            match rewrite.step(relocation, conditions.released, conditions.space.config) {
+            match rewrite.step(relocation, conditions.released, self.earned, conditions.space.config) {
                 Step::Scanned(bytes) => self.budget = self.budget.saturating_sub(bytes),
                 Step::Read(span) => return Next::Read(span),
                 Step::Wait => break,

@@ -18,6 +18,9 @@ use raftyard_raft::planted::{Bug, planted};
 /// The number of bytes of a segment that are held in memory. A larger window allows more records to be merged. A batch
 /// that exceeds the window is held in full. The window is read in chunks, because one large read would delay the next
 /// batch.
+///
+/// A saturated disk may complete only one read per batch. If the log writes large batches, the chunks and the window therefore
+/// grow to the number of bytes that must be scanned per batch.
 const WINDOW_BYTES: u64 = 4 << 20;
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// Unreadable data counts as lost after this many attempts. Between two attempts, a batch must have become durable,
@@ -37,6 +40,8 @@ pub(super) struct Rewrite {
     /// have.
     window_end: u64,
     wanted: u64,
+    /// The number of bytes that must be scanned per batch, as a multiple of the block size.
+    pace_bytes: u64,
     /// The length of the chunk that is being read.
     chunk_len: u64,
     window: AlignedBuf,
@@ -75,6 +80,7 @@ impl Rewrite {
             window_offset: 0,
             window_end: 0,
             wanted: 0,
+            pace_bytes: 0,
             chunk_len: 0,
             window: AlignedBuf::new(),
             reading: false,
@@ -134,8 +140,15 @@ impl Rewrite {
         holds.then_some(record.entries)
     }
 
-    /// Rewrites the next batch of the segment, or some of its records.
-    pub(super) fn step(&mut self, relocation: &mut Relocation<'_, '_>, released: BatchSeq, config: &WalConfig) -> Step {
+    /// Rewrites the next batch of the segment, or some of its records. The scan should advance by `pace_bytes` per written batch.
+    pub(super) fn step(
+        &mut self,
+        relocation: &mut Relocation<'_, '_>,
+        released: BatchSeq,
+        pace_bytes: u64,
+        config: &WalConfig,
+    ) -> Step {
+        self.pace_bytes = pace_bytes.next_multiple_of(BLOCK);
         if self.failed_at.is_some_and(|refused| released <= refused) {
             return Step::Wait;
         }
@@ -193,7 +206,8 @@ impl Rewrite {
 
     /// Starts a new window of at least `bytes` bytes at the current offset. Returns its first chunk.
     fn start_window(&mut self, bytes: u64, config: &WalConfig) -> Span {
-        let len = if self.at < self.blockwise_upto { bytes } else { bytes.max(WINDOW_BYTES) }.min(self.bytes - self.at);
+        let usual = WINDOW_BYTES.max(self.pace_bytes);
+        let len = if self.at < self.blockwise_upto { bytes } else { bytes.max(usual) }.min(self.bytes - self.at);
         self.window.clear();
         (self.window_offset, self.window_end, self.wanted) = (self.at, self.at + len, bytes);
         self.next_chunk(config)
@@ -202,7 +216,7 @@ impl Rewrite {
     /// Returns the next chunk of the window, which the caller must read.
     fn next_chunk(&mut self, config: &WalConfig) -> Span {
         let offset = self.window_offset + self.window.len() as u64;
-        self.chunk_len = config.zero_chunk_bytes.min(self.window_end - offset);
+        self.chunk_len = config.zero_chunk_bytes.max(self.pace_bytes).min(self.window_end - offset);
         self.reading = true;
         Span { segment: self.segment, offset, len: self.chunk_len }
     }

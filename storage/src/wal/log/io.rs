@@ -6,7 +6,7 @@ use crate::aligned::AlignedBuf;
 use crate::format::BatchSeq;
 use crate::format::segment::BatchPlace;
 use crate::io::{FilePath, IoId, IoOp, IoOutput, IoResult};
-use crate::wal::batch::{Recorder, padded};
+use crate::wal::batch::{Recorder, Share, padded};
 use crate::wal::checkpoint;
 use crate::wal::error::WalFailure;
 use crate::wal::fetch::{FetchId, Fetched, Fetches, Source, Target};
@@ -304,6 +304,12 @@ impl Wal {
 
     /// Continues rewriting the oldest segments, if that is due.
     fn advance_gc(&mut self) {
+        let selected = self.batch.select_share(Share::Rewrites);
+        self.rewrite_segments();
+        self.batch.select_share(selected);
+    }
+
+    fn rewrite_segments(&mut self) {
         while !self.is_closing() && self.failure.is_none() {
             let conditions = gc::Conditions {
                 space: self.space(&self.config),

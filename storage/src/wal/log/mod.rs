@@ -17,7 +17,7 @@ mod records;
 
 use crate::format::BatchSeq;
 use crate::io::{FilePath, WalId};
-use crate::wal::batch::{ActiveBatch, Space};
+use crate::wal::batch::{ActiveBatch, Share, Space};
 use crate::wal::checkpoint::Checkpoints;
 use crate::wal::config::WalConfig;
 use crate::wal::error::WalFailure;
@@ -142,6 +142,29 @@ impl Wal {
 
 /// Space in the active batch and on the disk.
 impl Wal {
+    /// Charges the following records to `share`, until another share is selected. Returns the previous selection, which is
+    /// [`Share::Entries`] at first.
+    ///
+    /// A full batch still accepts the records of a share until they are as large as the batch's entries, or as an eighth of a
+    /// batch if that is more. [`Wal::has_room`], [`Wal::has_room_for`] and [`Wal::room_bytes`] refer to the selected share.
+    #[inline]
+    pub fn select_share(&mut self, share: Share) -> Share {
+        self.batch.select_share(share)
+    }
+
+    /// Returns the size in bytes of the records in the active batch that were charged to `share`.
+    #[must_use]
+    pub fn batch_bytes_of(&self, share: Share) -> usize {
+        self.batch.bytes_of(share)
+    }
+
+    /// Like [`Wal::has_room`], for a share that need not be selected.
+    #[inline]
+    #[must_use]
+    pub fn has_room_in(&self, share: Share) -> bool {
+        self.space(&self.config).accepts_in(&self.batch, Some(share), self.config.entry_bytes_max)
+    }
+
     /// Returns whether the active batch accepts another record. The limits on bytes and records are soft.
     ///
     /// The result is false while a checkpoint needs a whole batch. It is permanently false after the log has failed. For a
