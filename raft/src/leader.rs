@@ -6,11 +6,12 @@
 use crate::configuration::{Configuration, median};
 use crate::fetch::{self, Purpose};
 use crate::log::{Log, prefix};
+use crate::pacing::{Channel, Offer, Pace};
 use crate::planted::{Bug, planted};
 use crate::progress::{Mode, Progress};
 use crate::raft::{Raft, Rare, State};
 use crate::settings::Settings;
-use crate::types::{Entry, Instant, LogIndex, LogPosition, ReplicaId};
+use crate::types::{Entry, Instant, LogIndex, LogPosition, Member, ReplicaId};
 use alloc::boxed::Box;
 
 /// The state that only a leader has.
@@ -49,6 +50,7 @@ pub(crate) enum Next {
         slot: usize,
         previous: LogIndex,
         last: LogIndex,
+        channel: Channel,
     },
     TimeoutNow {
         slot: usize,
@@ -89,6 +91,7 @@ impl Leadership {
         (log, rare): (&Log, Option<&Rare>),
         commit: LogIndex,
         settings: &Settings,
+        mut pace: impl FnMut(&Offer) -> Pace,
     ) -> Option<Next> {
         for (i, peer) in self.peers.iter_mut().enumerate() {
             let slot = if own.is_some_and(|own| i >= usize::from(own)) { i + 1 } else { i };
@@ -106,18 +109,27 @@ impl Leadership {
                 return Some(Next::Snapshot { slot });
             }
             if peer.probe && (!is_compacted || peer.mode == Mode::Snapshot) {
-                peer.sent_probe();
                 let previous = previous.max(log.base().index);
-                return Some(Next::Append { slot, previous, last: previous });
+                return Some(Next::Append { slot, previous, last: previous, channel: peer.sent_probe() });
             }
             if peer.next <= log.last_index() && peer.may_send(settings) {
-                if peer.next > log.floor().index {
-                    let (last, bytes) = log.prefix(peer.next, log.last_index(), settings.append_bytes_max);
-                    peer.sent(last, bytes);
-                    return Some(Next::Append { slot, previous, last });
-                }
-                if let Some(last) = send_paged(peer, members.members()[slot].replica, (log, rare), settings) {
-                    return Some(Next::Append { slot, previous, last });
+                let to = members.members()[slot];
+                let entries = if peer.next > log.floor().index {
+                    Some(log.prefix(peer.next, log.last_index(), settings.append_bytes_max))
+                } else if peer.mode == Mode::Replicate {
+                    fetched_prefix(peer, to, (log, rare), settings)
+                } else {
+                    // The match point is first probed with empty appends, so that no entry is read before it is known to be needed.
+                    return Some(Next::Append { slot, previous, last: previous, channel: peer.sent_probe() });
+                };
+                match entries.map(|(last, bytes)| (last, bytes, pace(&peer.offer(to, bytes)))) {
+                    Some((last, bytes, Pace::Send(channel))) => {
+                        peer.set_channel(channel);
+                        peer.sent(last, bytes);
+                        return Some(Next::Append { slot, previous, last, channel });
+                    }
+                    Some((_, _, Pace::Pause)) => drop(peer.set_paused(true)),
+                    Some((_, _, Pace::Later)) | None => {}
                 }
             }
             // The log may have grown since the request was queued, by the entry that leaves a joint configuration. The peer would
@@ -163,24 +175,17 @@ impl Leadership {
     }
 }
 
-/// Plans an append for a peer that needs entries which are only on disk, using the entries that were fetched for it. The match
-/// point is first probed with empty appends, so that no entry is read before it is known to be needed. Returns the last index of
-/// the append, or `None` if the entries have not been fetched yet.
+/// Plans an append for a peer that needs entries which are only on disk. Returns the last index and the size of the append, or
+/// `None` if the entries have not been fetched yet.
 #[cold]
-fn send_paged(
-    peer: &mut Progress,
-    replica: ReplicaId,
+fn fetched_prefix(
+    peer: &Progress,
+    to: Member,
     (log, rare): (&Log, Option<&Rare>),
     settings: &Settings,
-) -> Option<LogIndex> {
-    if peer.mode != Mode::Replicate {
-        peer.sent_probe();
-        return Some(peer.next.previous());
-    }
-    let entries = fetch::held(&rare?.pages, Purpose::Append(replica), log.generation(), peer.next)?;
-    let (last, bytes) = prefix(entries.iter(), peer.next, settings.append_bytes_max);
-    peer.sent(last, bytes);
-    Some(last)
+) -> Option<(LogIndex, usize)> {
+    let entries = fetch::held(&rare?.pages, Purpose::Append(to.replica), log.generation(), peer.next)?;
+    Some(prefix(entries.iter(), peer.next, settings.append_bytes_max))
 }
 
 fn peer_index(own: Option<usize>, slot: usize) -> Option<usize> {

@@ -25,6 +25,7 @@ mod log;
 mod membership;
 mod message;
 mod output;
+mod pacing;
 #[doc(hidden)]
 pub mod planted;
 mod prefetch;
@@ -51,6 +52,7 @@ pub use limit::DiskLoss;
 pub use membership::{ChangeError, ForceError};
 pub use message::{Body, Durability, Entries, Message, Outgoing, Sender};
 pub use output::{Persist, Receipt};
+pub use pacing::{Channel, Offer, Pace};
 pub use prefetch::Viewer;
 pub use raft::{ProposeError, Raft};
 pub use reads::{ReadError, ReadState, ReadTicket};

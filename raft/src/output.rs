@@ -8,6 +8,7 @@ use crate::flags::Flag;
 use crate::leader::Next;
 use crate::limit::DiskLoss;
 use crate::message::{Body, Durability, Entries, Message, Outgoing};
+use crate::pacing::{Channel, Offer, Pace};
 use crate::raft::{Raft, State};
 use crate::restore::Base;
 use crate::types::{HardState, Instant, LogIndex, LogPosition, Member, Term};
@@ -131,7 +132,14 @@ impl Raft {
     /// that it depends on.
     #[inline(always)]
     pub fn poll_message(&mut self) -> Option<Outgoing<'_>> {
-        if self.may_send() { self.next_message() } else { None }
+        self.poll_message_paced(|_| Pace::Send(Channel::Express)).map(|(outgoing, _)| outgoing)
+    }
+
+    /// Like [`poll_message`](Raft::poll_message), but asks `pace` before each append that has entries, and also returns the
+    /// channel that the message must use.
+    #[inline(always)]
+    pub fn poll_message_paced(&mut self, pace: impl FnMut(&Offer) -> Pace) -> Option<(Outgoing<'_>, Channel)> {
+        if self.may_send() { self.next_message(pace) } else { None }
     }
 
     /// Returns whether [`poll_message`](Raft::poll_message) may return something. There can be false positives.
@@ -154,21 +162,23 @@ impl Raft {
     }
 
     #[inline(always)]
-    fn next_message(&mut self) -> Option<Outgoing<'_>> {
+    fn next_message(&mut self, pace: impl FnMut(&Offer) -> Pace) -> Option<(Outgoing<'_>, Channel)> {
         if let State::Leader(leadership) = &mut self.state
             && let Some(next) = leadership.next(
                 (self.slot, &self.configuration),
                 (&self.log, self.rare.as_deref()),
                 self.commit,
                 &self.settings,
+                pace,
             )
         {
-            return Some(self.form(next));
+            let channel = if let Next::Append { channel, .. } = next { channel } else { Channel::Express };
+            return Some((self.form(next), channel));
         }
         let only_acknowledges = self.rare.is_none() && matches!(self.state, State::Follower(_));
         let (to, durability, term, body) =
             if only_acknowledges { self.next_reply_to_leader() } else { self.next_draft() }?;
-        Some(self.outgoing(to, durability, term, body))
+        Some((self.outgoing(to, durability, term, body), Channel::Express))
     }
 
     #[inline(never)]
@@ -392,7 +402,7 @@ impl Raft {
     fn form(&self, next: Next) -> Outgoing<'_> {
         let (slot, body) = match next {
             Next::Heartbeat { slot, commit, sent } => (slot, Body::Heartbeat { commit, sent }),
-            Next::Append { slot, previous, last } => {
+            Next::Append { slot, previous, last, .. } => {
                 let paged = last > previous && last <= self.log.floor().index;
                 let entries = match paged {
                     true => self.fetched(self.configuration.members()[slot].replica, previous, last),

@@ -1,8 +1,9 @@
 //! Tracks a leader's view of one peer's log, and the flow control for that peer.
 
 use crate::inflight::{Inflight, Recent};
+use crate::pacing::{Channel, Offer};
 use crate::settings::Settings;
-use crate::types::{Instant, LogIndex};
+use crate::types::{Instant, LogIndex, Member};
 use alloc::boxed::Box;
 
 /// How a leader sends to a peer.
@@ -31,6 +32,10 @@ const HELD: u8 = 1 << 3;
 const SILENT: u8 = 1 << 4;
 /// A request to campaign is owed.
 const TIMEOUT_NOW: u8 = 1 << 5;
+/// The last append was sent over the bulk channel.
+const BULK: u8 = 1 << 6;
+/// The caller has paused the entries for this peer.
+const PAUSED: u8 = 1 << 7;
 
 /// What a leader knows of one peer.
 #[derive(Debug)]
@@ -45,7 +50,7 @@ pub(crate) struct Progress {
     pub(crate) heartbeat: bool,
     /// An empty append is owed, to find out which entries have arrived.
     pub(crate) probe: bool,
-    /// The flags from `PROMISES` to `TIMEOUT_NOW`. They share one byte, because a leader stores them for every peer.
+    /// The flags from `PROMISES` to `PAUSED`. They share one byte, because a leader stores them for every peer.
     marks: u8,
     /// The send time of the last heartbeat that the peer acknowledged.
     pub(crate) acked: Instant,
@@ -82,14 +87,48 @@ impl Progress {
     #[inline]
     pub(crate) fn may_send(&self, settings: &Settings) -> bool {
         match self.mode {
+            _ if self.marks & PAUSED != 0 => false,
             Mode::Probe { outstanding } => !outstanding,
             Mode::Replicate if self.inflight.is_none() && self.recent.is_empty() => true,
             Mode::Replicate => {
-                let (appends, bytes) = self.inflight.as_ref().map_or(self.recent.usage(), |all| all.usage());
+                let (appends, bytes) = self.in_flight();
                 appends < settings.inflight_appends_max && bytes < settings.inflight_bytes_max
             }
             Mode::Snapshot => false,
         }
+    }
+
+    /// The number and the size of the pipelined appends in flight.
+    #[inline(always)]
+    fn in_flight(&self) -> (usize, usize) {
+        self.inflight.as_ref().map_or(self.recent.usage(), |all| all.usage())
+    }
+
+    /// Describes the next append to this peer, which has `bytes` bytes of entries.
+    #[inline(always)]
+    pub(crate) fn offer(&self, to: Member, bytes: usize) -> Offer {
+        if self.inflight.is_none() && self.recent.is_empty() {
+            return Offer { to, bytes, in_flight_bytes: 0, in_flight_on: None };
+        }
+        let (appends, in_flight_bytes) = self.in_flight();
+        Offer { to, bytes, in_flight_bytes, in_flight_on: (appends > 0).then(|| self.last_channel()) }
+    }
+
+    #[inline(always)]
+    const fn last_channel(&self) -> Channel {
+        if self.marks & BULK != 0 { Channel::Bulk } else { Channel::Express }
+    }
+
+    #[inline(always)]
+    pub(crate) fn set_channel(&mut self, channel: Channel) {
+        self.mark(BULK, channel == Channel::Bulk);
+    }
+
+    /// Returns whether the entries were paused before.
+    pub(crate) const fn set_paused(&mut self, is_paused: bool) -> bool {
+        let was_paused = self.marks & PAUSED != 0;
+        self.mark(PAUSED, is_paused);
+        was_paused
     }
 
     /// Records that an append up to `last` is sent.
@@ -109,12 +148,16 @@ impl Progress {
         }
     }
 
-    /// Records that an empty append is sent.
-    pub(crate) fn sent_probe(&mut self) {
+    /// Records that an empty append is sent, and returns its channel. It must not overtake the appends in flight.
+    pub(crate) fn sent_probe(&mut self) -> Channel {
         self.probe = false;
+        if self.in_flight().0 == 0 && self.mode != (Mode::Probe { outstanding: true }) {
+            self.set_channel(Channel::Express);
+        }
         if let Mode::Probe { outstanding } = &mut self.mode {
             *outstanding = true;
         }
+        self.last_channel()
     }
 
     /// Records that a snapshot up to `index` is sent.

@@ -6,6 +6,7 @@
 use crate::flags::Flag;
 use crate::message::{Body, Entries, Message, Sender};
 use crate::output::Receipt;
+use crate::pacing::{Channel, Offer};
 use crate::progress::Mode;
 use crate::raft::{NO_REPLICA, Raft, State};
 use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member, NodeId};
@@ -139,6 +140,14 @@ impl Steady<'_> {
     #[must_use]
     #[inline(always)]
     pub fn send_appends(&mut self, mut send: impl FnMut(NodeId, &Message<'_>) -> bool) -> bool {
+        self.offer_appends(|offer, message| Some(send(offer.to.node, message)))
+    }
+
+    /// Like [`send_appends`](Steady::send_appends), over the [express channel](Channel::Express). If `send` returns `None`, the
+    /// append counts as not sent, this method returns false, and the caller must continue with [`Raft::poll_message_paced`].
+    #[must_use]
+    #[inline(always)]
+    pub fn offer_appends(&mut self, mut send: impl FnMut(&Offer, &Message<'_>) -> Option<bool>) -> bool {
         let Raft { state, log, settings, configuration, slot, group, replica, term, commit, flags, .. } = &mut *self.0;
         let State::Leader(leadership) = state else { return !flags.has_reply_for_leader() };
         let (end, own) = (log.last_index(), slot.map_or(usize::MAX, usize::from));
@@ -159,14 +168,15 @@ impl Steady<'_> {
                 Message { group: *group, from: *replica, to: to.replica, term: *term, body }
             };
             // The separate call for a single entry lets the compiler remove the loops from `send`.
-            let (last, is_sent) = if let Some(only) = log.newest().filter(|_| first == end) {
-                peer.sent(end, only.cost());
-                (end, send(to.node, &append((slice::from_ref(only), &[]))))
+            let (last, bytes, is_sent) = if let Some(only) = log.newest().filter(|_| first == end) {
+                (end, only.cost(), send(&peer.offer(to, only.cost()), &append((slice::from_ref(only), &[]))))
             } else {
                 let (last, bytes) = log.prefix(first, end, settings.append_bytes_max);
-                peer.sent(last, bytes);
-                (last, send(to.node, &append(log.slice(first, last))))
+                (last, bytes, send(&peer.offer(to, bytes), &append(log.slice(first, last))))
             };
+            let Some(is_sent) = is_sent else { return false };
+            peer.set_channel(Channel::Express);
+            peer.sent(last, bytes);
             if !is_sent {
                 peer.handle_disconnected();
             }

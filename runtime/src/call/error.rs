@@ -120,10 +120,11 @@ pub enum NoReply {
         /// The limit.
         bytes_max: usize,
     },
-    /// The target **handled the request**, but discarded its response because too many responses were waiting to be sent.
+    /// The target **handled the request**, but discarded its response because too many responses were waiting to be sent,
+    /// or because the response had waited too long.
     #[error(
         "node {0} handled the request, but discarded its response because too many responses were waiting to be sent \
-         (send_buffer_bytes_max); keep fewer requests with large responses in flight"
+         (send_buffer_bytes_max) or the link was too slow; keep fewer requests with large responses in flight"
     )]
     Discarded(NodeId),
     /// The target sent a reply that this release does not understand.

@@ -16,6 +16,10 @@ const PEER_SILENT_MAX_MS: u32 = 3_000;
 /// How often an idle connection is probed.
 const KEEPALIVE: Duration = Duration::from_secs(1);
 
+/// The kernel accepts no further data for a connection while this many bytes wait to be transmitted. The rest waits in the core,
+/// which can still choose what to send first.
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
+
 /// Pause between two attempts to bind a port.
 const BIND_AGAIN: Duration = Duration::from_millis(5);
 
@@ -88,6 +92,7 @@ pub(super) fn connected(socket: &OwnedFd) -> io::Result<()> {
 /// which reaches larger sizes than an unprivileged process may set.
 fn ready(socket: &OwnedFd) -> io::Result<()> {
     rustix::net::sockopt::set_tcp_nodelay(socket, true)?;
+    socket2::SockRef::from(socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     // If a host vanishes or a path drops all packets, the connection closes after seconds instead of the kernel's
     // default of minutes, and the core dials again.
     rustix::net::sockopt::set_tcp_user_timeout(socket, PEER_SILENT_MAX_MS)?;

@@ -13,7 +13,7 @@ pub const WIRE_VERSION: u8 = 5;
 
 /// The newest version that this build supports. Features added after [`WIRE_VERSION`] are used only with peers that
 /// also support them ([`Introduction`](super::Introduction)).
-pub const WIRE_VERSION_NEWEST: u8 = 9;
+pub const WIRE_VERSION_NEWEST: u8 = 10;
 
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 20;
@@ -48,7 +48,8 @@ pub enum FrameKind {
     ReplacementRequest = 10,
     /// The leader's reply to a replacement request.
     ReplacementAnswer = 11,
-    /// The heartbeats of all cores of a node. They replace the individual heartbeats of coalesced groups.
+    /// The heartbeats of all cores of a node. They replace the individual heartbeats of coalesced groups. On a message
+    /// connection, a frame of this kind is a receipt (version 10).
     Heartbeats = 12,
     /// A leader's core asks to coalesce groups, which means to replace their individual heartbeats with the heartbeats
     /// between the two cores.

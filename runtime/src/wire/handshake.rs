@@ -13,7 +13,8 @@ pub enum Purpose {
     /// Protocol messages, and reports on snapshot transfers.
     #[default]
     Messages,
-    /// Snapshots. They use a separate connection because they would delay messages.
+    /// Bulk data, which uses separate connections because it would delay messages. One such connection carries snapshots. From
+    /// wire version 10 on, another one carries large appends and calls.
     Snapshots,
     /// The heartbeats of all cores of a node. They use a separate connection because messages would delay them.
     Heartbeats,

@@ -12,6 +12,7 @@ mod frame;
 mod handshake;
 mod heartbeat;
 mod pool;
+mod receipt;
 mod redirect;
 mod replacement;
 mod shared;
@@ -30,6 +31,7 @@ pub use frame::{
 };
 pub use handshake::{Hello, Introduction, Purpose, Refusal, Welcome};
 pub use heartbeat::{Bucket, CoalescedGroup, CoreHeartbeat, HeartbeatPart};
+pub(crate) use receipt::{BULK_VERSION, RECEIPT_KIND, Receipt};
 pub use redirect::Redirect;
 pub use replacement::{ReplacementAnswer, ReplacementRequest};
 pub use shared::SharedEntries;

@@ -11,7 +11,7 @@ mod tests;
 use crate::call::{CallId, IncomingCall, Operation, OutgoingCall, Response, ServedCall, Share, Ticket};
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{CoreId, LinkId};
+use crate::core::ids::LinkId;
 use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::handles::FrameSender;
@@ -21,7 +21,7 @@ use crate::wire::{Frame, FrameError, FrameKind};
 use bytes::Bytes;
 use incoming::Incoming;
 use outgoing::Outgoing;
-use raftyard_raft::{Instant, NodeId};
+use raftyard_raft::Instant;
 use replies::Replies;
 
 /// The calls of one core, in both directions.
@@ -30,7 +30,7 @@ pub(super) struct Calls {
     outgoing: Outgoing,
     incoming: Incoming,
     replies: Replies,
-    /// Whether a send has completed since replies were last tried.
+    /// Whether a send has completed since the waiting calls and replies were last tried.
     may_resume: bool,
 }
 
@@ -39,16 +39,6 @@ pub(super) struct CallView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a ReplicaTable,
     pub(super) links: FrameSender<'a>,
-}
-
-impl CallView<'_> {
-    /// Puts a frame into a send buffer. Returns false if there is no connection, or if the frame would leave less than half of the
-    /// buffer for Raft messages. An empty buffer takes a frame of any size.
-    fn send(&mut self, (node, core): (NodeId, CoreId), kind: FrameKind, data: &[u8], body: &[u8]) -> bool {
-        let waiting = self.links.waiting_bytes(node, core);
-        (waiting == 0 || waiting + data.len() <= self.cx.config.send_buffer_bytes_max / 2)
-            && self.links.send_to_core(node, core, kind, data, body)
-    }
 }
 
 /// A call from this node to itself. It takes the same path as any other call, except that it is not encoded.
@@ -93,22 +83,22 @@ impl Calls {
         self.incoming.poll_call()
     }
 
-    /// Whether calls are waiting for the driver, or replies for the end of a turn.
+    /// Whether calls are waiting for the driver, or frames for the end of a turn.
     #[inline]
     pub(super) fn has_work(&self) -> bool {
         self.incoming.has_calls() || self.may_resume
     }
 
-    /// Notes that a send has completed, so a send buffer may have space for waiting replies.
+    /// Notes that a send has completed, so a send buffer may have space for waiting calls and replies.
     #[inline]
     pub(super) fn note_sent(&mut self) {
-        self.may_resume = !self.replies.is_empty();
+        self.may_resume = !self.replies.is_empty() || self.outgoing.has_unsent();
     }
 
     #[inline]
     pub(super) fn end_turn(&mut self, view: &mut CallView<'_>) {
         if std::mem::take(&mut self.may_resume) {
-            self.replies.resume(view);
+            self.resume(view);
         }
     }
 
@@ -122,11 +112,11 @@ impl Calls {
         self.reply(view, ticket, if bytes > bytes_max { Response::TooLarge { bytes, bytes_max } } else { response });
     }
 
-    /// Sends the calls and replies that wait for a connection. Call this as soon as a connection is established, so that later
-    /// calls do not overtake them.
+    /// Sends the replies and calls that wait for a connection, or for space in its send buffer. Replies go first, because their
+    /// work has already been done.
     pub(super) fn resume(&mut self, view: &mut CallView<'_>) {
-        self.outgoing.resume(view);
         self.replies.resume(view);
+        self.outgoing.resume(view);
     }
 
     pub(super) fn handle_heartbeat(&mut self, view: &mut CallView<'_>) {

@@ -1,6 +1,6 @@
-//! The calls that a core sends. A call first waits for a connection, and then for its reply.
+//! The calls that a core sends. A call first waits for a connection with space in its send buffer, and then for its reply.
 //!
-//! A call that is still waiting for a connection fails with [`NotHandled`]. Once its frame is in a send buffer, the call is never
+//! A call that is still waiting to be sent fails with [`NotHandled`]. Once its frame is in a send buffer, the call is never
 //! sent again, and only the receiver's reply can show that it had no effect.
 
 use super::quotas::Quotas;
@@ -28,7 +28,7 @@ pub(super) struct Outgoing {
     number: u64,
     /// Counts the calls in `unsent` and `sent`.
     quotas: Quotas,
-    /// The calls that wait for a connection, oldest first.
+    /// The calls that wait for a connection or for space, oldest first.
     unsent: Vec<Unsent>,
     /// The calls that wait for a reply, by number.
     sent: BTreeMap<u64, Sent>,
@@ -49,6 +49,8 @@ struct Unsent {
     data: Bytes,
     /// The call fails if there is no connection by this time.
     connect_by: Instant,
+    /// The call fails if the connection has no space by this time. A reply would then be unlikely to arrive in time.
+    send_by: Instant,
 }
 
 #[derive(Debug)]
@@ -71,7 +73,8 @@ impl Outgoing {
             }
         };
         let OutgoingCall { operation, data, timeout, caller } = call;
-        let expires = view.cx.now.after(timeout.unwrap_or(view.cx.config.proposal_timeout));
+        let timeout = timeout.unwrap_or(view.cx.config.proposal_timeout);
+        let (expires, send_by) = (view.cx.now.after(timeout), view.cx.now.after(timeout / 2));
         let waiter = Waiter { caller, share, expires };
         if share.node == view.cx.config.node {
             let id = self.next_id(view.cx);
@@ -79,7 +82,7 @@ impl Outgoing {
             return Some(OwnCall { id, operation, data });
         }
         let connect_by = expires.min(view.cx.now.after(view.cx.settings.election_timeout_max));
-        self.send(view, Unsent { waiter, operation, data, connect_by });
+        self.send(view, Unsent { waiter, operation, data, connect_by, send_by });
         None
     }
 
@@ -99,13 +102,18 @@ impl Outgoing {
         for call in std::mem::take(&mut self.unsent) {
             let Waiter { caller, share, .. } = &call.waiter;
             // If the leader has changed, failing now lets the caller try the new leader.
-            if call.connect_by <= view.cx.now || resolve(view, caller.target, call.operation) != Ok(share.node) {
+            if call.waiter.expires <= view.cx.now || resolve(view, caller.target, call.operation) != Ok(share.node) {
                 let error = NotHandled::Unreachable(share.node).into();
                 finish(view.cx, &mut self.quotas, call.waiter, Err(error));
             } else {
                 self.send(view, call);
             }
         }
+    }
+
+    #[inline]
+    pub(super) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
     }
 
     /// Fails the calls whose replies have not arrived in time.
@@ -162,23 +170,29 @@ impl Outgoing {
         if self.quotas.reserve(&view.cx.config, share) { Ok(share) } else { Err(queue_full(view.cx, node)) }
     }
 
-    /// Puts a call into the send buffer, or keeps it until there is a connection.
+    /// Puts a call into the send buffer, or keeps it until there is a connection with space.
     fn send(&mut self, view: &mut CallView<'_>, call: Unsent) {
         let node = call.waiter.share.node;
         let route = call.operation.group().unwrap_or(APPLICATION_ROUTE);
-        let Some(core) = view.links.connected_core(node, route) else { return self.unsent.push(call) };
-        let Unsent { waiter, operation, data, .. } = call;
-        if !view.links.supports(node, CALLS_VERSION) {
-            return finish(view.cx, &mut self.quotas, waiter, Err(NotHandled::OlderRelease(node).into()));
-        }
-        // The number is assigned only now, so that the numbers on each connection increase.
-        let id = self.next_id(view.cx);
-        if view.send((node, core), FrameKind::Call, &data, encode_call(id, operation).as_flattened()) {
-            self.sent.insert(id.number, Sent { waiter, core, is_disconnected: false });
-        } else {
-            let error = queue_full(view.cx, node).into();
-            finish(view.cx, &mut self.quotas, waiter, Err(error));
-        }
+        let error = match view.links.connected_core(node, route) {
+            None if view.cx.now < call.connect_by => return self.unsent.push(call),
+            None => NotHandled::Unreachable(node),
+            Some(_) if !view.links.supports(node, CALLS_VERSION) => NotHandled::OlderRelease(node),
+            Some(core) => {
+                // The number is assigned only now, so that the numbers on each connection increase.
+                let id = self.next_id(view.cx);
+                let body = encode_call(id, call.operation);
+                if view.links.send_call(node, core, FrameKind::Call, &call.data, body.as_flattened()) {
+                    self.sent.insert(id.number, Sent { waiter: call.waiter, core, is_disconnected: false });
+                    return;
+                }
+                if view.cx.now < call.send_by {
+                    return self.unsent.push(call);
+                }
+                queue_full(view.cx, node)
+            }
+        };
+        finish(view.cx, &mut self.quotas, call.waiter, Err(error.into()));
     }
 
     fn next_id(&mut self, cx: &Context) -> CallId {

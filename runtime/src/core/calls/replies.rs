@@ -1,10 +1,13 @@
 //! Sends the replies to calls, and keeps those that wait for a connection or for space in its send buffer.
+//!
+//! A reply that waits too long loses its data, but is still sent, so that the caller does not wait for its whole timeout.
 
 use super::CallView;
 use crate::call::{CallId, Response, Ticket};
 use crate::core::ids::CoreId;
 use crate::wire::FrameKind;
 use crate::wire::call::{CALLS_VERSION, encode_reply};
+use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,6 +27,7 @@ struct Queue {
 struct Reply {
     id: CallId,
     response: Response,
+    /// When the reply loses its data.
     expires: Instant,
 }
 
@@ -36,26 +40,41 @@ impl Replies {
     /// Sends a reply, or keeps it until it can be sent. If too much data is waiting, the reply only reports that.
     pub(super) fn send(&mut self, view: &mut CallView<'_>, ticket: Ticket, response: Response) {
         let to = (ticket.share.node, ticket.core);
-        let mut reply = Reply { id: ticket.id, response, expires: view.cx.now.after(view.cx.config.proposal_timeout) };
+        // With the default timeout, the caller should get the data or the report before it gives up.
+        let expires = view.cx.now.after(view.cx.config.proposal_timeout / 4 * 3);
+        let mut reply = Reply { id: ticket.id, response, expires };
         if reply.try_send(view, to) {
             return;
         }
-        let queue = self.0.entry(to).or_default();
-        if queue.bytes + reply.response.data().len() > view.cx.config.send_buffer_bytes_max {
+        let waiting_bytes = self.0.get(&to).map_or(0, |queue| queue.bytes);
+        if waiting_bytes + reply.response.data().len() > view.cx.config.send_buffer_bytes_max {
             reply.response = Response::Discarded;
+            if planted(Bug::ReplyDropped) || reply.try_send(view, to) {
+                return;
+            }
         }
+        let queue = self.0.entry(to).or_default();
         if queue.replies.len() / 2 < view.cx.config.proposals_max {
             queue.bytes += reply.response.data().len();
             queue.replies.push_back(reply);
         }
     }
 
-    /// Sends the waiting replies that can be sent now, and drops those that have expired.
+    /// Sends the waiting replies that can be sent now, and reports those that have expired.
     pub(super) fn resume(&mut self, view: &mut CallView<'_>) {
         self.0.retain(|&to, queue| {
-            while let Some(reply) = queue.replies.pop_front_if(|it| it.expires <= view.cx.now || it.try_send(view, to))
-            {
+            while let Some(reply) = queue.replies.front_mut() {
+                let is_expired = reply.expires <= view.cx.now;
+                if is_expired && !reply.response.data().is_empty() {
+                    queue.bytes -= std::mem::replace(&mut reply.response, Response::Discarded).data().len();
+                }
+                // If the caller's connection has closed, the caller has already failed its call.
+                let is_dropped = is_expired && (!view.links.receives_from(to.0, to.1) || planted(Bug::ReplyDropped));
+                if !is_dropped && !reply.try_send(view, to) {
+                    break;
+                }
                 queue.bytes -= reply.response.data().len();
+                queue.replies.pop_front();
             }
             !queue.replies.is_empty()
         });
@@ -67,6 +86,6 @@ impl Reply {
         let body = encode_reply(self.id, &self.response);
         // The sender of the call may have restarted with an older release.
         view.links.supports(to.0, CALLS_VERSION)
-            && view.send(to, FrameKind::CallReply, self.response.data(), body.as_flattened())
+            && view.links.send_call(to.0, to.1, FrameKind::CallReply, self.response.data(), body.as_flattened())
     }
 }

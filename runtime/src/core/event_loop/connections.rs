@@ -52,7 +52,8 @@ impl Core {
         self.host.links.handle_dial_established(now, link);
         self.leadership.retry_campaigns();
         if self.host.links.purpose(link) != Some(Purpose::Messages) {
-            return;
+            // Large calls may have waited for this connection.
+            return self.calls.note_sent();
         }
         self.host.cx.report(Event::PeerConnected { node, core: self.host.cx.config.core });
         self.calls.resume(&mut self.host.call_view());
@@ -214,13 +215,29 @@ impl Core {
         self.host.links.forget(node, &mut self.host.cx.outputs);
     }
 
+    /// Handles a connection that the peer has closed, or that could not be established.
+    pub(super) fn handle_link_down(&mut self, now: Instant, link: LinkId) {
+        self.release_link(now, link);
+        if let Some(node) = self.host.links.handle_down(now, link) {
+            self.handle_unreachable(node);
+        }
+    }
+
     fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {
-        self.calls.handle_link_down(&mut self.host.cx, &self.host.links, link);
-        self.snapshots.handle_transfers_down(link);
-        self.host.liveness().handle_link_down(link);
+        self.release_link(now, link);
         if let Some(node) = self.host.links.close(now, link, refused, &mut self.host.cx.outputs) {
             self.handle_unreachable(node);
         }
+    }
+
+    /// Ends everything that depends on a connection that is about to be removed.
+    fn release_link(&mut self, now: Instant, link: LinkId) {
+        if let Some(companion) = self.host.links.companion_of(link) {
+            self.disconnect(now, companion, false);
+        }
+        self.calls.handle_link_down(&mut self.host.cx, &self.host.links, link);
+        self.snapshots.handle_transfers_down(link);
+        self.host.liveness().handle_link_down(link);
     }
 
     /// A node is unreachable: messages that were sent to its replicas may be lost.

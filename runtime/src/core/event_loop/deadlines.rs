@@ -49,6 +49,7 @@ impl Core {
                 self.hand_over_leaderships(now);
             }
             self.host.flush_heartbeats();
+            self.host.links.adapt_windows();
             self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links.frames(), now);
             self.lifecycle.query_membership_of_failed(
                 &self.host.cx,

@@ -11,9 +11,9 @@ use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX}
 use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, Introduction, PartialFrame, Purpose, Redirect, Refusal,
-    ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId,
-    Welcome,
+    BULK_VERSION, Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, Introduction, PartialFrame, Purpose,
+    RECEIPT_KIND, Receipt, Redirect, Refusal, ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin,
+    SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use bytes::Bytes;
 use raftyard_raft::{Body, Entry, Instant, Member, Message, NodeId, Sender};
@@ -59,14 +59,19 @@ impl Core {
                     self.handle_hello(now, link, &Hello::read(frame.body)?, Introduction::read(frame.payload)?)
                 }
                 (Some(Accepted::Up { from }), kind) => match self.host.links.purpose(link) {
-                    Some(Purpose::Messages) if matches!(kind, FrameKind::Call | FrameKind::CallReply) => {
+                    // A bulk connection has the same purpose as a connection for snapshots.
+                    Some(Purpose::Messages | Purpose::Snapshots)
+                        if matches!(kind, FrameKind::Call | FrameKind::CallReply) =>
+                    {
                         let remote = self.host.links.remote(link, from);
                         Ok(self.calls.handle_frame(&mut self.host.call_view(), link, remote, frame)?)
                     }
-                    Some(Purpose::Messages) => {
+                    Some(Purpose::Snapshots) if kind != FrameKind::Messages => {
+                        self.handle_snapshot(now, link, from, frame)
+                    }
+                    Some(Purpose::Messages | Purpose::Snapshots) => {
                         self.handle_messages(now, self.host.links.remote(link, from), frame, buffer, reader)
                     }
-                    Some(Purpose::Snapshots) => self.handle_snapshot(now, link, from, frame),
                     Some(Purpose::Heartbeats) => self.host.liveness().dispatch_heartbeats(now, link, from, frame),
                     None => Err(LinkError::OutOfPlace(kind)),
                 },
@@ -106,6 +111,10 @@ impl Core {
         let from = remote.from;
         match frame.kind {
             FrameKind::Messages => self.handle_batch(now, remote, reader.open(frame)?.sharing(buffer)),
+            RECEIPT_KIND if self.host.links.uses(BULK_VERSION) => {
+                self.host.links.handle_receipt(from.node, remote.core, Receipt::read(frame.body)?);
+                Ok(())
+            }
             FrameKind::SnapshotAnswer => {
                 self.snapshots.handle_snapshot_answer(
                     &mut self.host.snapshot_view(),

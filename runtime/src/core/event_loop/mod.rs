@@ -238,14 +238,7 @@ impl Core {
                 self.host.links.handle_sent(link, buffer);
                 self.calls.note_sent();
             }
-            Input::LinkDown(link) => {
-                self.calls.handle_link_down(&mut self.host.cx, &self.host.links, link);
-                self.snapshots.handle_transfers_down(link);
-                self.host.liveness().handle_link_down(link);
-                if let Some(node) = self.host.links.handle_down(now, link) {
-                    self.handle_unreachable(node);
-                }
-            }
+            Input::LinkDown(link) => self.handle_link_down(now, link),
             Input::IoDone { id, result } => {
                 self.host.log.wal.handle_io(id, result);
                 self.release(now);

@@ -149,6 +149,8 @@ impl Core {
                 replica.raft_mut().handle_snapshot_failed(peer);
                 replica.raft.handle_unreachable(peer);
                 replica.raft_mut().handle_reachable(peer);
+                // The queue of the old core's link cannot resume the appends.
+                replica.raft.resume_appends(peer);
             }
         });
         self.host.cx.outputs.push_back(Output::Placed(group));

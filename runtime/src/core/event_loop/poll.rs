@@ -11,6 +11,7 @@ use crate::core::log::disk::evict_applied;
 use crate::core::log::durable::{HeldMessage, Waiting};
 use crate::core::operations::events::report_changes;
 use crate::core::operations::removal::report_former_member;
+use crate::core::transport::bulk::Paused;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Body, Durability, Entry, NodeId, Outgoing, Persist, ReplicaId, Term};
 use raftyard_storage::wal::{Share, StateChange};
@@ -60,6 +61,17 @@ impl Core {
         }
     }
 
+    /// Lets the leaders that have waited for a link send their next appends.
+    #[cold]
+    fn poll_resumed(&mut self, turn: &mut Turn) {
+        for _ in 0..POLLED_MAX {
+            let Some(Paused { slot, to }) = self.host.links.next_resumed() else { return };
+            if self.host.replicas[slot].raft.resume_appends(to) {
+                self.poll_group(slot, turn);
+            }
+        }
+    }
+
     fn can_poll_unrecorded(&self) -> bool {
         let wal = &self.host.log.wal;
         !self.host.replicas.unrecorded.is_empty() && (wal.is_confined() || wal.has_room_in(Share::Entries))
@@ -70,7 +82,7 @@ impl Core {
         let (replicas, wal) = (&self.host.replicas, &self.host.log.wal);
         // On a full disk, the groups whose records do not fit stay on the list of changed groups.
         let has_changed = !replicas.dirty.is_empty() && (!wal.is_confined() || wal.has_room_in(Share::Entries));
-        has_changed || !replicas.postponed.is_empty() || self.can_poll_unrecorded()
+        has_changed || !replicas.postponed.is_empty() || self.can_poll_unrecorded() || self.host.links.can_resume()
     }
 
     #[inline(never)]
@@ -83,6 +95,9 @@ impl Core {
         };
         if !self.host.replicas.unrecorded.is_empty() {
             self.poll_unrecorded(&mut turn);
+        }
+        if self.host.links.has_paused() {
+            self.poll_resumed(&mut turn);
         }
         self.poll_postponed(&mut turn);
         let mut dirty = std::mem::take(&mut self.host.replicas.dirty);
@@ -323,7 +338,8 @@ impl Core {
         let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
         let Replica { raft, identity, last_batch, .. } = &mut self.host.replicas[slot];
         let held_until = (*last_batch > released && !planted(Bug::AnswerBeforeDurable)).then_some(*last_batch);
-        while let Some(outgoing) = raft.poll_message() {
+        let (group, links) = (raft.group(), &mut self.host.links);
+        while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(slot, group, offer)) {
             let Outgoing { message, node, durability } = outgoing;
             if let Body::Snapshot { .. } = message.body {
                 need_snapshot.push((node, message.to, message.term));
@@ -334,7 +350,7 @@ impl Core {
                 continue;
             }
             let to = message.to;
-            if !self.host.links.send(node, *identity, &message) {
+            if !links.send_on(channel, node, *identity, &message) {
                 // The message is lost. Mark the peer, so that only one append at a time is sent until a response shows its
                 // progress.
                 raft.handle_unreachable(to);

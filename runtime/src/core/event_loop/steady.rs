@@ -207,8 +207,8 @@ fn record_and_send(
         }
         log.durable.push(batch, Waiting::Receipt(slot, receipt));
     }
-    raft.send_appends(
+    raft.offer_appends(
         #[inline(always)]
-        |node, message| links.send_inline(node, *identity, message),
+        |offer, message| links.try_send_append(*identity, offer, message),
     )
 }

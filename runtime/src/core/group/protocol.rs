@@ -6,7 +6,8 @@
 //! the [`ProtocolKey`], which only `liveness` holds.
 
 use raftyard_raft::{
-    CompactError, Entries, Entry, Fetch, Instant, LogIndex, Outgoing, Persist, Raft, Receipt, ReplicaId, Steady,
+    Channel, CompactError, Entries, Entry, Fetch, Instant, LogIndex, Offer, Outgoing, Pace, Persist, Raft, Receipt,
+    ReplicaId, Steady,
 };
 use std::ops::Deref;
 
@@ -40,8 +41,16 @@ impl Protocol {
     }
 
     #[inline(always)]
-    pub(in crate::core) fn poll_message(&mut self) -> Option<Outgoing<'_>> {
-        self.0.poll_message()
+    pub(in crate::core) fn poll_message_paced(
+        &mut self,
+        pace: impl FnMut(&Offer) -> Pace,
+    ) -> Option<(Outgoing<'_>, Channel)> {
+        self.0.poll_message_paced(pace)
+    }
+
+    #[inline]
+    pub(in crate::core) fn resume_appends(&mut self, replica: ReplicaId) -> bool {
+        self.0.resume_appends(replica)
     }
 
     #[inline(always)]

@@ -3,7 +3,8 @@
 use super::Host;
 use crate::core::ids::Slot;
 use crate::core::log::disk::PendingFetch;
-use raftyard_raft::LogIndex;
+use crate::core::transport::Links;
+use raftyard_raft::{Fetch, LogIndex, Purpose, Raft};
 use raftyard_storage::wal::{FetchError, FetchId, Fetched, FetchedData};
 
 /// The outcome of a read from the log.
@@ -29,11 +30,13 @@ impl Host {
         if !hosted.runs() || hosted.raft.group() != group || hosted.raft.replica() != replica {
             return FetchOutcome::Taken;
         }
+        let is_kept = self.memory_for_fetches() > 0 || !would_wait(&self.links, &hosted.raft, &fetch);
         match result {
-            Ok(FetchedData::Entries(entries)) => self
-                .replicas
-                .update(&mut self.cx, &self.links, slot, |hosted, _| hosted.raft.handle_fetched(fetch, entries)),
-            Ok(FetchedData::Chunk(_)) | Err(FetchError::Gone) => {
+            Ok(FetchedData::Entries(entries)) if is_kept => {
+                self.replicas
+                    .update(&mut self.cx, &self.links, slot, |hosted, _| hosted.raft.handle_fetched(fetch, entries))
+            }
+            Ok(_) | Err(FetchError::Gone) => {
                 self.replicas
                     .update(&mut self.cx, &self.links, slot, |hosted, _| hosted.raft.handle_fetch_failed(fetch));
             }
@@ -49,9 +52,19 @@ impl Host {
     /// Reads the entries that a replica needs and does not have in memory.
     #[cold]
     pub(in crate::core) fn poll_fetches(&mut self, slot: Slot) {
-        if self.log.start_fetches(&mut self.replicas, slot) {
+        let (memory, links) = (self.memory_for_fetches(), &self.links);
+        let is_allowed = |raft: &Raft, fetch: &Fetch, in_flight: usize| {
+            in_flight.saturating_mul(fetch.bytes_max) < memory || !would_wait(links, raft, fetch)
+        };
+        if self.log.start_fetches(&mut self.replicas, slot, is_allowed) {
             self.replicas.poll_again(&mut self.cx, &self.links, slot);
         }
+    }
+
+    /// The bytes that entries may still use while they wait for a saturated link. When thousands of groups catch up with a peer,
+    /// such entries must not reach `log_bytes_max`, at which the core rejects proposals.
+    fn memory_for_fetches(&self) -> usize {
+        (self.cx.config.log_bytes_max / 8 * 7).saturating_sub(self.replicas.log_bytes)
     }
 
     /// Retries the reads that failed with an I/O error.
@@ -64,4 +77,10 @@ impl Host {
             }
         }
     }
+}
+
+/// Whether the entries of a read are for a peer behind a saturated link.
+fn would_wait(links: &Links, raft: &Raft, fetch: &Fetch) -> bool {
+    let Purpose::Append(peer) = fetch.purpose else { return false };
+    raft.configuration().node_of(peer).is_some_and(|node| links.is_saturated(node, raft.group()))
 }

@@ -8,7 +8,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{DiskLoss, Entry, Fetch, GroupId, Instant, LogIndex, ReplicaId, Role};
+use raftyard_raft::{DiskLoss, Entry, Fetch, GroupId, Instant, LogIndex, Raft, ReplicaId, Role};
 use raftyard_storage::wal::{BatchSeq, FetchId, RecoveredGroup};
 use rustc_hash::FxHashMap;
 use std::time::Duration;
@@ -86,15 +86,25 @@ impl Log {
     }
 
     /// Reads the entries that a replica needs and does not have in memory. Returns whether the replica received entries that
-    /// needed no disk read, in which case the caller must poll the replica again.
+    /// needed no disk read, in which case the caller must poll the replica again. A read is postponed until the next heartbeat
+    /// unless `is_allowed` holds for it and for the number of reads in flight.
     #[cold]
-    pub(in crate::core) fn start_fetches(&mut self, replicas: &mut ReplicaTable, slot: Slot) -> bool {
+    pub(in crate::core) fn start_fetches(
+        &mut self,
+        replicas: &mut ReplicaTable,
+        slot: Slot,
+        is_allowed: impl Fn(&Raft, &Fetch, usize) -> bool,
+    ) -> bool {
         let raft = &mut replicas[slot].raft;
         let mut known = false;
         while let Some(fetch) = raft.poll_fetch() {
             if let Some(entries) = raft.known_entries(&fetch) {
                 raft.handle_fetched(fetch, entries);
                 known = true;
+                continue;
+            }
+            if !is_allowed(raft, &fetch, self.fetching.len()) {
+                raft.handle_fetch_failed(fetch);
                 continue;
             }
             let id = self.wal.fetch(raft.group(), fetch.first, raft.unknown_until(&fetch), fetch.bytes_max);

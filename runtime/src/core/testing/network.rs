@@ -53,7 +53,7 @@ impl TestHost {
             self.replicas[slot].dirty = false;
             self.settle(slot);
             let Host { replicas, links, .. } = &mut self.parts;
-            while let Some(outgoing) = replicas[slot].raft.poll_message() {
+            while let Some(outgoing) = raftyard_raft::Raft::poll_message(&mut replicas[slot].raft) {
                 links.send(outgoing.node, Default::default(), &outgoing.message);
             }
             self.parts.replicas.end_poll(&self.parts.cx, slot);

@@ -1,6 +1,6 @@
 //! The connections that this core has accepted: which cores they come from, and how many bytes they have delivered.
 
-use super::{Accepted, Links};
+use super::{Accepted, Links, Traffic};
 use crate::core::ids::{CoreId, LinkId};
 use crate::wire::Purpose;
 use raftyard_raft::{Instant, NodeId, Sender};
@@ -43,7 +43,7 @@ impl Links {
 
     /// Bytes handed to the driver so far on the connection for messages to that core.
     pub(in crate::core) fn sent_to(&self, node: NodeId, core: CoreId) -> u64 {
-        self.out_by_place.get(&(node, core, Purpose::Messages)).map_or(0, |&index| self.out[index].sent_bytes)
+        self.out_by_place.get(&(node, core, Traffic::Messages)).map_or(0, |&index| self.out[index].sent_bytes)
     }
 
     /// The core that dialled an accepted connection.
@@ -70,14 +70,14 @@ impl Links {
         }
     }
 
-    /// Whether a node with `cores` cores may open another connection. Each of its cores needs two connections, and one core needs
-    /// a third. Twice that number is allowed, because replaced connections may not have closed yet.
+    /// Whether a node with `cores` cores may open another connection. Each of its cores needs three connections, and one core needs
+    /// a fourth. Twice that number is allowed, because replaced connections may not have closed yet.
     pub(in crate::core) fn has_capacity_for(&self, node: NodeId, cores: u16) -> bool {
         let known = self.accepted.values().filter(|accepted| match accepted.state {
             Accepted::Silent { .. } => false,
             Accepted::Recording { from } | Accepted::Up { from } => from.node == node,
         });
-        known.count() < 4 * (usize::from(cores) + 1)
+        known.count() < 6 * usize::from(cores) + 4
     }
 
     pub(in crate::core) fn accepted_state(&self, link: LinkId) -> Option<Accepted> {

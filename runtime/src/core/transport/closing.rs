@@ -53,7 +53,7 @@ impl Links {
     }
 
     fn close_except(&mut self, kept: Option<Purpose>, outputs: &mut VecDeque<Output>) {
-        self.retain_dialled(|out| Some(out.purpose) == kept, outputs);
+        self.retain_dialled(|out| Some(out.traffic.purpose()) == kept, outputs);
         let closed = self.accepted.extract_if(.., |_, accepted| Some(accepted.purpose) != kept);
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
     }
@@ -62,10 +62,11 @@ impl Links {
         let closed = self.out_by_link.extract_if(|_, index| !stays(&self.out[*index]));
         outputs.extend(closed.map(|(link, _)| Output::Close(link)));
         self.out.retain(stays);
+        self.resumed = None;
         self.out_by_place.clear();
         self.routes.fill_with(Default::default);
         for (index, out) in self.out.iter().enumerate() {
-            self.out_by_place.insert((out.node, out.core, out.purpose), index);
+            self.out_by_place.insert((out.node, out.core, out.traffic), index);
             if let Some(by_link) = self.out_by_link.get_mut(&out.link) {
                 *by_link = index;
             }

@@ -1,10 +1,12 @@
 //! Dials the cores of other nodes, and dials them again after a back-off when a connection ends.
 
 use super::peers::Peer;
-use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, MessageLayout, OutLink};
+use super::window::Window;
+use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, MessageLayout, OutLink, Traffic};
+use crate::core::fair_queue::FairQueue;
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
-use crate::wire::{BatchWriter, Decoder, Purpose};
+use crate::wire::{BatchWriter, Decoder};
 use raftyard_raft::{GroupId, Instant, NodeId};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,10 +21,9 @@ impl Links {
 
     fn dial_node(&mut self, node: NodeId, now: Instant, outputs: &mut VecDeque<Output>) {
         let carries = self.hello.core == MULTIPLEXER;
-        let purposes: &[Purpose] =
-            if carries { &[Purpose::Messages, Purpose::Heartbeats] } else { &[Purpose::Messages] };
-        for &purpose in purposes {
-            let index = self.out_link(node, CoreId(0), purpose);
+        let kinds: &[Traffic] = if carries { &[Traffic::Messages, Traffic::Heartbeats] } else { &[Traffic::Messages] };
+        for &traffic in kinds {
+            let index = self.out_link(node, CoreId(0), traffic);
             self.dial(index, now, outputs);
         }
     }
@@ -49,13 +50,13 @@ impl Links {
 
     /// Makes sure that the core of a node that hosts a group is dialled.
     pub(in crate::core) fn connect(&mut self, node: NodeId, group: GroupId) {
-        self.route(node, group, Purpose::Messages);
+        self.route(node, group, Traffic::Messages);
     }
 
     /// Dials the core at the other end of an accepted connection, so that this core can respond to it.
     pub(in crate::core) fn connect_back(&mut self, link: LinkId) {
         if let Some((node, core)) = self.message_sender(link) {
-            self.link_to(node, core, Purpose::Messages);
+            self.link_to(node, core, Traffic::Messages);
         }
     }
 
@@ -75,17 +76,17 @@ impl Links {
     /// The core that receives messages over a dialled connection; `None` if the connection is for something else, or is not up.
     pub(in crate::core) fn message_receiver(&self, link: LinkId) -> Option<(NodeId, CoreId)> {
         let out = &self.out[*self.out_by_link.get(&link)?];
-        (out.purpose == Purpose::Messages && matches!(out.state, DialState::Up { .. })).then_some((out.node, out.core))
+        (out.traffic == Traffic::Messages && matches!(out.state, DialState::Up { .. })).then_some((out.node, out.core))
     }
 
     /// Whether this core has a connection for messages to a core, up or not.
     pub(in crate::core) fn knows(&self, node: NodeId, core: CoreId) -> bool {
-        self.out_by_place.contains_key(&(node, core, Purpose::Messages))
+        self.out_by_place.contains_key(&(node, core, Traffic::Messages))
     }
 
     /// The cores that messages can be sent to now.
     pub(in crate::core) fn up(&self) -> Vec<(NodeId, CoreId)> {
-        let up = |out: &&OutLink| out.purpose == Purpose::Messages && matches!(out.state, DialState::Up { .. });
+        let up = |out: &&OutLink| out.traffic == Traffic::Messages && matches!(out.state, DialState::Up { .. });
         self.out.iter().filter(up).map(|out| (out.node, out.core)).collect()
     }
 
@@ -93,28 +94,33 @@ impl Links {
     pub(in crate::core) fn reaches(&self, node: NodeId, group: GroupId) -> bool {
         let Some(core) = self.core_hosting(node, group) else { return false };
         let index =
-            self.cached_link(node, core).or_else(|| self.out_by_place.get(&(node, core, Purpose::Messages)).copied());
+            self.cached_link(node, core).or_else(|| self.out_by_place.get(&(node, core, Traffic::Messages)).copied());
         // A core that was never dialled is dialled with the first message.
         index.is_none_or(|index| matches!(self.out[index].state, DialState::Up { .. }))
     }
 
-    pub(super) fn out_link(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {
+    pub(super) fn out_link(&mut self, node: NodeId, core: CoreId, traffic: Traffic) -> usize {
         let index = self.out.len();
         self.out.push(OutLink {
             node,
             core,
-            purpose,
+            traffic,
             link: LinkId::dialled(0),
             state: DialState::BackingOff { until: Instant(0) },
             backoff: BACKOFF_MIN,
             decoder: Decoder::default(),
             writer: BatchWriter::sharing(self.shared_bytes_min),
+            version: 0,
             layout: MessageLayout::Plain,
             buffer: Vec::new(),
             spare: None,
             sent_bytes: 0,
+            sending_bytes: 0,
+            call_bytes: 0,
+            window: Window::new(self.send_buffer_bytes_max),
+            paused: FairQueue::default(),
         });
-        self.out_by_place.insert((node, core, purpose), index);
+        self.out_by_place.insert((node, core, traffic), index);
         index
     }
 
@@ -122,9 +128,10 @@ impl Links {
         self.dialled += 1;
         let link = LinkId::dialled(self.dialled);
         let out = &mut self.out[index];
-        (out.link, out.layout) = (link, MessageLayout::Plain);
+        (out.link, out.version, out.layout) = (link, 0, MessageLayout::Plain);
         out.state = DialState::Handshaking { until: now.after(HANDSHAKE_TIMEOUT) };
         (out.spare, out.sent_bytes) = (Some(Vec::new()), 0);
+        out.window.restart();
         self.out_by_link.insert(link, index);
         outputs.push_back(Output::Dial { link, node: out.node, core: out.core });
     }
@@ -148,8 +155,8 @@ impl Links {
         out.backoff = (out.backoff * 2).min(BACKOFF_MAX);
         out.decoder = Decoder::default();
         out.writer.abandon();
-        out.buffer = Vec::new();
+        (out.buffer, out.call_bytes) = (Vec::new(), 0);
         out.spare = None;
-        (was_up && out.purpose == Purpose::Messages).then_some(out.node)
+        (was_up && out.traffic == Traffic::Messages).then_some(out.node)
     }
 }

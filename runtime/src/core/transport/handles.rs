@@ -77,6 +77,18 @@ impl FrameSender<'_> {
         self.0.connected_core(node, group)
     }
 
+    /// See [`Links::send_call`].
+    pub(in crate::core) fn send_call(
+        &mut self,
+        node: NodeId,
+        core: CoreId,
+        kind: FrameKind,
+        data: &[u8],
+        body: &[u8],
+    ) -> bool {
+        self.0.send_call(node, core, kind, data, body)
+    }
+
     /// See [`Links::send_frame`].
     #[inline]
     pub(in crate::core) fn send_frame(&mut self, node: NodeId, group: GroupId, kind: FrameKind, body: &[u8]) -> bool {

@@ -1,10 +1,9 @@
 //! Tracks which core of another node hosts a group, and finds the connection to that core.
 //! The group id determines the core, unless the group was moved.
 
-use super::{DialState, Links};
+use super::{DialState, Links, Traffic};
 use crate::core::ids::CoreId;
 use crate::core::placement::core_of;
-use crate::wire::Purpose;
 use raftyard_raft::{GroupId, NodeId};
 
 /// The number of nodes whose routes are cached. Nodes that share a slot replace each other.
@@ -32,13 +31,13 @@ impl Links {
 
     /// Whether the connection to the first core of a node is up. Unlike the others, that connection is always dialled.
     pub(in crate::core) fn is_connected(&self, node: NodeId) -> bool {
-        let index = self.out_by_place.get(&(node, CoreId(0), Purpose::Messages));
+        let index = self.out_by_place.get(&(node, CoreId(0), Traffic::Messages));
         index.is_some_and(|&index| matches!(self.out[index].state, DialState::Up { .. }))
     }
 
     /// The core of another node that hosts a group, if messages can be sent to it now. Otherwise that core is dialled.
     pub(in crate::core) fn connected_core(&mut self, node: NodeId, group: GroupId) -> Option<CoreId> {
-        let index = self.route(node, group, Purpose::Messages)?;
+        let index = self.route(node, group, Traffic::Messages)?;
         matches!(self.out[index].state, DialState::Up { .. }).then_some(self.out[index].core)
     }
 
@@ -73,7 +72,7 @@ impl Links {
 
     #[cold]
     fn cache_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
-        let index = self.route(node, group, Purpose::Messages)?;
+        let index = self.route(node, group, Traffic::Messages)?;
         let cores = self.peers.get(&node)?.cores?;
         let (known, by_core) = &mut self.routes[route_slot(node)];
         if std::mem::replace(known, node) != node || by_core.len() != usize::from(cores) {
@@ -87,21 +86,21 @@ impl Links {
         Some(index)
     }
 
-    pub(super) fn route(&mut self, node: NodeId, group: GroupId, purpose: Purpose) -> Option<usize> {
+    pub(super) fn route(&mut self, node: NodeId, group: GroupId, traffic: Traffic) -> Option<usize> {
         let Some(core) = self.core_hosting(node, group) else {
             if node != self.hello.node && !self.peers.contains_key(&node) {
                 self.unresolved.add(node);
             }
             return None;
         };
-        Some(self.link_to(node, core, purpose))
+        Some(self.link_to(node, core, traffic))
     }
 
-    pub(super) fn link_to(&mut self, node: NodeId, core: CoreId, purpose: Purpose) -> usize {
-        match self.out_by_place.get(&(node, core, purpose)) {
+    pub(super) fn link_to(&mut self, node: NodeId, core: CoreId, traffic: Traffic) -> usize {
+        match self.out_by_place.get(&(node, core, traffic)) {
             Some(&index) => index,
             // Dialled at the next deadline.
-            None => self.out_link(node, core, purpose),
+            None => self.out_link(node, core, traffic),
         }
     }
 

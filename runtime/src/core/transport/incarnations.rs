@@ -69,7 +69,8 @@ impl Links {
         }
         if let Some(&index) = self.out_by_link.get(&link) {
             // The peer's entry may come from another connection, which an earlier process with a newer release has opened.
-            self.out[index].layout = MessageLayout::of(introduction.speaks.min(self.wire_version));
+            let version = introduction.speaks.min(self.wire_version);
+            (self.out[index].version, self.out[index].layout) = (version, MessageLayout::of(version));
         }
         identity
     }

@@ -3,6 +3,7 @@
 //! and schedules reconnects. It must never depend on the meaning of messages, and it never changes a replica.
 
 pub(super) mod accepted;
+pub(super) mod bulk;
 mod closing;
 mod dialling;
 pub(super) mod error;
@@ -17,8 +18,10 @@ mod sending;
 #[cfg(test)]
 mod tests;
 mod unresolved;
+mod window;
 
 use crate::core::config::CoreConfig;
+use crate::core::fair_queue::FairQueue;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::port::Output;
 use crate::wire::{
@@ -26,6 +29,7 @@ use crate::wire::{
     WIRE_VERSION_NEWEST, format_descriptor,
 };
 use accepted::Received;
+use bulk::Paused;
 use hosting::Routes;
 use peers::Peer;
 use raftyard_raft::{GroupId, Instant, NodeId, Sender};
@@ -38,6 +42,7 @@ use sending::put_frame;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use unresolved::UnresolvedNodes;
+use window::Window;
 
 /// Maximum number of accepted connections that have not sent a handshake. Further connections are closed immediately. Identified
 /// connections are limited per node ([`Links::has_capacity_for`]).
@@ -59,17 +64,40 @@ pub(super) enum DialState {
     Up { since: Instant },
 }
 
+/// What a dialled connection carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Traffic {
+    Messages,
+    /// The appends and calls that would delay other messages.
+    Bulk,
+    Snapshots,
+    Heartbeats,
+}
+
+impl Traffic {
+    /// The purpose that the handshake announces.
+    const fn purpose(self) -> Purpose {
+        match self {
+            Traffic::Messages => Purpose::Messages,
+            Traffic::Bulk | Traffic::Snapshots => Purpose::Snapshots,
+            Traffic::Heartbeats => Purpose::Heartbeats,
+        }
+    }
+}
+
 /// The connection to one core of another node. This state persists across reconnects.
 #[derive(Debug)]
 struct OutLink {
     node: NodeId,
     core: CoreId,
-    purpose: Purpose,
+    traffic: Traffic,
     link: LinkId,
     state: DialState,
     backoff: Duration,
     decoder: Decoder,
     writer: BatchWriter,
+    /// The wire version that both ends of this connection support, or 0 before the handshake.
+    version: u8,
     layout: MessageLayout,
     /// Bytes that wait to be sent.
     buffer: Vec<u8>,
@@ -77,6 +105,21 @@ struct OutLink {
     spare: Option<Vec<u8>>,
     /// Bytes handed to the driver since the connection was dialled.
     sent_bytes: u64,
+    /// The size of the last buffer that was handed to the driver.
+    sending_bytes: u64,
+    /// The part of `buffer` that consists of large calls and replies.
+    call_bytes: usize,
+    /// Only a message connection uses its window and its queue of paused leaders.
+    window: Window,
+    /// A leader is queued at most once for each peer and term.
+    paused: FairQueue<Paused>,
+}
+
+impl OutLink {
+    #[inline(always)]
+    const fn is_up(&self) -> bool {
+        matches!(self.state, DialState::Up { .. })
+    }
 }
 
 /// How a frame encodes its messages. This depends on the wire version that both ends of the connection support.
@@ -132,13 +175,17 @@ pub(super) struct Links {
     /// When the core last swept for nodes to forget, and which nodes were absent then.
     pub(super) swept: (Instant, BTreeSet<NodeId>),
     out: Vec<OutLink>,
-    out_by_place: FxHashMap<(NodeId, CoreId, Purpose), usize>,
+    out_by_place: FxHashMap<(NodeId, CoreId, Traffic), usize>,
     out_by_link: FxHashMap<LinkId, usize>,
     /// Caches `out_by_place` for messages: by node, and then by that node's core. It is cleared whenever `out` loses a
     /// connection or a peer's number of cores changes.
     routes: Routes,
     accepted: BTreeMap<LinkId, InLink>,
     dialled: u64,
+    /// False only if no connection has paused leaders.
+    has_paused: bool,
+    /// The message connection whose next bulk append does not wait, because its leader has just left the queue.
+    resumed: Option<usize>,
     /// Groups of this core whose replica on another node was moved away from the core that the group's id determines.
     moved: FxHashMap<(NodeId, GroupId), CoreId>,
     /// Replicas for which a redirect was followed since the last heartbeat. At most `FOLLOWED_UP_MAX`.
@@ -204,6 +251,8 @@ impl Links {
             routes: Box::new(std::array::from_fn(|_| Default::default())),
             accepted: BTreeMap::new(),
             dialled: 0,
+            has_paused: false,
+            resumed: None,
             moved: FxHashMap::default(),
             followed_up: FxHashSet::default(),
             hello,
@@ -263,7 +312,7 @@ impl Links {
         }
         let Some(&index) = self.out_by_link.get(&link) else { return };
         let out = &mut self.out[index];
-        let hello = Hello { to_node: out.node, to_core: out.core, purpose: out.purpose, ..self.hello };
+        let hello = Hello { to_node: out.node, to_core: out.core, purpose: out.traffic.purpose(), ..self.hello };
         let mut body = Vec::new();
         hello.write(&mut body);
         put_frame(out, FrameKind::Hello, &self.introduction, &body);
@@ -302,7 +351,7 @@ impl Links {
     pub(super) fn purpose(&self, link: LinkId) -> Option<Purpose> {
         match link.is_accepted() {
             true => self.accepted.get(&link).map(|accepted| accepted.purpose),
-            false => self.out_by_link.get(&link).map(|&index| self.out[index].purpose),
+            false => self.out_by_link.get(&link).map(|&index| self.out[index].traffic.purpose()),
         }
     }
 

@@ -1,12 +1,12 @@
 //! Puts messages and frames into the send buffers, and passes the buffers to the driver.
 
-use super::{DialState, Links, MessageLayout, OutLink};
+use super::{DialState, Links, MessageLayout, OutLink, Traffic};
 use crate::core::ids::{CoreId, LinkId, MULTIPLEXER};
 use crate::core::port::Output;
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    BatchWriter, FrameKind, HEADER_BYTES, Head, HeartbeatPart, LARGE_APPEND_BYTES, Purpose, SharedEntries,
-    finish_frame, start_frame,
+    BatchWriter, FrameKind, HEADER_BYTES, Head, HeartbeatPart, LARGE_APPEND_BYTES, SharedEntries, finish_frame,
+    start_frame,
 };
 use raftyard_raft::{Body, GroupId, Message, NodeId};
 use raftyard_storage::checksum::ChecksumCache;
@@ -23,11 +23,10 @@ impl Links {
     /// because that core is unreachable or the buffer is full.
     #[inline(never)]
     pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        self.put_message(node, identity, message)
+        self.message_route(node, message.group).is_some_and(|index| self.put_any(index, identity, message))
     }
 
-    /// Like [`send`](Links::send), for the few hot callers. If the kind of the message is known at the call site, the compiler
-    /// removes all loops and matches for an acknowledgement or a single entry.
+    /// Like [`send`](Links::send), for the few hot callers.
     #[inline(always)]
     pub(in crate::core) fn send_inline(
         &mut self,
@@ -35,19 +34,31 @@ impl Links {
         identity: GroupIdentity,
         message: &Message<'_>,
     ) -> bool {
+        let Some(index) = self.message_route(node, message.group) else { return false };
+        self.put_inline(index, identity, message)
+    }
+
+    /// Puts a message into the buffer of a connection. If the kind of the message is known at the call site, the compiler removes
+    /// all loops and matches for an acknowledgement or a single entry.
+    #[inline(always)]
+    pub(super) fn put_inline(&mut self, index: usize, identity: GroupIdentity, message: &Message<'_>) -> bool {
         match message.body {
-            Body::AppendAccepted { .. } => self.put_message(node, identity, message),
+            Body::AppendAccepted { .. } => self.put_message(index, identity, message),
             Body::Append { previous, commit, entries: ([only], []) } => {
                 let body = Body::Append { previous, commit, entries: (std::slice::from_ref(only), &[]) };
-                self.put_message(node, identity, &Message { body, ..*message })
+                self.put_message(index, identity, &Message { body, ..*message })
             }
-            body => self.send(node, identity, &Message { body, ..*message }),
+            body => self.put_any(index, identity, &Message { body, ..*message }),
         }
     }
 
+    #[inline(never)]
+    pub(super) fn put_any(&mut self, index: usize, identity: GroupIdentity, message: &Message<'_>) -> bool {
+        self.put_message(index, identity, message)
+    }
+
     #[inline(always)]
-    fn put_message(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        let Some(index) = self.message_route(node, message.group) else { return false };
+    fn put_message(&mut self, index: usize, identity: GroupIdentity, message: &Message<'_>) -> bool {
         let out = &mut self.out[index];
         if !matches!(out.state, DialState::Up { .. }) {
             return false;
@@ -74,7 +85,7 @@ impl Links {
 
     /// The connection for snapshots to the core that hosts a group, if it is up. It is dialled if there was none yet.
     pub(in crate::core) fn snapshot_link(&mut self, node: NodeId, group: GroupId) -> Option<LinkId> {
-        let index = self.route(node, group, Purpose::Snapshots)?;
+        let index = self.route(node, group, Traffic::Snapshots)?;
         let out = &self.out[index];
         matches!(out.state, DialState::Up { .. }).then_some(out.link)
     }
@@ -87,7 +98,8 @@ impl Links {
         }
     }
 
-    /// Sends a frame that is not a batch of messages to the core that hosts a group, in order with the messages.
+    /// Sends a frame that is not a batch of messages to the core that hosts a group, in order with the other
+    /// frames on the message connection.
     /// Returns false if it was dropped.
     pub(in crate::core) fn send_frame(&mut self, node: NodeId, group: GroupId, kind: FrameKind, body: &[u8]) -> bool {
         self.send_with_payload(node, group, kind, &[], body)
@@ -102,7 +114,7 @@ impl Links {
         payload: &[u8],
         body: &[u8],
     ) -> bool {
-        let Some(index) = self.route(node, group, Purpose::Messages) else { return false };
+        let Some(index) = self.route(node, group, Traffic::Messages) else { return false };
         self.put_in_order(index, kind, payload, body)
     }
 
@@ -115,15 +127,19 @@ impl Links {
         payload: &[u8],
         body: &[u8],
     ) -> bool {
+        self.link_to_core(node, core).is_some_and(|index| self.put_in_order(index, kind, payload, body))
+    }
+
+    /// The message connection to a core, if the node is known to have that core.
+    pub(super) fn link_to_core(&mut self, node: NodeId, core: CoreId) -> Option<usize> {
         let known = self.peers.get(&node).and_then(|peer| peer.cores).is_some_and(|cores| core.0 < cores);
-        let index = known.then(|| self.link_to(node, core, Purpose::Messages));
-        index.is_some_and(|index| self.put_in_order(index, kind, payload, body))
+        known.then(|| self.link_to(node, core, Traffic::Messages))
     }
 
     /// Sends the heartbeats of this node's cores to another node, in one frame if they fit. They are dropped if the previous
     /// heartbeats are still in the send buffer, because the next interval repeats them.
     pub(in crate::core) fn send_heartbeats_to(&mut self, node: NodeId, mark: LogMark, parts: &[HeartbeatPart]) {
-        let Some(&index) = self.out_by_place.get(&(node, MULTIPLEXER, Purpose::Heartbeats)) else { return };
+        let Some(&index) = self.out_by_place.get(&(node, MULTIPLEXER, Traffic::Heartbeats)) else { return };
         let out = &mut self.out[index];
         if !matches!(out.state, DialState::Up { .. }) || !out.buffer.is_empty() {
             return;
@@ -139,16 +155,12 @@ impl Links {
         put_frame(out, FrameKind::Heartbeats, &mark, &body);
     }
 
-    /// The bytes that wait in the send buffer for messages to a core.
-    pub(in crate::core) fn waiting_bytes(&self, node: NodeId, core: CoreId) -> usize {
-        let out = self.out_by_place.get(&(node, core, Purpose::Messages)).map(|&index| &self.out[index]);
-        out.map_or(0, |out| out.buffered_bytes() + out.writer.open_bytes(&out.buffer))
-    }
-
-    fn put_in_order(&mut self, index: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
+    pub(super) fn put_in_order(&mut self, index: usize, kind: FrameKind, payload: &[u8], body: &[u8]) -> bool {
         let out = &mut self.out[index];
         let bytes = payload.len() + body.len();
-        let room = out.buffered_bytes() + out.writer.open_bytes(&out.buffer) + bytes < self.send_buffer_bytes_max;
+        // An empty buffer takes a frame of any size.
+        let waiting = out.buffered_bytes() + out.writer.open_bytes(&out.buffer);
+        let room = waiting == 0 || waiting + bytes < self.send_buffer_bytes_max;
         if !matches!(out.state, DialState::Up { .. }) || !room {
             return false;
         }
@@ -169,7 +181,13 @@ impl Links {
         for out in &mut self.out {
             if let Some(mut spare) = out.spare.take_if(|_| !out.buffer.is_empty()) {
                 out.writer.finish(&mut out.buffer);
-                out.sent_bytes += out.buffered_bytes() as u64;
+                if out.uses_receipts()
+                    && let Some(receipt) = out.window.poll_receipt(out.position())
+                {
+                    out.put_receipt(receipt);
+                }
+                (out.sending_bytes, out.call_bytes) = (out.buffered_bytes() as u64, 0);
+                out.sent_bytes += out.sending_bytes;
                 if let Some(shared) = out.writer.take_shared() {
                     self.shared.insert(out.link, shared);
                 }
@@ -199,6 +217,7 @@ impl Links {
             buffer = Vec::new();
         }
         self.out[index].spare = Some(buffer);
+        self.note_sent(index);
     }
 }
 
@@ -222,7 +241,8 @@ impl OutLink {
     }
 
     /// The size of the send buffer, including the entries that were not copied into it.
-    const fn buffered_bytes(&self) -> usize {
+    #[inline(always)]
+    pub(super) const fn buffered_bytes(&self) -> usize {
         self.buffer.len() + self.writer.shared_bytes()
     }
 }

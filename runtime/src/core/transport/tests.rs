@@ -129,7 +129,7 @@ fn closing_a_link_drops_only_the_shared_entries_that_were_not_flushed() {
     assert!(send_append(&mut links, 2000));
     links.close(Instant(0), link, false, &mut outputs);
     assert_eq!(links.take_shared(link).bytes(), 1000);
-    assert_eq!(links.waiting_bytes(NodeId(2), CoreId(0)), 0);
+    assert_eq!(links.out[0].buffered_bytes(), 0);
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn received_bytes_are_taken_from_the_newest_message_connection() {
 fn message_layout_follows_the_welcome_of_its_own_connection() {
     let mut host = TestHost::new();
     let parts = &mut host.parts;
-    let index = parts.links.out_link(NodeId(2), CoreId(0), Purpose::Messages);
+    let index = parts.links.out_link(NodeId(2), CoreId(0), Traffic::Messages);
     let old = Introduction::read(&[]).unwrap();
     let new = Introduction::new(1, raftyard_storage::incarnations::BootIds::UNKNOWN, BatchSeq(0));
     for (welcome, late_hello, layout) in [(old, new, MessageLayout::Plain), (new, old, MessageLayout::Heads)] {
