@@ -458,8 +458,9 @@ pub enum Limit {
     /// `mailbox_bytes_max`: bytes of the requests in the core's mailbox.
     #[error("the core's mailbox (mailbox_bytes_max)")]
     MailboxBytes,
-    /// `proposals_max`: proposals in flight on the core.
-    #[error("the core's queue of proposals (proposals_max)")]
+    /// `proposals_max`: proposals in flight on the core. A leader also reports this limit if the proposals in flight would keep
+    /// another proposal from completing within `proposal_timeout`.
+    #[error("the core's queue of proposals (proposals_max, or as many as can complete within proposal_timeout)")]
     Proposals,
     /// `log_bytes_max`: bytes of entries in the core's memory.
     #[error("the core's log memory (log_bytes_max)")]

@@ -5,6 +5,7 @@ use super::counters::Counters;
 use super::ids::MULTIPLEXER;
 use super::jobs::Jobs;
 use super::port::Output;
+use super::throughput::{CoreThroughput, Targets};
 use super::tracer::Tracer;
 use crate::event::Event;
 use crate::group::StateMachineFactory;
@@ -57,6 +58,8 @@ pub(super) struct Context {
     pub(super) behind: bool,
     /// The smoothed latency from accepting a proposal to responding to it.
     pub(super) response_time: Smoothed,
+    pub(super) throughput: CoreThroughput,
+    pub(super) targets: Targets,
     pub(super) latencies: Box<Latencies>,
     pub(super) counters: Counters,
     /// Recent reasons for closing connections, used to suppress repeated log messages.
@@ -75,6 +78,8 @@ impl Context {
         Context {
             settings: Arc::new(config.raft.clone()),
             jobs: Jobs::new(config.core, machines.apply_threads().and_then(|threads| threads.store())),
+            throughput: CoreThroughput::default(),
+            targets: Targets::new(&config),
             config,
             machines,
             seed,

@@ -16,9 +16,10 @@ const BASE: &[(&str, &[&str])] = &[
     ("machine", &[]),
     ("placement", &["ids"]),
     ("config", &["ids", "permits"]),
+    ("throughput", &["config"]),
     ("jobs", &["ids", "machine"]),
     ("port", &["ids", "jobs"]),
-    ("context", &["ids", "counters", "tracer", "config", "jobs", "port"]),
+    ("context", &["ids", "counters", "tracer", "config", "throughput", "jobs", "port"]),
 ];
 
 /// The other parts, from the lowest to the highest, each with the parts that it imports in addition to [`BASE`].

@@ -36,6 +36,7 @@ mod snapshot;
 mod status;
 #[cfg(test)]
 mod testing;
+mod throughput;
 mod tracer;
 mod transport;
 

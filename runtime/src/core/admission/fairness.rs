@@ -1,17 +1,17 @@
 //! Shares each turn fairly among groups. A group may propose only a limited amount per turn, so that a greedy group cannot make
-//! turns long or batches large. Its remaining proposals wait here in a per-group queue, which does not block other groups.
-//! However full the mailbox is, an idle group's proposal goes into the next batch.
+//! turns long or batches large. Its remaining proposals wait in the [backlog](super::backlog). However full the mailbox is, an idle
+//! group's proposal goes into the next batch.
 //!
 //! Log batches are shared in the same way. A batch takes a limited amount of each group's entries, on leaders and followers
 //! alike, because every group in a batch waits until the whole batch is written. Entries that a follower has received beyond its
 //! share wait in the group's in-memory log.
 //!
-//! Proposals made during a leadership transfer also wait here, and are then redirected to the new leader.
-//!
-//! Waiting proposals count towards `proposals_max`, like proposals in flight. Their total size is limited by
-//! `uncommitted_bytes_max`.
+//! Proposals also wait in the backlog during a leadership transfer, after which they are redirected to the new leader, and while they
+//! exceed a [window](super::waiting_time).
 
+use super::backlog::Deferred;
 use super::proposals::{ProposeReply, append_proposal};
+use super::waiting_time::exceeded_window;
 use super::{Admission, AdmissionView};
 use crate::core::context::{Context, Phase};
 use crate::core::group::replica::Replica;
@@ -19,101 +19,19 @@ use crate::core::group::{LastRecorded, ReplicaTable};
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::operations::limits::slot_for_proposal;
+use crate::core::throughput::{UNIT_BYTES, units_of};
 use crate::core::transport::Links;
-use crate::request::{Answer, Limit, NotProposed, ProposeError, Request};
+use crate::request::{Answer, Limit, NotProposed, ProposeError};
 use bytes::Bytes;
-use raftyard_raft::{GroupId, Instant, Raft, Role};
+use raftyard_raft::{GroupId, Instant, Role};
 use raftyard_storage::wal::Wal;
-use rustc_hash::FxHashMap;
-use std::collections::VecDeque;
 
-/// A proposal counts as one unit, plus one unit per this many bytes.
-const UNIT_BYTES: usize = 256;
 /// A group counts as the only active one when no other has recorded anything for this many batches.
 const ALONE_AFTER: u64 = 64;
 /// The share of such a group is this many times larger.
 const ALONE_TIMES: usize = 8;
 /// Maximum number of waiting proposals that are served per turn, over all groups.
 const SERVED_MAX: usize = 1024;
-
-/// A proposal that waits because its group has used up its share of the turn.
-#[derive(Debug)]
-struct Deferred {
-    data: Bytes,
-    expires: Instant,
-    reply: ProposeReply,
-}
-
-/// The proposals that wait for later turns.
-#[derive(Debug, Default)]
-pub(super) struct Backlog {
-    /// One queue per group, in arrival order. An empty queue is removed when its group is next served.
-    queues: FxHashMap<GroupId, VecDeque<Deferred>>,
-    /// The groups in the order in which they are served. Each group that has a queue is listed once, unless it is held.
-    order: VecDeque<GroupId>,
-    /// Groups whose leadership is being transferred, and until when their proposals are held. Each group appears once, and the
-    /// list is short.
-    held: Vec<(GroupId, Instant)>,
-    len: usize,
-    /// Bytes of all waiting proposals. At most `uncommitted_bytes_max`.
-    bytes: usize,
-    /// Groups that have more to record than their share of the current batch; each once.
-    over_share: Vec<Slot>,
-}
-
-impl Backlog {
-    pub(in crate::core) const fn len(&self) -> usize {
-        self.len
-    }
-
-    /// How many proposals of a group wait.
-    pub(in crate::core) fn of(&self, group: GroupId) -> usize {
-        if self.len == 0 { 0 } else { self.queues.get(&group).map_or(0, VecDeque::len) }
-    }
-
-    /// Whether the next turn could serve any of them.
-    pub(in crate::core) fn has_work(&self) -> bool {
-        !self.order.is_empty()
-    }
-
-    /// Holds the proposals of a group, present and future, until it has a leader again or `until` has passed.
-    pub(in crate::core) fn hold(&mut self, group: GroupId, until: Instant) {
-        if !self.is_held(group) {
-            self.held.push((group, until));
-            self.order.retain(|next| *next != group);
-        }
-    }
-
-    fn is_held(&self, group: GroupId) -> bool {
-        self.held.iter().any(|(held, _)| *held == group)
-    }
-
-    fn push(&mut self, group: GroupId, deferred: Deferred) {
-        self.len += 1;
-        self.bytes += deferred.data.len();
-        let held = self.is_held(group);
-        let queue = self.queues.entry(group).or_insert_with(|| {
-            self.order.extend((!held).then_some(group));
-            VecDeque::new()
-        });
-        queue.push_back(deferred);
-    }
-
-    /// Removes the waiting proposals of a group that leaves this core.
-    pub(in crate::core) fn take(&mut self, group: GroupId) -> impl Iterator<Item = Request> {
-        std::iter::from_fn(move || {
-            let Deferred { data, reply, .. } = self.pop_if(group, |_| true)?;
-            Some(Request::Propose { group, data, reply })
-        })
-    }
-
-    fn pop_if(&mut self, group: GroupId, ready: impl FnOnce(&Deferred) -> bool) -> Option<Deferred> {
-        let deferred = self.queues.get_mut(&group)?.pop_front_if(|front| ready(front))?;
-        self.len -= 1;
-        self.bytes -= deferred.data.len();
-        Some(deferred)
-    }
-}
 
 impl Admission {
     #[inline(always)]
@@ -142,7 +60,7 @@ impl Admission {
     /// Whether a proposal must wait for a later turn. Returns an error if the group cannot have more proposals in flight.
     #[inline(always)]
     fn has_to_wait(
-        &self,
+        &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
         wal: &Wal,
@@ -158,23 +76,55 @@ impl Admission {
         if !self.has_capacity_for(cx, replicas, slot) {
             return Err(NotProposed::Overloaded(cx.overload(Limit::Proposals)));
         }
-        let waits = held || has_used_share(cx, replicas, wal, slot) || self.backlog.of(group) > 0;
-        if waits && self.backlog.bytes + bytes > cx.settings.uncommitted_bytes_max {
-            return Err(NotProposed::Overloaded(cx.overload(Limit::Uncommitted)));
+        let waits = held
+            || has_used_share(cx, replicas, wal, slot)
+            || self.backlog.of(group) > 0
+            || exceeded_window(cx, replicas, slot, units_of(bytes)).is_some();
+        if waits {
+            self.check_waiting(cx, replicas, slot, bytes, held)?;
         }
         Ok(waits)
     }
 
+    /// Checks that the backlog may take a proposal of `bytes` bytes.
+    #[inline(never)]
+    fn check_waiting(
+        &mut self,
+        cx: &Context,
+        replicas: &ReplicaTable,
+        slot: Slot,
+        bytes: usize,
+        held: bool,
+    ) -> Result<(), NotProposed> {
+        let group = replicas[slot].raft.group();
+        let (count, waiting_bytes) = self.backlog.size_of(group);
+        if count > 0 && waiting_bytes + bytes > cx.settings.uncommitted_bytes_max {
+            return Err(NotProposed::Overloaded(cx.overload(Limit::Uncommitted)));
+        }
+        if replicas.log_bytes + self.backlog.bytes() > cx.config.log_bytes_max {
+            return Err(NotProposed::Overloaded(cx.overload(Limit::LogMemory)));
+        }
+        let units = self.backlog.units_of(group).saturating_add(units_of(bytes));
+        let window = exceeded_window(cx, replicas, slot, units).filter(|_| !held);
+        if let Some(why) = window.and_then(|window| self.waiting_time.rejection(cx, &replicas[slot], window)) {
+            return Err(why);
+        }
+        if count == 0 && window.is_none() {
+            self.blocked_at = None;
+        }
+        Ok(())
+    }
+
     /// Notes that a group has used up its share of the current batch.
     pub(in crate::core) fn wait_for_next_batch(&mut self, slot: Slot) {
-        if !self.backlog.over_share.contains(&slot) {
-            self.backlog.over_share.push(slot);
+        if !self.over_share.contains(&slot) {
+            self.over_share.push(slot);
         }
     }
 
     /// Called when the log has started a new batch. The groups that waited for it get a new share.
     pub(in crate::core) fn resume_recording(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) {
-        for slot in std::mem::take(&mut self.backlog.over_share) {
+        for slot in std::mem::take(&mut self.over_share) {
             if replicas[slot].runs() {
                 replicas.poll_again(cx, links, slot);
             }
@@ -183,57 +133,54 @@ impl Admission {
 
     /// Serves the waiting proposals: each group in order gets its share of the turn.
     pub(in crate::core) fn serve_backlog(&mut self, view: &mut AdmissionView<'_>) {
-        self.release_held(view.cx, view.replicas);
-        let mut served = 0;
-        for _ in 0..self.backlog.order.len() {
+        let is_released = self.backlog.release_held(view.cx, view.replicas);
+        let completed = view.cx.throughput.completed();
+        if self.blocked_at == Some(completed) && !is_released && view.cx.phase == Phase::Running {
+            return;
+        }
+        self.blocked_at = None;
+        let (mut served, mut are_blocked) = (0, true);
+        for _ in 0..self.backlog.group_count() {
             if served >= SERVED_MAX && view.cx.phase == Phase::Running {
                 return;
             }
-            let Some(group) = self.backlog.order.pop_front() else { return };
-            served += self.serve(view, group);
-            if self.backlog.of(group) > 0 {
-                self.backlog.order.push_back(group);
-            } else {
-                self.backlog.queues.remove(&group);
-            }
+            let Some(group) = self.backlog.begin_service() else { return };
+            are_blocked &= self.serve(view, group, &mut served);
+            self.backlog.end_service(group);
+        }
+        self.blocked_at = (are_blocked && self.backlog.group_count() > 0).then_some(completed);
+    }
+
+    /// Serves the proposals that wait for a window, before new proposals can take the space that this turn has freed.
+    #[inline]
+    pub(in crate::core) fn serve_blocked(&mut self, view: &mut AdmissionView<'_>) {
+        if self.blocked_at.is_some() {
+            self.serve_backlog(view);
         }
     }
 
-    /// Stops holding the groups that have a leader again, or that have been held for too long.
-    fn release_held(&mut self, cx: &Context, replicas: &ReplicaTable) {
-        for (group, until) in std::mem::take(&mut self.backlog.held) {
-            // A leader that aborted a transfer may campaign in a new term. Hold the group until that election is decided.
-            let renews = |slot: &Slot| {
-                let campaigns = replicas[*slot].raft.role() == Role::Candidate;
-                campaigns && cx.now < until.after(cx.settings.election_timeout_min)
-            };
-            let in_time = |slot: &&Slot| cx.phase == Phase::Running && (cx.now < until || renews(slot));
-            let slot = replicas.index.get(&group).filter(in_time);
-            let held = slot.map(|slot| &replicas[*slot]).filter(|held| held.runs());
-            let waits = |raft: &Raft| raft.transferee().is_some() || raft.leader().is_none();
-            if held.is_some_and(|held| waits(&held.raft)) {
-                self.backlog.held.push((group, until));
-            } else if self.backlog.queues.contains_key(&group) {
-                self.backlog.order.push_back(group);
-            }
-        }
-    }
-
-    fn serve(&mut self, view: &mut AdmissionView<'_>, group: GroupId) -> usize {
-        for served in 0.. {
-            let now = view.cx.now;
+    /// Adds the number of served proposals to `served`. Returns false if the next turn could serve more of the group's proposals.
+    fn serve(&mut self, view: &mut AdmissionView<'_>, group: GroupId, served: &mut usize) -> bool {
+        while let Some(next) = self.backlog.front(group) {
             // If the group is gone or has failed, all of its proposals are taken and refused.
             let serves = |slot: &Slot| view.cx.phase == Phase::Running && view.replicas[*slot].runs();
             let slot = view.replicas.index.get(&group).copied().filter(serves);
-            let has_room = slot.is_none_or(|slot| !has_used_share(view.cx, view.replicas, view.wal, slot));
-            let Some(next) = self.backlog.pop_if(group, |next| has_room || next.expires <= now) else {
-                return served;
-            };
-            let late = || NotProposed::Overloaded(view.cx.overload(Limit::Proposals));
+            let units = units_of(next.data.len());
+            let is_blocked = slot.is_some_and(|slot| {
+                view.replicas[slot].raft.role() == Role::Leader
+                    && exceeded_window(view.cx, view.replicas, slot, units).is_some()
+            });
+            let has_room =
+                !is_blocked && slot.is_none_or(|slot| !has_used_share(view.cx, view.replicas, view.wal, slot));
+            if !has_room && view.cx.now < next.expires {
+                return is_blocked;
+            }
+            let Some(next) = self.backlog.pop(group) else { break };
+            *served += 1;
             let slot = if has_room {
                 slot_for_proposal(view.cx, view.replicas, view.wal, group, next.data.len())
             } else {
-                Err(late())
+                Err(NotProposed::Overloaded(view.cx.overload(Limit::Proposals)))
             };
             match slot {
                 Ok(slot) => {
@@ -242,7 +189,7 @@ impl Admission {
                 Err(why) => view.cx.answer(Answer::Propose(next.reply, Err(ProposeError::NotProposed(why)))),
             }
         }
-        unreachable!("the queue ends")
+        true
     }
 }
 
@@ -278,8 +225,8 @@ pub(in crate::core) fn smallest_share_bytes(cx: &Context) -> usize {
 
 /// Charges a proposal to its group's share of the turn.
 #[inline]
-pub(super) fn charge_share(replica: &mut Replica, bytes: usize) {
-    let units = u16::try_from(1 + bytes / UNIT_BYTES).unwrap_or(u16::MAX);
+pub(super) fn charge_share(replica: &mut Replica, units: u32) {
+    let units = u16::try_from(units).unwrap_or(u16::MAX);
     replica.share_used = replica.share_used.saturating_add(units);
 }
 
@@ -367,7 +314,7 @@ mod tests {
         host.deliver();
         let late = answers[4].try_recv().expect("it is answered");
         assert!(matches!(late, Err(ProposeError::NotProposed(NotProposed::Overloaded(_)))), "{late:?}");
-        assert!(!admission.backlog.has_work());
+        assert!(!admission.has_work());
     }
 
     #[test]
@@ -383,7 +330,7 @@ mod tests {
         host.settle(slot);
         admission.serve_backlog(&mut host.admission_view());
         host.settle(slot);
-        assert_eq!((applied(&mut host, &taken), admission.backlog.bytes), (2, 0));
+        assert_eq!((applied(&mut host, &taken), admission.backlog.bytes()), (2, 0));
     }
 
     #[test]

@@ -1,26 +1,36 @@
-//! Admission control: how many proposals a core accepts, how it shares turns among groups, and which groups load it
+//! Admission control: how many proposals a core accepts and when, how it shares turns among groups, and which groups load it
 //! most.
 
 mod accounts;
+mod backlog;
 mod backpressure;
 pub(super) mod fairness;
 pub(super) mod proposals;
+mod waiting_time;
 
 use crate::core::context::Context;
+use crate::core::group::ReplicaTable;
+use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use crate::group::GroupLoad;
 use crate::request::Request;
 use accounts::Accounts;
-use fairness::Backlog;
+use backlog::Backlog;
 use raftyard_raft::{GroupId, Instant};
 use raftyard_storage::wal::Wal;
 use std::time::Duration;
+use waiting_time::WaitingTime;
 
 /// The waiting proposals and the accounts of a core.
 #[derive(Default)]
 pub(super) struct Admission {
     backlog: Backlog,
+    /// Set while all groups in the backlog wait for a window, to the core's count of completed work at the last attempt.
+    blocked_at: Option<u64>,
+    /// Groups that have more to record than their share of the current batch; each once.
+    over_share: Vec<Slot>,
+    waiting_time: WaitingTime,
     accounts: Accounts,
 }
 
@@ -40,7 +50,7 @@ impl Admission {
 
     /// Whether the next turn could serve some of them.
     pub(super) fn has_work(&self) -> bool {
-        self.backlog.has_work()
+        self.backlog.group_count() > 0 && self.blocked_at.is_none()
     }
 
     /// Holds the proposals of a group, present and future, until it has a leader again or `until` has passed.
@@ -79,7 +89,10 @@ impl Admission {
         }
     }
 
-    pub(super) fn handle_heartbeat(&mut self, now: Instant) {
-        self.accounts.roll_window(now);
+    pub(super) fn handle_heartbeat(&mut self, cx: &mut Context, replicas: &mut ReplicaTable) {
+        self.accounts.roll_window(cx.now);
+        self.waiting_time.review(cx, replicas, &mut self.backlog);
+        // A window also opens when a leader steps down or a proposal times out.
+        self.blocked_at = None;
     }
 }

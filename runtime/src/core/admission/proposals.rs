@@ -4,6 +4,7 @@ use super::fairness::charge_share;
 use crate::core::context::Context;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::{Replicas, SyncedReplica};
+use crate::core::throughput::units_of;
 use crate::core::transport::Links;
 use crate::request::{Answer, Applied, Limit, NotProposed, ProposeError, Reply};
 use bytes::Bytes;
@@ -33,7 +34,7 @@ pub(in crate::core) fn append_proposal(
     data: Bytes,
     reply: ProposeReply,
 ) {
-    let bytes = data.len();
+    let units = units_of(data.len());
     let proposed = replicas.update(
         cx,
         links,
@@ -41,8 +42,8 @@ pub(in crate::core) fn append_proposal(
         #[inline(always)]
         |replica, cx| match propose(replica, data) {
             Ok(position) => {
-                replica.wait(position, expires, reply, &mut cx.outputs);
-                charge_share(replica, bytes);
+                replica.wait(cx, (position, units), expires, reply);
+                charge_share(replica, units);
                 if let Some(tracer) = &mut cx.tracer {
                     tracer.note_proposed(&replica.raft);
                 }

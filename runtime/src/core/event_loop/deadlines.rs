@@ -62,7 +62,7 @@ impl Core {
             self.calls.handle_heartbeat(&mut self.host.call_view());
             self.conflicts.expire(&self.host.cx);
             self.lifecycle.expire_engine_waits(&mut self.host.cx, &self.host.replicas);
-            self.admission.handle_heartbeat(now);
+            self.admission.handle_heartbeat(&mut self.host.cx, &mut self.host.replicas);
             drop_forgotten_snapshots(&self.host.cx, &mut self.host.replicas, now);
             self.host.links.resolve_pending_peers(&mut self.host.cx);
             self.host.links.forget_unused_peers(&mut self.host.cx, &self.host.replicas);

@@ -226,8 +226,8 @@ impl Core {
                 } else if group.reads.len() > 0 {
                     self.postpone_if_exhausted(slot, *budget);
                 }
-                if let Some(expires) = answered {
-                    self.host.cx.note_response_time(expires);
+                if let Some(completed) = answered {
+                    self.host.replicas[slot].note_completed(&mut self.host.cx, completed);
                 }
                 if advanced {
                     self.host.readers.note_applied(&self.host.replicas, slot);

@@ -218,7 +218,7 @@ impl Core {
             }
             Err(reason) => {
                 tracing::error!(%group, %reason, "the group can't be opened again on this node");
-                self.host.replicas[slot].state = ReplicaState::Failed(reason);
+                self.host.replicas[slot].state = ReplicaState::Failed(Box::new(reason));
                 self.lifecycle.finish_restart(
                     &mut self.host.cx,
                     &self.host.replicas,

@@ -93,7 +93,7 @@ impl Core {
                         self.fail_group(slot, MachineFailed { reason, at: None });
                     }
                     Some(slot) => {
-                        self.host.replicas[slot].state = ReplicaState::Failed(reason);
+                        self.host.replicas[slot].state = ReplicaState::Failed(Box::new(reason));
                         self.lifecycle.finish_restart(
                             &mut self.host.cx,
                             &self.host.replicas,

@@ -114,7 +114,7 @@ impl Core {
                 self.admission.finish_timing(group, began);
             }
             match applied {
-                Ok(Some(expires)) => cx.note_response_time(expires),
+                Ok(Some(completed)) => replica.note_completed(cx, completed),
                 Ok(None) => {}
                 Err(failed) => {
                     self.fail_group(slot, failed);
@@ -164,11 +164,11 @@ fn record_and_send(
         return false;
     }
     let (group, id, batch) = (replica.raft.group(), replica.raft.replica(), log.wal.active_batch());
-    let Replica { raft, identity, wal_hint, stored, last_batch, batch_bytes, share_used, .. } = &mut **replica;
+    let Replica { raft, identity, wal_hint, stored, last_batch, share_used, .. } = &mut **replica;
     let Some(mut raft) = raft.steady() else { return false };
     *share_used = 0;
     if let Some(entries) = raft.entries_to_persist() {
-        let taken = if *last_batch == batch { *batch_bytes as usize } else { 0 };
+        let taken = if *last_batch == batch { stored.batch_bytes as usize } else { 0 };
         let (count, bytes) = match entries {
             // A single entry may exceed both the share and the space in the batch.
             ([only], []) if fits_smallest_share(cx, taken + 1) => (1, only.cost()),
@@ -191,7 +191,7 @@ fn record_and_send(
             tracer.note_recorded(batch, group, entries);
         }
         recorded.note(slot, batch);
-        (*batch_bytes, *last_batch) = (u32::try_from(taken + bytes).unwrap_or(u32::MAX), batch);
+        (stored.batch_bytes, *last_batch) = (u32::try_from(taken + bytes).unwrap_or(u32::MAX), batch);
         let receipt = raft.hand_out_entries();
         if !planted(Bug::AnswerBeforeDurable)
             && let Some((node, message)) = raft.poll_acceptance()

@@ -2,7 +2,7 @@
 //! looks the replica up only once.
 
 use super::replica::Replica;
-use super::{LastRecorded, ReplicaTable};
+use super::{FirstProposals, LastRecorded, ReplicaTable};
 use crate::core::ids::Slot;
 use raftyard_raft::Instant;
 use std::cmp::Reverse;
@@ -18,13 +18,24 @@ pub(in crate::core) struct Changing<'a> {
     log_bytes: &'a mut usize,
     reads: &'a mut usize,
     proposals: &'a mut usize,
+    first_proposals: &'a mut FirstProposals,
 }
 
 impl ReplicaTable {
     #[inline(always)]
     pub(in crate::core) fn change(&mut self, slot: Slot) -> Changing<'_> {
-        let ReplicaTable { table, recorded, dirty, deadlines, log_bytes, reads, proposals, .. } = self;
-        Changing { replica: &mut table[slot as usize], recorded, slot, dirty, deadlines, log_bytes, reads, proposals }
+        let ReplicaTable { table, recorded, dirty, deadlines, log_bytes, reads, proposals, first_proposals, .. } = self;
+        Changing {
+            replica: &mut table[slot as usize],
+            recorded,
+            slot,
+            dirty,
+            deadlines,
+            log_bytes,
+            reads,
+            proposals,
+            first_proposals,
+        }
     }
 }
 
@@ -41,7 +52,15 @@ impl Changing<'_> {
     #[inline(always)]
     pub(in crate::core) fn count_waiting(&mut self) {
         recount(self.reads, self.replica.reads_waiting(), &mut self.replica.reads_counted);
-        recount(self.proposals, self.replica.proposals(), &mut self.replica.proposals_counted);
+        self.count_proposals();
+    }
+
+    #[inline(always)]
+    fn count_proposals(&mut self) {
+        if self.replica.proposals() != self.replica.proposals_counted as usize {
+            recount(self.proposals, self.replica.proposals(), &mut self.replica.proposals_counted);
+            self.first_proposals.recount(self.replica.first_units(), &mut self.replica.first_units_counted);
+        }
     }
 
     /// Queues the replica for polling, unless it is queued.
@@ -80,7 +99,7 @@ impl Changing<'_> {
     pub(in crate::core) fn end_steady_poll(&mut self) -> bool {
         self.count_log_bytes();
         recount(self.reads, 0, &mut self.replica.reads_counted);
-        recount(self.proposals, self.replica.proposals(), &mut self.replica.proposals_counted);
+        self.count_proposals();
         let is_waiting = self.replica.coalescing.follows && self.replica.raft.is_waiting();
         if !self.replica.has_coalesced_deadline() {
             let at = self.replica.raft.deadline().unwrap_or(Instant::NEVER);

@@ -59,6 +59,24 @@ impl LastRecorded {
     }
 }
 
+/// The totals over the oldest waiting proposal of each group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct FirstProposals {
+    /// The number of groups with a waiting proposal.
+    pub(super) count: usize,
+    pub(super) units: u64,
+}
+
+impl FirstProposals {
+    /// Replaces the units that were `counted` for a group. Zero means that the group has no waiting proposal.
+    #[inline(always)]
+    fn recount(&mut self, units: u32, counted: &mut u32) {
+        self.count = self.count + usize::from(units > 0) - usize::from(*counted > 0);
+        self.units = self.units + u64::from(units) - u64::from(*counted);
+        *counted = units;
+    }
+}
+
 /// The groups of a core. A replica's slot is its index in the table.
 #[derive(Default)]
 pub(super) struct ReplicaTable {
@@ -90,6 +108,7 @@ pub(super) struct ReplicaTable {
     pub(super) reads: usize,
     /// Total number of waiting proposals.
     pub(super) proposals: usize,
+    pub(super) first_proposals: FirstProposals,
 }
 
 impl ReplicaTable {
@@ -146,6 +165,7 @@ impl ReplicaTable {
         self.log_bytes -= std::mem::take(&mut before.log_bytes_counted);
         self.reads -= std::mem::take(&mut before.reads_counted) as usize;
         self.proposals -= std::mem::take(&mut before.proposals_counted) as usize;
+        self.first_proposals.recount(0, &mut before.first_units_counted);
         after.scheduled = std::mem::replace(&mut before.scheduled, Instant::NEVER);
         after.dirty = std::mem::take(&mut before.dirty);
         after.watched = std::mem::take(&mut before.watched);
@@ -173,7 +193,8 @@ impl ReplicaTable {
     pub(super) fn note_recorded(&mut self, slot: Slot, seq: BatchSeq, bytes: usize) {
         self.recorded.note(slot, seq);
         let group = &mut self[slot];
-        (group.batch_bytes, group.last_batch) = (u32::try_from(group.bytes_in(seq) + bytes).unwrap_or(u32::MAX), seq);
+        (group.stored.batch_bytes, group.last_batch) =
+            (u32::try_from(group.bytes_in(seq) + bytes).unwrap_or(u32::MAX), seq);
     }
 
     /// Why a replica has stopped, if the reason is a failure.

@@ -4,6 +4,7 @@ mod apply;
 pub(in crate::core) mod coalescing;
 mod engine;
 pub(in crate::core) mod members;
+pub(in crate::core) mod proposals;
 pub(in crate::core) mod retention;
 
 use super::control::Control;
@@ -15,26 +16,20 @@ use crate::consistency::Checksum;
 use crate::core::machine::witness::Witness;
 use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, contain};
 use crate::core::placement::preferred_leaders;
+use crate::core::throughput::{GroupThroughput, Tick};
 use crate::group::{GroupOptions, GroupStatus, RoleName, SnapshotSink, SnapshotSource, StateMachine};
 use crate::identity::GroupIdentity;
-use crate::request::{Answer, Applied, ProposeError, Reply, Unknown};
+use crate::request::{Answer, ProposeError, Unknown};
 use coalescing::Coalescing;
 use engine::HostedEngine;
 use members::LeaderState;
+use proposals::Pending;
 use raftyard_raft::{Base, DiskLoss, Instant, LogIndex, LogPosition, NodeId, Raft, ReplicaId, Role, Term};
 use raftyard_storage::prefetch::prefetch_start;
 use raftyard_storage::wal::{BatchSeq, GroupHint};
 use retention::StoredLog;
 use std::collections::VecDeque;
 use std::sync::Arc;
-
-/// A proposal that is waiting for its result.
-#[derive(Debug)]
-pub(super) struct Pending {
-    position: LogPosition,
-    expires: Instant,
-    reply: Reply<Result<Applied, ProposeError>>,
-}
 
 /// One group on its core.
 ///
@@ -59,6 +54,8 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) is_witness: bool,
     /// Invariant: indexes rise from front to back.
     pub(super) pending: VecDeque<Pending>,
+    /// How fast the proposals complete while this replica leads.
+    pub(in crate::core) throughput: GroupThroughput,
     pub(in crate::core) reads: Reads,
     pub(super) control: Option<Box<Control>>,
     /// The leader and the term of which the state machine was last notified. A busy engine is notified later.
@@ -79,8 +76,6 @@ pub(in crate::core) struct Replica {
     pub(in crate::core) waits_to_campaign: bool,
     /// The last batch of the log with a record of this group.
     pub(in crate::core) last_batch: BatchSeq,
-    /// Bytes of the group's entries in that batch.
-    pub(in crate::core) batch_bytes: u32,
     /// Where the log keeps its state for this group.
     pub(in crate::core) wal_hint: GroupHint,
     /// [`Raft::log_bytes`] when it was last added to the core's total.
@@ -88,6 +83,8 @@ pub(in crate::core) struct Replica {
     /// The numbers of waiting reads and proposals when they were last added to the core's totals.
     pub(super) reads_counted: u32,
     pub(super) proposals_counted: u32,
+    /// The units of the oldest waiting proposal at the same time.
+    pub(super) first_units_counted: u32,
     /// The group's state in the on-disk log.
     pub(in crate::core) stored: StoredLog,
     /// Per-group options, if any.
@@ -124,6 +121,7 @@ impl Replica {
             engine,
             is_witness,
             pending: VecDeque::new(),
+            throughput: GroupThroughput::default(),
             reads: Reads::default(),
             control: None,
             notified_leader: (None, Term(0)),
@@ -135,11 +133,11 @@ impl Replica {
             share_used: 0,
             waits_to_campaign: false,
             last_batch: BatchSeq(0),
-            batch_bytes: 0,
             wal_hint: GroupHint::default(),
             log_bytes_counted: 0,
             reads_counted: 0,
             proposals_counted: 0,
+            first_units_counted: 0,
             stored: StoredLog::default(),
             options: None,
             leading: LeaderState::default(),
@@ -177,7 +175,7 @@ impl Replica {
 
     /// Bytes of the group's entries in the current batch.
     pub(in crate::core) fn bytes_in(&self, filling: BatchSeq) -> usize {
-        if self.last_batch == filling { self.batch_bytes as usize } else { 0 }
+        if self.last_batch == filling { self.stored.batch_bytes as usize } else { 0 }
     }
 
     /// Whether polling the replica may have an effect: it has output, or reads or an operator's request wait.
@@ -193,33 +191,6 @@ impl Replica {
         if !self.raft.has_leader() && self.leading.since != Instant(0) && self.raft.term() == self.notified_leader.1 {
             self.fail_proposals(Unknown::LeaderChanged, answers);
         }
-    }
-
-    /// Keeps `reply` until the entry at `position` is applied. Earlier proposals at the same index or later lost their
-    /// entries here when another leader truncated the log. Those entries may still exist on other members, so the
-    /// outcome is unknown.
-    #[inline(always)]
-    pub(in crate::core) fn wait(
-        &mut self,
-        position: LogPosition,
-        expires: Instant,
-        reply: Reply<Result<Applied, ProposeError>>,
-        answers: &mut impl Extend<Answer>,
-    ) {
-        while let Some(lost) = self.pending.pop_back_if(|back| back.position.index >= position.index) {
-            let result = Err(ProposeError::Unknown(Unknown::LeaderChanged));
-            answers.extend([Answer::Propose(lost.reply, result)]);
-        }
-        if self.pending.is_empty() {
-            // This returns to the start of the buffer, which is the part that `prefetch_parts` loads.
-            self.pending.clear();
-        }
-        self.pending.push_back(Pending { position, expires, reply });
-    }
-
-    /// The number of waiting proposals.
-    pub(in crate::core) fn proposals(&self) -> usize {
-        self.pending.len()
     }
 
     /// The operators' requests to this group. Created on first use, because most groups have none.
@@ -263,6 +234,7 @@ impl Replica {
     pub(in crate::core) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
         while let Some(late) = self.pending.pop_front_if(|front| front.expires <= now) {
             answers.extend([Answer::Propose(late.reply, Err(ProposeError::Unknown(Unknown::TimedOut)))]);
+            self.throughput.note_timeout(Tick::of(now));
         }
         self.reads.expire(now, answers);
         if let Some(engine) = &mut self.engine {
@@ -463,7 +435,7 @@ mod tests {
     use super::*;
     use crate::core::testing::machine::Memory;
     use crate::core::testing::{TestHost, is_awaited};
-    use crate::request::NotProposed;
+    use crate::request::{Applied, NotProposed};
     use bytes::Bytes;
     use raftyard_raft::{Body, Entry, EntryKind};
 

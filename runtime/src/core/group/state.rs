@@ -11,7 +11,8 @@ pub(in crate::core) enum ReplicaState {
     Running,
     /// The state machine failed or could not be reopened, for this reason. The replica stays stopped until an operator restarts
     /// it.
-    Failed(String),
+    #[expect(clippy::box_collection, reason = "a thin pointer keeps every replica smaller")]
+    Failed(Box<String>),
     /// The disk lost part of the log. Once the loss is recorded, the replica is reopened with the remaining entries.
     Reopening,
     /// The replica is paused for a move to another core. If the move fails, it resumes here.
@@ -64,7 +65,7 @@ impl ReplicaState {
     pub(in crate::core) fn failure(&self) -> Option<Cow<'_, str>> {
         match self {
             ReplicaState::Running | ReplicaState::Moving(_) | ReplicaState::Vacant => None,
-            ReplicaState::Failed(reason) => Some(reason.into()),
+            ReplicaState::Failed(reason) => Some(reason.as_str().into()),
             ReplicaState::Reopening => {
                 Some("the disk lost part of the replica's log; reopening the replica with the remaining entries".into())
             }

@@ -24,8 +24,8 @@ impl Host {
             self.replicas.count_waiting(slot);
             answered
         };
-        if let Some(expires) = answered {
-            self.cx.note_response_time(expires);
+        if let Some(completed) = answered {
+            self.replicas[slot].note_completed(&mut self.cx, completed);
         }
         self.readers.note_applied(&self.replicas, slot);
         report_members(&mut self.cx, &self.replicas, &mut self.links.messages(), slot, applied);

@@ -168,6 +168,7 @@ impl Leadership {
         };
         self.balancing.forget(&mut replica.leading);
         if !leads {
+            replica.throughput = Default::default();
             return;
         }
         let first = preferred_leaders(replica.raft.group(), replica.raft.configuration()).next();

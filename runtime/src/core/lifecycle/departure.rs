@@ -307,8 +307,9 @@ impl Lifecycle {
                 _ => MoveMessage::Abandoned,
             };
             if state.moves().is_some() {
-                *state =
-                    ReplicaState::Failed("this core's log failed while the group was moving; restart the node".into());
+                *state = ReplicaState::Failed(Box::new(
+                    "this core's log failed while the group was moving; restart the node".into(),
+                ));
             }
             if begun {
                 send_to_core_of_node(cx, departure.to, departure.id, body);

@@ -110,7 +110,7 @@ impl Lifecycle {
                  again"
             );
             tracing::error!(%group, %reason, "the group was not restarted");
-            replicas[slot].state = ReplicaState::Failed(reason);
+            replicas[slot].state = ReplicaState::Failed(Box::new(reason));
             self.finish_restart(cx, replicas, slot, Err(RestartError::NotOpened));
         }
     }

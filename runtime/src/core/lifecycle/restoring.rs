@@ -90,7 +90,7 @@ impl SnapshotLoader {
             }
             Err(FetchError::Io(error)) => {
                 tracing::error!(%group, %error, "cannot read the group's snapshot from the log");
-                replicas[slot].state = ReplicaState::Failed(error.to_string());
+                replicas[slot].state = ReplicaState::Failed(Box::new(error.to_string()));
                 return ChunkOutcome::Refused(slot);
             }
             // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.

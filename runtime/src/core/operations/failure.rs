@@ -59,7 +59,7 @@ fn stop_and_resign(
     slot: Slot,
     reason: String,
 ) {
-    replicas.stop(cx, links, slot, ReplicaState::Failed(reason), Unknown::GroupFailed);
+    replicas.stop(cx, links, slot, ReplicaState::Failed(Box::new(reason)), Unknown::GroupFailed);
     // Transfer leadership immediately to the most up-to-date voter. If that fails, the others elect a leader after an
     // election timeout.
     let lagging: Vec<ReplicaId> = replicas.lagging.replicas(slot).collect();

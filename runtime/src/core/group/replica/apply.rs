@@ -1,12 +1,13 @@
 //! Passes a replica's committed entries and leader changes to its state machine, and responds to the requests that they complete.
 
-use super::{Pending, Replica};
+use super::Replica;
+use super::proposals::{Completed, Pending};
 use crate::core::group::control::Control;
 use crate::core::machine::feed::{configuration_of, feed};
 use crate::core::machine::{MachineFailed, contain, panic_text};
 use crate::group::{Commands, Responses};
 use crate::request::{Answer, Applied, NotProposed, ProposeError};
-use raftyard_raft::{Entries, EntryKind, Instant, LogIndex, NodeId, Term};
+use raftyard_raft::{Entries, EntryKind, LogIndex, NodeId, Term};
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -30,7 +31,7 @@ impl Replica {
         budget: &mut Duration,
         responses: &mut Responses,
         answers: &mut impl Extend<Answer>,
-    ) -> Result<Option<Instant>, MachineFailed> {
+    ) -> Result<Option<Completed>, MachineFailed> {
         let bytes_max = contain(|| Ok(self.affordable_bytes(bytes_max, budget)))?;
         let taken = AtomicU64::new(self.raft.applied().0 + 1);
         let Some(entries) = self.raft.poll_committed(bytes_max) else { return Ok(None) };
@@ -59,8 +60,8 @@ impl Replica {
         self.has_entries_to_apply() || has_requests || self.leader_may_have_changed()
     }
 
-    /// Applies the next committed entries, if any, and responds to the requests that they complete. If entries were applied,
-    /// returns the deadline of the oldest proposal that was pending. The [cost](StateMachine::cost_estimator) of the work is
+    /// Applies the next committed entries, if any, and responds to the requests that they complete. Returns the proposals
+    /// that were answered. The [cost](StateMachine::cost_estimator) of the work is
     /// deducted from `budget`. If the budget is already exhausted, the group proceeds only if its work has no cost.
     ///
     /// # Errors
@@ -72,7 +73,7 @@ impl Replica {
         budget: &mut Duration,
         responses: &mut Responses,
         answers: &mut impl Extend<Answer>,
-    ) -> Result<Option<Instant>, MachineFailed> {
+    ) -> Result<Option<Completed>, MachineFailed> {
         let mut answered = None;
         self.notify_leader()?;
         let waits = budget.is_zero() && contain(|| Ok(self.has_costly_work(bytes_max)))?;
@@ -181,7 +182,7 @@ impl Replica {
     }
 }
 
-/// Responds to every request that these applied entries complete. Returns the deadline of the oldest proposal that was pending.
+/// Responds to every request that these applied entries complete. Returns the proposals that were answered.
 #[inline(always)]
 pub(super) fn complete(
     pending: &mut VecDeque<Pending>,
@@ -189,11 +190,8 @@ pub(super) fn complete(
     entries: Entries<'_>,
     responses: &mut Responses,
     answers: &mut impl Extend<Answer>,
-) -> Option<Instant> {
-    let oldest = pending.front().map(|front| front.expires);
-    if oldest.is_some() {
-        respond_to_applied(pending, entries, responses, answers);
-    }
+) -> Option<Completed> {
+    let completed = if pending.is_empty() { None } else { respond_to_applied(pending, entries, responses, answers) };
     responses.clear();
     if let Some(control) = control {
         for entry in entries.0.iter().chain(entries.1) {
@@ -201,7 +199,7 @@ pub(super) fn complete(
             control.handle_applied(entry, held.as_ref(), answers);
         }
     }
-    oldest
+    completed
 }
 
 /// Responds to the proposals whose entries were applied.
@@ -211,8 +209,8 @@ fn respond_to_applied(
     entries: Entries<'_>,
     responses: &mut Responses,
     answers: &mut impl Extend<Answer>,
-) {
-    let mut responses = responses.iter_mut();
+) -> Option<Completed> {
+    let (mut responses, mut completed) = (responses.iter_mut(), None);
     for entry in entries.0.iter().chain(entries.1) {
         let response = (entry.kind == EntryKind::Command).then(|| responses.next()).flatten();
         let Some(waited) = pending.pop_front_if(|front| front.position.index <= entry.index) else { continue };
@@ -227,6 +225,8 @@ fn respond_to_applied(
             // Another entry was committed at this index, so by log matching this one never will be.
             Err(ProposeError::NotProposed(NotProposed::Superseded))
         };
+        completed.get_or_insert(waited.completed()).newest = waited.work;
         answers.extend([Answer::Propose(waited.reply, result)]);
     }
+    completed
 }

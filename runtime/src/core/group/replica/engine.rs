@@ -6,6 +6,7 @@
 
 use super::Replica;
 use super::apply::complete;
+use super::proposals::Completed;
 use crate::core::group::reads::ReadReply;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::jobs::{Jobs, Lane, Outcome};
@@ -288,15 +289,16 @@ impl Replica {
         }
     }
 
-    /// Responds to the requests that an engine job has completed. Returns the deadline of the oldest proposal that was pending.
+    /// Responds to the requests that an engine job has completed. Returns the proposals that were answered.
     pub(in crate::core) fn handle_engine_result(
         &mut self,
         now: Instant,
         result: EngineResult,
         answers: &mut impl Extend<Answer>,
-    ) -> Option<Instant> {
+    ) -> Option<Completed> {
         let EngineResult { entries, mut responses, answers: read, applied, durable, snapshot, .. } = result;
-        let oldest = complete(&mut self.pending, &mut self.control, (&entries[..], &[][..]), &mut responses, answers);
+        let completed =
+            complete(&mut self.pending, &mut self.control, (&entries[..], &[][..]), &mut responses, answers);
         let engine = self.engine.as_mut()?;
         engine.busy -= 1;
         engine.completed += 1;
@@ -318,6 +320,6 @@ impl Replica {
             engine.snapshot_took = now.since(began);
             engine.snapshot = EngineSnapshot::Made(now, base, source);
         }
-        oldest
+        completed
     }
 }

@@ -15,6 +15,8 @@ pub(in crate::core) struct StoredLog {
     pub(in crate::core) base: LogIndex,
     /// Approximate bytes of its entries in the log.
     pub(in crate::core) entry_bytes: u64,
+    /// Bytes of its entries in the last batch that has a record of the group.
+    pub(in crate::core) batch_bytes: u32,
     /// The position and size of the snapshot. They are boxed, because a write does not read them.
     snapshot: Option<Box<(LogPosition, u64)>>,
     /// The state machine holds a snapshot that replaces the log, and this is not recorded yet. Until it is, the log

@@ -12,7 +12,8 @@ use raftyard_raft::{Body, Configuration, Member, MemberChange, NodeId, ReplicaId
 /// Something that happens to a coalesced replica, with a description for failure messages.
 type Change = (&'static str, fn(&mut TestHost));
 
-const FAILS: Change = ("fails", |host| host.stop(0, ReplicaState::Failed("test".into()), Unknown::GroupFailed));
+const FAILS: Change =
+    ("fails", |host| host.stop(0, ReplicaState::Failed(Box::new("test".into())), Unknown::GroupFailed));
 const PAUSES: Change = ("pauses for a move", |host| host.pause(0, MoveStep::Copying));
 
 #[test]

@@ -181,7 +181,7 @@ fn move_is_abandoned_when_the_core_stops_or_the_group_fails_or_is_removed() {
         if why == Unavailable::Stopped {
             host.cx.phase = Phase::Stopping;
         } else if why == Unavailable::GroupFailed {
-            host.stop(0, ReplicaState::Failed("test".into()), Unknown::GroupFailed);
+            host.stop(0, ReplicaState::Failed(Box::new("test".into())), Unknown::GroupFailed);
         } else {
             host.replicas.index.remove(&GROUP);
             host.stop(0, ReplicaState::Vacant, Unknown::GroupRemoved);

@@ -1,0 +1,126 @@
+//! The proposals that a replica has appended and not yet answered, and the measurement of how fast they complete.
+
+use super::Replica;
+use crate::core::context::Context;
+use crate::core::throughput::{Sample, Tick};
+use crate::request::{Answer, Applied, ProposeError, Reply, Unknown};
+use raftyard_raft::{Instant, LogPosition};
+
+/// The units that a group may have in flight before anything is known about its speed, and while it is fast.
+const WINDOW_MIN: u32 = 512;
+/// The same limit for a group with an engine, which may take milliseconds even for a small command.
+const ENGINE_WINDOW_MIN: u32 = 64;
+
+/// A proposal that is waiting for its result.
+#[derive(Debug)]
+pub(in crate::core::group) struct Pending {
+    pub(super) position: LogPosition,
+    pub(super) expires: Instant,
+    pub(super) reply: Reply<Result<Applied, ProposeError>>,
+    pub(super) work: Work,
+}
+
+/// A proposal's part of the work that its group has in flight.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Work {
+    /// The proposal's range in a wrapping count of the group's units.
+    start: u32,
+    end: u32,
+    /// The start of the oldest pending proposal when this proposal was appended.
+    oldest: u32,
+    appended_at: Tick,
+}
+
+/// The proposals that were answered together.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::core) struct Completed {
+    /// The deadline and the start of the oldest proposal.
+    pub(super) expires: Instant,
+    pub(super) start: u32,
+    pub(super) newest: Work,
+}
+
+impl Pending {
+    /// Starts the description of the completed proposals with this proposal.
+    #[inline(always)]
+    pub(super) const fn completed(&self) -> Completed {
+        Completed { expires: self.expires, start: self.work.start, newest: self.work }
+    }
+}
+
+impl Replica {
+    /// Keeps `reply` until the entry at `position` is applied. Earlier proposals at the same index or later lost their
+    /// entries here when another leader truncated the log. Those entries may still exist on other members, so the
+    /// outcome is unknown.
+    #[inline(always)]
+    pub(in crate::core) fn wait(
+        &mut self,
+        cx: &mut Context,
+        (position, units): (LogPosition, u32),
+        expires: Instant,
+        reply: Reply<Result<Applied, ProposeError>>,
+    ) {
+        while let Some(lost) = self.pending.pop_back_if(|back| back.position.index >= position.index) {
+            cx.answer(Answer::Propose(lost.reply, Err(ProposeError::Unknown(Unknown::LeaderChanged))));
+        }
+        let (oldest, start) = self.units_range().unwrap_or_else(|| {
+            // This returns to the start of the buffer, which is the part that `prefetch_parts` loads.
+            self.pending.clear();
+            (0, 0)
+        });
+        let work = Work { start, end: start.wrapping_add(units), oldest, appended_at: Tick::of(cx.now) };
+        self.pending.push_back(Pending { position, expires, reply, work });
+    }
+
+    /// The number of waiting proposals.
+    #[inline(always)]
+    pub(in crate::core) fn proposals(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// The units of the waiting proposals, and the age of the oldest of them in ticks. Returns `None` if no proposal is waiting.
+    #[inline(always)]
+    pub(in crate::core) fn work_in_flight(&self, now: Tick) -> Option<(u32, u32)> {
+        let (start, end) = self.units_range()?;
+        Some((end.wrapping_sub(start), now.since(self.pending.front()?.work.appended_at)))
+    }
+
+    /// The units of the oldest waiting proposal, or zero.
+    #[inline(always)]
+    pub(in crate::core) fn first_units(&self) -> u32 {
+        self.pending.front().map_or(0, |front| front.work.end.wrapping_sub(front.work.start))
+    }
+
+    /// The units that this group may have in flight while it is not known to be slow.
+    #[inline(always)]
+    pub(in crate::core) const fn window_min(&self) -> u32 {
+        if self.engine.is_some() { ENGINE_WINDOW_MIN } else { WINDOW_MIN }
+    }
+
+    /// Updates the measurements of this group and of its core.
+    #[inline(always)]
+    pub(in crate::core) fn note_completed(
+        &mut self,
+        cx: &mut Context,
+        Completed { expires, start, newest }: Completed,
+    ) {
+        let now = Tick::of(cx.now);
+        let sample = Sample {
+            latency: now.since(newest.appended_at),
+            queued: newest.end.wrapping_sub(newest.oldest),
+            was_first: newest.start == newest.oldest,
+        };
+        // An engine applies entries in batches, and has up to two of them in flight. If most proposals wait for the engine, they do
+        // not delay a leadership transfer, so the group gets twice the target latency.
+        let waits_for_engine = || (self.raft.last().index.0 - self.raft.commit().0) * 2 <= self.pending.len() as u64;
+        let base_min = if self.engine.is_some() && waits_for_engine() { cx.targets.latency } else { 0 };
+        self.throughput.note(now, &cx.targets, sample, (self.window_min(), base_min));
+        cx.throughput.note(&cx.targets, newest.end.wrapping_sub(start), sample);
+        cx.note_response_time(expires);
+    }
+
+    #[inline(always)]
+    fn units_range(&self) -> Option<(u32, u32)> {
+        Some((self.pending.front()?.work.start, self.pending.back()?.work.end))
+    }
+}

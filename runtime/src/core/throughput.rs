@@ -1,0 +1,219 @@
+//! Measures how fast proposals complete, whatever limits them: the disk, a link or the state machine. Admission control uses the
+//! results to predict how long another proposal would take. This module only counts.
+//!
+//! Work is measured in *units*. Times are measured from the moment when a proposal was appended to its log.
+
+use super::config::CoreConfig;
+use raftyard_raft::Instant;
+use std::time::Duration;
+
+/// A proposal counts as one unit, plus one unit per this many bytes.
+pub(super) const UNIT_BYTES: usize = 256;
+/// A tick is 2 to this power of nanoseconds.
+const TICK_BITS: u32 = 12;
+/// A proposal is fast if it takes less than one in this many parts of the target latency.
+const FAST_SHARE: u32 = 16;
+
+/// The work that a proposal of `bytes` bytes causes.
+#[inline(always)]
+pub(super) const fn units_of(bytes: usize) -> u32 {
+    // A command is smaller than 4 GiB.
+    1 + (bytes / UNIT_BYTES) as u32
+}
+
+/// A time in ticks of about 4 microseconds, which is small enough to be stored with every proposal. It wraps after five hours.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Tick(u32);
+
+impl Tick {
+    #[inline(always)]
+    pub(super) const fn of(now: Instant) -> Tick {
+        Tick((now.0 >> TICK_BITS) as u32)
+    }
+
+    #[inline(always)]
+    pub(super) const fn since(self, earlier: Tick) -> u32 {
+        self.0.wrapping_sub(earlier.0)
+    }
+}
+
+/// Converts a duration to ticks. The result can be multiplied by four.
+pub(super) fn ticks_of(duration: Duration) -> u32 {
+    u32::try_from(duration.as_nanos() >> TICK_BITS).unwrap_or(u32::MAX).clamp(1, u32::MAX / 4)
+}
+
+pub(super) const fn duration_of(ticks: u32) -> Duration {
+    Duration::from_nanos((ticks as u64) << TICK_BITS)
+}
+
+/// The latencies that admission control aims for, in ticks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Targets {
+    /// The latency of an appended proposal under overload. It is short enough for a leadership transfer, which must commit all
+    /// entries within an election timeout.
+    pub(super) latency: u32,
+    /// The highest target, for proposals that are slow even without any load.
+    latency_max: u32,
+    pub(super) timeout: u32,
+}
+
+impl Targets {
+    pub(super) fn new(config: &CoreConfig) -> Targets {
+        let timeout = config.proposal_timeout;
+        Targets {
+            latency: ticks_of((timeout / 5).min(config.raft.election_timeout_max / 2)),
+            latency_max: ticks_of(timeout / 5 * 3),
+            timeout: ticks_of(timeout),
+        }
+    }
+
+    /// The target latency if a single proposal takes `base` ticks. A lower target would leave the disk, the link or the engine idle.
+    #[inline(always)]
+    pub(super) fn above(&self, base: u32) -> u32 {
+        base.saturating_mul(2).min(self.latency_max).max(self.latency)
+    }
+}
+
+/// The latest of the proposals that a group has completed together.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sample {
+    pub(super) latency: u32,
+    /// The units that the group had in flight when the proposal was appended, including the proposal.
+    pub(super) queued: u32,
+    /// Whether the proposal was the group's only proposal in flight at that time.
+    pub(super) was_first: bool,
+}
+
+/// How many units a group can complete within its target latency.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct GroupThroughput {
+    /// The units, or zero if nothing has been measured.
+    window: u32,
+    measured_at: Tick,
+    /// The latency of a single proposal, in steps of 256 ticks.
+    base: u16,
+    speed: Speed,
+    /// Whether a proposal has waited in vain since the group was last fast.
+    pub(super) is_overloaded: bool,
+}
+
+/// How the latest measurement compares with the target latency.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Speed {
+    #[default]
+    Fast,
+    Moderate,
+    /// The latency exceeds half of the target, so the window shows the group's true rate.
+    Slow,
+    TimedOut,
+}
+
+impl GroupThroughput {
+    #[inline(always)]
+    pub(super) fn target(&self, targets: &Targets) -> u32 {
+        targets.above(u32::from(self.base) << 8)
+    }
+
+    /// Returns the window and the speed, unless the group has completed nothing for so long that they mean little.
+    #[inline(always)]
+    pub(super) fn current(&self, now: Tick, targets: &Targets) -> Option<(u32, Speed)> {
+        let is_recent = || now.since(self.measured_at) < self.target(targets).max(targets.timeout / 4) * 2;
+        (self.window > 0 && is_recent()).then_some((self.window, self.speed))
+    }
+
+    #[inline(always)]
+    pub(super) fn has_timed_out(&self) -> bool {
+        self.speed == Speed::TimedOut
+    }
+
+    /// Adjusts the window. A fast group may have at least `window_min` units in flight. Beyond that, the window at most doubles
+    /// per round trip, because other groups may be growing too. `base_min` is a lower limit for the latency of a single proposal.
+    #[inline(always)]
+    pub(super) fn note(&mut self, now: Tick, targets: &Targets, sample: Sample, (window_min, base_min): (u32, u32)) {
+        let base = u16::try_from(sample.latency >> 8).unwrap_or(u16::MAX);
+        let base = if sample.was_first { base } else { base.min(self.base) };
+        self.base = base.max(u16::try_from(base_min >> 8).unwrap_or(u16::MAX));
+        let target = self.target(targets);
+        let measured = u64::from(sample.queued) * u64::from(target) / u64::from(sample.latency.max(1));
+        let grown = self.window.max(sample.queued.saturating_mul(2)).max(window_min);
+        (self.window, self.measured_at) = (grown.min(u32::try_from(measured).unwrap_or(u32::MAX)).max(1), now);
+        if sample.latency < targets.latency / FAST_SHARE {
+            (self.window, self.speed, self.is_overloaded) = (self.window.max(window_min), Speed::Fast, false);
+        } else {
+            self.speed = if sample.latency < target / 2 { Speed::Moderate } else { Speed::Slow };
+        }
+    }
+
+    /// Records that a proposal has timed out, which gives only an upper limit for the group's rate.
+    pub(super) const fn note_timeout(&mut self, now: Tick) {
+        (self.window, self.measured_at, self.speed) = (1, now, Speed::TimedOut);
+    }
+}
+
+/// How many units all groups of a core together can complete within the core's target latency.
+#[derive(Debug, Default)]
+pub(super) struct CoreThroughput {
+    /// The units that were completed, each weighted by how recent it is. Under a steady load, this is the rate times the target.
+    recent: u64,
+    /// The part of that period in which proposals were in flight, in 1,024ths, with the same weights.
+    busy: u64,
+    /// The units that were ever completed.
+    completed: u64,
+    /// The latency of a proposal on an idle core, and of the last proposal that was the first in its group.
+    base: u32,
+    first_latency: u32,
+    /// The number of ticks for which the core still counts as slow.
+    slow_for: u32,
+    aged_at: Tick,
+}
+
+impl CoreThroughput {
+    #[inline(always)]
+    pub(super) const fn window(&self) -> u64 {
+        self.recent
+    }
+
+    /// Changes whenever a proposal completes.
+    #[inline(always)]
+    pub(super) const fn completed(&self) -> u64 {
+        self.completed
+    }
+
+    /// Whether a recent proposal took more than half of the target latency.
+    #[inline(always)]
+    pub(super) const fn is_slow(&self) -> bool {
+        self.slow_for > 0
+    }
+
+    pub(super) fn target(&self, targets: &Targets) -> u32 {
+        targets.above(self.base)
+    }
+
+    /// The predicted time in ticks to complete `units` units.
+    pub(super) fn time_for(&self, units: u64, targets: &Targets) -> u64 {
+        units.saturating_mul(u64::from(self.target(targets)) * self.busy / 1024) / self.recent.max(1)
+    }
+
+    #[inline(always)]
+    pub(super) fn note(&mut self, targets: &Targets, units: u32, sample: Sample) {
+        self.recent += u64::from(units);
+        self.completed += u64::from(units);
+        if sample.was_first {
+            self.first_latency = sample.latency;
+        }
+        if sample.latency > targets.latency / 2 {
+            self.slow_for = self.target(targets) * 2;
+        }
+    }
+
+    /// Reduces the weight of past completions. Runs with each heartbeat. `groups` is the number of groups with proposals in flight.
+    pub(super) fn age(&mut self, now: Tick, targets: &Targets, groups: usize) {
+        self.base = if groups <= 1 { self.first_latency } else { self.base.min(self.first_latency) };
+        let elapsed = now.since(std::mem::replace(&mut self.aged_at, now));
+        let target = u64::from(self.target(targets));
+        let kept = 1024 * target / (target + u64::from(elapsed));
+        self.recent = self.recent * kept / 1024;
+        self.busy = self.busy * kept / 1024 + if groups > 0 { 1024 - kept } else { 0 };
+        self.slow_for = self.slow_for.saturating_sub(elapsed);
+    }
+}
