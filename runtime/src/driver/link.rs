@@ -138,7 +138,12 @@ impl Driver {
     pub(super) fn dial(&mut self, link: LinkId, node: NodeId, core: CoreId) {
         let (now, addresses) = (clock::now(), self.resolver.addresses(node, core));
         let connect = |address| {
-            let begun = socket::connect(address).and_then(|socket| self.ring.connect(socket));
+            let socket = socket::connect(address).inspect(|socket| {
+                if self.core.carries_bulk_data(link) {
+                    socket::prefer_bbr(socket);
+                }
+            });
+            let begun = socket.and_then(|socket| self.ring.connect(socket));
             begun.inspect_err(|error| tracing::debug!(%link, %node, %address, "connecting failed: {error}")).ok()
         };
         let Some(index) = self.links.addresses.dial((node, core), addresses, connect) else {

@@ -82,6 +82,17 @@ pub(super) fn connect(address: SocketAddr) -> io::Result<OwnedFd> {
     }
 }
 
+/// Replaces a congestion control that treats every lost packet as congestion with BBR, if the kernel allows that. With 1% loss and a
+/// round trip of 30 ms, CUBIC sends only a few megabits per second. It also fills the queues of switches, in which small messages
+/// then wait. If the operator has chosen any other algorithm, it is kept.
+pub(super) fn prefer_bbr(socket: &OwnedFd) {
+    let socket = socket2::SockRef::from(socket);
+    if socket.tcp_congestion().is_ok_and(|name| name.starts_with(b"cubic\0") || name.starts_with(b"reno\0")) {
+        // The module may be missing, or reserved for privileged processes.
+        let _ = socket.set_tcp_congestion(b"bbr");
+    }
+}
+
 /// Checks whether a connection attempt has succeeded. If so, prepares the socket for use.
 pub(super) fn connected(socket: &OwnedFd) -> io::Result<()> {
     rustix::net::sockopt::socket_error(socket)??;

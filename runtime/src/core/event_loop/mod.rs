@@ -40,7 +40,7 @@ use crate::core::tracer::Tracer;
 use crate::group::{Responses, StateMachineFactory};
 use crate::request::{Reply, Request};
 use crate::trace::Trace;
-use crate::wire::{PartialFrame, SharedEntries};
+use crate::wire::{PartialFrame, Purpose, SharedEntries};
 use raftyard_raft::{GroupId, Instant, Raft, RestoreError};
 use raftyard_storage::wal::{Recovered, Share, Wal, WalError};
 use std::sync::Arc;
@@ -356,6 +356,13 @@ impl Core {
     /// [`SharedEntries::slices`] instead of that buffer.
     pub fn take_shared(&mut self, link: LinkId) -> SharedEntries {
         self.host.links.take_shared(link)
+    }
+
+    /// Returns whether a dialled connection is for snapshots, or for large appends and calls. A driver can tune such a connection for
+    /// throughput.
+    #[must_use]
+    pub fn carries_bulk_data(&self, link: LinkId) -> bool {
+        self.host.links.purpose(link) == Some(Purpose::Snapshots)
     }
 
     /// Lends the buffer of the frame that is arriving on `link`, if that frame lacks at least `missing_min` bytes. Receiving into
