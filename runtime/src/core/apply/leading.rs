@@ -190,9 +190,11 @@ fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &ApplyBacklo
         ApplyState::Stalled => hung_for >= timeout.saturating_mul(2) && backlog.is_overtaken_at(report.applied),
         _ => hung_for >= timeout || backlog.is_overdue(timeout.saturating_mul(2)),
     };
+    // Admission control limits the load to the leader's speed, so a voter that is only slightly faster can be current.
+    let is_clearly_slow = hung_for >= timeout / 4 * 3 || backlog.is_overdue(timeout.saturating_mul(2));
     let (mut successors, lagging) = (view.replicas.live_peers(view.cx, &view.links, slot), &view.replicas.lagging);
     successors.retain(|(peer, drain_level)| {
-        let does_better = lagging.report(slot, peer.replica).is_none_or(is_ahead);
+        let does_better = lagging.report(slot, peer.replica).map_or(is_clearly_slow, is_ahead);
         does_better && *drain_level < DrainLevel::DiskFull && hosted.could_hand_over_to(peer)
     });
     // A stalled voter may be slow or may hang too, so it is the last resort.
