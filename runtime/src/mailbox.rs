@@ -407,6 +407,16 @@ mod tests {
     use std::sync::atomic::AtomicU64;
     use std::thread;
 
+    #[test]
+    fn flood_of_proposals_or_reads_leaves_a_reserve_for_rarer_requests() {
+        let (mailbox, group) = (Mailbox::new(64, usize::MAX, || {}), GroupId(1));
+        let accepted = |request: &dyn Fn() -> Request| (0..100).take_while(|_| mailbox.send(request()).is_ok()).count();
+        let proposals = accepted(&|| Request::Propose { group, data: "x".into(), reply: oneshot::channel().0 });
+        let mode = crate::request::ReadMode::Index;
+        let reads = accepted(&|| Request::Read { group, mode, query: "x".into(), reply: oneshot::channel().0 });
+        assert_eq!((proposals, reads, accepted(&|| question(1).0)), (64, 8, 8));
+    }
+
     fn question(group: u64) -> (Request, oneshot::Receiver<Result<GroupStatus, Unavailable>>) {
         let (reply, answer) = oneshot::channel();
         (Request::Status { group: GroupId(group), reply }, answer)

@@ -1,13 +1,14 @@
 //! A core whose disk fails or is full. Requests that need no write still succeed on a full disk, and no caller waits
 //! indefinitely for free space.
 
-use crate::harness::{EIO, SingleCore, config, group_config, not_proposed, try_response, unknown};
+use crate::harness::{EIO, SingleCore, config, frames, group_config, not_proposed, try_response, unknown};
 use bytes::Bytes;
 use raftyard_raft::GroupId;
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::{Input, Notice};
 use raftyard_runtime::group::RoleName;
 use raftyard_runtime::request::{CreateGroupError, NotProposed, ProposeError, ReadMode, Request, Unknown};
+use raftyard_runtime::wire::Purpose;
 use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
 
@@ -119,13 +120,15 @@ fn a_full_disk_does_not_block_shutdown() {
 #[test]
 fn a_shutdown_on_a_full_disk_closes_the_engine_of_a_group_that_is_being_created() {
     let mut sim = without_free_space(SingleCore::with_engines);
+    let link = sim.connect_peer(Purpose::Messages);
+    sim.create_group_with(4, &[2, 1]).expect("a new group");
     sim.hold_jobs = true;
     let created = sim.request(|reply| Request::CreateGroup { config: group_config(3, &[1]), reply });
     sim.settle();
+    // No engine applies anything, so only a follower's entries can fill the disk.
     sim.hold_disk = true;
-    for _ in 0..2_000 {
-        sim.propose(1, &[7; 4000]);
-        sim.turn();
+    for index in 1..=2_000 {
+        sim.receive(link, &frames::append(GroupId(4), index, &[7; 4000]));
     }
     sim.hold_disk = false;
     sim.settle();

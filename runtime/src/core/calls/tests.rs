@@ -1,10 +1,11 @@
 use super::*;
 use crate::call::{CallError, NoReply, NotHandled};
 use crate::core::config::CoreConfig;
+use crate::core::ids::CoreId;
 use crate::core::testing::{TestHost, is_awaited};
 use crate::request::Request;
 use crate::wire::call::{CALLS_VERSION, encode_call, encode_reply};
-use raftyard_raft::{GroupId, Sender};
+use raftyard_raft::{GroupId, NodeId, Sender};
 
 const PEER: NodeId = NodeId(2);
 /// The connection over which the peer's frames arrive.
@@ -190,19 +191,29 @@ fn reply_waits_for_a_connection_and_must_fit_the_limit() {
 }
 
 #[test]
-fn burst_of_large_replies_leaves_half_of_the_send_buffer_free_and_every_caller_gets_a_result() {
+fn burst_of_large_replies_keeps_the_send_buffer_short_and_every_caller_gets_a_result() {
     let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
     let large = Response::Application(vec![0; 1000].into());
     (1..=20).for_each(|number| fixture.serve(number, Operation::Application, large.clone()));
     let mut replies = Vec::new();
     for _ in 0..10 {
-        assert!(fixture.host.links.waiting_bytes(PEER, CoreId(0)) <= 5_100);
-        replies.extend(fixture.sent_replies());
+        let sent = fixture.sent_replies();
+        assert!(sent.iter().map(|reply| reply.data().len()).sum::<usize>() <= 2000);
+        replies.extend(sent);
         fixture.calls.note_sent();
         fixture.calls.end_turn(&mut fixture.host.call_view());
     }
-    assert_eq!(replies, [vec![large; 14], vec![Response::Discarded; 6]].concat());
+    assert_eq!(replies, [vec![large.clone(); 2], vec![Response::Discarded; 8], vec![large; 10]].concat());
     assert!(!fixture.calls.has_work());
+}
+
+#[test]
+fn reply_that_waits_too_long_for_a_slow_link_is_reported_to_its_caller() {
+    let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+    let large = Response::Application(vec![0; 1000].into());
+    (1..=5).for_each(|number| fixture.serve(number, Operation::Application, large.clone()));
+    fixture.pass(fixture.host.cx.config.proposal_timeout);
+    assert_eq!(fixture.sent_replies(), [vec![large; 2], vec![Response::Discarded; 3]].concat());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A core whose engines complete their jobs late, while groups are created, removed, replaced or compacted.
 
-use crate::harness::{EIO, PANIC_ONCE, SingleCore, config, frames, try_response};
+use crate::harness::{EIO, PANIC_ONCE, SingleCore, config, frames, overload, try_response};
 use bytes::Bytes;
 use raftyard_raft::{
     Body, Configuration, Entry, EntryKind, GroupId, Instant, LogIndex, LogPosition, Member, Message, NodeId, ReplicaId,
@@ -9,7 +9,7 @@ use raftyard_raft::{
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::request::{ReadMode, Request};
+use raftyard_runtime::request::{Limit, ProposeError, ReadMode, Request};
 use raftyard_runtime::wire::Purpose;
 use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
@@ -25,25 +25,44 @@ fn with_groups(config: CoreConfig) -> SingleCore {
 #[test]
 fn the_backlog_of_a_slow_engine_does_not_exhaust_the_log_memory() {
     let mut sim = with_groups(config());
+    // A leader would stop accepting proposals, but a follower has to take what its leader has committed.
+    let link = sim.connect_peer(Purpose::Messages);
+    sim.create_group_with(3, &[2, 1]).expect("a new group");
     sim.hold_jobs = true;
-    let command = [7; 4000];
-    let responses: Vec<_> = (0..150)
-        .map(|_| {
-            let response = sim.propose(1, &command);
-            sim.advance(Duration::from_millis(20));
-            response
-        })
-        .collect();
+    for index in 1..=150 {
+        sim.receive(link, &frames::append(GroupId(3), index, &[7; 4000]));
+        sim.advance(Duration::from_millis(20));
+    }
     let load = sim.core_status();
     assert!(load.log_bytes < config().log_bytes_max, "{load:?}");
     let other = sim.propose(2, b"x");
     sim.hold_jobs = false;
     sim.settle();
     assert!(try_response(&other).expect("the request has completed").is_ok());
-    assert_eq!(sim.applied(1).len(), 150, "evicted entries were read from disk");
-    // The oldest proposals have timed out.
-    assert!(try_response(&responses[0]).expect("the request has completed").is_err());
-    assert!(try_response(&responses[149]).expect("the request has completed").is_ok());
+    assert_eq!(sim.applied(3).len(), 150, "evicted entries were read from disk");
+}
+
+#[test]
+fn a_leader_whose_engine_hangs_rejects_proposals_and_accepts_them_again_afterwards() {
+    let mut sim = with_groups(config());
+    sim.hold_jobs = true;
+    let responses: Vec<_> = (0..150)
+        .map(|_| {
+            let response = sim.propose(1, &[7; 4000]);
+            sim.advance(Duration::from_millis(20));
+            response
+        })
+        .collect();
+    let outcomes: Vec<_> =
+        responses.iter().map(|response| try_response(response).expect("no proposal still waits")).collect();
+    let unknown = outcomes.iter().take_while(|outcome| matches!(outcome, Err(ProposeError::Unknown(_)))).count();
+    assert!(outcomes[unknown..].iter().all(|outcome| overload(outcome).limit == Limit::Proposals));
+    sim.hold_jobs = false;
+    sim.settle();
+    assert_eq!((unknown, sim.applied(1).len()), (4, 4));
+    let next = sim.propose(1, b"x");
+    sim.settle();
+    assert!(try_response(&next).expect("the request has completed").is_ok());
 }
 
 #[test]

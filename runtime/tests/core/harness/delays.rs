@@ -108,10 +108,11 @@ impl Delays {
 
 fn contains_frame(mut buffer: &[u8], kind: FrameKind) -> bool {
     while buffer.len() >= HEADER_BYTES {
-        if buffer[5] == kind as u8 {
+        let length_at = |at: usize| u32::from_le_bytes(buffer[at..at + 4].try_into().expect("four bytes")) as usize;
+        let is_receipt = buffer[5] == FrameKind::Heartbeats as u8 && length_at(8) == 0;
+        if buffer[5] == kind as u8 && !is_receipt {
             return true;
         }
-        let length_at = |at: usize| u32::from_le_bytes(buffer[at..at + 4].try_into().expect("four bytes")) as usize;
         buffer = &buffer[(HEADER_BYTES + length_at(8) + length_at(12)).min(buffer.len())..];
     }
     false

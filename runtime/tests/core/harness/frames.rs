@@ -1,7 +1,9 @@
 //! Encodes the frames that a test sends when it acts as node 2, which hosts replica 2 of group 1.
 
 use super::requests::member;
-use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Message, NodeId, ReplicaId, Term};
+use raftyard_raft::{
+    Base, Body, Configuration, Entry, EntryKind, GroupId, LogIndex, LogPosition, Message, NodeId, ReplicaId, Term,
+};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::wire::{
     BatchWriter, FrameKind, Hello, Introduction, Purpose, ReplacementAnswer, SnapshotBegin, SnapshotChunk, SnapshotEnd,
@@ -28,6 +30,14 @@ pub(crate) fn message(message: &Message<'_>) -> Vec<u8> {
     writer.push(&mut frame, message);
     writer.finish(&mut frame);
     frame
+}
+
+/// An append of one command from replica 2, which leads in term 5. It commits all entries up to that command.
+pub(crate) fn append(group: GroupId, index: u64, command: &'static [u8]) -> Vec<u8> {
+    let entries = [Entry { term: Term(5), index: LogIndex(index), kind: EntryKind::Command, data: command.into() }];
+    let previous = LogPosition { index: LogIndex(index - 1), term: Term(if index == 1 { 0 } else { 5 }) };
+    let body = Body::Append { previous, commit: LogIndex(index), entries: (&entries, &[]) };
+    message(&Message { group, from: ReplicaId(2), to: ReplicaId(1), term: Term(5), body })
 }
 
 /// Returns the body of the `Hello` frame that node 2 sends to the first core of node 1.

@@ -92,7 +92,7 @@ fn vote_and_restriction_at_the_end_of_the_copy_are_recorded() {
 #[test]
 fn core_does_not_sleep_while_a_part_of_a_copy_is_unrecorded() {
     let (mut lifecycle, mut host) = destination();
-    assert!(!lifecycle.has_work(&host.replicas));
+    assert!(!lifecycle.has_work(&host.replicas, &host.log.wal));
     let body = MoveMessage::Entries(Vec::new(), None);
     lifecycle.handle_core_message(
         &mut host.parts.cx,
@@ -100,7 +100,7 @@ fn core_does_not_sleep_while_a_part_of_a_copy_is_unrecorded() {
         &host.parts.links,
         CoreMessage { id: FIRST_MOVE, body },
     );
-    assert!(lifecycle.has_work(&host.replicas));
+    assert!(lifecycle.has_work(&host.replicas, &host.log.wal));
 }
 
 /// The core that a group has left forwards reports of messages to a missing replica.
