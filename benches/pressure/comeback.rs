@@ -3,10 +3,11 @@
 //! up but leads no groups.
 
 use crate::Failure;
-use crate::cluster::{Cluster, nanos};
+use crate::cluster::Cluster;
 use crate::load::{Load, Tally};
 use clap::Args;
 use raftyard::NodeConfig;
+use raftyard_benches::clock::nanos;
 use raftyard_testkit::Rng;
 use std::time::Duration;
 

@@ -1,10 +1,11 @@
 //! Measures the latency of lightly loaded groups, alternately with and without a greedy group.
 
 use crate::Failure;
-use crate::cluster::{Cluster, nanos};
+use crate::cluster::Cluster;
 use crate::load::{Load, Tally, median};
 use clap::Args;
 use raftyard::NodeConfig;
+use raftyard_benches::clock::nanos;
 use raftyard_testkit::Rng;
 use std::time::Duration;
 

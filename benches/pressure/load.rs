@@ -1,8 +1,9 @@
 //! Generates proposals and counts every outcome.
 
-use crate::cluster::{Cluster, nanos};
+use crate::cluster::Cluster;
 use hdrhistogram::Histogram;
 use raftyard::{Applied, Bytes, NodeId, NotProposed, Propose, ProposeError};
+use raftyard_benches::clock::nanos;
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;

@@ -2,13 +2,14 @@
 //! snapshot.
 
 use crate::Failure;
-use crate::cluster::{Clock, Cluster};
+use crate::cluster::Cluster;
 use crate::load::{Load, Tally, median};
 use clap::Args;
 use raftyard::{
     ApplyThreads, Base, Bytes, Commands, Configuration, Engine, EngineSink, GroupConfig, GroupId, LogIndex,
     LogPosition, Member, Node, NodeConfig, NodeId, ReplicaId, Responses, SnapshotSource, StateMachine,
 };
+use raftyard_benches::clock::Clock;
 use raftyard_testkit::Rng;
 use std::fs::File;
 use std::io::{self, Write};

@@ -2,10 +2,11 @@
 //! stay at its peak, accepted proposals should complete promptly, and every proposal must get a response.
 
 use crate::Failure;
-use crate::cluster::{Cluster, nanos};
+use crate::cluster::Cluster;
 use crate::load::{Load, Tally};
 use clap::Args;
 use raftyard::NodeConfig;
+use raftyard_benches::clock::nanos;
 use raftyard_benches::memory::resident_bytes;
 use raftyard_testkit::Rng;
 use std::time::{Duration, Instant};
