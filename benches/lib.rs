@@ -7,3 +7,5 @@ pub mod count;
 pub mod cpu;
 pub mod log;
 pub mod memory;
+#[cfg(feature = "nodes")]
+pub mod process;

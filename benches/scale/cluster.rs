@@ -2,32 +2,20 @@
 
 use crate::Failure;
 use crate::node::{Request, Usage, clock};
+use raftyard_benches::process::Process;
 use raftyard_testkit::free_addresses;
 use serde::de::DeserializeOwned;
-use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 pub(crate) const NODES: usize = 3;
-
-pub(crate) struct Process {
-    child: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
-}
 
 pub(crate) struct Cluster {
     dir: PathBuf,
     listen: Vec<SocketAddr>,
     pub(crate) nodes: Vec<Option<Process>>,
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        (0..NODES).for_each(|node| self.kill(node));
-    }
 }
 
 impl Cluster {
@@ -41,43 +29,23 @@ impl Cluster {
 
     pub(crate) fn start_node(&mut self, node: usize) -> Result<(), Failure> {
         let listen = self.listen.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
-        let mut child = Command::new(std::env::current_exe()?)
+        let mut command = Command::new(std::env::current_exe()?);
+        command
             .args(["node", "--id", &(node + 1).to_string(), "--listen", &listen, "--dir"])
-            .arg(self.dir.join(format!("node-{}", node + 1)))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let input = child.stdin.take().ok_or("no standard input")?;
-        let output = BufReader::new(child.stdout.take().ok_or("no standard output")?);
-        self.nodes[node] = Some(Process { child, input, output });
+            .arg(self.dir.join(format!("node-{}", node + 1)));
+        self.nodes[node] = Some(Process::spawn(&mut command)?);
         Ok(())
     }
 
     /// Kills a node with SIGKILL.
     pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut process) = self.nodes[node].take() {
-            // Ignore errors, because the process may already have exited.
-            drop(process.child.kill());
-            drop(process.child.wait());
-        }
+        self.nodes[node] = None;
     }
 
     /// Sends a request to all running nodes concurrently, and returns their responses.
     pub(crate) fn broadcast<T: DeserializeOwned>(&mut self, request: &Request) -> Result<Vec<T>, Failure> {
-        let mut line = serde_json::to_string(request)?;
-        line.push('\n');
-        for process in self.nodes.iter_mut().flatten() {
-            process.input.write_all(line.as_bytes())?;
-        }
-        let mut responses = Vec::new();
-        for process in self.nodes.iter_mut().flatten() {
-            let mut response = String::new();
-            if process.output.read_line(&mut response)? == 0 {
-                return Err("a node exited; see its output above".into());
-            }
-            responses.push(serde_json::from_str(&response)?);
-        }
-        Ok(responses)
+        self.nodes.iter_mut().flatten().try_for_each(|process| process.send(request))?;
+        Ok(self.nodes.iter_mut().flatten().map(Process::receive).collect::<Result<_, _>>()?)
     }
 
     pub(crate) fn usage(&mut self) -> Result<Vec<Usage>, Failure> {
