@@ -153,4 +153,6 @@ pub enum Bug {
     RecoveryIgnoresGeneration = 198,
     WriteRangeNotChecked = 199,
     NeighbourForgotten = 200,
+    FullLeaderStays = 205,
+    HangReportedAsFull = 206,
 }

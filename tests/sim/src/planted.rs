@@ -303,6 +303,10 @@ registry! {
     WriteRangeNotChecked: simulator,
     /// The child of a split has no reference to its right neighbour.
     NeighbourForgotten: simulator,
+    /// A leader with a full disk overlooks a peer that has returned, and stays although its peers could commit.
+    FullLeaderStays: simulator,
+    /// A repeated write that hangs is reported as a full disk with no pending write.
+    HangReportedAsFull: simulator,
 }
 
 #[cfg(test)]
