@@ -181,7 +181,8 @@ pub struct DiskHealth {
     /// restarts.
     pub failure: Option<String>,
     /// Whether the disk has no space for another segment (a file of the write-ahead log). Proposals are rejected while
-    /// this is true.
+    /// this is true. It is false while an operation that the log has retried for lack of space hangs, which
+    /// [`pending_for`](DiskHealth::pending_for) shows. Proposals are still rejected then.
     pub full: bool,
     /// The total size of the log's files.
     pub file_bytes: u64,

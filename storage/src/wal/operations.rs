@@ -69,6 +69,12 @@ impl Operations {
         self.purposes.values().any(|known| *known == purpose)
     }
 
+    /// Returns the oldest operation that changes the disk.
+    pub(crate) fn oldest_change(&self) -> Option<IoId> {
+        let is_read = |purpose: &Purpose| matches!(purpose, Purpose::Open { .. } | Purpose::Read { .. });
+        self.purposes.iter().filter(|(_, purpose)| !is_read(purpose)).map(|(id, _)| *id).min()
+    }
+
     pub(crate) fn is_reading(&self) -> bool {
         self.purposes.values().any(|purpose| matches!(purpose, Purpose::Read { .. }))
     }

@@ -177,7 +177,7 @@ impl Core {
             }
             Request::Health { reply } => {
                 let load = self.core_status();
-                let disk = self.host.log.meter.health(&self.host.log.wal, now);
+                let disk = self.host.log.meter.health(&self.host.cx, &self.host.log.wal);
                 self.queries.handle_health(&mut self.host.status_view(), load, disk, reply);
             }
             Request::StatusQuery { only, reply } => {

@@ -1,7 +1,10 @@
 //! Measures a log, using the timestamps of the core's inputs. The core's behaviour does not depend on these measurements.
 
+use crate::core::context::Context;
 use crate::health::{DiskHealth, WriteLatency};
 use raftyard_raft::Instant;
+use raftyard_raft::planted::{Bug, planted};
+use raftyard_storage::io::IoId;
 use raftyard_storage::wal::{BatchSeq, Wal};
 use std::collections::VecDeque;
 
@@ -10,6 +13,8 @@ use std::collections::VecDeque;
 pub(in crate::core) struct Meter {
     /// The batches in flight, and when each was submitted. Bounded by the log's queue depth.
     pending: VecDeque<(BatchSeq, Instant)>,
+    /// While a batch waits for disk space: the oldest operation in flight, and since when it has been the oldest.
+    retry: Option<(IoId, Instant)>,
     writes: WriteLatency,
     entries: u64,
     bytes: u64,
@@ -29,8 +34,11 @@ impl Meter {
     pub(in crate::core) fn note_turn(&mut self, wal: &Wal, now: Instant) {
         // Time spent waiting for disk space does not count as write latency.
         if wal.awaits_room() {
+            let oldest = wal.oldest_change_in_flight().filter(|_| !planted(Bug::HangReportedAsFull));
+            self.retry = oldest.map(|id| self.retry.filter(|(known, _)| *known == id).unwrap_or((id, now)));
             return self.pending.clear();
         }
+        self.retry = None;
         let released = wal.released();
         while let Some((_, submitted)) = self.pending.pop_front_if(|(seq, _)| *seq <= released) {
             self.writes.record(now.since(submitted));
@@ -39,11 +47,15 @@ impl Meter {
         self.pending.extend((known.0 + 1..wal.active_batch().0).map(|seq| (BatchSeq(seq), now)));
     }
 
-    pub(in crate::core) fn health(&self, wal: &Wal, now: Instant) -> DiskHealth {
+    pub(in crate::core) fn health(&self, cx: &Context, wal: &Wal) -> DiskHealth {
         let usage = wal.usage();
+        let since = self.retry.map(|(_, since)| since).or(self.pending.front().map(|&(_, submitted)| submitted));
+        let pending_for = cx.now.since(since.unwrap_or(cx.now));
+        // Only the result of a retry shows whether the disk is still full.
+        let is_retry_hung = self.retry.is_some() && pending_for >= cx.settings.election_timeout_min;
         DiskHealth {
             failure: wal.failure().map(ToString::to_string),
-            full: wal.is_full(),
+            full: wal.is_full() && !is_retry_hung,
             file_bytes: usage.segments + usage.free,
             live_bytes: usage.live,
             index_bytes: wal.index_bytes(),
@@ -51,7 +63,7 @@ impl Meter {
             appended_entries: self.entries,
             appended_bytes: self.bytes,
             writes: self.writes,
-            pending_for: now.since(self.pending.front().map_or(now, |&(_, submitted)| submitted)),
+            pending_for,
         }
     }
 }

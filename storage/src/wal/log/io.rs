@@ -66,6 +66,13 @@ impl Wal {
         self.writes.write_again(&self.config, &mut self.io);
     }
 
+    /// Returns the oldest operation in flight that writes, allocates or removes data. While [`Wal::awaits_room`] is true, this
+    /// distinguishes a full disk, which completes each retry with an error, from a disk that hangs.
+    #[must_use]
+    pub fn oldest_change_in_flight(&self) -> Option<IoId> {
+        self.io.oldest_change()
+    }
+
     /// Issues the write of the active batch. Returns false if no segment has space for it yet.
     fn write(&mut self, clean: bool) -> bool {
         if !clean {
