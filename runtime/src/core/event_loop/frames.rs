@@ -162,7 +162,9 @@ impl Core {
 
     #[inline(never)]
     fn handle_batch(&mut self, now: Instant, remote: RemoteCore, mut batch: Batch<'_>) -> Result<(), LinkError> {
-        let mut allows_shortcuts = self.allows_shortcuts();
+        // Only the general code filters the messages of a provisional peer.
+        let is_recorded = !self.host.links.is_provisional(remote.from.node);
+        let mut allows_shortcuts = is_recorded && self.allows_shortcuts();
         let mut slots = [0; Self::PREFETCH_MAX];
         loop {
             let count = self.host.replicas.find_and_prefetch(batch.receivers(), &mut slots);
@@ -173,7 +175,7 @@ impl Core {
                 );
                 if !is_handled {
                     self.handle_next_message(now, remote, &mut batch)?;
-                    allows_shortcuts = self.allows_shortcuts();
+                    allows_shortcuts = is_recorded && self.allows_shortcuts();
                 }
             }
             if count < slots.len() {
@@ -276,6 +278,9 @@ impl Core {
         message: &Message<'_>,
         entries: &mut [Entry],
     ) {
+        if self.host.links.must_ignore(remote.from.node, &message.body, !entries.is_empty()) {
+            return;
+        }
         let Some(&slot) = self.host.replicas.index.get(&message.group) else {
             // The group may not be created here yet. No message creates a replica: only a creation record does.
             self.host.cx.counters.messages_without_group += 1;
@@ -319,6 +324,12 @@ impl Core {
         {
             return;
         }
+        if leads_to_vote(&message.body)
+            && self.host.log.is_out_of_space_for(self.host.replicas[slot].raft.next_to_persist())
+        {
+            // The vote could not become durable, so the election would only raise the term and depose a later leader.
+            return;
+        }
         if let Body::TimeoutNow { .. } = message.body {
             // A candidate can't win while its disk is stalled, and would only depose the leader.
             let is_stalled = self.host.log.is_stalled(&self.host.cx);
@@ -337,5 +348,16 @@ impl Core {
         );
         let message = favoured.as_ref().unwrap_or(message);
         self.host.deliver_message(now, remote, slot, message, entries);
+    }
+}
+
+/// Whether a message can start an election that needs the receiver's vote, either for itself or for the sender.
+const fn leads_to_vote(body: &Body<'_>) -> bool {
+    match body {
+        // A pre-vote request with an empty log may be a query about the sender's membership.
+        Body::PreVote { last, .. } => last.index.0 > 0,
+        Body::PreVoteAnswer { granted } => *granted,
+        Body::TimeoutNow { .. } => true,
+        _ => false,
     }
 }

@@ -48,6 +48,7 @@ impl Core {
         if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) {
             self.host.log.record_losses();
             self.host.links.retired.record(&mut self.host.log.wal);
+            self.host.links.record_provisional(&mut self.host.log.wal);
             self.lifecycle.record_restarts(&self.host.replicas, &mut self.host.log);
             self.lifecycle.record_removals(&self.host.replicas, &mut self.host.log);
             self.lifecycle.create_in_bulk(&mut self.host.creation_view());

@@ -1,4 +1,4 @@
-//! Detects a log that makes no progress.
+//! Detects a log that makes no progress, or that has no space for a record.
 
 use super::Log;
 use crate::core::context::{Context, Phase};
@@ -8,6 +8,7 @@ impl Log {
     pub(in crate::core) fn note_progress(&mut self, cx: &Context) {
         let released = self.wal.released();
         // A full disk does not count as a stall. Leaders that no replica can replace keep serving requests that need no write.
+        // That also holds if a retry hangs. The core is still draining then, so it gives up the groups that its peers can serve.
         if self.durable.is_empty() || released != self.progress.0 || self.wal.awaits_room() {
             self.progress = (released, cx.now);
         }
@@ -18,5 +19,11 @@ impl Log {
         let waits = !self.durable.is_empty() && self.wal.released() == self.progress.0;
         let stalled = waits && cx.now.since(self.progress.1) >= cx.settings.election_timeout_min;
         stalled || !matches!(cx.phase, Phase::Running | Phase::Stopping)
+    }
+
+    /// Whether a record with `entry_bytes` bytes of entries cannot become durable until the disk has more space. A disk that is
+    /// merely full still takes small records, such as votes.
+    pub(in crate::core) fn is_out_of_space_for(&self, entry_bytes: usize) -> bool {
+        self.wal.awaits_room() || (self.wal.is_confined() && !self.wal.has_room_for(entry_bytes))
     }
 }

@@ -14,7 +14,7 @@ pub(in crate::core) enum LinkError {
     #[error("node {node} is refused: {refusal}")]
     Refused { node: NodeId, refusal: Refusal },
     #[error(
-        "the log has no space to record the identity of node {node}, because its current batch or its disk is full; the \
+        "the log has no space to record the identity of node {node}, because its current batch is full; the \
          connection will be retried"
     )]
     Busy { node: NodeId },

@@ -2,6 +2,7 @@
 
 use super::Links;
 use super::incarnations::share_incarnation;
+use super::provisional::UNRECORDED;
 use crate::core::context::Context;
 use crate::core::ids::LinkId;
 use crate::core::log::Log;
@@ -22,6 +23,7 @@ pub(in crate::core) const RECEIVED_BYTES_MAX: usize = WalConfig::SEGMENT_BYTES_M
 
 /// The result of comparing a peer's identity with the record in this core's log.
 pub(in crate::core) enum PeerCheck {
+    /// The identity is durable, or the peer is [provisional](super::provisional).
     Known,
     Recording,
     Foreign,
@@ -57,7 +59,8 @@ impl Links {
 
     /// Compares a peer's store id with the first store id seen for its node id, and its incarnation with the last incarnation
     /// seen. Both are recorded durably before this core responds to the peer or accepts its messages. Neither a wiped disk nor an
-    /// older copy of the disk can therefore rejoin as the original node.
+    /// older copy of the disk can therefore rejoin as the original node. If the disk has no space for the records, the peer is
+    /// accepted [provisionally](super::provisional).
     pub(super) fn identify(
         &mut self,
         cx: &mut Context,
@@ -76,16 +79,20 @@ impl Links {
         }
         let seen = peer.start.map(|(seen, _)| seen);
         let stored = self.record_store(&mut log.wal, node, store);
-        let Some(seq) = stored.and_then(|stored| match start {
+        let recorded = stored.and_then(|stored| match start {
             Some(lineage) => Some(stored.max(self.record_incarnation(&mut log.wal, node, lineage.start)?)),
             None => Some(stored),
-        }) else {
-            return PeerCheck::Busy;
-        };
+        });
+        let is_durable = recorded.is_some_and(|seq| seq <= log.wal.released());
+        let is_provisional = !is_durable && log.is_out_of_space_for(0) && !planted(Bug::FullLeaderStays);
+        if is_provisional {
+            self.accept_provisionally(node, store, start.map(|lineage| lineage.start));
+        }
+        let Some(seq) = recorded.or(is_provisional.then_some(UNRECORDED)) else { return PeerCheck::Busy };
         if let Some(lineage) = start.filter(|lineage| Some(lineage.start) != seen) {
             share_incarnation(cx, node, lineage);
         }
-        if seq <= log.wal.released() {
+        if is_durable || is_provisional {
             return PeerCheck::Known;
         }
         log.durable.push(seq, Waiting::Peer(link));
@@ -94,9 +101,9 @@ impl Links {
 
     /// Records a node's data directory unless it is already recorded. Returns the batch that holds the record, or `None` if the
     /// current batch has no space.
-    fn record_store(&mut self, wal: &mut Wal, node: NodeId, store: StoreId) -> Option<BatchSeq> {
+    pub(super) fn record_store(&mut self, wal: &mut Wal, node: NodeId, store: StoreId) -> Option<BatchSeq> {
         let peer = self.peers.get_mut(&node)?;
-        if let Some((_, seq)) = peer.store {
+        if let Some((_, seq)) = peer.store.filter(|(_, seq)| *seq != UNRECORDED) {
             return Some(seq);
         }
         if !wal.has_room_for(0) {

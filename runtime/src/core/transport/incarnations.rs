@@ -4,7 +4,8 @@
 //! Such a node has unknowingly lost everything that it acknowledged since the copy was made, including votes. To detect this,
 //! each incarnation (start) of a node has a random name and a number higher than all earlier numbers. The number is on disk
 //! before the node contacts a peer ([`raftyard_storage::incarnations`]). A core records the name and the number, as it does the store
-//! id, before it responds to that node or accepts its messages. It also shares them with the other cores of its own node.
+//! id, before it responds to that node or accepts its messages. It also shares them with the other cores of its own node. A core
+//! whose disk has no space for the record accepts the node [provisionally](super::provisional).
 //!
 //! A peer that later connects with a lower number, or with a different name for the recorded incarnation, is rejected with that
 //! reason. The peer records the rejection and stops. On its next start it discards all replicas that it shares with other nodes
@@ -29,6 +30,7 @@
 
 use super::handshake::PeerCheck;
 use super::peers::Peer;
+use super::provisional::UNRECORDED;
 use super::{Links, MessageLayout};
 use crate::core::context::Context;
 use crate::core::ids::{CoreId, LinkId};
@@ -94,6 +96,7 @@ impl Links {
         let peer = self.peers.get_mut(&node)?;
         if let Some((seen, seq)) = peer.start
             && seen == start
+            && seq != UNRECORDED
         {
             return Some(seq);
         }

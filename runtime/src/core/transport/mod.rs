@@ -11,6 +11,7 @@ pub(super) mod handshake;
 mod hosting;
 mod incarnations;
 pub(super) mod peers;
+mod provisional;
 mod retired;
 mod routing;
 mod sending;
@@ -127,6 +128,8 @@ pub(super) struct Links {
     pub(super) peers: BTreeMap<NodeId, Peer>,
     /// The recorded identities of nodes that are not currently peers.
     remembered: BTreeMap<NodeId, Peer>,
+    /// The peers that were accepted although their identity is not durable yet. Each appears once.
+    provisional: Vec<NodeId>,
     pub(super) unresolved: UnresolvedNodes,
     pub(super) retired: Retired,
     /// When the core last swept for nodes to forget, and which nodes were absent then.
@@ -195,6 +198,7 @@ impl Links {
         Links {
             peers,
             remembered,
+            provisional: Vec::new(),
             unresolved: UnresolvedNodes::default(),
             retired,
             swept: Default::default(),
