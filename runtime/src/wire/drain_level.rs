@@ -1,5 +1,13 @@
 //! Whether a core is willing to lead. An unwilling core reports this with every heartbeat. The report is the payload of
 //! a coalescing request that belongs to no session, which older versions ignore.
+//!
+//! A core with free space sends the same report to each core whose disk is full, and appends the nodes that it knows to be able
+//! to write. Older versions read only the first byte.
+
+use raftyard_raft::NodeId;
+
+/// Maximum number of nodes that one report lists.
+const WRITERS_MAX: usize = 1024;
 
 /// The reason why a core prefers not to lead. The variants are in order of increasing reluctance. Leadership is transferred
 /// only to a core that is less reluctant.
@@ -25,5 +33,16 @@ impl DrainLevel {
             2 => DrainLevel::DiskFull,
             _ => DrainLevel::Draining,
         })
+    }
+
+    /// Encodes a report that lists the nodes that can write.
+    pub(crate) fn encode_with_writers(self, writers: impl Iterator<Item = NodeId>) -> Vec<u8> {
+        std::iter::once(self as u8).chain(writers.take(WRITERS_MAX).flat_map(|node| node.0.to_le_bytes())).collect()
+    }
+
+    /// Decodes the nodes that a report lists.
+    pub(crate) fn read_writers(payload: &[u8]) -> impl Iterator<Item = NodeId> {
+        let (ids, _) = payload.get(1..).unwrap_or_default().as_chunks();
+        ids.iter().take(WRITERS_MAX).map(|id| NodeId(u64::from_le_bytes(*id)))
     }
 }

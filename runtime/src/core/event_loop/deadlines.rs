@@ -84,7 +84,12 @@ impl Core {
 
     /// Transfers leadership to the groups' preferred leaders.
     fn hand_over_leaderships(&mut self, now: Instant) {
-        self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links.frames());
+        self.leadership.update_draining(
+            &self.host.cx,
+            &self.host.log.wal,
+            &self.host.replicas,
+            &mut self.host.links.frames(),
+        );
         let begun = self.leadership.balance(&mut self.host.cx, &mut self.host.replicas, &self.host.links, now);
         self.hold_proposals(now, begun);
     }

@@ -149,7 +149,12 @@ impl Core {
             Request::Retire { node } => self.retire(now, node),
             Request::Drain { draining } => {
                 self.leadership.draining.requested = draining;
-                self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links.frames());
+                self.leadership.update_draining(
+                    &self.host.cx,
+                    &self.host.log.wal,
+                    &self.host.replicas,
+                    &mut self.host.links.frames(),
+                );
             }
             Request::LimitSnapshots { bytes_per_second } => {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;

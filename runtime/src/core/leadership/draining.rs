@@ -1,21 +1,26 @@
 //! Transfers all leaders away from a core whose node is draining or whose disk is full, and discourages new ones.
 //!
-//! Safety does not depend on this module, which only starts ordinary transfers and delays campaigns. It must never leave a group
-//! without a leader. The core therefore keeps leading groups that no other member can take, and campaigns if no other member
-//! wins. It also accepts leadership that a peer transfers to it, and then passes it on. Rejecting the transfer would block that
-//! group's proposals for an election timeout.
+//! Safety does not depend on this module, which only starts ordinary transfers, makes leaders step down and delays campaigns. It
+//! must never leave a group that cannot hold an election without a leader. The core therefore keeps leading groups that no
+//! other member can take, and campaigns if no other member wins. It also accepts leadership that a peer transfers to it, and then
+//! passes it on. Rejecting the transfer would block that group's proposals for an election timeout.
+//!
+//! A leader with a full disk accepts no proposals, and its heartbeats keep the other members from electing a leader. If those
+//! members could commit without it, it must therefore go, even if no transfer is possible. It then steps down.
 
 use super::HandoverView;
+use crate::apply::ApplyState;
 use crate::core::apply::ApplyTracker;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
+use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
 use crate::core::transport::handles::FrameSender;
 use crate::group::PeerStatus;
 use crate::wire::{CoreHeartbeat, DrainLevel, FrameKind};
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Body, GroupId, Instant, Member, Message, NodeId, Role, Term};
+use raftyard_raft::{Body, GroupId, Instant, Member, Message, NodeId, ReplicaId, Role, Term};
 use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
 
@@ -27,6 +32,8 @@ const VISITED_MAX: Slot = 4096;
 const RETRY_AFTER: u32 = 5;
 /// The number of election timeouts that the other members get to elect a leader. Their first attempt may fail.
 const ABSTAIN_FOR: u32 = 2;
+/// Maximum number of times that a leader with a full disk doubles the time that it allows for a snapshot.
+const DOUBLINGS_MAX: u32 = 12;
 
 #[derive(Debug, Default)]
 pub(in crate::core) struct Draining {
@@ -41,25 +48,54 @@ pub(in crate::core) struct Draining {
     failed: FxHashMap<(GroupId, NodeId), Instant>,
     /// For each follower that has lost its leader: the term, and when it started to abstain.
     leaderless: FxHashMap<Slot, (Term, Instant)>,
+    /// The groups whose peers could have committed without this core since its disk became full. At most one per slot.
+    replaceable: FxHashMap<Slot, Replaceable>,
+}
+
+/// Tracks when a leader with a full disk steps down.
+#[derive(Debug)]
+struct Replaceable {
+    group: GroupId,
+    /// The leader's term, and since when its peers have been able to take over in that term.
+    since: Option<(Term, Instant)>,
+    /// How often the replica has stepped down.
+    step_downs: u32,
 }
 
 impl Draining {
-    /// Decides whether this core wants to lead. If not, notifies its peers and starts a pass over its groups. Called with every
-    /// heartbeat.
-    pub(super) fn update(&mut self, cx: &Context, wal: &Wal, links: &mut FrameSender<'_>, leads: bool) {
+    /// Decides whether this core wants to lead. If not, starts a pass over its groups. Called with every heartbeat.
+    pub(super) fn update(&mut self, cx: &Context, wal: &Wal, leads: bool) {
         let before = self.drain_level;
         self.drain_level = match (wal.is_full(), self.requested) {
             (true, _) => DrainLevel::DiskFull,
             (false, true) => DrainLevel::Draining,
             (false, false) => return *self = Draining::default(),
         };
-        let body = CoreHeartbeat::default().encode();
-        for (node, core) in links.up() {
-            links.send_to_core(node, core, FrameKind::CoalesceRequest, &[self.drain_level as u8], &body);
+        if before != self.drain_level {
+            self.replaceable.clear();
         }
         self.failed.retain(|_, until| cx.now < *until);
         if leads && (before != self.drain_level || !planted(Bug::DrainedOnce)) {
             self.next.get_or_insert(0);
+        }
+    }
+
+    /// Notifies the peers if this core does not want to lead. Also reports to each core with a full disk which nodes can write,
+    /// because that core may be unable to reach them.
+    pub(super) fn notify_peers(&self, cx: &Context, replicas: &Replicas, links: &mut FrameSender<'_>) {
+        let full = replicas.sessions().iter().filter(|session| session.drain_level(cx.now) == DrainLevel::DiskFull);
+        let full: Vec<_> = full.map(|session| (session.node, session.core)).collect();
+        if self.drain_level == DrainLevel::Willing && full.is_empty() {
+            return;
+        }
+        let report = self.drain_level.encode_with_writers(replicas.writable_nodes(cx).into_iter());
+        let body = CoreHeartbeat::default().encode();
+        for (node, core) in links.up() {
+            if self.drain_level != DrainLevel::DiskFull && full.contains(&(node, core)) {
+                links.send_to_core(node, core, FrameKind::CoalesceRequest, &report, &body);
+            } else if self.drain_level != DrainLevel::Willing {
+                links.send_to_core(node, core, FrameKind::CoalesceRequest, &[self.drain_level as u8], &body);
+            }
         }
     }
 
@@ -77,7 +113,16 @@ impl Draining {
                 self.next = Some(slot);
                 break;
             }
-            let Some(to) = self.successor(view, slot) else { continue };
+            if !view.replicas[slot].leads() {
+                continue;
+            }
+            let has_quorum = self.has_writable_quorum(view, slot);
+            if self.drain_level == DrainLevel::DiskFull && self.is_overdue(view, slot, has_quorum) {
+                view.replicas.update(view.cx, view.links, slot, |replica, cx| replica.raft_mut().step_down(cx.now));
+                view.cx.counters.leaders_resigned += 1;
+                continue;
+            }
+            let Some(to) = has_quorum.then(|| self.successor(view, slot)).flatten() else { continue };
             if view.replicas.update(view.cx, view.links, slot, |replica, cx| {
                 replica.raft_mut().transfer_leadership(cx.now, to.replica).is_ok()
             }) {
@@ -109,26 +154,68 @@ impl Draining {
         });
     }
 
+    /// Whether a quorum has disk space. A new leader serves no reads until it has committed an entry, so the current leader is
+    /// more useful otherwise.
+    fn has_writable_quorum(&self, view: &HandoverView<'_>, slot: Slot) -> bool {
+        let raft = &view.replicas[slot].raft;
+        let is_quorum = |writers: Vec<ReplicaId>| {
+            let indexes = writers.into_iter().filter_map(|replica| raft.configuration().member_index(replica));
+            raft.configuration().is_quorum(indexes.map(|index| 1 << index).sum())
+        };
+        if self.drain_level == DrainLevel::DiskFull {
+            let peers = view.replicas.writable_peers(view.cx, view.links, slot);
+            return is_quorum(peers.iter().map(|peer| peer.replica).collect());
+        }
+        // This leader can still commit, so it does not interrupt a snapshot that the quorum needs.
+        let live = view.replicas.live_peers(view.cx, view.links, slot);
+        let peers = live.iter().filter(|(_, drain_level)| *drain_level < DrainLevel::DiskFull);
+        is_quorum(peers.map(|(peer, _)| peer.replica).chain([raft.replica()]).collect())
+    }
+
+    /// Whether a leader with a full disk must step down, because its peers could commit and no transfer has succeeded within an
+    /// election timeout. For example, the only member that has all entries may be a witness.
+    fn is_overdue(&mut self, view: &HandoverView<'_>, slot: Slot, has_quorum: bool) -> bool {
+        let (hosted, now) = (&view.replicas[slot], view.cx.now);
+        let (group, term) = (hosted.raft.group(), hosted.raft.term());
+        let mut heirs = if has_quorum { view.replicas.writable_peers(view.cx, view.links, slot) } else { Vec::new() };
+        heirs.retain(|peer| {
+            hosted.raft.configuration().keeps_vote(peer.replica)
+                && !hosted.knows_as_witness(peer.replica)
+                && view.replicas.lagging.state(slot, peer.replica) != ApplyState::Stalled
+        });
+        if heirs.is_empty() {
+            self.replaceable.entry(slot).and_modify(|known| known.since = None);
+            return false;
+        }
+        let fresh = || Replaceable { group, since: None, step_downs: 0 };
+        let known = self.replaceable.entry(slot).or_insert_with(fresh);
+        if known.group != group {
+            *known = fresh();
+        }
+        let since = known.since.filter(|(of, _)| *of == term).map_or(now, |(_, since)| since);
+        known.since = Some((term, since));
+        // A witness may have the entries that spare a voter its snapshot. If not, only this replica can send the snapshot. It
+        // therefore allows more time whenever it is elected again, because stepping down aborts the snapshot.
+        let doublings = if heirs.iter().all(|peer| peer.pending) { known.step_downs.min(DOUBLINGS_MAX) } else { 0 };
+        let is_overdue = now.since(since) >= view.cx.settings.election_timeout_max * (1 << doublings);
+        known.step_downs = known.step_downs.saturating_add(u32::from(is_overdue));
+        is_overdue && !planted(Bug::FullLeaderStays)
+    }
+
     /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of
     /// their state machine, then by whether they have all committed entries, and then by preference.
     fn successor(&self, view: &HandoverView<'_>, slot: Slot) -> Option<Member> {
         let hosted = &view.replicas[slot];
         let (raft, group) = (&hosted.raft, hosted.raft.group());
-        if !hosted.leads() || raft.transferee().is_some() || hosted.is_departing {
+        if raft.transferee().is_some() || hosted.is_departing {
             return None;
         }
         let configuration = raft.configuration();
         let live = view.replicas.live_peers(view.cx, view.links, slot);
-        // A new leader serves no reads until it has committed an entry. If no quorum has disk space for that entry, the current
-        // leader is more useful.
-        let members = live.iter().map(|(peer, drain_level)| (peer.replica, *drain_level));
-        let writers = members.chain([(raft.replica(), self.drain_level)]).filter(|(_, of)| *of < DrainLevel::DiskFull);
-        let writers = writers.filter_map(|(replica, _)| configuration.member_index(replica));
-        if !configuration.is_quorum(writers.map(|index| 1 << index).sum()) {
-            return None;
-        }
         let can_lead = |peer: &PeerStatus| {
+            // A provisional peer could not acknowledge the entries that it lacks.
             let is_ready = hosted.could_hand_over_to(peer)
+                && (!view.links.is_provisional(peer.node) || peer.match_index == raft.last().index)
                 && !view.watch.is_unfit_to_lead(&view.replicas.lagging, slot, peer.replica);
             is_ready && !self.failed.contains_key(&(group, peer.node))
         };

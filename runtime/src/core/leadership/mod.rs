@@ -37,8 +37,15 @@ impl Leadership {
     }
 
     /// Re-evaluates whether this core should transfer its leaders away.
-    pub(super) fn update_draining(&mut self, cx: &Context, wal: &Wal, links: &mut FrameSender<'_>) {
-        self.draining.update(cx, wal, links, self.balancing.led > 0);
+    pub(super) fn update_draining(
+        &mut self,
+        cx: &Context,
+        wal: &Wal,
+        replicas: &Replicas,
+        links: &mut FrameSender<'_>,
+    ) {
+        self.draining.update(cx, wal, self.balancing.led > 0);
+        self.draining.notify_peers(cx, replicas, links);
     }
 
     /// How many groups this core leads, and how many of these are not on their preferred leader.

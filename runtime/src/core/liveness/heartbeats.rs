@@ -39,7 +39,7 @@ const INDIVIDUAL_MAX: usize = 4096;
 #[derive(Debug)]
 pub(in crate::core) struct HeartbeatSession {
     pub(in crate::core) node: NodeId,
-    pub(super) core: CoreId,
+    pub(in crate::core) core: CoreId,
     /// This core's id for the session.
     own: u64,
     /// The peer's id for the session, and the connection on which that id arrived.
@@ -77,6 +77,8 @@ pub(in crate::core) struct HeartbeatSession {
     boot: u64,
     /// The peer core's reason for avoiding leadership, and when that information expires.
     drain_level: (DrainLevel, Instant),
+    /// The nodes that can write, according to the same report. The peer lists them only while this core's disk is full.
+    writers: Vec<NodeId>,
 }
 
 impl Heartbeats {
@@ -111,6 +113,7 @@ impl Heartbeats {
                 digests: Digests::default(),
                 boot: 0,
                 drain_level: Default::default(),
+                writers: Vec::new(),
             });
             self.sessions.len() - 1
         })
@@ -135,6 +138,11 @@ impl HeartbeatSession {
     pub(in crate::core) fn drain_level(&self, now: Instant) -> DrainLevel {
         let (drain_level, until) = self.drain_level;
         if now < until && !planted(Bug::HandedToDraining) { drain_level } else { DrainLevel::Willing }
+    }
+
+    /// Whether the peer core has recently reported that it is in contact with `node`, and that `node` can write.
+    pub(super) fn reports_writer(&self, now: Instant, node: NodeId) -> bool {
+        now < self.drain_level.1 && self.writers.contains(&node)
     }
 
     /// Whether groups rely on a peer that has been silent for so long that followers may elect another leader, or a
@@ -347,6 +355,7 @@ impl Liveness<'_> {
         let session = &mut self.heartbeats.sessions[session_index];
         if let (FrameKind::CoalesceRequest, Some(drain_level)) = (frame.kind, DrainLevel::read(frame.payload)) {
             session.drain_level = (drain_level, now.after(self.cx.settings.election_timeout_min));
+            session.writers = DrainLevel::read_writers(frame.payload).collect();
         }
         if (own, heard) != (session.peer, session.own) {
             return Ok(());

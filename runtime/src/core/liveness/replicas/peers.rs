@@ -8,6 +8,8 @@ use crate::core::transport::Links;
 use crate::group::PeerStatus;
 use crate::wire::DrainLevel;
 use raftyard_raft::NodeId;
+use raftyard_raft::planted::{Bug, planted};
+use std::collections::BTreeSet;
 
 impl Replicas {
     /// The heartbeat sessions with other cores.
@@ -54,10 +56,38 @@ impl Replicas {
     pub(in crate::core) fn live_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<(PeerStatus, DrainLevel)> {
         let live = self.peers_of(cx, links, slot).into_iter().filter_map(|peer| {
             let session = self.session_for(links, peer.node, slot)?;
-            let is_heard = !session.uninterrupted_duration(cx.now, &cx.settings).is_zero();
-            let answers = is_heard && peer.is_healthy();
+            let answers = is_heard(cx, session) && peer.is_healthy();
             answers.then(|| (peer, session.drain_level(cx.now)))
         });
         live.collect()
     }
+
+    /// The nodes whose heartbeats arrive at this core, and none of whose cores reports a full disk.
+    pub(in crate::core) fn writable_nodes(&self, cx: &Context) -> BTreeSet<NodeId> {
+        let heard = self.sessions().iter().filter(|session| is_heard(cx, session));
+        let mut nodes: BTreeSet<NodeId> = heard.map(|session| session.node).collect();
+        for session in self.sessions().iter().filter(|session| session.drain_level(cx.now) == DrainLevel::DiskFull) {
+            nodes.remove(&session.node);
+        }
+        nodes
+    }
+
+    /// The other members of a group that are up and have disk space, even if they lag or need a snapshot. For a member that is
+    /// not in contact with this leader, the reports of the remaining members decide.
+    pub(in crate::core) fn writable_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<PeerStatus> {
+        let session =
+            |peer: &PeerStatus| self.session_for(links, peer.node, slot).filter(|session| is_heard(cx, session));
+        let mut peers = self.peers_of(cx, links, slot);
+        let reporters: Vec<_> = peers.iter().filter_map(session).filter(|_| !planted(Bug::FullLeaderStays)).collect();
+        peers.retain(|peer| match session(peer) {
+            Some(session) => peer.down_for.is_none() && session.drain_level(cx.now) < DrainLevel::DiskFull,
+            None => reporters.iter().any(|reporter| reporter.reports_writer(cx.now, peer.node)),
+        });
+        peers
+    }
+}
+
+/// Whether heartbeats arrive in both directions.
+fn is_heard(cx: &Context, session: &HeartbeatSession) -> bool {
+    !session.uninterrupted_duration(cx.now, &cx.settings).is_zero()
 }
