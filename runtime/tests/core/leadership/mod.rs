@@ -3,5 +3,6 @@
 pub(crate) mod balancing;
 mod draining;
 mod elections;
+mod full_disks;
 mod successors;
 mod witnesses;
