@@ -185,6 +185,8 @@ pub const CLASSES: &[&str] = &[
     "stalled leader handed over",
     "all engines stalled",
     "late sync freed a full disk",
+    "full leader was replaced",
+    "health: retried write hangs",
     "stalled learner held back",
     "held log stayed bounded",
     "hung receiver bypassed",

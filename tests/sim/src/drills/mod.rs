@@ -8,6 +8,7 @@ mod backups;
 mod drill;
 mod engines;
 mod forcing;
+mod full_disks;
 mod histories;
 mod leases;
 mod limits;
@@ -47,6 +48,8 @@ const SCENARIOS: &[Scenario] = &[
     engines::LEARNER_STALLS,
     engines::ONE_STALLS,
     forcing::LOST_MAJORITY,
+    full_disks::PEER_RETURNS,
+    full_disks::RETRY_HANGS,
     histories::DIVERGED,
     histories::MIXED_ORIGINS,
     histories::RESTORE_IN_PLACE,
