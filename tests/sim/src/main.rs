@@ -153,8 +153,8 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
 #[cfg(raftyard_planted)]
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
     use raftyard_raft::planted::{Bug, plant};
-    /// The bugs from this one on are in stores and partitions.
-    const FIRST_OF_PARTITIONS: Bug = Bug::UnsyncedCompacted;
+    /// The bugs in stores and partitions.
+    const OF_PARTITIONS: std::ops::RangeInclusive<u32> = Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32;
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;
     let mut missed = 0;
@@ -172,7 +172,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         plant(Some(entry.bug));
         let end =
             if test.is_some() { seeds.end.min(seeds.start.saturating_add(SEEDS_WITH_TEST_MAX)) } else { seeds.end };
-        let kind = Kind { drills: false, compare: false, partitions: entry.bug as u32 >= FIRST_OF_PARTITIONS as u32 };
+        let kind = Kind { drills: false, compare: false, partitions: OF_PARTITIONS.contains(&number) };
         let campaign = campaign(kind, &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
         if let Some(violation) = campaign.found.first() {
             let what: String = violation.description.lines().next().unwrap_or_default().chars().take(120).collect();
