@@ -157,4 +157,6 @@ pub enum Bug {
     SmallMessagesQueued = 202,
     WaitingTimeIgnored = 203,
     ReplyDropped = 204,
+    FullLeaderStays = 205,
+    HangReportedAsFull = 206,
 }

@@ -149,7 +149,12 @@ impl Core {
             Request::Retire { node } => self.retire(now, node),
             Request::Drain { draining } => {
                 self.leadership.draining.requested = draining;
-                self.leadership.update_draining(&self.host.cx, &self.host.log.wal, &mut self.host.links.frames());
+                self.leadership.update_draining(
+                    &self.host.cx,
+                    &self.host.log.wal,
+                    &self.host.replicas,
+                    &mut self.host.links.frames(),
+                );
             }
             Request::LimitSnapshots { bytes_per_second } => {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;
@@ -177,7 +182,7 @@ impl Core {
             }
             Request::Health { reply } => {
                 let load = self.core_status();
-                let disk = self.host.log.meter.health(&self.host.log.wal, now);
+                let disk = self.host.log.meter.health(&self.host.cx, &self.host.log.wal);
                 self.queries.handle_health(&mut self.host.status_view(), load, disk, reply);
             }
             Request::StatusQuery { only, reply } => {

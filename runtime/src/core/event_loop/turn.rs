@@ -102,6 +102,7 @@ impl Core {
         self.host.log.wal.select_share(Share::Replicas);
         self.host.log.record_losses();
         self.host.links.retired.record(&mut self.host.log.wal);
+        self.host.links.record_provisional(&mut self.host.log.wal);
         self.lifecycle.record_restarts(&self.host.replicas, &mut self.host.log);
         self.lifecycle.record_removals(&self.host.replicas, &mut self.host.log);
         self.host.log.wal.select_share(Share::Creations);
