@@ -99,6 +99,8 @@ pub const CLASSES: &[&str] = &[
     "snapshot installed",
     "snapshot failed",
     "snapshot late",
+    "snapshot abort late",
+    "rival snapshot late",
     "snapshot lost",
     "snapshot lost after the storm",
     "entry read by a caller",

@@ -5,7 +5,7 @@ pub(crate) mod core_pause;
 mod corruption;
 mod disk;
 pub(crate) mod disk_rollback;
-mod late_snapshots;
+pub(crate) mod late_snapshots;
 mod late_votes;
 pub(crate) mod leader_return;
 mod lost_configuration;
@@ -14,7 +14,7 @@ pub(crate) mod overwrite_during_move;
 
 use crate::faults::core_pause::CorePause;
 use crate::world::{Event, World};
-use raftyard_raft::GroupId;
+use raftyard_raft::{GroupId, Raft};
 use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
 
@@ -218,6 +218,18 @@ impl World {
     pub(crate) fn collect_machine_reports(&mut self, node: usize) -> Result<(), String> {
         let mut host = self.nodes[node].machines.lock();
         host.covered.drain(..).for_each(|class| self.coverage.record(class));
+        for (group, index) in host.restored.drain(..) {
+            // A replica that detects corruption may be reopened with an earlier state at any time.
+            let cores = self.nodes[node].core.as_ref().filter(|_| !self.nodes[node].corrupted);
+            if let Some(applied) = cores.and_then(|cores| cores.replica(group)).map(Raft::applied)
+                && applied < index
+            {
+                return Err(format!(
+                    "node {} group {group}: the state machine was restored to index {index}, but the replica is at {applied}",
+                    node + 1
+                ));
+            }
+        }
         host.violation.take().map_or(Ok(()), |what| Err(format!("node {}: {what}", node + 1)))
     }
 

@@ -81,6 +81,8 @@ pub(crate) struct MachineHost {
     pub(crate) snapshots_to_reject: u32,
     /// The number of snapshots that were taken.
     pub(crate) snapshots_taken: usize,
+    /// The snapshots that were restored since the world last collected them, each with its last index.
+    pub(crate) restored: Vec<(GroupId, LogIndex)>,
     /// Groups whose state machine panics when it is next dropped.
     pub(crate) panics_on_drop: BTreeSet<GroupId>,
     /// Fault classes that were hit since the world last collected them.
@@ -418,6 +420,7 @@ impl Restore {
         let state = State::decode(&bytes);
         let state = state.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the snapshot is incomplete"))?;
         let mut host = machines.lock();
+        host.restored.push((group, base.position.index));
         if host.has_disk(group) {
             let stored = host.to_stored(base.clone(), state.clone());
             host.stored.insert(group, stored);

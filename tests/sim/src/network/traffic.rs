@@ -60,6 +60,7 @@ impl World {
             self.turnover.note_frame(node, to, frame);
             self.watch_returning_leader(node, to, frame);
             self.move_with_snapshot(to, frame);
+            self.protect_late_snapshot(connection, 1 - side, frame);
             if (is_unreliable && self.delay_vote(connection, 1 - side, frame))
                 || self.move_before_replacement(connection, 1 - side, frame)
             {

@@ -10,6 +10,7 @@ pub(crate) use event::Event;
 use crate::callers::Callers;
 use crate::checks::Checks;
 use crate::coverage::Coverage;
+use crate::faults::late_snapshots::LateSnapshot;
 use crate::faults::leader_return::ReturningLeader;
 use crate::faults::overwrite_during_move::HeldAppend;
 use crate::network::Net;
@@ -60,6 +61,7 @@ pub(crate) struct World {
     pub(crate) roles: Vec<(usize, GroupId, String)>,
     pub(crate) returning_leader: ReturningLeader,
     pub(crate) held_append: Option<HeldAppend>,
+    pub(crate) late_snapshot: Option<LateSnapshot>,
     pub(crate) partitions: Partitions,
 }
 
@@ -118,6 +120,7 @@ impl World {
             trace_lines: tracing.then(VecDeque::new),
             returning_leader: None,
             held_append: None,
+            late_snapshot: None,
             partitions: Partitions::default(),
             roles: Vec::new(),
         };
