@@ -15,6 +15,7 @@ pub const CLASSES: &[&str] = &[
     "partition one way",
     "partition both ways",
     "slow link",
+    "kernel send buffer full",
     "leader ambushed",
     "election race",
     "vote late",
@@ -55,6 +56,7 @@ pub const CLASSES: &[&str] = &[
     "removed group created again",
     // Disks.
     "disk stalled",
+    "disk operation queued",
     "write failed",
     "sync failed",
     "write deferred",

@@ -1,14 +1,20 @@
-//! A rolling upgrade from the previous release, with orderly shutdowns.
+//! A rolling upgrade from an earlier release, with orderly shutdowns.
 
 use super::drill::Proposal;
 use super::{Drill, GROUP, NODES, Scenario, ensure};
 use crate::callers::shutdowns::Shutdown;
-use crate::shape::PROPOSAL_TIMEOUT;
+use crate::shape::features::Release;
+use crate::shape::{PROPOSAL_TIMEOUT, Shape};
+use raftyard_testkit::Rng;
 use std::time::Duration;
 
 /// Each node shuts down with writes in flight and must respond to all of them. The group serves at every stage.
-pub(super) const ROLLING: Scenario =
-    Scenario { name: "rolling upgrade", prepare: |shape, _| shape.old_nodes = NODES.to_vec(), run: rolling };
+pub(super) const ROLLING: Scenario = Scenario { name: "rolling upgrade", prepare, run: rolling };
+
+fn prepare(shape: &mut Shape, rng: &mut Rng) {
+    shape.old_nodes = NODES.to_vec();
+    shape.old_release = if rng.chance(50) { Release::OLDEST } else { Release::PREVIOUS };
+}
 
 fn rolling(drill: &mut Drill) -> Result<(), String> {
     drill.create(GROUP, &NODES)?;

@@ -13,6 +13,7 @@ mod lost_snapshot;
 pub(crate) mod overwrite_during_move;
 
 use crate::faults::core_pause::CorePause;
+use crate::shape::capacity::Capacity;
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Raft};
 use raftyard_storage::sim::FaultTarget;
@@ -282,6 +283,7 @@ impl World {
         self.in_storm = false;
         self.net.unreliable_until = self.now;
         self.net.chaotic_until = self.now;
+        self.shape.capacity = Capacity::default();
         self.unblock();
         for node in 0..self.nodes.len() {
             self.free_disk(node);

@@ -51,6 +51,8 @@ pub(crate) struct MachineProfile {
     pub(crate) padding_bytes: usize,
     /// They are engines, which run outside the cores.
     pub(crate) engines: bool,
+    /// They keep only a hash of the applied operations, so that their state does not grow under a heavy load.
+    pub(crate) omits_history: bool,
 }
 
 /// The content of a state machine's own disk.
@@ -89,6 +91,8 @@ pub(crate) struct MachineHost {
     pub(crate) covered: Vec<&'static str>,
     /// The operations that each group's state machine applied, in order.
     pub(crate) applied: BTreeMap<GroupId, Vec<u64>>,
+    /// The total size of the applied commands.
+    pub(crate) applied_bytes: u64,
     /// Groups whose state machine panics at its next command.
     pub(crate) panics_on_apply: BTreeSet<GroupId>,
     /// Groups whose state machine panicked.
@@ -326,7 +330,10 @@ impl StateMachine for Machine {
                 panic!("{INJECTED_PANIC}");
             }
             responses.push(self.sessions.apply(command, |command| {
-                host.applied.entry(group).or_default().push(operation(command.data));
+                host.applied_bytes += command.data.len() as u64;
+                if !host.profile.omits_history {
+                    host.applied.entry(group).or_default().push(operation(command.data));
+                }
                 self.store.set(number(command.data, 8), operation(command.data));
                 command.data.slice(..8)
             }));

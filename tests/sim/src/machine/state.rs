@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 pub(crate) const SESSIONS_MAX: usize = 2;
 /// In place of a key, this marks the end of the pairs. The length of the sessions, the sessions and the padding follow.
 const TRAILER: u64 = u64::MAX;
+/// In place of a key, this marks the hash of the applied operations, in a state that does not list them.
+const CHAIN: u64 = u64::MAX - 1;
 
 /// The keys and values of a group.
 #[derive(Clone, Debug, Default)]
@@ -54,9 +56,10 @@ impl State {
         let sessions = self.sessions.encode();
         let applied = self.applied.iter().map(|operation| (0, *operation));
         let values = self.store.values.iter().map(|(key, value)| (key + 1, *value));
+        let chain = (self.applied.is_empty() && self.store.chain != 0).then_some((CHAIN, self.store.chain));
         let trailer = (!sessions.is_empty() || padding_bytes > 0).then_some((TRAILER, sessions.len() as u64));
         let mut bytes = Vec::new();
-        for (key, value) in applied.chain(values).chain(trailer) {
+        for (key, value) in applied.chain(values).chain(chain).chain(trailer) {
             bytes.extend_from_slice(&key.to_le_bytes());
             bytes.extend_from_slice(&value.to_le_bytes());
         }
@@ -77,6 +80,7 @@ impl State {
                     state.applied.push(value);
                     state.store.chain = mix(state.store.chain, value);
                 }
+                CHAIN => state.store.chain = value,
                 TRAILER => {
                     state.sessions = Sessions::decode(SESSIONS_MAX, rest.get(..value as usize)?)?;
                     break;

@@ -1,11 +1,12 @@
 //! A simulated network of byte streams. Streams are delayed, split at any byte, reset in the middle of a frame, or blocked in one
 //! direction. Unlike TCP, the network can also drop, duplicate, reorder or corrupt whole frames.
 
+pub(crate) mod bandwidth;
 mod traffic;
 
 use raftyard_raft::{Instant, Message};
 use raftyard_runtime::core::port::LinkId;
-use raftyard_runtime::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, SnapshotBegin};
+use raftyard_runtime::wire::{BatchReader, Frame, FrameKind, HEADER_BYTES, Hello, Purpose, SnapshotBegin};
 use raftyard_testkit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,6 +29,8 @@ pub(crate) struct Connection {
     /// The bytes for each end that a partition is holding back.
     pub(crate) blocked: [Vec<u8>; 2],
     pub(crate) open: bool,
+    /// The purpose in its hello.
+    purpose: Purpose,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +47,7 @@ pub(crate) struct Net {
     pub(crate) chaotic_until: Instant,
     /// Whether the network has no latency spikes.
     pub(crate) is_steady: bool,
+    queues: bandwidth::Queues,
     accepted: u64,
 }
 
@@ -66,7 +70,13 @@ impl Net {
             self.by_end.insert((end.node, end.core, end.incarnation, end.link), (position, side));
         }
         let ends = [dialled, accepted];
-        self.connections.push(Connection { ends, arrives: [now; 2], blocked: Default::default(), open: true });
+        self.connections.push(Connection {
+            ends,
+            arrives: [now; 2],
+            blocked: Default::default(),
+            open: true,
+            purpose: Purpose::default(),
+        });
         position
     }
 
@@ -160,6 +170,15 @@ pub(crate) fn snapshot_begin(frame: &[u8]) -> Option<SnapshotBegin> {
     }
     let (frame, _) = Frame::parse(frame, usize::MAX).ok()??;
     SnapshotBegin::read(frame.body).ok()
+}
+
+/// The purpose of a connection, if the frame is its hello.
+fn hello_purpose(frame: &[u8]) -> Option<Purpose> {
+    if kind(frame) != FrameKind::Hello as u8 {
+        return None;
+    }
+    let (frame, _) = Frame::parse(frame, usize::MAX).ok()??;
+    Hello::read(frame.body).ok().map(|hello| hello.purpose)
 }
 
 /// The size of a frame's payload.

@@ -1,7 +1,6 @@
 //! Transports bytes between nodes: dials, sends, delays, delivers and resets.
 
-use crate::network::{Delivery, End, frames, kind, payload_bytes};
-use crate::shape::features::OLD_FRAME_KIND_MAX;
+use crate::network::{Delivery, End, frames, hello_purpose, kind, payload_bytes};
 use crate::world::{Event, World};
 use raftyard_runtime::core::port::{Input, LinkId};
 use raftyard_runtime::wire::FrameKind;
@@ -47,10 +46,12 @@ impl World {
                 self.nodes[caller].seen_by.entry(node).or_insert(now);
             }
             let to = self.net.connections[connection].ends[1 - side].node;
-            if self.nodes[to].old && kind(frame) > OLD_FRAME_KIND_MAX {
+            let purpose = hello_purpose(frame).unwrap_or(self.net.connections[connection].purpose);
+            self.net.connections[connection].purpose = purpose;
+            if self.nodes[to].old && !self.shape.old_release.accepts(kind(frame), purpose) {
                 let (from, to, kind) = (node + 1, to + 1, kind(frame));
                 return Err(format!(
-                    "node {from} sent a frame of kind {kind} to node {to}, whose release can't parse it"
+                    "node {from} sent a frame of kind {kind} to node {to}, whose release rejects it on a connection for {purpose:?}"
                 ));
             }
             if kind(frame) == FrameKind::SnapshotChunk as u8 {
@@ -72,13 +73,15 @@ impl World {
             }
             self.delay_snapshot(connection, 1 - side, frame);
         }
-        let delay = self.rng.micros(5, 300);
-        self.after(delay, Event::Sent { connection, side, buffer });
+        self.complete_send(connection, 1 - side, buffer);
         Ok(())
     }
 
     /// Sends a frame, split at random positions.
     fn send_frame(&mut self, connection: usize, side: usize, frame: &[u8]) {
+        if self.queue_on_link(connection, side, frame) {
+            return;
+        }
         let mut rest = frame;
         while !rest.is_empty() {
             let cut = if self.rng.chance(30) { self.rng.below(rest.len() as u64) + 1 } else { rest.len() as u64 };
@@ -86,6 +89,14 @@ impl World {
             rest = after;
             let at = self.net.arrival(self.now, connection, side, &mut self.rng);
             self.schedule(at, Event::Bytes { connection, side, bytes: bytes.to_vec() });
+        }
+    }
+
+    /// Sends a frame that was held back.
+    pub(crate) fn send_late_frame(&mut self, connection: usize, side: usize, bytes: Vec<u8>) {
+        if !self.queue_on_link(connection, side, &bytes) {
+            let at = self.net.arrival(self.now, connection, side, &mut self.rng);
+            self.schedule(at, Event::Bytes { connection, side, bytes });
         }
     }
 
@@ -163,6 +174,9 @@ impl World {
 
     /// Notifies `side` that its peer has closed the connection.
     pub(crate) fn close(&mut self, connection: usize, side: usize) {
+        if self.net.queues.close_later(connection, side) {
+            return;
+        }
         let at = self.net.arrival(self.now, connection, side, &mut self.rng);
         self.schedule(at, Event::Down { connection, side });
         // The bytes in flight to that side still arrive, so the connection stays open until then.

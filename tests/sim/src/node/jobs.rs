@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Default)]
 pub(crate) struct Jobs {
     lanes: BTreeMap<Lane, VecDeque<(usize, Job)>>,
-    /// The results of the jobs that have run in another lane's batch.
+    /// The results of the jobs that have run but are not due yet, because they ran in another lane's batch or their engine is slow.
     ran_early: BTreeMap<Lane, (usize, Done)>,
     /// While the engines are stalled: the lanes whose next job is overdue.
     stalled: Option<Vec<Lane>>,
@@ -85,8 +85,16 @@ impl World {
         }
         let (core, job) =
             lanes.get_mut(&lane).and_then(VecDeque::pop_front).expect("a job stays queued until it has run");
+        let applied_before = self.nodes[node].machines.lock().applied_bytes;
         let done = if job.batch_bytes().is_some() { self.run_batch(node, lane, job) } else { job.run() };
-        self.finish_job(node, lane, core, done);
+        let applied_bytes = self.nodes[node].machines.lock().applied_bytes - applied_before;
+        if let Some(rate) = self.shape.capacity.engine.filter(|_| applied_bytes > 0) {
+            self.nodes[node].jobs.ran_early.insert(lane, (core, done));
+            let incarnation = self.nodes[node].incarnation;
+            self.after(rate.time_for(applied_bytes), Event::Job { node, incarnation, lane });
+        } else {
+            self.finish_job(node, lane, core, done);
+        }
         if self.shape.cluster.is_some() { self.check_store(node) } else { Ok(()) }
     }
 

@@ -75,6 +75,8 @@ pub(crate) struct SimNode {
     pub(crate) turn_due: bool,
     /// The disk completes no operation until this time.
     pub(crate) stalled_until: Instant,
+    /// A disk with a finite rate is busy with its queued reads and writes until this time.
+    pub(crate) disk_busy_until: Instant,
     /// The latest fsync with its incarnation and its file, while it is in flight.
     pub(crate) last_fsync: Option<(IoId, (u64, FileId))>,
     /// The process is paused until this time, while its clock keeps running.
@@ -101,7 +103,7 @@ pub(crate) struct SimNode {
     pub(crate) rolled_back: bool,
     /// The disk may have been too full to record this incarnation, so the peers may not know its number.
     pub(crate) incarnation_unrecorded: bool,
-    /// It runs the previous release.
+    /// It runs an earlier release.
     pub(crate) old: bool,
     /// Bytes of snapshot chunks that it has sent.
     pub(crate) snapshot_bytes_sent: u64,
@@ -132,6 +134,7 @@ impl SimNode {
             failed_groups: BTreeSet::new(),
             turn_due: false,
             stalled_until: Instant(0),
+            disk_busy_until: Instant(0),
             last_fsync: None,
             paused_until: Instant(0),
             core_pause: CorePause::default(),
@@ -188,6 +191,7 @@ impl SimNode {
         }
         self.set_discoverable(false);
         self.jobs.abandon(rng);
+        self.disk_busy_until = now;
         self.paused_until = Instant(0);
         self.core_pause = CorePause::default();
         if power {

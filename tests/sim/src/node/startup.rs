@@ -3,7 +3,6 @@
 
 use crate::node::SimNode;
 use crate::node::cores::NodeCores;
-use crate::shape::features::OLD_WIRE_VERSION;
 use crate::shape::{CLUSTER, CORES_MAX, Shape};
 use crate::world::{Event, TICK, World};
 use raftyard_raft::{GroupId, Instant};
@@ -223,9 +222,10 @@ impl SimNode {
             // The commands are small, so the limit is low. Some nodes share every entry, some a few, and some none.
             opened_core.share_entries([1, 64, usize::MAX][self.id.0 as usize % 3]);
             if self.old {
-                opened_core.limit_wire_version(OLD_WIRE_VERSION);
-            } else if boot.is_multiple_of(4) {
+                opened_core.limit_wire_version(shape.old_release.wire_version);
+            } else if boot.is_multiple_of(4) && shape.capacity.link.is_none_or(|_| !shape.scripted) {
                 // This version has all features but the compact messages, so restarts change the layout of a link's frames.
+                // A drill on slow links needs the current version, which lets small messages overtake appends.
                 opened_core.limit_wire_version(8);
             }
             if crate::shortcuts::are_disabled() {

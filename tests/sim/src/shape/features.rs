@@ -3,13 +3,33 @@
 //! They are drawn from a separate random stream, so adding one does not change the shape of any seed's cluster.
 
 use crate::shape::Shape;
-use raftyard_runtime::wire::FrameKind;
+use crate::shape::capacity::{LinkCapacity, Rate};
+use raftyard_runtime::wire::{FrameKind, Purpose};
 use raftyard_testkit::Rng;
 
-/// The wire version of the previous release.
-pub(crate) const OLD_WIRE_VERSION: u8 = 6;
-/// The last kind of frame that the previous release can parse. It closes the connection on any later kind.
-pub(crate) const OLD_FRAME_KIND_MAX: u8 = FrameKind::Redirect as u8;
+/// An earlier release, as its peers see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Release {
+    pub(crate) wire_version: u8,
+    /// The last kind of frame that it can parse. It closes the connection on any later kind.
+    frame_kind_max: FrameKind,
+}
+
+impl Release {
+    pub(crate) const OLDEST: Release = Release { wire_version: 6, frame_kind_max: FrameKind::Redirect };
+    pub(crate) const PREVIOUS: Release = Release { wire_version: 9, frame_kind_max: FrameKind::CallReply };
+
+    /// Whether the release understands a kind of frame on a connection that was dialled for `purpose`.
+    pub(crate) fn accepts(self, kind: u8, purpose: Purpose) -> bool {
+        let is_any_of = |kinds: &[FrameKind]| kinds.iter().any(|other| *other as u8 == kind);
+        let is_misplaced = match purpose {
+            Purpose::Snapshots => is_any_of(&[FrameKind::Messages, FrameKind::Call, FrameKind::CallReply]),
+            Purpose::Messages => is_any_of(&[FrameKind::Heartbeats]),
+            Purpose::Heartbeats => false,
+        };
+        kind <= self.frame_kind_max as u8 && !is_misplaced
+    }
+}
 
 impl Shape {
     /// Turns on a random selection of features.
@@ -25,6 +45,30 @@ impl Shape {
             self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
         }
         self.choose_log_limits(rng);
+    }
+
+    /// Sometimes makes the links or the disks slow for the whole storm, usually under a heavier load.
+    pub(crate) fn choose_capacity(&mut self, rng: &mut Rng) {
+        if !rng.chance(15) {
+            return;
+        }
+        let (has_slow_links, has_slow_disks) = [(true, false), (false, true), (true, true)][rng.index(3)];
+        self.capacity.link = has_slow_links.then(|| LinkCapacity {
+            rate: Rate::between(rng, 20, 200),
+            is_per_node: rng.chance(50),
+            kernel_buffer_bytes: 1 << (10 + rng.below(6)),
+        });
+        self.capacity.disk = has_slow_disks.then(|| Rate::between(rng, 300, 3_000));
+        self.has_heavy_load = rng.chance(70);
+        self.clients += if self.has_heavy_load { 3 } else { 0 };
+    }
+
+    /// Sometimes starts nodes with the previous release, unless some already start with the oldest one.
+    pub(crate) fn choose_previous_release(&mut self, rng: &mut Rng) {
+        if rng.chance(15) && self.old_nodes.is_empty() {
+            self.old_release = Release::PREVIOUS;
+            self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
+        }
     }
 
     pub(crate) fn choose_stall_timeout(&mut self, rng: &mut Rng) {

@@ -1,10 +1,13 @@
 //! The parameters of a simulated cluster, and the configuration of its cores and logs. The trace starts with these parameters.
 
+pub(crate) mod capacity;
 pub(crate) mod features;
 
 use crate::checks::ledger::Ledger;
 use crate::machine::MachineProfile;
 use crate::node::startup::Options;
+use crate::shape::capacity::Capacity;
+use crate::shape::features::Release;
 use crate::workload::single_replica::FIRST_GROUP;
 use raftyard_cluster::ClusterConfig;
 use raftyard_raft::{GroupId, NodeId, Settings};
@@ -41,6 +44,12 @@ pub(crate) struct Shape {
     pub(crate) turn_share: u16,
     pub(crate) leases: bool,
     pub(crate) uncommitted_bytes_max: usize,
+    pub(crate) inflight_appends_max: usize,
+    pub(crate) send_buffer_bytes_max: usize,
+    pub(crate) apply_bytes_max: usize,
+    pub(crate) capacity: Capacity,
+    /// Whether the clients of the storm send many large commands.
+    pub(crate) has_heavy_load: bool,
     /// The bytes and entries that are retained for lagging peers. `None` selects the defaults, which a simulation never reaches.
     pub(crate) retained: Option<(u64, u64)>,
     /// The budget for the entries that each core retains. `None` selects the default, which a simulation never reaches.
@@ -68,8 +77,9 @@ pub(crate) struct Shape {
     pub(crate) witness: Option<NodeId>,
     /// The election priority of each node's replicas. Nodes beyond the end have none.
     pub(crate) priorities: Vec<u8>,
-    /// The nodes that run the previous release at first.
+    /// The nodes that run `old_release` at first.
     pub(crate) old_nodes: Vec<usize>,
+    pub(crate) old_release: Release,
     pub(crate) reads_max: usize,
     /// `None` is the default, which the slow jobs of a storm rarely reach.
     pub(crate) engine_stall_timeout: Option<Duration>,
@@ -111,6 +121,11 @@ impl Shape {
             turn_share: if rng.chance(50) { 1 } else { 256 },
             leases: rng.chance(50),
             uncommitted_bytes_max: if rng.chance(30) { 4 << 10 } else { 1 << 20 },
+            inflight_appends_max: 4,
+            send_buffer_bytes_max: 32 << 10,
+            apply_bytes_max: CoreConfig::default().apply_bytes_max,
+            capacity: Capacity::default(),
+            has_heavy_load: false,
             retained: rng.chance(60).then(|| (100 + rng.below(3_000), 1 + rng.below(12))),
             retention_budget: None,
             index_limit: None,
@@ -130,6 +145,7 @@ impl Shape {
             witness: None,
             priorities: Vec::new(),
             old_nodes: Vec::new(),
+            old_release: Release::OLDEST,
             reads_max: CoreConfig::default().reads_max,
             engine_stall_timeout: None,
             scripted: false,
@@ -156,7 +172,7 @@ impl Shape {
             election_timeout_min: ELECTION_TIMEOUT_MIN,
             election_timeout_max: Duration::from_millis(600),
             append_bytes_max: 2_000,
-            inflight_appends_max: 4,
+            inflight_appends_max: self.inflight_appends_max,
             uncommitted_bytes_max: self.uncommitted_bytes_max,
             leases: self.leases,
             clock_drift_max_ppm: DRIFT_MAX_PPM,
@@ -204,7 +220,8 @@ impl Shape {
             entry_bytes_max: options.entry_bytes_max,
             log_bytes_max: self.log_bytes_max.unwrap_or(defaults.log_bytes_max),
             frame_bytes_max: 64 << 10,
-            send_buffer_bytes_max: 32 << 10,
+            send_buffer_bytes_max: self.send_buffer_bytes_max,
+            apply_bytes_max: self.apply_bytes_max,
             ..defaults
         }
     }

@@ -147,7 +147,8 @@ impl World {
             self.clients.next_operation += 1;
             // This may exceed the size that other nodes accept from their own clients.
             let large = self.nodes[node].options.entry_bytes_max as u64 - 1_096;
-            let padding = if self.rng.chance(3) { large } else { self.rng.below(100) };
+            let is_large = self.rng.chance(if self.shape.has_heavy_load { 50 } else { 3 });
+            let padding = if is_large { large } else { self.rng.below(100) };
             let data = command(operation, key, padding as usize);
             let id = self.clients.history.begin(now, client as u64, register, Op::Write(operation));
             self.log(|_| format!("client {client} writes {operation} to {register} at node {}", node + 1));

@@ -6,6 +6,7 @@ use crate::world::{Event, TICK, World};
 use raftyard_raft::Instant;
 use raftyard_runtime::core::port::Input;
 use raftyard_storage::io::{IoId, IoOp};
+use std::time::Duration;
 
 impl World {
     /// Runs until `until`.
@@ -58,10 +59,8 @@ impl World {
                 self.input(node, core, Input::LinkDown(link));
             }
             Event::Bytes { connection, side, bytes } => self.bytes(connection, side, bytes),
-            Event::LateFrame { connection, side, bytes } => {
-                let at = self.net.arrival(self.now, connection, side, &mut self.rng);
-                self.schedule(at, Event::Bytes { connection, side, bytes });
-            }
+            Event::LateFrame { connection, side, bytes } => self.send_late_frame(connection, side, bytes),
+            Event::Transmit { route } => self.transmit(route),
             Event::Sent { connection, side, buffer } => {
                 self.deliver_to_end(connection, side, |link| Input::Sent { link, buffer });
             }
@@ -121,6 +120,7 @@ impl World {
             // The disk keeps working while a process is paused, but the process sees the completion only when it resumes.
             Event::Io { node, .. } => Some(*node),
             Event::LateFrame { .. }
+            | Event::Transmit { .. }
             | Event::Client { .. }
             | Event::Caller { .. }
             | Event::ClientTimeout { .. }
@@ -141,6 +141,20 @@ impl World {
             | Event::RestartGroup { .. }
             | Event::Kill { .. } => None,
         }
+    }
+
+    /// Queues an operation on a node's disk, and returns the time until its bytes are transferred.
+    pub(super) fn disk_queue_time(&mut self, node: usize, op: &IoOp) -> Duration {
+        let Some(rate) = self.shape.capacity.disk else { return Duration::ZERO };
+        let bytes = match op {
+            IoOp::Write { buffer, .. } | IoOp::Read { buffer, .. } => buffer.len() as u64,
+            IoOp::Zero { len, .. } => *len,
+            _ => return Duration::ZERO,
+        };
+        if self.nodes[node].disk_busy_until > self.now {
+            self.coverage.record("disk operation queued");
+        }
+        rate.enqueue(&mut self.nodes[node].disk_busy_until, self.now, bytes)
     }
 
     /// Counts the batches that are written while the log fsyncs the zeroes in their segment.

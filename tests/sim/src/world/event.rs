@@ -1,6 +1,7 @@
 //! The events of a simulation, and their order in the queue.
 
 use crate::faults::ambush::Ambush;
+use crate::network::bandwidth::Route;
 use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::core::jobs::Lane;
 use raftyard_runtime::core::port::LinkId;
@@ -49,6 +50,10 @@ pub(crate) enum Event {
         connection: usize,
         side: usize,
         bytes: Vec<u8>,
+    },
+    /// A link with a finite rate can send its next packet.
+    Transmit {
+        route: Route,
     },
     Sent {
         connection: usize,
@@ -153,6 +158,7 @@ pub(super) fn discriminant_of(event: &Event) -> u64 {
         Event::Bytes { connection, side, bytes } | Event::LateFrame { connection, side, bytes } => {
             6 << 8 | (connection * 2 + side) as u64 | u64::from(crc32c::crc32c(bytes)) << 24
         }
+        Event::Transmit { route } => 30 << 8 | route.0 as u64,
         Event::Sent { connection, side, .. } => 7 << 8 | (connection * 2 + side) as u64,
         Event::Down { connection, side } => 8 << 8 | (connection * 2 + side) as u64,
         Event::Client { client } => 9 << 8 | *client as u64,

@@ -69,6 +69,9 @@ pub(crate) struct World {
 pub(crate) const FEATURES_STREAM: u64 = 1;
 /// The random stream that selects whether a seed sends requests between nodes.
 const CALLS_STREAM: u64 = 3;
+/// The random stream that selects slow hardware and the previous release. The callers continue the features' stream, so another draw
+/// from that stream would change every seed.
+const PLATFORM_STREAM: u64 = 6;
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
 impl World {
@@ -77,6 +80,9 @@ impl World {
         let (mut rng, mut features) = (Rng::new(seed), Rng::stream(seed, FEATURES_STREAM));
         let mut shape = Shape::random(&mut rng);
         shape.choose_features(&mut features);
+        let mut platform = Rng::stream(seed, PLATFORM_STREAM);
+        shape.choose_capacity(&mut platform);
+        shape.choose_previous_release(&mut platform);
         let callers = Callers::choose(&shape, features);
         let mut world = World::with_shape(shape, rng, tracing)?;
         world.has_turnover = seed % 3 == 2 && world.shape.nodes > 1;

@@ -129,12 +129,14 @@ impl World {
                     self.hash_event(&[crc32c(buffer).into()]);
                 }
                 self.note_overlap_with_fsync(node, id, &op);
+                let queue_time = self.disk_queue_time(node, &op);
                 // An earlier output of this turn may have stopped the process. The next process reuses its ids.
                 if self.nodes[node].core.is_some() {
                     self.nodes[node].disk.submit(id, op);
                 }
-                let delay = if self.rng.chance(3) { self.rng.micros(1_000, 60_000) } else { self.rng.micros(50, 600) };
-                self.after(delay, Event::Io { node, incarnation, id });
+                let is_slow = self.rng.chance(3);
+                let delay = if is_slow { self.rng.micros(1_000, 60_000) } else { self.rng.micros(50, 600) };
+                self.after(queue_time + delay, Event::Io { node, incarnation, id });
             }
             Output::Dial { link, node: to, core: position } => {
                 self.dial(End { node, core, incarnation, link }, to.0 as usize - 1, usize::from(position.0));
