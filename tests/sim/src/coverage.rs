@@ -210,6 +210,10 @@ pub const CLASSES: &[&str] = &[
     "divergence detected",
     "rolled back replica repaired",
     "restart kept a needed log",
+    "disk saturated",
+    "link saturated",
+    "engines saturated",
+    "replies outran their link",
 ];
 
 /// Counters by class.

@@ -22,6 +22,7 @@ mod workload;
 mod world;
 
 pub use coverage::{CLASSES, Coverage};
+pub use drills::drill_name;
 pub use partitions::PARTITION_CLASSES;
 pub use schedule::{Report, Violation, run, run_drill, run_partitions};
 pub use shortcuts::compare_shortcuts;

@@ -6,12 +6,13 @@ mod planted;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftyard_sim::{
-    CLASSES, Coverage, PARTITION_CLASSES, Report, Violation, compare_shortcuts, run, run_drill, run_partitions,
+    CLASSES, Coverage, PARTITION_CLASSES, Report, Violation, compare_shortcuts, drill_name, run, run_drill,
+    run_partitions,
 };
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 #[derive(Debug, Parser)]
@@ -44,8 +45,15 @@ enum Command {
         /// Continue after a violation, and list all violations at the end.
         #[arg(long)]
         all: bool,
+        /// Skip the drills whose names do not contain this text, for example "saturated".
+        #[arg(long, requires = "drills")]
+        named: Option<String>,
         #[command(flatten)]
         kind: Kind,
+        /// Enable the planted bug with this number.
+        #[cfg(raftyard_planted)]
+        #[arg(long)]
+        plant: Option<u32>,
     },
     /// Enable each planted bug in turn, and check that the simulator finds it.
     ///
@@ -124,20 +132,43 @@ fn seeds(text: &str) -> Result<Range<u64>, String> {
 
 fn main() -> ExitCode {
     match Arguments::parse().command {
-        Command::Sim { seeds, minutes, threads, lines, all, kind } => {
+        Command::Sim {
+            seeds,
+            minutes,
+            threads,
+            lines,
+            all,
+            named,
+            kind,
+            #[cfg(raftyard_planted)]
+            plant,
+        } => {
+            #[cfg(raftyard_planted)]
+            plant_by_number(plant);
+            let is_selected = |seed: &u64| named.as_ref().is_none_or(|text| drill_name(*seed).contains(text));
             let threads = threads.map_or_else(cpus, usize::from);
-            simulate(kind, &seeds, minutes, threads, if all { None } else { Some(lines) })
+            let count = if named.is_some() {
+                seeds.clone().filter(is_selected).count() as u64
+            } else {
+                seeds.end - seeds.start
+            };
+            simulate(kind, seeds.filter(is_selected), count, minutes, threads, if all { None } else { Some(lines) })
         }
         Command::Bugs { seeds, only } => bugs(&seeds, &only),
         #[cfg(not(raftyard_planted))]
         Command::Trace { seed, lines, kind } => trace(kind, seed, lines),
         #[cfg(raftyard_planted)]
         Command::Trace { seed, lines, kind, plant } => {
-            let entry = planted::REGISTRY.iter().find(|entry| entry.is_simulated && Some(entry.bug as u32) == plant);
-            raftyard_raft::planted::plant(entry.map(|entry| entry.bug));
+            plant_by_number(plant);
             trace(kind, seed, lines)
         }
     }
+}
+
+#[cfg(raftyard_planted)]
+fn plant_by_number(number: Option<u32>) {
+    let entry = planted::REGISTRY.iter().find(|entry| entry.is_simulated && Some(entry.bug as u32) == number);
+    raftyard_raft::planted::plant(entry.map(|entry| entry.bug));
 }
 
 #[cfg(not(raftyard_planted))]
@@ -173,7 +204,7 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         let end =
             if test.is_some() { seeds.end.min(seeds.start.saturating_add(SEEDS_WITH_TEST_MAX)) } else { seeds.end };
         let kind = Kind { drills: false, compare: false, partitions: OF_PARTITIONS.contains(&number) };
-        let campaign = campaign(kind, &(seeds.start..end), None, cpus(), false, &ProgressBar::hidden());
+        let campaign = campaign(kind, seeds.start..end, None, cpus(), false, &ProgressBar::hidden());
         if let Some(violation) = campaign.found.first() {
             let what: String = violation.description.lines().next().unwrap_or_default().chars().take(120).collect();
             let found: Vec<String> = [Some(what.replace('|', "/")), test].into_iter().flatten().collect();
@@ -203,24 +234,21 @@ struct Campaign {
 /// Runs the schedules of `seeds` in order on several threads. Stops at `end` or, unless `all` is set, at the first violation.
 fn campaign(
     kind: Kind,
-    seeds: &Range<u64>,
+    seeds: impl Iterator<Item = u64> + Send,
     end: Option<Instant>,
     threads: usize,
     all: bool,
     bar: &ProgressBar,
 ) -> Campaign {
     let continues = all;
-    let next = AtomicU64::new(seeds.start);
+    let seeds = Mutex::new(seeds);
     let stop = AtomicBool::new(false);
     let all = Mutex::new(Campaign { done: 0, coverage: Coverage::default(), found: Vec::new() });
     let work = || {
         let mut own = Coverage::default();
         let mut done = 0;
         while !stop.load(Ordering::Relaxed) && end.is_none_or(|end| Instant::now() < end) {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
-                break;
-            }
+            let Some(seed) = seeds.lock().expect("no thread panics while it holds the lock").next() else { break };
             match kind.run(seed, false) {
                 Ok(report) => own.add(&report.coverage),
                 Err(violation) => {
@@ -246,10 +274,17 @@ fn campaign(
 }
 
 /// Runs a campaign. If `lines` is set, stops at the first violation and prints that many preceding trace lines.
-fn simulate(kind: Kind, seeds: &Range<u64>, minutes: Option<f64>, threads: usize, lines: Option<usize>) -> ExitCode {
+fn simulate(
+    kind: Kind,
+    seeds: impl Iterator<Item = u64> + Send,
+    count: u64,
+    minutes: Option<f64>,
+    threads: usize,
+    lines: Option<usize>,
+) -> ExitCode {
     let start = Instant::now();
     let end = minutes.map(|minutes| start + Duration::from_secs_f64(minutes.max(0.0) * 60.0));
-    let bar = ProgressBar::new(seeds.end - seeds.start);
+    let bar = ProgressBar::new(count);
     let style = "{elapsed_precise} {wide_bar} {pos}/{len} schedules, {per_sec}, {eta} left";
     bar.set_style(ProgressStyle::with_template(style).expect("a valid template"));
     let Campaign { done, coverage, found } = campaign(kind, seeds, end, threads, lines.is_none(), &bar);

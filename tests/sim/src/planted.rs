@@ -303,6 +303,14 @@ registry! {
     WriteRangeNotChecked: simulator,
     /// The child of a split has no reference to its right neighbour.
     NeighbourForgotten: simulator,
+    /// Compaction and other maintenance have no share of a batch, so they wait while entries keep the batches full.
+    MaintenanceStarved: simulator,
+    /// Votes, acknowledgements and other small messages wait behind appends on one connection.
+    SmallMessagesQueued: simulator,
+    /// A leader accepts proposals that will time out before they are applied.
+    WaitingTimeIgnored: simulator,
+    /// A reply that cannot be sent in time is dropped, and its caller is not notified.
+    ReplyDropped: simulator,
     /// A leader with a full disk overlooks a peer that has returned, and stays although its peers could commit.
     FullLeaderStays: simulator,
     /// A repeated write that hangs is reported as a full disk with no pending write.

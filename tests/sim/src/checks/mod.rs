@@ -250,6 +250,15 @@ impl Checks {
         self.rejected.insert(operation);
     }
 
+    /// Checks that a group has committed no operation that was rejected.
+    pub(crate) fn check_rejected_writes(&self, group: GroupId) -> Result<(), String> {
+        let mut operations = self.committed.get(&group).into_iter().flatten().filter_map(|(_, operation)| *operation);
+        match operations.find(|operation| self.rejected.contains(operation)) {
+            Some(operation) => Err(format!("group {group}: operation {operation} was rejected but is committed")),
+            None => Ok(()),
+        }
+    }
+
     /// Checks that all replicas of a group applied the same operations, including every acknowledged operation exactly once.
     pub(crate) fn converged(&self, group: GroupId, replicas: &[Vec<u64>]) -> Result<(), String> {
         if let Some(other) = replicas.iter().find(|other| **other != replicas[0]) {

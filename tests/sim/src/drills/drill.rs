@@ -1,5 +1,6 @@
 //! The steps from which drills are built. Each step advances the simulation until it is complete, or fails after a deadline.
 
+use super::load::Load;
 use super::{Scenario, ensure};
 use crate::checks::ledger::Fingerprint;
 use crate::machine::{command, fingerprint, query};
@@ -29,6 +30,8 @@ pub(crate) struct Drill {
     operations: u64,
     /// The acknowledged writes, with their indexes.
     pub(super) acknowledged: Vec<(u64, LogIndex)>,
+    /// The load that runs in the background.
+    pub(super) load: Option<Load>,
 }
 
 /// A write whose result has not been collected.
@@ -68,11 +71,19 @@ impl Drill {
         (scenario.prepare)(&mut shape, &mut rng);
         let mut world = World::with_shape(shape, Rng::new(rng.next_u64()), tracing)?;
         world.log(|_| format!("drill {number}: {}", scenario.name));
-        Ok(Drill { world, rng, operations: 0, acknowledged: Vec::new() })
+        Ok(Drill { world, rng, operations: 0, acknowledged: Vec::new(), load: None })
     }
 
     pub(super) fn advance(&mut self, time: Duration) -> Result<(), String> {
-        self.world.run(self.world.now.after(time))
+        let until = self.world.now.after(time);
+        match &mut self.load {
+            Some(load) => load.run(&mut self.world, until),
+            None => self.world.run(until),
+        }
+    }
+
+    pub(super) const fn load(&mut self) -> &mut Load {
+        self.load.as_mut().expect("the drill has started a load")
     }
 
     /// Repeats `attempt` until it returns a value. Fails if that takes longer than `timeout`.

@@ -12,15 +12,18 @@ mod full_disks;
 mod histories;
 mod leases;
 mod limits;
+mod load;
 mod outages;
 mod priorities;
 mod removals;
 mod rollbacks;
+mod saturation;
 mod snapshot_limits;
 mod upgrades;
 mod witnesses;
 
 pub(crate) use drill::Drill;
+pub(crate) use saturation::Plan;
 
 use crate::shape::Shape;
 use raftyard_raft::GroupId;
@@ -63,6 +66,10 @@ const SCENARIOS: &[Scenario] = &[
     removals::INTERRUPTED,
     removals::NOTIFIED,
     rollbacks::RESTART,
+    saturation::DISK,
+    saturation::ENGINES,
+    saturation::LINK,
+    saturation::REPLIES,
     snapshot_limits::HELD_LOG,
     snapshot_limits::HUNG_RECEIVER,
     snapshot_limits::RATE,
@@ -73,6 +80,12 @@ const SCENARIOS: &[Scenario] = &[
 /// The scenario of the drill with this number.
 pub(crate) fn scenario(number: u64) -> &'static Scenario {
     &SCENARIOS[(number % SCENARIOS.len() as u64) as usize]
+}
+
+/// The name of the scenario that the drill with this number runs.
+#[must_use]
+pub fn drill_name(number: u64) -> &'static str {
+    scenario(number).name
 }
 
 /// The initial nodes except one.

@@ -51,7 +51,8 @@ pub(crate) struct MachineProfile {
     pub(crate) padding_bytes: usize,
     /// They are engines, which run outside the cores.
     pub(crate) engines: bool,
-    /// They keep only a hash of the applied operations, so that their state does not grow under a heavy load.
+    /// They keep only a hash of the applied operations, so that their state does not grow under a heavy load. Writing
+    /// such a state is cheap, so they skip no write.
     pub(crate) omits_history: bool,
 }
 
@@ -236,7 +237,9 @@ impl Machine {
     /// Writes the state to the state machine's own disk, if it has one. One that syncs at once skips most writes.
     fn write(&self, index: LogIndex) {
         let mut host = self.machines.lock();
-        if host.has_disk(self.group) && (host.profile.syncs_late || index.0.is_multiple_of(3)) {
+        // Under a steady load, the batches may all end between two multiples of three.
+        let is_due = host.profile.syncs_late || host.profile.omits_history || index.0.is_multiple_of(3);
+        if host.has_disk(self.group) && is_due {
             let (configuration, configuration_index) = (Arc::new(self.members.0.clone()), self.members.1);
             let base = Base { position: self.position, configuration, configuration_index };
             let stored = host.to_stored(base, self.state(&host));

@@ -77,6 +77,8 @@ pub(crate) struct SimNode {
     pub(crate) stalled_until: Instant,
     /// A disk with a finite rate is busy with its queued reads and writes until this time.
     pub(crate) disk_busy_until: Instant,
+    /// The bytes that a disk with a finite rate has been asked to read and write.
+    pub(crate) disk_bytes: u64,
     /// The latest fsync with its incarnation and its file, while it is in flight.
     pub(crate) last_fsync: Option<(IoId, (u64, FileId))>,
     /// The process is paused until this time, while its clock keeps running.
@@ -135,6 +137,7 @@ impl SimNode {
             turn_due: false,
             stalled_until: Instant(0),
             disk_busy_until: Instant(0),
+            disk_bytes: 0,
             last_fsync: None,
             paused_until: Instant(0),
             core_pause: CorePause::default(),

@@ -4,6 +4,7 @@ pub(crate) mod capacity;
 pub(crate) mod features;
 
 use crate::checks::ledger::Ledger;
+use crate::drills::Plan;
 use crate::machine::MachineProfile;
 use crate::node::startup::Options;
 use crate::shape::capacity::Capacity;
@@ -50,6 +51,8 @@ pub(crate) struct Shape {
     pub(crate) capacity: Capacity,
     /// Whether the clients of the storm send many large commands.
     pub(crate) has_heavy_load: bool,
+    /// The load of a saturation drill.
+    pub(crate) saturation: Option<Plan>,
     /// The bytes and entries that are retained for lagging peers. `None` selects the defaults, which a simulation never reaches.
     pub(crate) retained: Option<(u64, u64)>,
     /// The budget for the entries that each core retains. `None` selects the default, which a simulation never reaches.
@@ -126,6 +129,7 @@ impl Shape {
             apply_bytes_max: CoreConfig::default().apply_bytes_max,
             capacity: Capacity::default(),
             has_heavy_load: false,
+            saturation: None,
             retained: rng.chance(60).then(|| (100 + rng.below(3_000), 1 + rng.below(12))),
             retention_budget: None,
             index_limit: None,
@@ -199,7 +203,7 @@ impl Shape {
             turn_share: self.turn_share,
             retain_bytes,
             retain_entries,
-            snapshots_max: 1 + usize::from(self.groups > 2 || self.cluster.is_some()),
+            snapshots_max: 1 + usize::from(self.groups > 2 || self.cluster.is_some() || self.saturation.is_some()),
             snapshot_timeout: Duration::from_secs(1),
             leader_handovers_per_second: if self.rebalances_leaders { 100 } else { 0 },
             // A storm causes more faults per node than years of production would, so the pause must be short.

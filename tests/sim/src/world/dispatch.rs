@@ -154,6 +154,7 @@ impl World {
         if self.nodes[node].disk_busy_until > self.now {
             self.coverage.record("disk operation queued");
         }
+        self.nodes[node].disk_bytes += bytes;
         rate.enqueue(&mut self.nodes[node].disk_busy_until, self.now, bytes)
     }
 

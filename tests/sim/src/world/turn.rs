@@ -134,7 +134,8 @@ impl World {
                 if self.nodes[node].core.is_some() {
                     self.nodes[node].disk.submit(id, op);
                 }
-                let is_slow = self.rng.chance(3);
+                // A saturation drill measures throughput, so its disks have no latency spikes.
+                let is_slow = self.rng.chance(3) && self.shape.saturation.is_none();
                 let delay = if is_slow { self.rng.micros(1_000, 60_000) } else { self.rng.micros(50, 600) };
                 self.after(queue_time + delay, Event::Io { node, incarnation, id });
             }
