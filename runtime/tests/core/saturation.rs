@@ -51,7 +51,7 @@ struct Saturated {
 impl Saturated {
     fn new(groups: u64) -> Saturated {
         let config =
-            CoreConfig { entry_bytes_max: LARGE_BYTES, retain_bytes: LARGE_BYTES as u64, ..CoreConfig::default() };
+            CoreConfig { entry_bytes_max: LARGE_BYTES, retain_bytes: 16 << 10, ..CoreConfig::default() };
         let mut sim = SingleCore::with_machines(config, |_| Stateless::default(), Instant(0));
         (1..=groups).chain([QUIET]).for_each(|group| sim.create_group(group, 1).expect("a new group"));
         sim.advance(Duration::from_secs(3));

@@ -9,7 +9,7 @@ use raftyard_raft::{
 use raftyard_runtime::CoreConfig;
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::GroupConfig;
-use raftyard_runtime::request::{Limit, ProposeError, ReadMode, Request};
+use raftyard_runtime::request::{ProposeError, ReadMode, Request};
 use raftyard_runtime::wire::Purpose;
 use raftyard_storage::sim::FaultTarget;
 use std::time::Duration;
@@ -56,7 +56,7 @@ fn a_leader_whose_engine_hangs_rejects_proposals_and_accepts_them_again_afterwar
     let outcomes: Vec<_> =
         responses.iter().map(|response| try_response(response).expect("no proposal still waits")).collect();
     let unknown = outcomes.iter().take_while(|outcome| matches!(outcome, Err(ProposeError::Unknown(_)))).count();
-    assert!(outcomes[unknown..].iter().all(|outcome| overload(outcome).limit == Limit::Proposals));
+    assert!(outcomes[unknown..].iter().all(|outcome| !overload(outcome).retry_after.is_zero()));
     sim.hold_jobs = false;
     sim.settle();
     assert_eq!((unknown, sim.applied(1).len()), (4, 4));
