@@ -1,8 +1,8 @@
 //! The order in which groups use a saturated resource, such as the log's batches or a connection.
 //!
-//! This is self-clocked fair queueing (Golestani, 1994). A group that waits to transfer *n* bytes is served after each other
-//! waiting group has had the chance to transfer *n* bytes. Busy groups therefore get equal shares in bytes, a small request overtakes
-//! large requests, and no request waits indefinitely.
+//! This approximates fair queueing (Demers, Keshav and Shenker, 1989): requests are served in the order in which they would finish if
+//! all waiting groups transferred their bytes at the same time. Busy groups therefore get about equal shares in bytes, a small request
+//! overtakes large requests, and no request waits indefinitely.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -10,19 +10,34 @@ use std::collections::BinaryHeap;
 /// The bytes that are added to every request, so that a stream of empty requests cannot starve the others.
 const OVERHEAD_BYTES: u64 = 64;
 
+/// Virtual time counts in this fraction of a byte, because the bytes of a request are divided by the number of groups.
+const FRACTION: u64 = 1 << 10;
+
 /// The groups that wait for a resource. The owner adds each group at most once, which bounds the queue.
 #[derive(Debug)]
 pub(super) struct FairQueue<T> {
-    /// The items, each with the value of `served` at which it is due and with its number of arrival.
-    waiting: BinaryHeap<Reverse<(u64, u64, T)>>,
-    /// The bytes that a group would have transferred by now if it had always been waiting.
-    served: u64,
+    waiting: BinaryHeap<Reverse<Waiter<T>>>,
+    /// The virtual time: how much a group would have transferred by now if it had always been waiting.
+    served: u128,
+    /// How far the request in service advances `served`.
+    serving: u64,
     arrivals: u64,
+}
+
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Waiter<T> {
+    /// The value of `served` at which the request would finish.
+    due: u128,
+    arrival: u64,
+    size: u64,
+    /// The length of the queue after this request was added.
+    groups: usize,
+    item: T,
 }
 
 impl<T: Ord> Default for FairQueue<T> {
     fn default() -> Self {
-        FairQueue { waiting: BinaryHeap::new(), served: 0, arrivals: 0 }
+        FairQueue { waiting: BinaryHeap::new(), served: 0, serving: 0, arrivals: 0 }
     }
 }
 
@@ -35,13 +50,16 @@ impl<T: Ord> FairQueue<T> {
     /// Adds an item that needs to transfer `bytes` bytes.
     pub(super) fn push(&mut self, item: T, bytes: usize) {
         self.arrivals += 1;
-        self.waiting.push(Reverse((self.served + bytes as u64 + OVERHEAD_BYTES, self.arrivals, item)));
+        let (size, groups) = ((bytes as u64 + OVERHEAD_BYTES) * FRACTION, self.waiting.len() + 1);
+        let due = self.served + u128::from(size);
+        self.waiting.push(Reverse(Waiter { due, arrival: self.arrivals, size, groups, item }));
     }
 
     /// Removes the item that is served next.
     pub(super) fn pop(&mut self) -> Option<T> {
-        let Reverse((due, _, item)) = self.waiting.pop()?;
-        self.served = due;
+        let Reverse(Waiter { size, groups, item, .. }) = self.waiting.pop()?;
+        let step = size.div_ceil(groups.max(self.waiting.len() + 1) as u64);
+        self.served += u128::from(std::mem::replace(&mut self.serving, step));
         Some(item)
     }
 }
@@ -58,7 +76,38 @@ mod tests {
     }
 
     #[test]
-    fn busy_groups_transfer_equal_amounts_whatever_the_size_of_their_requests() {
+    fn small_request_does_not_wait_for_a_round_of_the_busy_groups() {
+        let mut queue = FairQueue::default();
+        (1..=100).for_each(|group| queue.push(group, 64 << 10));
+        let mut waits = Vec::new();
+        for _ in 0..1000 {
+            queue.push(0, 128);
+            let mut overtaken_by = 0;
+            while let Some(group @ 1..) = queue.pop() {
+                queue.push(group, 64 << 10);
+                overtaken_by += 1;
+            }
+            waits.push(overtaken_by);
+            let group = queue.pop().expect("the busy groups are waiting");
+            queue.push(group, 64 << 10);
+        }
+        assert!(waits.iter().all(|wait| *wait <= 10), "{waits:?}");
+    }
+
+    #[test]
+    fn stream_of_small_requests_does_not_starve_a_large_request() {
+        let mut queue = FairQueue::default();
+        [('a', 1 << 20), ('b', 0)].into_iter().for_each(|(item, bytes)| queue.push(item, bytes));
+        let mut small_bytes = 0;
+        while queue.pop() == Some('b') {
+            small_bytes += OVERHEAD_BYTES;
+            assert!(small_bytes <= 2 << 20);
+            queue.push('b', 0);
+        }
+    }
+
+    #[test]
+    fn busy_groups_transfer_similar_amounts_whatever_the_size_of_their_requests() {
         let (sizes, mut transferred) = ([10_000, 100_000, 1_000_000], [0; 3]);
         let mut queue = FairQueue::default();
         (0..3).for_each(|group| queue.push(group, sizes[group]));
@@ -67,6 +116,6 @@ mod tests {
             transferred[group] += sizes[group];
             queue.push(group, sizes[group]);
         }
-        assert!(transferred.iter().all(|bytes| (19_000_000..=21_000_000).contains(bytes)), "{transferred:?}");
+        assert!(transferred.iter().all(|bytes| (17_000_000..=23_000_000).contains(bytes)), "{transferred:?}");
     }
 }
