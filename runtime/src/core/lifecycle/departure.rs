@@ -267,6 +267,7 @@ impl Lifecycle {
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
         let (slot, until) = (departure.slot, view.cx.now.after(view.cx.config.proposal_timeout));
         departure.requests.extend(waiting.into_iter().map(|request| (until, request)));
+        view.replicas[slot].stored.is_held_for_move = false;
         view.replicas.pause(view.cx, view.links, slot, MoveStep::Copying);
         view.log.forget_fetches(view.replicas, slot);
         self.copy(view, group);
@@ -366,6 +367,11 @@ impl Lifecycle {
             }
             (departure.base, departure.snapshot) = (known.base, known.snapshot);
             (departure.copied, departure.snapshot_copied, departure.busy) = (known.base, 0, true);
+            if departure.attempts > 1 && view.replicas[slot].runs() {
+                // A busy group's log would be compacted during every attempt. The hold is short, because this attempt pauses the
+                // group once the present entries are copied.
+                (view.replicas[slot].stored.is_held_for_move, departure.ended) = (true, known.last.index);
+            }
             return send_to_core_of_node(view.cx, to, id, MoveMessage::Begin(Box::new(known), epoch));
         }
         if known.snapshot.is_some_and(|(_, bytes)| departure.snapshot_copied < bytes) {
@@ -390,7 +396,10 @@ impl Lifecycle {
             let read = view.log.reader().fetch(group, copied.next(), last, COPY_BYTES_MAX);
             self.moves.reading.insert(read, id);
             let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
-            (departure.ended, departure.busy) = (last, true);
+            departure.busy = true;
+            if !view.replicas[slot].stored.is_held_for_move {
+                departure.ended = last;
+            }
             return;
         }
         self.send_entries(view.cx, view.replicas, &view.log.wal, group, Vec::new());
@@ -479,7 +488,7 @@ impl Lifecycle {
             cx.answer(Answer::MoveGroup(reply, Err(why)));
         }
         if replicas.index.get(&group) == Some(&slot) {
-            replicas[slot].is_departing = false;
+            (replicas[slot].is_departing, replicas[slot].stored.is_held_for_move) = (false, false);
             resume_engine(cx, replicas, links, slot);
         }
         if replicas[slot].state.moves().is_some() {

@@ -26,6 +26,8 @@ pub(in crate::core) struct StoredLog {
     pub(in crate::core) queued: bool,
     /// Whether the log is due for compaction because it has entries that the core's budget no longer covers.
     pub(in crate::core) has_expired: bool,
+    /// Whether compaction waits until the log is copied to another core, unless the disk is full.
+    pub(in crate::core) is_held_for_move: bool,
     /// The applied index at which the state machine last declined to produce a snapshot, or zero if it produced one. It is asked
     /// again once the log has grown by the number of entries that are retained for lagging peers.
     pub(in crate::core) refused_at: LogIndex,
@@ -100,7 +102,9 @@ impl Replica {
         let is_due = if full {
             stored.entry_bytes > stored.snapshot_bytes()
         } else {
-            (stored.has_expired || self.exceeds_retention(config)) && !self.is_compacted_manually()
+            (stored.has_expired || self.exceeds_retention(config))
+                && !self.is_compacted_manually()
+                && !stored.is_held_for_move
         };
         is_due && self.raft.applied() != stored.base && !self.is_refused(config)
     }
