@@ -316,8 +316,10 @@ impl Progress {
     pub(crate) fn beat(&mut self, last: LogIndex) {
         self.heartbeat = true;
         let behind = self.matched < last;
-        self.probe |= behind && self.marks & SILENT != 0;
-        self.mark(SILENT, behind);
+        // If the appends are paused and none is in flight, none can be lost. Probes would only take space on a saturated link.
+        let awaits_reply = behind && (self.marks & PAUSED == 0 || self.next > self.matched.next());
+        self.probe |= awaits_reply && self.marks & SILENT != 0;
+        self.mark(SILENT, awaits_reply);
         // Free the queue of an idle group. A busy group has appends in flight at most ticks, so it keeps its queue.
         self.inflight.take_if(|inflight| inflight.usage().0 == 0);
     }
@@ -334,6 +336,14 @@ mod tests {
         assert!(!progress.may_send(settings), "one append while probing");
         assert!(progress.accepted(LogIndex(1)));
         progress
+    }
+
+    #[test]
+    fn paused_peer_without_appends_in_flight_is_not_probed() {
+        let mut progress = replicating(&Settings::default());
+        progress.set_paused(true);
+        (0..2).for_each(|_| progress.beat(LogIndex(2)));
+        assert!(!progress.probe, "nothing was sent, so nothing can be lost");
     }
 
     #[test]
