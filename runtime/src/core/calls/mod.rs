@@ -32,6 +32,8 @@ pub(super) struct Calls {
     replies: Replies,
     /// Whether a send has completed since the waiting calls and replies were last tried.
     may_resume: bool,
+    /// Whether waiting calls get the next free space before waiting replies.
+    prefers_calls: bool,
 }
 
 /// The state that calls borrow. They read the replicas only to find a group's leader.
@@ -50,7 +52,7 @@ struct OwnCall {
 
 impl Calls {
     pub(super) fn handle_call(&mut self, view: &mut CallView<'_>, call: OutgoingCall) {
-        let Some(OwnCall { id, operation, data }) = self.outgoing.start(view, call) else { return };
+        let Some(OwnCall { id, operation, data }) = self.outgoing.start(view, &self.replies, call) else { return };
         let ticket = Ticket { id, core: view.cx.config.core, share: Share::new(view.cx.config.node, operation, &data) };
         self.admit(view, IncomingCall { ticket, operation, data });
     }
@@ -112,11 +114,16 @@ impl Calls {
         self.reply(view, ticket, if bytes > bytes_max { Response::TooLarge { bytes, bytes_max } } else { response });
     }
 
-    /// Sends the replies and calls that wait for a connection, or for space in its send buffer. Replies go first, because their
-    /// work has already been done.
+    /// Sends the replies and calls that wait for a connection, or for space in its send buffer. The two kinds take turns, so
+    /// that neither can starve the other.
     pub(super) fn resume(&mut self, view: &mut CallView<'_>) {
-        self.replies.resume(view);
-        self.outgoing.resume(view);
+        if self.prefers_calls {
+            self.prefers_calls = !self.outgoing.resume(view);
+            self.replies.resume(view);
+        } else {
+            self.prefers_calls = self.replies.resume(view);
+            self.outgoing.resume(view);
+        }
     }
 
     pub(super) fn handle_heartbeat(&mut self, view: &mut CallView<'_>) {
@@ -153,7 +160,7 @@ impl Calls {
         if ticket.share.node == view.cx.config.node {
             self.outgoing.complete(view.cx, ticket.share.node, ticket.id, response);
         } else {
-            self.replies.send(view, ticket, response);
+            self.replies.send(view, ticket, response, self.outgoing.has_unsent_for(ticket.share.node));
         }
     }
 }

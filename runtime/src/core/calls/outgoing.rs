@@ -4,6 +4,7 @@
 //! sent again, and only the receiver's reply can show that it had no effect.
 
 use super::quotas::Quotas;
+use super::replies::Replies;
 use super::{CallView, OwnCall};
 use crate::call::{
     CallError, CallId, Caller, CompletedCall, NoReply, NotHandled, Operation, OutgoingCall, Response, Share, Target,
@@ -64,7 +65,7 @@ struct Sent {
 
 impl Outgoing {
     /// Starts a call. If its target is this node, returns the call so that this core receives it.
-    pub(super) fn start(&mut self, view: &mut CallView<'_>, call: OutgoingCall) -> Option<OwnCall> {
+    pub(super) fn start(&mut self, view: &mut CallView<'_>, replies: &Replies, call: OutgoingCall) -> Option<OwnCall> {
         let share = match self.reserve(view, &call) {
             Ok(share) => share,
             Err(reason) => {
@@ -74,7 +75,9 @@ impl Outgoing {
         };
         let OutgoingCall { operation, data, timeout, caller } = call;
         let timeout = timeout.unwrap_or(view.cx.config.proposal_timeout);
-        let (expires, send_by) = (view.cx.now.after(timeout), view.cx.now.after(timeout / 2));
+        // A forwarded request may also have to wait at the leader, which does not know how long it has waited here.
+        let wait_max = if operation.group().is_some() { timeout / 5 } else { timeout / 2 };
+        let (expires, send_by) = (view.cx.now.after(timeout), view.cx.now.after(wait_max));
         let waiter = Waiter { caller, share, expires };
         if share.node == view.cx.config.node {
             let id = self.next_id(view.cx);
@@ -82,7 +85,8 @@ impl Outgoing {
             return Some(OwnCall { id, operation, data });
         }
         let connect_by = expires.min(view.cx.now.after(view.cx.settings.election_timeout_max));
-        self.send(view, Unsent { waiter, operation, data, connect_by, send_by });
+        let is_next = !self.has_unsent_for(share.node) && !replies.has_waiting_for(share.node);
+        self.send(view, Unsent { waiter, operation, data, connect_by, send_by }, is_next);
         None
     }
 
@@ -97,8 +101,9 @@ impl Outgoing {
         }
     }
 
-    /// Sends the calls that have a connection now, and fails those that have waited in vain.
-    pub(super) fn resume(&mut self, view: &mut CallView<'_>) {
+    /// Sends the calls that have a connection now, and fails those that have waited in vain. Returns whether a call was sent.
+    pub(super) fn resume(&mut self, view: &mut CallView<'_>) -> bool {
+        let sent_before = self.sent.len();
         for call in std::mem::take(&mut self.unsent) {
             let Waiter { caller, share, .. } = &call.waiter;
             // If the leader has changed, failing now lets the caller try the new leader.
@@ -106,9 +111,14 @@ impl Outgoing {
                 let error = NotHandled::Unreachable(share.node).into();
                 finish(view.cx, &mut self.quotas, call.waiter, Err(error));
             } else {
-                self.send(view, call);
+                self.send(view, call, true);
             }
         }
+        self.sent.len() > sent_before
+    }
+
+    pub(super) fn has_unsent_for(&self, node: NodeId) -> bool {
+        self.unsent.iter().any(|call| call.waiter.share.node == node)
     }
 
     #[inline]
@@ -128,13 +138,14 @@ impl Outgoing {
     }
 
     pub(super) fn handle_link_down(&mut self, cx: &mut Context, links: &Links, link: LinkId) {
-        if let Some(peer) = links.message_sender(link) {
+        let sender = links.message_sender(link);
+        if let Some(peer) = sender.filter(|&(node, core)| !links.receives_bulk_from(node, core)) {
             // Replies arrive over this connection, so any of them may be lost.
             for (_, sent) in self.sent.extract_if(.., |_, sent| (sent.waiter.share.node, sent.core) == peer) {
                 finish(cx, &mut self.quotas, sent.waiter, Err(connection_lost(peer.0)));
             }
-        } else if let Some(peer) = links.message_receiver(link) {
-            // A peer that shuts down sends its replies first, but they travel over the other connection and may arrive later.
+        } else if let Some(peer) = sender.or(links.message_receiver(link)) {
+            // A peer that shuts down sends its replies first, but they may travel over another connection and may arrive later.
             let soon = cx.now.after(cx.config.heartbeat_interval);
             for sent in self.sent.values_mut().filter(|sent| (sent.waiter.share.node, sent.core) == peer) {
                 (sent.is_disconnected, sent.waiter.expires) = (true, sent.waiter.expires.min(soon));
@@ -171,7 +182,7 @@ impl Outgoing {
     }
 
     /// Puts a call into the send buffer, or keeps it until there is a connection with space.
-    fn send(&mut self, view: &mut CallView<'_>, call: Unsent) {
+    fn send(&mut self, view: &mut CallView<'_>, call: Unsent, is_next: bool) {
         let node = call.waiter.share.node;
         let route = call.operation.group().unwrap_or(APPLICATION_ROUTE);
         let error = match view.links.connected_core(node, route) {
@@ -182,7 +193,7 @@ impl Outgoing {
                 // The number is assigned only now, so that the numbers on each connection increase.
                 let id = self.next_id(view.cx);
                 let body = encode_call(id, call.operation);
-                if view.links.send_call(node, core, FrameKind::Call, &call.data, body.as_flattened()) {
+                if view.links.send_call((node, core), FrameKind::Call, &call.data, body.as_flattened(), is_next) {
                     self.sent.insert(id.number, Sent { waiter: call.waiter, core, is_disconnected: false });
                     return;
                 }

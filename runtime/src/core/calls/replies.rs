@@ -37,19 +37,30 @@ impl Replies {
         self.0.is_empty()
     }
 
-    /// Sends a reply, or keeps it until it can be sent. If too much data is waiting, the reply only reports that.
-    pub(super) fn send(&mut self, view: &mut CallView<'_>, ticket: Ticket, response: Response) {
+    pub(super) fn has_waiting_for(&self, node: NodeId) -> bool {
+        self.0.keys().any(|(to, _)| *to == node)
+    }
+
+    /// Sends a reply, or keeps it until it can be sent. If too much data is waiting, the reply only reports that. A large reply does
+    /// not overtake other replies, nor the calls that wait if `has_waiting_calls`.
+    pub(super) fn send(
+        &mut self,
+        view: &mut CallView<'_>,
+        ticket: Ticket,
+        response: Response,
+        has_waiting_calls: bool,
+    ) {
         let to = (ticket.share.node, ticket.core);
         // With the default timeout, the caller should get the data or the report before it gives up.
         let expires = view.cx.now.after(view.cx.config.proposal_timeout / 4 * 3);
         let mut reply = Reply { id: ticket.id, response, expires };
-        if reply.try_send(view, to) {
+        if reply.try_send(view, to, !has_waiting_calls && !self.0.contains_key(&to)) {
             return;
         }
         let waiting_bytes = self.0.get(&to).map_or(0, |queue| queue.bytes);
         if waiting_bytes + reply.response.data().len() > view.cx.config.send_buffer_bytes_max {
             reply.response = Response::Discarded;
-            if planted(Bug::ReplyDropped) || reply.try_send(view, to) {
+            if planted(Bug::ReplyDropped) || reply.try_send(view, to, true) {
                 return;
             }
         }
@@ -60,8 +71,9 @@ impl Replies {
         }
     }
 
-    /// Sends the waiting replies that can be sent now, and reports those that have expired.
-    pub(super) fn resume(&mut self, view: &mut CallView<'_>) {
+    /// Sends the waiting replies that can be sent now, and reports those that have expired. Returns whether any left.
+    pub(super) fn resume(&mut self, view: &mut CallView<'_>) -> bool {
+        let mut has_sent = false;
         self.0.retain(|&to, queue| {
             while let Some(reply) = queue.replies.front_mut() {
                 let is_expired = reply.expires <= view.cx.now;
@@ -70,22 +82,24 @@ impl Replies {
                 }
                 // If the caller's connection has closed, the caller has already failed its call.
                 let is_dropped = is_expired && (!view.links.receives_from(to.0, to.1) || planted(Bug::ReplyDropped));
-                if !is_dropped && !reply.try_send(view, to) {
+                if !is_dropped && !reply.try_send(view, to, true) {
                     break;
                 }
                 queue.bytes -= reply.response.data().len();
                 queue.replies.pop_front();
+                has_sent = true;
             }
             !queue.replies.is_empty()
         });
+        has_sent
     }
 }
 
 impl Reply {
-    fn try_send(&self, view: &mut CallView<'_>, to: (NodeId, CoreId)) -> bool {
+    fn try_send(&self, view: &mut CallView<'_>, to: (NodeId, CoreId), is_next: bool) -> bool {
         let body = encode_reply(self.id, &self.response);
         // The sender of the call may have restarted with an older release.
         view.links.supports(to.0, CALLS_VERSION)
-            && view.links.send_call(to.0, to.1, FrameKind::CallReply, self.response.data(), body.as_flattened())
+            && view.links.send_call(to, FrameKind::CallReply, self.response.data(), body.as_flattened(), is_next)
     }
 }

@@ -251,3 +251,50 @@ fn a_shutdown_gives_the_applications_reply_time_to_leave() {
     fixture.serve(1, Operation::Application, Response::Application("ok".into()));
     assert!(fixture.calls.is_forwarding(fixture.host.cx.now));
 }
+
+/// Uses the order of `finish_turn`: `Sent`, `end_turn`, and only then `flush`.
+#[test]
+fn waiting_reply_is_not_overtaken_by_later_large_replies() {
+    let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+    let large = |byte: u8| Response::Application(vec![byte; 1000].into());
+    (1..=3).for_each(|number| fixture.serve(number, Operation::Application, large(number as u8)));
+    let mut replies = Vec::new();
+    for round in 0..5 {
+        fixture.calls.note_sent();
+        fixture.calls.end_turn(&mut fixture.host.call_view());
+        replies.extend(fixture.sent_replies());
+        (0..2).for_each(|at| fixture.serve(4 + 2 * round + at, Operation::Application, large(9)));
+    }
+    assert!(replies.contains(&large(3)), "{} later replies went first", replies.len() - 2);
+}
+
+#[test]
+fn large_call_is_not_starved_by_large_replies() {
+    let mut fixture = Fixture::connected(|config| config.send_buffer_bytes_max = 10_000);
+    let large = Response::Application(vec![0; 1000].into());
+    (1..=8).for_each(|number| fixture.serve(number, Operation::Application, large.clone()));
+    let _result = fixture.call(PEER, "x".repeat(1000).leak());
+    let mut calls = 0;
+    for round in 0..20 {
+        calls += fixture.sent_calls().len();
+        fixture.calls.note_sent();
+        fixture.calls.end_turn(&mut fixture.host.call_view());
+        (0..2).for_each(|at| fixture.serve(9 + 2 * round + at, Operation::Application, large.clone()));
+    }
+    assert_eq!(calls, 1);
+}
+
+#[test]
+fn reply_on_the_bulk_connection_may_arrive_after_the_message_connection_has_closed() {
+    use crate::core::transport::Accepted;
+    let mut fixture = Fixture::connected(|_| ());
+    let (bulk, host) = (LinkId::accepted(77), &mut fixture.host.parts);
+    host.links.handle_up(host.cx.now, bulk, &mut host.cx.outputs);
+    host.links.introduce(bulk, CoreId(0), crate::wire::Purpose::Snapshots);
+    host.links.set_accepted_state(bulk, Accepted::Up { from: Sender { node: PEER, keeps_promises: true } });
+    let result = fixture.call(PEER, "call");
+    let id = fixture.sent_calls()[0].0;
+    fixture.disconnect(FROM_PEER);
+    fixture.receive_reply(PEER, id);
+    assert_eq!(result.try_recv(), Ok(Ok("reply".into())));
+}

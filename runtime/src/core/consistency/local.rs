@@ -54,6 +54,11 @@ impl LocalChecks {
         request: ChecksumRequest,
         requester: CheckRequester,
     ) -> Result<(), ChecksumOutcome> {
+        let key = |request: &ChecksumRequest| (request.token, request.group, request.replica);
+        if self.checks.iter().any(|check| key(&check.request) == key(&request)) {
+            // The request has arrived over both connections.
+            return Ok(());
+        }
         let slot = find(view.cx, view.replicas, &request).filter(|_| self.checks.len() < LOCAL_CHECKS_MAX);
         let slot = slot.ok_or(ChecksumOutcome::Unavailable)?;
         if view.replicas[slot].is_witness {

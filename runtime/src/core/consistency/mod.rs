@@ -188,6 +188,6 @@ fn send_request(
     if !links.supports(to, 7) {
         return Err(ChecksumOutcome::OlderRelease);
     }
-    let sent = links.send_with_payload(to, request.group, FrameKind::ChecksumRequest, identity, &request.encode());
+    let sent = links.send_before_appends(to, request.group, FrameKind::ChecksumRequest, identity, &request.encode());
     if sent { Ok(()) } else { Err(ChecksumOutcome::Unavailable) }
 }

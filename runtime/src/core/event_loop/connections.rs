@@ -39,6 +39,7 @@ impl Core {
             PeerCheck::Foreign => return Err(LinkError::Refused { node, refusal: Refusal::Store }),
             PeerCheck::Outdated(_) => return Err(LinkError::Outdated { node }),
         };
+        self.host.links.note_boot(link, welcome.boot);
         self.host.learn_cores(node, welcome.cores);
         if known {
             self.handle_dial_established(now, link, node);
@@ -137,6 +138,10 @@ impl Core {
             && let Some(peer) = self.host.links.peers.get_mut(&hello.node)
         {
             peer.boot = hello.boot;
+            // Replies to the calls of the new run would be lost on these connections.
+            for stale in self.host.links.to_other_runs(hello.node, hello.boot) {
+                self.disconnect(now, stale, false);
+            }
         }
         match identity {
             PeerCheck::Known => {

@@ -66,7 +66,7 @@ impl Core {
                         let remote = self.host.links.remote(link, from);
                         Ok(self.calls.handle_frame(&mut self.host.call_view(), link, remote, frame)?)
                     }
-                    Some(Purpose::Snapshots) if kind != FrameKind::Messages => {
+                    Some(Purpose::Snapshots) if !matches!(kind, FrameKind::Messages | FrameKind::ChecksumRequest) => {
                         self.handle_snapshot(now, link, from, frame)
                     }
                     Some(Purpose::Messages | Purpose::Snapshots) => {

@@ -28,6 +28,14 @@ impl Links {
         self.accepted.keys().any(|&link| self.message_sender(link) == Some((node, core)))
     }
 
+    /// Whether that core has a connection to this core that may carry bulk data.
+    pub(in crate::core) fn receives_bulk_from(&self, node: NodeId, core: CoreId) -> bool {
+        self.accepted.values().any(|accepted| {
+            let is_up = matches!(accepted.state, Accepted::Up { from } if from.node == node);
+            is_up && accepted.core == core && accepted.purpose == Purpose::Snapshots
+        })
+    }
+
     /// The bytes received over the newest message connection from that core.
     pub(in crate::core) fn received_from(&self, node: NodeId, core: CoreId) -> Option<Received> {
         let newest = self.accepted.iter().rev().find(|&(&link, _)| self.message_sender(link) == Some((node, core)));

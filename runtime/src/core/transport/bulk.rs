@@ -106,7 +106,13 @@ impl Links {
         }
         self.dial_bulk(index);
         let route = self.bulk_route(index);
-        if route != BulkRoute::Shared && offer.in_flight_on == Some(Channel::Express) {
+        let changes_connection = match offer.in_flight_on {
+            Some(Channel::Express) => route != BulkRoute::Shared,
+            // A group that keeps writing would otherwise stay behind the bulk data of other groups after one large append.
+            Some(Channel::Bulk) => !self.out[index].paused.is_empty() && self.out[index].fits_window(offer.bytes, 0),
+            _ => false,
+        };
+        if changes_connection {
             // The append could overtake the earlier appends. Their acknowledgement leads to another poll.
             return Pace::Later;
         }
@@ -181,14 +187,15 @@ impl Links {
 /// Calls.
 impl Links {
     /// Puts a call or a reply into a send buffer. Returns false if there is no connection or no space, in which case the caller
-    /// should try again after the next send has completed.
+    /// should try again after the next send has completed. A large frame is sent only if it `is_next`, which means that no other
+    /// frame has waited for longer.
     pub(in crate::core) fn send_call(
         &mut self,
-        node: NodeId,
-        core: CoreId,
+        (node, core): (NodeId, CoreId),
         kind: FrameKind,
         data: &[u8],
         body: &[u8],
+        is_next: bool,
     ) -> bool {
         let Some(index) = self.link_to_core(node, core).filter(|&index| self.out[index].is_up()) else { return false };
         let (out, bytes) = (&self.out[index], data.len() + body.len());
@@ -200,7 +207,8 @@ impl Links {
         }
         self.dial_bulk(index);
         // Calls and appends may each fill one window of a send buffer, so they share a saturated link equally.
-        let Some(bulk) = self.bulk_link(index).filter(|&bulk| self.out[bulk].call_bytes < window) else { return false };
+        let has_space = |&bulk: &usize| is_next && self.out[bulk].call_bytes < window;
+        let Some(bulk) = self.bulk_link(index).filter(has_space) else { return false };
         let is_sent = self.put_in_order(bulk, kind, data, body);
         self.out[bulk].call_bytes += if is_sent { bytes } else { 0 };
         is_sent
@@ -215,6 +223,24 @@ impl Links {
         let bulk = &self.out[*self.out_by_link.get(&link)?];
         let messages = &self.out[*self.out_by_place.get(&(bulk.node, bulk.core, Traffic::Messages))?];
         (bulk.traffic == Traffic::Bulk && bulk.is_up() && messages.is_up()).then_some(messages.link)
+    }
+
+    /// Sends a frame over the connections that carry a group's appends, so that no later append can overtake it. The peer may
+    /// receive the frame twice. Returns false if the frame was lost.
+    pub(in crate::core) fn send_before_appends(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: &[u8],
+        body: &[u8],
+    ) -> bool {
+        let Some(index) = self.route(node, group, Traffic::Messages) else { return false };
+        let is_sent = self.put_in_order(index, kind, payload, body);
+        if is_sent && let BulkRoute::Separate(bulk) = self.bulk_route(index) {
+            self.put_in_order(bulk, kind, payload, body);
+        }
+        is_sent
     }
 
     pub(in crate::core) fn handle_receipt(&mut self, node: NodeId, core: CoreId, receipt: Receipt) {

@@ -42,6 +42,19 @@ impl Links {
         dialled.map(|out| out.link).chain(accepted.map(|(link, _)| *link)).collect()
     }
 
+    /// Records which run of a peer has accepted a dialled connection.
+    pub(in crate::core) fn note_boot(&mut self, link: LinkId, boot: u64) {
+        if let Some(&index) = self.out_by_link.get(&link) {
+            self.out[index].boot = boot;
+        }
+    }
+
+    /// The established connections to runs of a node other than `boot`. If the node's machine crashed, nothing has closed them.
+    pub(in crate::core) fn to_other_runs(&self, node: NodeId, boot: u64) -> Vec<LinkId> {
+        let stale = self.out.iter().filter(|out| out.node == node && out.is_up() && out.boot != boot);
+        stale.map(|out| out.link).collect()
+    }
+
     /// Stops dialling an absent node. Unless the node is retired, its store id and last incarnation are remembered, so that no
     /// other node can connect under its id.
     pub(in crate::core) fn forget(&mut self, node: NodeId, outputs: &mut VecDeque<Output>) {

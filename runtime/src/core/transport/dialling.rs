@@ -111,6 +111,7 @@ impl Links {
             decoder: Decoder::default(),
             writer: BatchWriter::sharing(self.shared_bytes_min),
             version: 0,
+            boot: 0,
             layout: MessageLayout::Plain,
             buffer: Vec::new(),
             spare: None,
@@ -151,6 +152,7 @@ impl Links {
             }
             _ => false,
         };
+        out.window.restart();
         out.state = DialState::BackingOff { until: now.after(pause.unwrap_or(out.backoff)) };
         out.backoff = (out.backoff * 2).min(BACKOFF_MAX);
         out.decoder = Decoder::default();

@@ -80,13 +80,25 @@ impl FrameSender<'_> {
     /// See [`Links::send_call`].
     pub(in crate::core) fn send_call(
         &mut self,
-        node: NodeId,
-        core: CoreId,
+        to: (NodeId, CoreId),
         kind: FrameKind,
         data: &[u8],
         body: &[u8],
+        is_next: bool,
     ) -> bool {
-        self.0.send_call(node, core, kind, data, body)
+        self.0.send_call(to, kind, data, body, is_next)
+    }
+
+    /// See [`Links::send_before_appends`].
+    pub(in crate::core) fn send_before_appends(
+        &mut self,
+        node: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: &[u8],
+        body: &[u8],
+    ) -> bool {
+        self.0.send_before_appends(node, group, kind, payload, body)
     }
 
     /// See [`Links::send_frame`].

@@ -99,6 +99,8 @@ struct OutLink {
     writer: BatchWriter,
     /// The wire version that both ends of this connection support, or 0 before the handshake.
     version: u8,
+    /// The boot id in the peer's last welcome.
+    boot: u64,
     layout: MessageLayout,
     /// Bytes that wait to be sent.
     buffer: Vec<u8>,

@@ -254,3 +254,62 @@ fn checksum_cache_releases_the_buffer_of_a_caller_at_the_end_of_the_turn() {
     links.flush(&mut outputs);
     assert_eq!(std::sync::Arc::strong_count(&owner), 1);
 }
+
+/// Returns the channels of the appends with entries that a leader sends now.
+fn paced(host: &mut TestHost, slot: crate::core::ids::Slot) -> Vec<raftyard_raft::Channel> {
+    let crate::core::host::Host { replicas, links, .. } = &mut host.parts;
+    let (raft, mut channels) = (&mut replicas[slot].raft, Vec::new());
+    let group = raft.group();
+    while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(slot, group, offer)) {
+        if matches!(outgoing.message.body, Body::Append { entries: ([_, ..], _), .. }) {
+            channels.push(channel);
+        }
+    }
+    channels
+}
+
+#[test]
+fn small_group_leaves_the_bulk_connection_after_one_large_write() {
+    use raftyard_raft::Channel;
+    let mut host = TestHost::new();
+    host.links.set_cores(NodeId(2), 1);
+    host.links.link_to(NodeId(2), CoreId(0), Traffic::Bulk);
+    host.connect(2);
+    host.links.out.iter_mut().for_each(|out| out.version = 10);
+    let slot = host.lead_group(1, &[1, 2], &[]);
+    host.receive_message(slot, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
+    let write = |host: &mut TestHost, bytes: usize| {
+        host.append_proposal(Instant(u64::MAX), slot, vec![7; bytes].into(), oneshot::channel().0);
+        host.settle(slot);
+    };
+    write(&mut host, 64 << 10);
+    assert_eq!(paced(&mut host, slot), [Channel::Bulk]);
+
+    // Another group always waits for the link. Each append is acknowledged two writes after it was sent.
+    let index = host.links.link_to(NodeId(2), CoreId(0), Traffic::Messages);
+    let (mut sent, mut channels) = (VecDeque::from([LogIndex(2), LogIndex(2)]), Vec::new());
+    for _ in 0..50 {
+        host.links.out[index].paused = FairQueue::default();
+        host.links.out[index].paused.push(Paused { slot: 99, to: ReplicaId(2) }, 1 << 20);
+        host.links.resumed = Some(index);
+        host.sent();
+        write(&mut host, 128);
+        let now = paced(&mut host, slot);
+        sent.push_back(if now.is_empty() { *sent.back().unwrap() } else { host.replicas[slot].raft.last().index });
+        channels.extend(now);
+        host.receive_message(slot, 2, 1, Body::AppendAccepted { matched: sent.pop_front().unwrap() });
+    }
+    assert_eq!(channels.last(), Some(&Channel::Express), "{channels:?}");
+}
+
+#[test]
+fn confirmation_of_bytes_that_were_dropped_with_their_connection_is_ignored() {
+    let (mut links, _, link) = links();
+    links.handle_dial_established(Instant(0), link);
+    links.out[0].version = 10;
+    assert!(links.put_in_order(0, FrameKind::Call, &[0; 20_000], &[]));
+    links.adapt_windows();
+    links.handle_down(Instant(0), link);
+    links.handle_receipt(NodeId(2), CoreId(0), crate::wire::Receipt { marker: 0, confirmed: 10_000 });
+    assert_eq!(links.out[0].window.in_flight(links.out[0].position()), 0);
+}

@@ -25,6 +25,8 @@ pub(super) struct Window {
     marked: u64,
     /// The bytes that both connections have delivered in this heartbeat interval.
     interval_bytes: u64,
+    /// The heartbeat intervals that have ended since the bulk connection last completed a send.
+    sending_intervals: u64,
     /// The peer's latest marker, until it is confirmed.
     unconfirmed: u64,
 }
@@ -33,7 +35,16 @@ impl Window {
     pub(super) fn new(send_buffer_bytes_max: usize) -> Window {
         let bytes_min = BYTES_MIN.min(send_buffer_bytes_max.div_ceil(8)) as u64;
         let bytes_max = bytes_min.max(send_buffer_bytes_max as u64 / 16);
-        Window { bytes: bytes_min, bytes_min, bytes_max, delivered: 0, marked: 0, interval_bytes: 0, unconfirmed: 0 }
+        Window {
+            bytes: bytes_min,
+            bytes_min,
+            bytes_max,
+            delivered: 0,
+            marked: 0,
+            interval_bytes: 0,
+            sending_intervals: 0,
+            unconfirmed: 0,
+        }
     }
 
     #[inline(always)]
@@ -60,9 +71,10 @@ impl Window {
         }
     }
 
-    /// Records that the bulk connection has sent `bytes` bytes.
+    /// Records that the bulk connection has sent `bytes` bytes. A large send may have taken many intervals.
     pub(super) const fn note_bulk_sent(&mut self, bytes: u64) {
-        self.interval_bytes += bytes;
+        let intervals = std::mem::replace(&mut self.sending_intervals, 0);
+        self.interval_bytes += bytes / if intervals > 1 { intervals + 1 } else { 1 };
     }
 
     pub(super) fn handle_receipt(&mut self, Receipt { marker, confirmed }: Receipt) {
@@ -84,6 +96,7 @@ impl Window {
     /// Adapts the window at the end of a heartbeat interval. Returns the receipt to send even if there is no other data. It repeats
     /// a marker that was not confirmed, in case the marker or its confirmation was lost.
     pub(super) fn end_interval(&mut self, position: u64) -> Option<Receipt> {
+        self.sending_intervals += 1;
         // One interval without traffic says little about the link, so the window shrinks gradually.
         let measured = std::mem::take(&mut self.interval_bytes) / INTERVAL_SHARE;
         self.bytes = measured.max(self.bytes - self.bytes / 4).clamp(self.bytes_min, self.bytes_max);
@@ -127,6 +140,18 @@ mod tests {
         window.restart();
         window.handle_receipt(Receipt { marker: 0, confirmed: 20_036 });
         assert_eq!(window.in_flight(100), 100);
+    }
+
+    #[test]
+    fn one_long_send_does_not_inflate_the_window() {
+        // At 100 Mbit/s, an entry of 8 MiB takes seven intervals.
+        let mut window = Window::new(BUFFER_BYTES);
+        for _ in 0..5 {
+            (0..6).for_each(|_| assert_eq!(window.end_interval(0), None));
+            window.note_bulk_sent(8 << 20);
+            window.end_interval(0);
+        }
+        assert!((200 << 10..400 << 10).contains(&window.bytes()), "{}", window.bytes());
     }
 
     #[test]
