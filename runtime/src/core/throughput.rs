@@ -78,10 +78,20 @@ impl Targets {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
     pub(super) latency: u32,
+    pub(super) units: u32,
     /// The units that the group had in flight when the proposal was appended, including the proposal.
     pub(super) queued: u32,
     /// Whether the proposal was the group's only proposal in flight at that time.
     pub(super) was_first: bool,
+}
+
+impl Sample {
+    /// The units that are added to a measured window. Groups that share a first-in, first-out queue see the same latency, so they
+    /// would keep their shares however unequal those are. The increase is relatively larger for a small window, which evens them out.
+    #[inline(never)]
+    fn increase(self) -> u64 {
+        ((u64::from(self.queued) * u64::from(self.units)).isqrt() / 2).max(self.units.into())
+    }
 }
 
 /// How many units a group can complete within its target latency.
@@ -93,7 +103,7 @@ pub(super) struct GroupThroughput {
     /// The latency of a single proposal, in steps of 256 ticks.
     base: u16,
     speed: Speed,
-    /// Whether a proposal has waited in vain since the group was last fast.
+    /// Whether a proposal has waited in vain, and the group has been busy and slow since then.
     pub(super) is_overloaded: bool,
 }
 
@@ -103,7 +113,7 @@ pub(super) enum Speed {
     #[default]
     Fast,
     Moderate,
-    /// The latency exceeds half of the target, so the window shows the group's true rate.
+    /// The latency exceeds half of the target and 1.25 times that of a single proposal, so the window shows the group's true rate.
     Slow,
     TimedOut,
 }
@@ -126,22 +136,29 @@ impl GroupThroughput {
         self.speed == Speed::TimedOut
     }
 
-    /// Adjusts the window. A fast group may have at least `window_min` units in flight. Beyond that, the window at most doubles
-    /// per round trip, because other groups may be growing too. `base_min` is a lower limit for the latency of a single proposal.
+    /// Adjusts the window. It at most doubles per round trip, because other groups may be growing too, but a group that is not fast
+    /// may get its `initial` window at once. `base_min` is a lower limit for the latency of a single proposal.
     #[inline(always)]
-    pub(super) fn note(&mut self, now: Tick, targets: &Targets, sample: Sample, (window_min, base_min): (u32, u32)) {
-        let base = u16::try_from(sample.latency >> 8).unwrap_or(u16::MAX);
+    pub(super) fn note(&mut self, now: Tick, targets: &Targets, sample: Sample, (initial, base_min): (u32, u32)) {
+        self.is_overloaded =
+            self.is_overloaded && sample.latency >= targets.latency / 2 && self.current(now, targets).is_some();
+        // Rounding up lets a second proposal join a single slow one.
+        let base = u16::try_from((sample.latency >> 8) + 1).unwrap_or(u16::MAX);
         let base = if sample.was_first { base } else { base.min(self.base) };
         self.base = base.max(u16::try_from(base_min >> 8).unwrap_or(u16::MAX));
         let target = self.target(targets);
-        let measured = u64::from(sample.queued) * u64::from(target) / u64::from(sample.latency.max(1));
-        let grown = self.window.max(sample.queued.saturating_mul(2)).max(window_min);
+        let is_fast = sample.latency < targets.latency / FAST_SHARE;
+        // The increase can double the latency, so it is not applied to a target that is already raised.
+        let increase = if is_fast || target > targets.latency { 0 } else { sample.increase() };
+        let measured = u64::from(sample.queued) * u64::from(target) / u64::from(sample.latency.max(1)) + increase;
+        let grown = self.window.max(sample.queued.saturating_mul(2)).max(if is_fast { 0 } else { initial });
         (self.window, self.measured_at) = (grown.min(u32::try_from(measured).unwrap_or(u32::MAX)).max(1), now);
-        if sample.latency < targets.latency / FAST_SHARE {
-            (self.window, self.speed, self.is_overloaded) = (self.window.max(window_min), Speed::Fast, false);
-        } else {
-            self.speed = if sample.latency < target / 2 { Speed::Moderate } else { Speed::Slow };
-        }
+        self.speed = match sample.latency {
+            _ if is_fast => Speed::Fast,
+            // Only time in a queue says something about the rate.
+            latency if latency < (target / 2).max(u32::from(self.base) * 320) => Speed::Moderate,
+            _ => Speed::Slow,
+        };
     }
 
     /// Records that a proposal has timed out, which gives only an upper limit for the group's rate.
@@ -164,6 +181,8 @@ pub(super) struct CoreThroughput {
     first_latency: u32,
     /// The number of ticks for which the core still counts as slow.
     slow_for: u32,
+    /// Whether several groups had proposals in flight at the last heartbeat. One slow group says nothing about the others.
+    is_shared: bool,
     aged_at: Tick,
 }
 
@@ -201,7 +220,7 @@ impl CoreThroughput {
         if sample.was_first {
             self.first_latency = sample.latency;
         }
-        if sample.latency > targets.latency / 2 {
+        if sample.latency > targets.latency / 2 && self.is_shared {
             self.slow_for = self.target(targets) * 2;
         }
     }
@@ -214,6 +233,6 @@ impl CoreThroughput {
         let kept = 1024 * target / (target + u64::from(elapsed));
         self.recent = self.recent * kept / 1024;
         self.busy = self.busy * kept / 1024 + if groups > 0 { 1024 - kept } else { 0 };
-        self.slow_for = self.slow_for.saturating_sub(elapsed);
+        (self.slow_for, self.is_shared) = (self.slow_for.saturating_sub(elapsed), groups > 1);
     }
 }

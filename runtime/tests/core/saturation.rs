@@ -50,8 +50,7 @@ struct Saturated {
 
 impl Saturated {
     fn new(groups: u64) -> Saturated {
-        let config =
-            CoreConfig { entry_bytes_max: LARGE_BYTES, retain_bytes: 16 << 10, ..CoreConfig::default() };
+        let config = CoreConfig { entry_bytes_max: LARGE_BYTES, retain_bytes: 16 << 10, ..CoreConfig::default() };
         let mut sim = SingleCore::with_machines(config, |_| Stateless::default(), Instant(0));
         (1..=groups).chain([QUIET]).for_each(|group| sim.create_group(group, 1).expect("a new group"));
         sim.advance(Duration::from_secs(3));
@@ -169,5 +168,105 @@ fn burst_that_can_complete_in_time_is_not_rejected() {
         core.step(14 * PER_BATCH);
         core.run(40, 0);
         assert_eq!(core.outcomes.applied, 14 * PER_BATCH, "{groups} groups: {:?}", core.outcomes);
+    }
+}
+
+/// A core with an idle disk and the groups `1..=groups`.
+fn idle_core(config: CoreConfig, groups: u64) -> SingleCore {
+    let config = CoreConfig { entry_bytes_max: LARGE_BYTES, ..config };
+    let mut sim = SingleCore::with_machines(config, |_| Stateless::default(), Instant(0));
+    (1..=groups).for_each(|group| sim.create_group(group, 1).expect("a new group"));
+    sim.advance(Duration::from_secs(3));
+    sim
+}
+
+/// Lets the disk complete `count` batches, each of which takes `millis`.
+fn write_batches(sim: &mut SingleCore, count: usize, millis: u64) {
+    sim.hold_disk = true;
+    for _ in 0..count {
+        sim.settle();
+        sim.advance(Duration::from_millis(millis));
+        sim.complete_io();
+        sim.settle();
+    }
+}
+
+fn count_applied(proposals: &[PendingProposal]) -> usize {
+    proposals.iter().filter(|proposal| matches!(try_response(proposal), Some(Ok(_)))).count()
+}
+
+#[test]
+fn window_grows_although_a_single_write_is_slow() {
+    let mut sim = idle_core(CoreConfig::default(), 1);
+    drop(sim.propose(1, b"alone"));
+    write_batches(&mut sim, 1, 600);
+    let mut proposals = Vec::new();
+    for _ in 0..30 {
+        proposals.extend((0..16).map(|_| sim.propose(1, b"x")));
+        write_batches(&mut sim, 1, 600);
+    }
+    let applied = count_applied(&proposals);
+    assert!(applied > 300, "{applied} of 480, although 16 commands fit into any batch");
+}
+
+#[test]
+fn burst_is_not_rejected_because_a_single_write_is_slow() {
+    let mut sim = idle_core(CoreConfig::default(), 1);
+    drop(sim.propose(1, b"alone"));
+    write_batches(&mut sim, 1, 600);
+    let burst: Vec<_> = (0..20).map(|_| sim.propose(1, b"x")).collect();
+    write_batches(&mut sim, 8, 600);
+    assert_eq!(count_applied(&burst), 20);
+}
+
+#[test]
+fn one_stall_of_the_disk_does_not_reject_a_later_burst_to_idle_groups() {
+    let mut sim = idle_core(CoreConfig::default(), 201);
+    drop(sim.propose(201, b"stalls"));
+    write_batches(&mut sim, 1, 600);
+    sim.hold_disk = false;
+    sim.advance(Duration::from_millis(300));
+    let burst: Vec<_> = (1..=200).map(|group| sim.propose(group, b"x")).collect();
+    write_batches(&mut sim, 100, 30);
+    assert_eq!(count_applied(&burst), 200);
+}
+
+#[test]
+fn overload_is_forgotten_while_the_group_is_idle() {
+    let mut core = Saturated::new(1);
+    core.run(50, 10);
+    core.run(60, 0);
+    core.sim.hold_disk = false;
+    core.sim.advance(Duration::from_secs(60));
+    let burst: Vec<_> = (0..4).map(|_| core.sim.propose(1, &[7; LARGE_BYTES])).collect();
+    core.sim.advance(Duration::from_secs(1));
+    assert_eq!(count_applied(&burst), 4);
+}
+
+#[test]
+fn large_command_is_accepted_eventually_while_small_commands_overload_its_group() {
+    let mut sim = idle_core(CoreConfig { turn_share: 1, ..CoreConfig::default() }, 1);
+    let mut large = Vec::new();
+    for step in 0..400 {
+        if step >= 100 && step % 5 == 0 {
+            large.push(sim.propose(1, &[7; LARGE_BYTES]));
+        }
+        (0..40).for_each(|_| drop(sim.propose(1, &[7; 200])));
+        write_batches(&mut sim, 1, 100);
+    }
+    assert!(count_applied(&large) > 0, "none of {} attempts in 30 s", large.len());
+}
+
+#[test]
+fn waiting_proposal_is_not_appended_shortly_before_its_deadline() {
+    for offset in [0, 250] {
+        let (heartbeat_interval, proposal_timeout) = (Duration::from_millis(500), Duration::from_millis(200));
+        let mut sim = idle_core(CoreConfig { heartbeat_interval, proposal_timeout, ..CoreConfig::default() }, 1);
+        sim.advance(Duration::from_millis(offset));
+        let burst: Vec<_> = (0..60).map(|_| sim.propose(1, &[7; LARGE_BYTES])).collect();
+        write_batches(&mut sim, 40, 30);
+        let is_unknown =
+            |proposal: &&PendingProposal| matches!(try_response(proposal), Some(Err(ProposeError::Unknown(_))));
+        assert_eq!(burst.iter().filter(is_unknown).count(), 0, "offset {offset}");
     }
 }

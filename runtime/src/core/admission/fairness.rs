@@ -11,7 +11,7 @@
 
 use super::backlog::Deferred;
 use super::proposals::{ProposeReply, append_proposal};
-use super::waiting_time::exceeded_window;
+use super::waiting_time::{Window, exceeded_window};
 use super::{Admission, AdmissionView};
 use crate::core::context::{Context, Phase};
 use crate::core::group::replica::Replica;
@@ -19,7 +19,7 @@ use crate::core::group::{LastRecorded, ReplicaTable};
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::operations::limits::slot_for_proposal;
-use crate::core::throughput::{UNIT_BYTES, units_of};
+use crate::core::throughput::{UNIT_BYTES, duration_of, units_of};
 use crate::core::transport::Links;
 use crate::request::{Answer, Limit, NotProposed, ProposeError};
 use bytes::Bytes;
@@ -104,9 +104,11 @@ impl Admission {
         if replicas.log_bytes + self.backlog.bytes() > cx.config.log_bytes_max {
             return Err(NotProposed::Overloaded(cx.overload(Limit::LogMemory)));
         }
-        let units = self.backlog.units_of(group).saturating_add(units_of(bytes));
-        let window = exceeded_window(cx, replicas, slot, units).filter(|_| !held);
-        if let Some(why) = window.and_then(|window| self.waiting_time.rejection(cx, &replicas[slot], window)) {
+        let exceeded = |own| exceeded_window(cx, replicas, slot, self.backlog.units_of(group).saturating_add(own));
+        let window = exceeded(units_of(bytes)).filter(|_| !held);
+        // A large proposal has the same chance as a small one. Otherwise small proposals would never leave enough space for it.
+        let full = window.filter(|window| *window == Window::Core || exceeded(1).is_some());
+        if let Some(why) = full.and_then(|window| self.waiting_time.rejection(cx, &replicas[slot], window)) {
             return Err(why);
         }
         if count == 0 && window.is_none() {
@@ -166,13 +168,13 @@ impl Admission {
             let serves = |slot: &Slot| view.cx.phase == Phase::Running && view.replicas[*slot].runs();
             let slot = view.replicas.index.get(&group).copied().filter(serves);
             let units = units_of(next.data.len());
-            let is_blocked = slot.is_some_and(|slot| {
-                view.replicas[slot].raft.role() == Role::Leader
-                    && exceeded_window(view.cx, view.replicas, slot, units).is_some()
-            });
-            let has_room =
-                !is_blocked && slot.is_none_or(|slot| !has_used_share(view.cx, view.replicas, view.wal, slot));
-            if !has_room && view.cx.now < next.expires {
+            let leader = slot.filter(|slot| view.replicas[*slot].raft.role() == Role::Leader);
+            let is_blocked = leader.is_some_and(|slot| exceeded_window(view.cx, view.replicas, slot, units).is_some());
+            // Reviews may be too rare to find a proposal that has too little time left.
+            let is_late = view.cx.now.after(duration_of(view.cx.targets.latency)) >= next.expires;
+            let has_room = !(is_blocked || (is_late && leader.is_some()))
+                && slot.is_none_or(|slot| !has_used_share(view.cx, view.replicas, view.wal, slot));
+            if !has_room && !is_late {
                 return is_blocked;
             }
             let Some(next) = self.backlog.pop(group) else { break };

@@ -41,7 +41,6 @@ pub(super) enum Window {
 #[derive(Debug, Default)]
 pub(super) struct WaitingTime {
     overloaded_until: Instant,
-    slow_reviews: u8,
 }
 
 /// Returns the window that prevents the leader in `slot` from appending `units` more units now.
@@ -50,7 +49,7 @@ pub(super) fn exceeded_window(cx: &Context, replicas: &ReplicaTable, slot: Slot,
     let (replica, now) = (&replicas[slot], Tick::of(cx.now));
     if planted(Bug::WaitingTimeIgnored) {
         None
-    } else if !fits_group(cx, replica, now, units) {
+    } else if !fits_group(cx, replicas, replica, now, units) {
         Some(Window::Group)
     } else if replicas.first_proposals.units < cx.throughput.window()
         || fits_busy_core(cx, replicas, replica, now, units)
@@ -62,24 +61,36 @@ pub(super) fn exceeded_window(cx: &Context, replicas: &ReplicaTable, slot: Slot,
 }
 
 #[inline(always)]
-fn fits_group(cx: &Context, replica: &Replica, now: Tick, units: u32) -> bool {
+fn fits_group(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now: Tick, units: u32) -> bool {
     let throughput = &replica.throughput;
     let Some((in_flight, age)) = replica.work_in_flight(now) else {
         // The entries of proposals that have timed out may still be ahead in the log.
         return !throughput.has_timed_out() || replica.applied_index() >= replica.raft.last().index;
     };
-    let window = throughput.current(now, &cx.targets).map_or(replica.window_min(), |(window, _)| window);
-    in_flight.saturating_add(units) <= window && age < throughput.target(&cx.targets) + cx.targets.timeout / 4
+    let (window, speed) = throughput.current(now, &cx.targets).unwrap_or_default();
+    let units = in_flight.saturating_add(units);
+    (units <= window || (speed == Speed::Fast && fits_initial_window(cx, replicas, replica, units)))
+        && age < throughput.target(&cx.targets) + cx.targets.timeout / 4
+}
+
+/// The busy groups share the initial window, because a load often starts in all groups at once.
+#[inline(never)]
+fn fits_initial_window(cx: &Context, replicas: &ReplicaTable, replica: &Replica, units: u32) -> bool {
+    let shared = cx.throughput.window() + u64::from(replica.initial_window());
+    units <= replica.initial_window() && u64::from(units) * replicas.first_proposals.count as u64 <= shared
 }
 
 #[inline(never)]
 fn fits_busy_core(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now: Tick, units: u32) -> bool {
-    let (own, window) = (u64::from(replica.first_units()), cx.throughput.window());
-    let groups = (replicas.first_proposals.count as u64).saturating_sub(own.min(1));
+    let (groups, window) = (replicas.first_proposals.count as u64, cx.throughput.window());
+    // Otherwise a group's own proposal counts too. A group that is never idle would keep the window for itself.
+    if groups == 1 && replica.proposals() > 0 {
+        return true;
+    }
     // In a fair queue, no other group is served for longer than this proposal needs.
-    let ahead = replicas.first_proposals.units.saturating_sub(own).min(groups * u64::from(units));
+    let ahead = replicas.first_proposals.units.min(groups * u64::from(units));
     let is_untested = !cx.throughput.is_slow() && ahead < CORE_WINDOW_MIN && groups < BUSY_GROUPS_MIN + window;
-    let is_exempt = |(window, speed)| speed == Speed::Fast && units <= window;
+    let is_exempt = |(window, speed)| speed == Speed::Fast && units <= replica.initial_window().max(window);
     ahead <= window || is_untested || replica.throughput.current(now, &cx.targets).is_some_and(is_exempt)
 }
 
@@ -88,7 +99,11 @@ impl WaitingTime {
     #[cold]
     pub(super) fn rejection(&mut self, cx: &Context, replica: &Replica, window: Window) -> Option<NotProposed> {
         let is_overloaded = match window {
-            Window::Group => replica.throughput.is_overloaded,
+            Window::Group => {
+                let (throughput, now) = (&replica.throughput, Tick::of(cx.now));
+                let is_stuck = replica.work_in_flight(now).is_some_and(|(_, age)| age > cx.targets.latency);
+                throughput.is_overloaded && (is_stuck || throughput.current(now, &cx.targets).is_some())
+            }
             Window::Core => cx.now < self.overloaded_until,
         };
         if is_overloaded && window == Window::Core {
@@ -100,7 +115,6 @@ impl WaitingTime {
     /// Rejects the waiting proposals that cannot be appended early enough. Runs with each heartbeat.
     pub(super) fn review(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, backlog: &mut Backlog) {
         cx.throughput.age(Tick::of(cx.now), &cx.targets, replicas.first_proposals.count);
-        self.slow_reviews = if cx.throughput.is_slow() { self.slow_reviews.saturating_add(1) } else { 0 };
         // The first proposals of the idle groups that wait for the core's window, in the order in which they are served.
         let mut ahead = 0;
         for group in backlog.groups() {
@@ -111,7 +125,7 @@ impl WaitingTime {
                 None => {}
                 Some(Window::Group) => review_group(cx, &mut replicas[slot], backlog),
                 Some(Window::Core) => {
-                    let is_known = self.slow_reviews >= SLOW_REVIEWS_MIN;
+                    let is_known = backlog.note_review(group, cx.throughput.is_slow()) >= SLOW_REVIEWS_MIN;
                     let wait = if is_known { cx.throughput.time_for(ahead, &cx.targets) } else { 0 };
                     let target = cx.throughput.target(&cx.targets);
                     if reject_late(cx, &replicas[slot], backlog, target, |_| wait) {

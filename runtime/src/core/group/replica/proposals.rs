@@ -6,10 +6,10 @@ use crate::core::throughput::{Sample, Tick};
 use crate::request::{Answer, Applied, ProposeError, Reply, Unknown};
 use raftyard_raft::{Instant, LogPosition};
 
-/// The units that a group may have in flight before anything is known about its speed, and while it is fast.
-const WINDOW_MIN: u32 = 512;
+/// The units that a group may have in flight while it is not known to be slow.
+const INITIAL_WINDOW: u32 = 512;
 /// The same limit for a group with an engine, which may take milliseconds even for a small command.
-const ENGINE_WINDOW_MIN: u32 = 64;
+const INITIAL_ENGINE_WINDOW: u32 = 64;
 
 /// A proposal that is waiting for its result.
 #[derive(Debug)]
@@ -93,8 +93,8 @@ impl Replica {
 
     /// The units that this group may have in flight while it is not known to be slow.
     #[inline(always)]
-    pub(in crate::core) const fn window_min(&self) -> u32 {
-        if self.engine.is_some() { ENGINE_WINDOW_MIN } else { WINDOW_MIN }
+    pub(in crate::core) const fn initial_window(&self) -> u32 {
+        if self.engine.is_some() { INITIAL_ENGINE_WINDOW } else { INITIAL_WINDOW }
     }
 
     /// Updates the measurements of this group and of its core.
@@ -107,6 +107,7 @@ impl Replica {
         let now = Tick::of(cx.now);
         let sample = Sample {
             latency: now.since(newest.appended_at),
+            units: newest.end.wrapping_sub(newest.start),
             queued: newest.end.wrapping_sub(newest.oldest),
             was_first: newest.start == newest.oldest,
         };
@@ -114,7 +115,7 @@ impl Replica {
         // not delay a leadership transfer, so the group gets twice the target latency.
         let waits_for_engine = || (self.raft.last().index.0 - self.raft.commit().0) * 2 <= self.pending.len() as u64;
         let base_min = if self.engine.is_some() && waits_for_engine() { cx.targets.latency } else { 0 };
-        self.throughput.note(now, &cx.targets, sample, (self.window_min(), base_min));
+        self.throughput.note(now, &cx.targets, sample, (self.initial_window(), base_min));
         cx.throughput.note(&cx.targets, newest.end.wrapping_sub(start), sample);
         cx.note_response_time(expires);
     }
