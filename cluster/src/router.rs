@@ -61,6 +61,9 @@ pub(crate) struct Attempts<'a> {
     /// Whether the request may be sent again although an earlier attempt may have been applied.
     is_repeatable: bool,
     pub(crate) may_be_applied: bool,
+    /// Whether an overloaded group is tried again sooner than it suggests. The rare steps of splits and merges would otherwise
+    /// get only a few attempts against the load.
+    is_urgent: bool,
     /// Selects the node to try if no leader is known.
     turn: usize,
 }
@@ -93,7 +96,14 @@ impl Router {
     }
 
     pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
-        Attempts { router: self, backoff: self.backoff(timeout), is_repeatable, may_be_applied: false, turn: 0 }
+        Attempts {
+            router: self,
+            backoff: self.backoff(timeout),
+            is_repeatable,
+            may_be_applied: false,
+            is_urgent: false,
+            turn: 0,
+        }
     }
 
     pub(crate) fn backoff(&self, timeout: Duration) -> Backoff<'_> {
@@ -402,6 +412,7 @@ impl Attempts<'_> {
         group: GroupId,
         payload: impl Fn(NodeId) -> Payload,
     ) -> Result<Arc<Record>, OperationError> {
+        self.is_urgent = true;
         let response = self.send(|routes| routes.locate_group(group), payload).await?;
         match decode_reply(&response)? {
             Reply::Record(record) => {
@@ -422,7 +433,7 @@ impl Attempts<'_> {
         if retry_after.is_none() {
             self.router.request_refresh();
         }
-        let continues = self.backoff.pause_at_least(retry_after.unwrap_or_default()).await;
+        let continues = self.backoff.pause_at_least(retry_after.filter(|_| !self.is_urgent).unwrap_or_default()).await;
         if continues { Ok(()) } else { Err(self.give_up(cause.to_owned())) }
     }
 
