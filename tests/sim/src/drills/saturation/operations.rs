@@ -56,12 +56,16 @@ pub(super) fn any_on_busy_group(drill: &mut Drill, group: GroupId) -> Result<(),
         2 if drill.world.shape.options.cores > 1 => move_to_other_core(drill, group, BUSY_DEADLINE),
         3 => {
             // A follower that needs a snapshot cannot take over.
-            let last = |node: &usize| drill.replica(*node, group).map(|raft| raft.last().index);
-            let to = others(leader).into_iter().max_by_key(last).expect("a group has followers");
-            transfer(drill, group, to, BUSY_DEADLINE)
+            transfer(drill, group, fastest_follower(drill, group, leader), BUSY_DEADLINE)
         }
         _ => read(drill, group, BUSY_DEADLINE),
     }
+}
+
+/// The other follower of an overloaded group may lag for as long as the load lasts, because the leader waits only for a majority.
+fn fastest_follower(drill: &Drill, group: GroupId, leader: usize) -> usize {
+    let durable = |node: &usize| drill.replica(*node, group).map(Raft::durable);
+    others(leader).into_iter().max_by_key(durable).expect("a group has followers")
 }
 
 /// Restarts a node. Its peers must record its new incarnation in their logs before they accept its connections.
@@ -112,8 +116,7 @@ fn compact(drill: &mut Drill, node: usize, group: GroupId, deadline: Duration) -
 
 fn read(drill: &mut Drill, group: GroupId, deadline: Duration) -> Result<(), String> {
     let leader = drill.leader(group)?;
-    let last = |node: &usize| drill.replica(*node, group).map(|raft| raft.last().index);
-    let follower = others(leader).into_iter().max_by_key(last).expect("a group has followers");
+    let follower = fastest_follower(drill, group, leader);
     for (node, mode) in [(leader, ReadMode::Index), (follower, ReadMode::Follower)] {
         let what = format!("a read of group {group} by {mode:?}");
         expect_success(drill, &what, deadline, node, |reply| Request::Read { group, mode, query: query(0), reply })?;

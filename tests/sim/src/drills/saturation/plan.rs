@@ -81,8 +81,8 @@ fn lift_fixed_limits(shape: &mut Shape) {
     shape.inflight_appends_max = 256;
     shape.retained = Some((RETAIN_BYTES, 100_000));
     shape.rebalances_leaders = false;
-    // A group's share of a batch is 4 KiB or more, so a few groups fill the batch.
-    shape.turn_share = shape.turn_share.max(16);
+    // A group's share of a batch is 8 KiB or more, so a few groups fill the batch, and padding does not double its size.
+    shape.turn_share = shape.turn_share.max(32);
     shape.spare_segments = shape.spare_segments.min(1);
     shape.options.checkpoint_bytes = shape.options.checkpoint_bytes.min(256 << 10);
     shape.machines.omits_history = true;
@@ -91,9 +91,10 @@ fn lift_fixed_limits(shape: &mut Shape) {
 }
 
 fn limit_disks(shape: &mut Shape, rng: &mut Rng) -> Rate {
-    // A batch waits for all writes in flight. Their total must take much less than an election timeout.
+    // A vote waits for the batches in flight and for garbage collection. Two votes in a row must fit into an election timeout.
     shape.wal_depth = shape.wal_depth.min(if shape.options.cores > 1 { 1 } else { 2 });
-    *shape.capacity.disk.insert(Rate::between(rng, 700, 1_000))
+    let batches = (shape.wal_depth as u64).max(shape.options.cores.into());
+    *shape.capacity.disk.insert(Rate::between(rng, 700 * batches, 1_000 * batches))
 }
 
 /// Returns the rate from a leader to each follower.
