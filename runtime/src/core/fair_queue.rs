@@ -21,6 +21,8 @@ pub(super) struct FairQueue<T> {
     served: u128,
     /// How far the request in service advances `served`.
     serving: u64,
+    /// The value of `served` when the request in service was added, and its size.
+    started: (u128, u64),
     arrivals: u64,
 }
 
@@ -37,7 +39,7 @@ struct Waiter<T> {
 
 impl<T: Ord> Default for FairQueue<T> {
     fn default() -> Self {
-        FairQueue { waiting: BinaryHeap::new(), served: 0, serving: 0, arrivals: 0 }
+        FairQueue { waiting: BinaryHeap::new(), served: 0, serving: 0, started: (0, 0), arrivals: 0 }
     }
 }
 
@@ -49,19 +51,39 @@ impl<T: Ord> FairQueue<T> {
 
     /// Adds an item that needs to transfer `bytes` bytes.
     pub(super) fn push(&mut self, item: T, bytes: usize) {
+        self.push_at(self.served, item, size_of_request(bytes));
+    }
+
+    /// Puts back the item that was removed last if it now needs considerably more than the bytes for which it has waited. It keeps
+    /// the credit for its wait. Returns whether it was put back.
+    pub(super) fn put_back_if_grown(&mut self, item: T, bytes: usize) -> bool {
+        let ((start, waited_for), size) = (self.started, size_of_request(bytes));
+        let has_grown = size > waited_for + waited_for / 4 && !self.is_empty();
+        if has_grown {
+            self.serving = 0;
+            self.push_at(start, item, size);
+        }
+        has_grown
+    }
+
+    fn push_at(&mut self, start: u128, item: T, size: u64) {
         self.arrivals += 1;
-        let (size, groups) = ((bytes as u64 + OVERHEAD_BYTES) * FRACTION, self.waiting.len() + 1);
-        let due = self.served + u128::from(size);
+        let (due, groups) = (start + u128::from(size), self.waiting.len() + 1);
         self.waiting.push(Reverse(Waiter { due, arrival: self.arrivals, size, groups, item }));
     }
 
     /// Removes the item that is served next.
     pub(super) fn pop(&mut self) -> Option<T> {
-        let Reverse(Waiter { size, groups, item, .. }) = self.waiting.pop()?;
+        let Reverse(Waiter { due, size, groups, item, .. }) = self.waiting.pop()?;
+        self.started = (due - u128::from(size), size);
         let step = size.div_ceil(groups.max(self.waiting.len() + 1) as u64);
         self.served += u128::from(std::mem::replace(&mut self.serving, step));
         Some(item)
     }
+}
+
+const fn size_of_request(bytes: usize) -> u64 {
+    (bytes as u64 + OVERHEAD_BYTES) * FRACTION
 }
 
 #[cfg(test)]
@@ -92,6 +114,16 @@ mod tests {
             queue.push(group, 64 << 10);
         }
         assert!(waits.iter().all(|wait| *wait <= 10), "{waits:?}");
+    }
+
+    #[test]
+    fn request_that_has_grown_while_it_waited_does_not_overtake() {
+        let mut queue = FairQueue::default();
+        [('a', 50_000), ('b', 100)].into_iter().for_each(|(item, bytes)| queue.push(item, bytes));
+        assert_eq!(queue.pop(), Some('b'));
+        assert!(queue.put_back_if_grown('b', 60_000));
+        assert_eq!(queue.pop(), Some('a'));
+        assert!(!queue.put_back_if_grown('a', 51_000));
     }
 
     #[test]

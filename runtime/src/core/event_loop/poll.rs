@@ -56,9 +56,18 @@ impl Core {
                 break;
             }
             let slot = self.host.replicas.unrecorded.pop().expect("a group is waiting");
-            self.host.replicas[slot].waits_for_batch = false;
-            self.poll_group(slot, turn);
+            let bytes = self.bytes_of_next_record(slot);
+            if !self.host.replicas.unrecorded.put_back_if_grown(slot, bytes) {
+                self.host.replicas[slot].waits_for_batch = false;
+                self.poll_group(slot, turn);
+            }
         }
+    }
+
+    /// The bytes of entries that a replica would record in an empty batch.
+    fn bytes_of_next_record(&self, slot: Slot) -> usize {
+        let bytes_max = smallest_share_bytes(&self.host.cx).min(self.host.log.wal.config().batch_bytes_max);
+        self.host.replicas[slot].raft.bytes_to_persist(bytes_max)
     }
 
     /// Lets the leaders that have waited for a link send their next appends.
@@ -315,8 +324,8 @@ impl Core {
             // A full disk may still have space for small records, so no group may wait behind another.
             replicas.poll_again(cx, links, slot);
         } else if !std::mem::replace(&mut replicas[slot].waits_for_batch, true) {
-            let bytes = replicas[slot].raft.bytes_to_persist(smallest_share_bytes(cx));
-            replicas.unrecorded.push(slot, bytes);
+            let bytes = self.bytes_of_next_record(slot);
+            self.host.replicas.unrecorded.push(slot, bytes);
         }
     }
 

@@ -53,10 +53,12 @@ impl OutLink {
 
     /// Whether an append fits into the window of this message connection.
     #[inline(always)]
-    const fn fits_window(&self, bytes: usize, in_flight_bytes: usize) -> bool {
+    fn fits_window(&self, bytes: usize, in_flight_bytes: usize) -> bool {
         let (window, used) = (self.window.bytes(), self.window.in_flight(self.position()));
         let needed = match in_flight_bytes {
             0 => bytes * FIRST_APPEND_SHARE,
+            // A busy group must not bypass the groups that wait for the link.
+            _ if !self.paused.is_empty() => (bytes + in_flight_bytes) * FIRST_APPEND_SHARE,
             _ => (bytes + in_flight_bytes) * PIPELINE_SHARE + window / RESERVE_SHARE,
         };
         used + needed <= window
@@ -117,10 +119,12 @@ impl Links {
             return Pace::Later;
         }
         let has_turn = self.out[index].paused.is_empty() || self.resumed.take_if(|resumed| *resumed == index).is_some();
-        if has_turn && self.has_space_for_appends(index) {
+        let paused = Paused { slot, to: offer.to.replica };
+        if !has_turn || !self.has_space_for_appends(index) {
+            self.out[index].paused.push(paused, offer.bytes);
+        } else if !self.out[index].paused.put_back_if_grown(paused, offer.bytes) {
             return Pace::Send(if route == BulkRoute::Shared { Channel::Express } else { Channel::Bulk });
         }
-        self.out[index].paused.push(Paused { slot, to: offer.to.replica }, offer.bytes);
         self.has_paused = true;
         Pace::Pause
     }
