@@ -85,12 +85,26 @@ pub(super) struct Sample {
     pub(super) was_first: bool,
 }
 
+/// What a group's window depends on, apart from its own measurements.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    /// The window to which a group may grow at once if it is not fast.
+    pub(super) initial: u32,
+    /// The window of the core's average busy group.
+    pub(super) average: u32,
+    /// Whether most of the group's proposals are committed and wait for its engine.
+    pub(super) waits_for_engine: bool,
+    /// A single proposal that takes longer than this has probably waited for other groups. If that raised its group's target, the
+    /// group would lengthen the queue for the others, and they would raise their targets in turn.
+    pub(super) base_max: u32,
+}
+
 impl Sample {
     /// The units that are added to a measured window. Groups that share a first-in, first-out queue see the same latency, so they
-    /// would keep their shares however unequal those are. The increase is relatively larger for a small window, which evens them out.
+    /// would keep their shares however unequal those are. A window below the core's `average` therefore grows, at the cost of the others.
     #[inline(never)]
-    fn increase(self) -> u64 {
-        ((u64::from(self.queued) * u64::from(self.units)).isqrt() / 2).max(self.units.into())
+    fn increase(self, average: u32) -> u64 {
+        average.saturating_sub(self.queued).min(self.units.saturating_mul(2).max(self.queued / 4)).into()
     }
 }
 
@@ -103,9 +117,14 @@ pub(super) struct GroupThroughput {
     /// The latency of a single proposal, in steps of 256 ticks.
     base: u16,
     speed: Speed,
-    /// Whether a proposal has waited in vain, and the group has been busy and slow since then.
-    pub(super) is_overloaded: bool,
+    /// [`OVERLOADED`] and [`WAITS_FOR_ENGINE`]. They share one byte, because every replica stores them.
+    marks: u8,
 }
+
+/// A proposal has waited in vain, and the group has been busy and slow since then.
+const OVERLOADED: u8 = 1;
+/// See [`Bounds::waits_for_engine`].
+const WAITS_FOR_ENGINE: u8 = 2;
 
 /// How the latest measurement compares with the target latency.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,7 +140,13 @@ pub(super) enum Speed {
 impl GroupThroughput {
     #[inline(always)]
     pub(super) fn target(&self, targets: &Targets) -> u32 {
-        targets.above(u32::from(self.base) << 8)
+        // An engine applies entries in batches, and has up to two of them in flight. Proposals that wait for the engine do not delay
+        // a leadership transfer, so the group gets twice the target latency.
+        targets.above((u32::from(self.base) << 8).max(if self.marks & WAITS_FOR_ENGINE != 0 {
+            targets.latency
+        } else {
+            0
+        }))
     }
 
     /// Returns the window and the speed, unless the group has completed nothing for so long that they mean little.
@@ -132,24 +157,40 @@ impl GroupThroughput {
     }
 
     #[inline(always)]
+    pub(super) const fn is_overloaded(&self) -> bool {
+        self.marks & OVERLOADED != 0
+    }
+
+    pub(super) const fn note_overloaded(&mut self) {
+        self.marks |= OVERLOADED;
+    }
+
+    #[inline(always)]
     pub(super) fn has_timed_out(&self) -> bool {
         self.speed == Speed::TimedOut
     }
 
-    /// Adjusts the window. It at most doubles per round trip, because other groups may be growing too, but a group that is not fast
-    /// may get its `initial` window at once. `base_min` is a lower limit for the latency of a single proposal.
+    /// Adjusts the window. It at most doubles per round trip, because other groups may be growing too.
     #[inline(always)]
-    pub(super) fn note(&mut self, now: Tick, targets: &Targets, sample: Sample, (initial, base_min): (u32, u32)) {
-        self.is_overloaded =
-            self.is_overloaded && sample.latency >= targets.latency / 2 && self.current(now, targets).is_some();
+    pub(super) fn note(
+        &mut self,
+        now: Tick,
+        targets: &Targets,
+        sample: Sample,
+        Bounds { initial, average, waits_for_engine, base_max }: Bounds,
+    ) {
+        let is_overloaded =
+            self.is_overloaded() && sample.latency >= targets.latency / 2 && self.current(now, targets).is_some();
+        self.marks = if is_overloaded { OVERLOADED } else { 0 } | if waits_for_engine { WAITS_FOR_ENGINE } else { 0 };
         // Rounding up lets a second proposal join a single slow one.
         let base = u16::try_from((sample.latency >> 8) + 1).unwrap_or(u16::MAX);
-        let base = if sample.was_first { base } else { base.min(self.base) };
-        self.base = base.max(u16::try_from(base_min >> 8).unwrap_or(u16::MAX));
+        let base_max = if sample.was_first { u16::try_from(base_max >> 8).unwrap_or(u16::MAX) } else { 0 };
+        self.base = base.min(self.base.max(base_max));
         let target = self.target(targets);
         let is_fast = sample.latency < targets.latency / FAST_SHARE;
-        // The increase can double the latency, so it is not applied to a target that is already raised.
-        let increase = if is_fast || target > targets.latency { 0 } else { sample.increase() };
+        // The increase can double the latency, so it is not applied if even a single proposal is slow.
+        let increase =
+            if is_fast || u32::from(self.base) << 9 > targets.latency { 0 } else { sample.increase(average) };
         let measured = u64::from(sample.queued) * u64::from(target) / u64::from(sample.latency.max(1)) + increase;
         let grown = self.window.max(sample.queued.saturating_mul(2)).max(if is_fast { 0 } else { initial });
         (self.window, self.measured_at) = (grown.min(u32::try_from(measured).unwrap_or(u32::MAX)).max(1), now);
@@ -183,6 +224,8 @@ pub(super) struct CoreThroughput {
     slow_for: u32,
     /// Whether several groups had proposals in flight at the last heartbeat. One slow group says nothing about the others.
     is_shared: bool,
+    /// The window per group that had proposals in flight at the last heartbeat.
+    average: u32,
     aged_at: Tick,
 }
 
@@ -190,6 +233,17 @@ impl CoreThroughput {
     #[inline(always)]
     pub(super) const fn window(&self) -> u64 {
         self.recent
+    }
+
+    #[inline(always)]
+    pub(super) const fn average_window(&self) -> u32 {
+        self.average
+    }
+
+    /// See [`Bounds::base_max`].
+    #[inline(always)]
+    pub(super) const fn base_max(&self) -> u32 {
+        if self.is_shared { self.base } else { u32::MAX }
     }
 
     /// Changes whenever a proposal completes.
@@ -232,6 +286,7 @@ impl CoreThroughput {
         let target = u64::from(self.target(targets));
         let kept = 1024 * target / (target + u64::from(elapsed));
         self.recent = self.recent * kept / 1024;
+        self.average = u32::try_from(self.recent / groups.max(1) as u64).unwrap_or(u32::MAX);
         self.busy = self.busy * kept / 1024 + if groups > 0 { 1024 - kept } else { 0 };
         (self.slow_for, self.is_shared) = (self.slow_for.saturating_sub(elapsed), groups > 1);
     }

@@ -102,7 +102,7 @@ impl WaitingTime {
             Window::Group => {
                 let (throughput, now) = (&replica.throughput, Tick::of(cx.now));
                 let is_stuck = replica.work_in_flight(now).is_some_and(|(_, age)| age > cx.targets.latency);
-                throughput.is_overloaded && (is_stuck || throughput.current(now, &cx.targets).is_some())
+                throughput.is_overloaded() && (is_stuck || throughput.current(now, &cx.targets).is_some())
             }
             Window::Core => cx.now < self.overloaded_until,
         };
@@ -149,7 +149,9 @@ fn review_group(cx: &mut Context, replica: &mut Replica, backlog: &mut Backlog) 
     let slow_reviews = backlog.note_review(replica.raft.group(), measured.is_some());
     let window = measured.filter(|_| slow_reviews >= SLOW_REVIEWS_MIN).map(|(window, _)| u64::from(window));
     let wait = |units: u64| window.map_or(0, |window| units * u64::from(target) / window);
-    replica.throughput.is_overloaded |= reject_late(cx, replica, backlog, target, wait);
+    if reject_late(cx, replica, backlog, target, wait) {
+        replica.throughput.note_overloaded();
+    }
 }
 
 /// Rejects the proposals of a group that would have too little time left when they are appended. `wait` predicts how many more ticks

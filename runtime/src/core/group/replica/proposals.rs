@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::core::context::Context;
-use crate::core::throughput::{Sample, Tick};
+use crate::core::throughput::{Bounds, Sample, Tick};
 use crate::request::{Answer, Applied, ProposeError, Reply, Unknown};
 use raftyard_raft::{Instant, LogPosition};
 
@@ -111,11 +111,11 @@ impl Replica {
             queued: newest.end.wrapping_sub(newest.oldest),
             was_first: newest.start == newest.oldest,
         };
-        // An engine applies entries in batches, and has up to two of them in flight. If most proposals wait for the engine, they do
-        // not delay a leadership transfer, so the group gets twice the target latency.
-        let waits_for_engine = || (self.raft.last().index.0 - self.raft.commit().0) * 2 <= self.pending.len() as u64;
-        let base_min = if self.engine.is_some() && waits_for_engine() { cx.targets.latency } else { 0 };
-        self.throughput.note(now, &cx.targets, sample, (self.initial_window(), base_min));
+        let uncommitted = || self.raft.last().index.0 - self.raft.commit().0;
+        let waits_for_engine = self.engine.is_some() && uncommitted() * 2 <= self.pending.len() as u64;
+        let (average, base_max) = (cx.throughput.average_window(), cx.throughput.base_max());
+        let bounds = Bounds { initial: self.initial_window(), average, waits_for_engine, base_max };
+        self.throughput.note(now, &cx.targets, sample, bounds);
         cx.throughput.note(&cx.targets, newest.end.wrapping_sub(start), sample);
         cx.note_response_time(expires);
     }
