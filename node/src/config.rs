@@ -89,8 +89,8 @@ pub struct NodeConfig {
     /// Maximum total size of one group's uncommitted entries. Above this limit, proposals fail with `Overloaded`.
     /// Default: 32 MiB.
     pub uncommitted_bytes_max: usize,
-    /// Maximum number of requests in a core's mailbox, which is its queue of incoming requests. Further requests fail
-    /// with `Overloaded`. Default: 16,384.
+    /// Maximum number of requests in a core's mailbox, which is its queue of incoming requests. Further proposals fail
+    /// with `Overloaded`. Other requests have a reserve of up to a quarter of this limit. Default: 16,384.
     pub mailbox_max: usize,
     /// Maximum total size of the requests in a core's mailbox. Above this limit, requests fail with `Overloaded`.
     /// Default: 64 MiB.
@@ -109,7 +109,8 @@ pub struct NodeConfig {
     pub heartbeat_interval: Duration,
     /// How long a proposal may wait to be applied. After this time, the proposal fails with `Unknown`, but the command
     /// may still be applied later. The same timeout applies while a read waits for the leader's confirmation,
-    /// and to requests to other nodes. Default: 5 s.
+    /// and to requests to other nodes. A leader rejects a proposal with `Overloaded` if the proposal is unlikely to be applied
+    /// in this time. Default: 5 s.
     pub proposal_timeout: Duration,
     /// Timeout for establishing a connection to another node. Default: 1 s.
     pub connect_timeout: Duration,
