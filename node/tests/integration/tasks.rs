@@ -102,7 +102,8 @@ fn panicking_or_endless_task_affects_neither_groups_nor_shutdown() {
 fn a_task_reaches_its_own_groups_while_other_threads_keep_the_mailbox_full() {
     let (mut cluster, [group, _]) = start();
     let node = cluster.take(1);
-    let (group, capacity) = (node.group(group), NodeConfig::default().mailbox_max);
+    // Requests other than proposals and reads may use a reserve of a quarter.
+    let (group, capacity) = (node.group(group), NodeConfig::default().mailbox_max / 4 * 5);
     let task = node.spawn_on(CoreId(0), move || async move {
         // The core handles no requests until this task awaits.
         let flood = || (0..=capacity).map(|_| group.status()).collect::<Vec<_>>();

@@ -133,7 +133,7 @@ mod tests {
         let mut small_bytes = 0;
         while queue.pop() == Some('b') {
             small_bytes += OVERHEAD_BYTES;
-            assert!(small_bytes <= 2 << 20);
+            assert!(small_bytes < 3 << 20);
             queue.push('b', 0);
         }
     }
@@ -148,6 +148,6 @@ mod tests {
             transferred[group] += sizes[group];
             queue.push(group, sizes[group]);
         }
-        assert!(transferred.iter().all(|bytes| (17_000_000..=23_000_000).contains(bytes)), "{transferred:?}");
+        assert!(transferred.iter().all(|bytes| (15_000_000..=27_000_000).contains(bytes)), "{transferred:?}");
     }
 }

@@ -179,15 +179,15 @@ impl GroupThroughput {
         sample: Sample,
         Bounds { initial, average, waits_for_engine, base_max }: Bounds,
     ) {
-        let is_overloaded =
-            self.is_overloaded() && sample.latency >= targets.latency / 2 && self.current(now, targets).is_some();
+        let is_fast = sample.latency < targets.latency / FAST_SHARE;
+        let is_busy = sample.latency >= targets.latency / 2 || (!is_fast && sample.queued >= self.window / 4);
+        let is_overloaded = self.is_overloaded() && is_busy && self.current(now, targets).is_some();
         self.marks = if is_overloaded { OVERLOADED } else { 0 } | if waits_for_engine { WAITS_FOR_ENGINE } else { 0 };
         // Rounding up lets a second proposal join a single slow one.
         let base = u16::try_from((sample.latency >> 8) + 1).unwrap_or(u16::MAX);
         let base_max = if sample.was_first { u16::try_from(base_max >> 8).unwrap_or(u16::MAX) } else { 0 };
         self.base = base.min(self.base.max(base_max));
         let target = self.target(targets);
-        let is_fast = sample.latency < targets.latency / FAST_SHARE;
         // The increase can double the latency, so it is not applied if even a single proposal is slow.
         let increase =
             if is_fast || u32::from(self.base) << 9 > targets.latency { 0 } else { sample.increase(average) };

@@ -11,7 +11,7 @@
 
 use super::backlog::Deferred;
 use super::proposals::{ProposeReply, append_proposal};
-use super::waiting_time::{Window, exceeded_window};
+use super::waiting_time::{Window, exceeded_window, time_needed};
 use super::{Admission, AdmissionView};
 use crate::core::context::{Context, Phase};
 use crate::core::group::replica::Replica;
@@ -171,7 +171,9 @@ impl Admission {
             let leader = slot.filter(|slot| view.replicas[*slot].raft.role() == Role::Leader);
             let is_blocked = leader.is_some_and(|slot| exceeded_window(view.cx, view.replicas, slot, units).is_some());
             // Reviews may be too rare to find a proposal that has too little time left.
-            let is_late = view.cx.now.after(duration_of(view.cx.targets.latency)) >= next.expires;
+            let needed =
+                leader.map_or(0, |slot| time_needed(view.cx, view.replicas[slot].throughput.target(&view.cx.targets)));
+            let is_late = view.cx.now.after(duration_of(needed)) >= next.expires;
             let has_room = !(is_blocked || (is_late && leader.is_some()))
                 && slot.is_none_or(|slot| !has_used_share(view.cx, view.replicas, view.wal, slot));
             if !has_room && !is_late {

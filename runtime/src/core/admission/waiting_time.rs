@@ -101,7 +101,8 @@ impl WaitingTime {
         let is_overloaded = match window {
             Window::Group => {
                 let (throughput, now) = (&replica.throughput, Tick::of(cx.now));
-                let is_stuck = replica.work_in_flight(now).is_some_and(|(_, age)| age > cx.targets.latency);
+                let is_stuck = throughput.has_timed_out()
+                    || replica.work_in_flight(now).is_some_and(|(_, age)| age > cx.targets.latency);
                 throughput.is_overloaded() && (is_stuck || throughput.current(now, &cx.targets).is_some())
             }
             Window::Core => cx.now < self.overloaded_until,
@@ -164,13 +165,18 @@ fn reject_late(
     wait: impl Fn(u64) -> u64,
 ) -> bool {
     let (group, now): (GroupId, _) = (replica.raft.group(), cx.now);
-    let needed = u64::from(target + cx.targets.timeout / 4);
+    let needed = u64::from(time_needed(cx, target));
     let why = overloaded(cx, replica);
     let late = backlog
         .remove_where(group, |deferred, ahead| u64::from(ticks_of(deferred.expires.since(now))) < needed + wait(ahead));
     let is_any = !late.is_empty();
     cx.outputs.extend(late.into_iter().map(|late| Answer::Propose(late.reply, Err(ProposeError::NotProposed(why)))));
     is_any
+}
+
+/// The ticks that a proposal must have left when it is appended.
+pub(super) const fn time_needed(cx: &Context, target: u32) -> u32 {
+    target + cx.targets.timeout / 4
 }
 
 /// Suggests retrying when about half of the work in flight is complete, so that retries arrive before the queue runs empty.

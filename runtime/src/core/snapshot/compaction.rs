@@ -83,14 +83,15 @@ impl Snapshots {
             self.expire_entries(view);
         }
         self.sweep_floors(&mut view.narrow());
-        if self.saving.is_empty() && self.compactions.is_empty() && self.requests.is_empty() {
+        self.serve_requests(view);
+        if self.saving.is_empty() && self.compactions.is_empty() {
             return;
         }
         // Saving a snapshot must keep up with the entries, or the logs would grow faster than they are compacted.
         let mut budget = TURN_BYTES_MAX.max(view.wal.batch_bytes_of(Share::Entries));
         let mut frees_slots =
             self.save_snapshots(view, &mut budget) || self.saving.len() < view.cx.config.snapshots_max;
-        // Requests go before automatic compactions, which could otherwise take every free slot for as long as the load lasts.
+        // Requests get the freed slots first. Automatic compactions would otherwise take all of them for as long as the load lasts.
         self.serve_requests(view);
         for _ in 0..self.compactions.len().min(COMPACTIONS_MAX as usize) {
             // With many groups, more logs become due per turn than there are slots for their small snapshots.
