@@ -46,12 +46,14 @@ impl Core {
         self.host.watch.respond_to_status_requests(&mut self.host.cx);
         self.admission.serve_backlog(&mut self.host.admission_view());
         self.host.log.note_progress(&self.host.cx);
-        // A shutdown must not wait for other leaders to stop sending entries.
-        if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) && !self.is_flushing {
-            self.run_steps_that_record();
-            self.admission.serve_blocked(&mut self.host.admission_view());
-            self.snapshots.send_snapshots(&mut self.host.sending_view());
-            self.host.log.evict(&self.host.cx, &mut self.host.replicas);
+        if matches!(self.host.cx.phase, Phase::Running | Phase::Stopping) {
+            // A shutdown must not wait for other leaders to stop sending entries.
+            if !self.is_flushing {
+                self.run_steps_that_record();
+                self.admission.serve_blocked(&mut self.host.admission_view());
+                self.snapshots.send_snapshots(&mut self.host.sending_view());
+                self.host.log.evict(&self.host.cx, &mut self.host.replicas);
+            }
             self.host.liveness().respond_to_requests();
         }
         if self.host.links.unresolved.has_new() {
