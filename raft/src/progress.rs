@@ -119,6 +119,12 @@ impl Progress {
         if self.marks & BULK != 0 { Channel::Bulk } else { Channel::Express }
     }
 
+    /// Whether the last append was sent over the bulk channel.
+    #[inline(always)]
+    pub(crate) const fn uses_bulk(&self) -> bool {
+        self.marks & BULK != 0
+    }
+
     #[inline(always)]
     pub(crate) fn set_channel(&mut self, channel: Channel) {
         self.mark(BULK, channel == Channel::Bulk);

@@ -170,6 +170,9 @@ impl Steady<'_> {
             // The separate call for a single entry lets the compiler remove the loops from `send`.
             let (last, bytes, is_sent) = if let Some(only) = log.newest().filter(|_| first == end) {
                 (end, only.cost(), send(&peer.offer(to, only.cost()), &append((slice::from_ref(only), &[]))))
+            } else if peer.uses_bulk() {
+                // This append probably needs the bulk channel too, so the general code would measure it again.
+                return false;
             } else {
                 let (last, bytes) = log.prefix(first, end, settings.append_bytes_max);
                 (last, bytes, send(&peer.offer(to, bytes), &append(log.slice(first, last))))

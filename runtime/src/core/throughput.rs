@@ -156,6 +156,25 @@ impl GroupThroughput {
         (self.window > 0 && is_recent()).then_some((self.window, self.speed))
     }
 
+    /// Whether the group was fast when it was last measured, and its window has at least `units` units.
+    #[inline(always)]
+    pub(super) fn is_fast_with(&self, units: u32) -> bool {
+        self.speed == Speed::Fast && units <= self.window
+    }
+
+    /// A cheaper form of [`note`](GroupThroughput::note) for a group that stays fast. Returns false if `note` must follow.
+    #[inline(always)]
+    pub(super) fn note_still_fast(&mut self, now: Tick, targets: &Targets, sample: Sample) -> bool {
+        let window = self.window.max(sample.queued.saturating_mul(2));
+        let is_still_fast = self.speed == Speed::Fast
+            && sample.latency < targets.latency / FAST_SHARE
+            && u64::from(window) * u64::from(sample.latency) <= u64::from(sample.queued) * u64::from(targets.latency);
+        if is_still_fast {
+            (self.window, self.measured_at, self.marks) = (window, now, 0);
+        }
+        is_still_fast
+    }
+
     #[inline(always)]
     pub(super) const fn is_overloaded(&self) -> bool {
         self.marks & OVERLOADED != 0

@@ -76,10 +76,11 @@ impl Admission {
         if !self.has_capacity_for(cx, replicas, slot) {
             return Err(NotProposed::Overloaded(cx.overload(Limit::Proposals)));
         }
+        let units = units_of(bytes);
         let waits = held
             || has_used_share(cx, replicas, wal, slot)
             || self.backlog.of(group) > 0
-            || exceeded_window(cx, replicas, slot, units_of(bytes)).is_some();
+            || (!joins_fast_turn(&replicas[slot], units) && exceeded_window(cx, replicas, slot, units).is_some());
         if waits {
             self.check_waiting(cx, replicas, slot, bytes, held)?;
         }
@@ -195,6 +196,13 @@ impl Admission {
         }
         true
     }
+}
+
+/// Whether a fast group has already passed its windows in this turn. Checking only the first proposal is cheaper, and lets the group
+/// exceed its window by at most the window's size.
+#[inline(always)]
+fn joins_fast_turn(replica: &Replica, units: u32) -> bool {
+    replica.share_used > 0 && replica.throughput.is_fast_with(u32::from(replica.share_used) + units)
 }
 
 fn has_used_share(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> bool {

@@ -60,16 +60,27 @@ impl Replica {
         expires: Instant,
         reply: Reply<Result<Applied, ProposeError>>,
     ) {
-        while let Some(lost) = self.pending.pop_back_if(|back| back.position.index >= position.index) {
-            cx.answer(Answer::Propose(lost.reply, Err(ProposeError::Unknown(Unknown::LeaderChanged))));
-        }
-        let (oldest, start) = self.units_range().unwrap_or_else(|| {
-            // This returns to the start of the buffer, which is the part that `prefetch_parts` loads.
-            self.pending.clear();
-            (0, 0)
-        });
+        let start = loop {
+            match self.pending.back() {
+                Some(back) if back.position.index < position.index => break back.work.end,
+                Some(_) => self.fail_newest(cx),
+                None => {
+                    // This returns to the start of the buffer, which is the part that `prefetch_parts` loads.
+                    self.pending.clear();
+                    break 0;
+                }
+            }
+        };
+        let oldest = self.pending.front().map_or(0, |front| front.work.start);
         let work = Work { start, end: start.wrapping_add(units), oldest, appended_at: Tick::of(cx.now) };
         self.pending.push_back(Pending { position, expires, reply, work });
+    }
+
+    #[cold]
+    fn fail_newest(&mut self, cx: &mut Context) {
+        if let Some(lost) = self.pending.pop_back() {
+            cx.answer(Answer::Propose(lost.reply, Err(ProposeError::Unknown(Unknown::LeaderChanged))));
+        }
     }
 
     /// The number of waiting proposals.
@@ -111,13 +122,20 @@ impl Replica {
             queued: newest.end.wrapping_sub(newest.oldest),
             was_first: newest.start == newest.oldest,
         };
+        if !self.throughput.note_still_fast(now, &cx.targets, sample) {
+            self.adjust_window(cx, now, sample);
+        }
+        cx.throughput.note(&cx.targets, newest.end.wrapping_sub(start), sample);
+        cx.note_response_time(expires);
+    }
+
+    #[inline(never)]
+    fn adjust_window(&mut self, cx: &Context, now: Tick, sample: Sample) {
         let uncommitted = || self.raft.last().index.0 - self.raft.commit().0;
         let waits_for_engine = self.engine.is_some() && uncommitted() * 2 <= self.pending.len() as u64;
         let (average, base_max) = (cx.throughput.average_window(), cx.throughput.base_max());
         let bounds = Bounds { initial: self.initial_window(), average, waits_for_engine, base_max };
         self.throughput.note(now, &cx.targets, sample, bounds);
-        cx.throughput.note(&cx.targets, newest.end.wrapping_sub(start), sample);
-        cx.note_response_time(expires);
     }
 
     #[inline(always)]
