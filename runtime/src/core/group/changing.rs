@@ -57,9 +57,12 @@ impl Changing<'_> {
 
     #[inline(always)]
     fn count_proposals(&mut self) {
-        if self.replica.proposals() != self.replica.proposals_counted as usize {
-            recount(self.proposals, self.replica.proposals(), &mut self.replica.proposals_counted);
-            self.first_proposals.recount(self.replica.first_units(), &mut self.replica.first_units_counted);
+        let (count, before) = (self.replica.proposals(), self.replica.proposals_counted as usize);
+        if count != before {
+            recount(self.proposals, count, &mut self.replica.proposals_counted);
+            if before == 0 || count < before {
+                self.first_proposals.recount(self.replica.first_units(), &mut self.replica.first_units_counted);
+            }
         }
     }
 
