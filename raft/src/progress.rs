@@ -116,7 +116,7 @@ impl Progress {
 
     #[inline(always)]
     const fn last_channel(&self) -> Channel {
-        if self.marks & BULK != 0 { Channel::Bulk } else { Channel::Express }
+        if self.uses_bulk() { Channel::Bulk } else { Channel::Express }
     }
 
     /// Whether the last append was sent over the bulk channel.

@@ -13,6 +13,8 @@ pub(super) const UNIT_BYTES: usize = 256;
 const TICK_BITS: u32 = 12;
 /// A proposal is fast if it takes less than one in this many parts of the target latency.
 const FAST_SHARE: u32 = 16;
+/// A group stores the latency of a single proposal in steps of 2 to this power of ticks, so that it fits into 16 bits.
+const BASE_BITS: u32 = 8;
 
 /// The work that a proposal of `bytes` bytes causes.
 #[inline(always)]
@@ -114,7 +116,7 @@ pub(super) struct GroupThroughput {
     /// The units, or zero if nothing has been measured.
     window: u32,
     measured_at: Tick,
-    /// The latency of a single proposal, in steps of 256 ticks.
+    /// The latency of a single proposal. See [`BASE_BITS`].
     base: u16,
     speed: Speed,
     /// [`OVERLOADED`] and [`WAITS_FOR_ENGINE`]. They share one byte, because every replica stores them.
@@ -142,11 +144,13 @@ impl GroupThroughput {
     pub(super) fn target(&self, targets: &Targets) -> u32 {
         // An engine applies entries in batches, and has up to two of them in flight. Proposals that wait for the engine do not delay
         // a leadership transfer, so the group gets twice the target latency.
-        targets.above((u32::from(self.base) << 8).max(if self.marks & WAITS_FOR_ENGINE != 0 {
-            targets.latency
-        } else {
-            0
-        }))
+        let engine_latency = if self.marks & WAITS_FOR_ENGINE != 0 { targets.latency } else { 0 };
+        targets.above(self.base_ticks().max(engine_latency))
+    }
+
+    #[inline(always)]
+    fn base_ticks(&self) -> u32 {
+        u32::from(self.base) << BASE_BITS
     }
 
     /// Returns the window and the speed, unless the group has completed nothing for so long that they mean little.
@@ -189,7 +193,7 @@ impl GroupThroughput {
         self.speed == Speed::TimedOut
     }
 
-    /// Adjusts the window. It at most doubles per round trip, because other groups may be growing too.
+    /// Adjusts the window. Beyond the initial window, it at most doubles per round trip, because other groups may be growing too.
     #[inline(always)]
     pub(super) fn note(
         &mut self,
@@ -203,20 +207,19 @@ impl GroupThroughput {
         let is_overloaded = self.is_overloaded() && is_busy && self.current(now, targets).is_some();
         self.marks = if is_overloaded { OVERLOADED } else { 0 } | if waits_for_engine { WAITS_FOR_ENGINE } else { 0 };
         // Rounding up lets a second proposal join a single slow one.
-        let base = u16::try_from((sample.latency >> 8) + 1).unwrap_or(u16::MAX);
-        let base_max = if sample.was_first { u16::try_from(base_max >> 8).unwrap_or(u16::MAX) } else { 0 };
+        let base = u16::try_from((sample.latency >> BASE_BITS) + 1).unwrap_or(u16::MAX);
+        let base_max = if sample.was_first { u16::try_from(base_max >> BASE_BITS).unwrap_or(u16::MAX) } else { 0 };
         self.base = base.min(self.base.max(base_max));
         let target = self.target(targets);
         // The increase can double the latency, so it is not applied if even a single proposal is slow.
-        let increase =
-            if is_fast || u32::from(self.base) << 9 > targets.latency { 0 } else { sample.increase(average) };
+        let increase = if is_fast || self.base_ticks() * 2 > targets.latency { 0 } else { sample.increase(average) };
         let measured = u64::from(sample.queued) * u64::from(target) / u64::from(sample.latency.max(1)) + increase;
         let grown = self.window.max(sample.queued.saturating_mul(2)).max(if is_fast { 0 } else { initial });
         (self.window, self.measured_at) = (grown.min(u32::try_from(measured).unwrap_or(u32::MAX)).max(1), now);
         self.speed = match sample.latency {
             _ if is_fast => Speed::Fast,
             // Only time in a queue says something about the rate.
-            latency if latency < (target / 2).max(u32::from(self.base) * 320) => Speed::Moderate,
+            latency if latency < (target / 2).max(self.base_ticks() / 4 * 5) => Speed::Moderate,
             _ => Speed::Slow,
         };
     }

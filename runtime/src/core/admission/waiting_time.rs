@@ -83,11 +83,12 @@ fn fits_initial_window(cx: &Context, replicas: &ReplicaTable, replica: &Replica,
 #[inline(never)]
 fn fits_busy_core(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now: Tick, units: u32) -> bool {
     let (groups, window) = (replicas.first_proposals.count as u64, cx.throughput.window());
-    // Otherwise a group's own proposal counts too. A group that is never idle would keep the window for itself.
+    // The only busy group is limited by its own window.
     if groups == 1 && replica.proposals() > 0 {
         return true;
     }
-    // In a fair queue, no other group is served for longer than this proposal needs.
+    // In a fair queue, no other group is served for longer than this proposal needs. The group's own proposal counts too, or a group
+    // that is never idle would keep the core's window for itself.
     let ahead = replicas.first_proposals.units.min(groups * u64::from(units));
     let is_untested = !cx.throughput.is_slow() && ahead < CORE_WINDOW_MIN && groups < BUSY_GROUPS_MIN + window;
     let is_exempt = |(window, speed)| speed == Speed::Fast && units <= replica.initial_window().max(window);
