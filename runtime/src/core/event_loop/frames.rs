@@ -16,7 +16,7 @@ use crate::wire::{
     SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
 use bytes::Bytes;
-use raftyard_raft::{Body, Entry, Instant, Member, Message, NodeId, Sender};
+use raftyard_raft::{Body, Entry, Instant, Member, Message, NodeId, Raft, Sender};
 
 impl Core {
     /// Handles the bytes that the driver has appended to a frame, if it had borrowed one, and then `bytes`.
@@ -333,9 +333,8 @@ impl Core {
         {
             return;
         }
-        if leads_to_vote(&message.body)
-            && self.host.log.is_out_of_space_for(self.host.replicas[slot].raft.next_to_persist())
-        {
+        let raft = &self.host.replicas[slot].raft;
+        if leads_to_vote(&message.body, raft) && self.host.log.is_out_of_space_for(raft.next_to_persist()) {
             // The vote could not become durable, so the election would only raise the term and depose a later leader.
             return;
         }
@@ -361,10 +360,11 @@ impl Core {
 }
 
 /// Whether a message can start an election that needs the receiver's vote, either for itself or for the sender.
-const fn leads_to_vote(body: &Body<'_>) -> bool {
+fn leads_to_vote(body: &Body<'_>, receiver: &Raft) -> bool {
     match body {
-        // A pre-vote request with an empty log may be a query about the sender's membership.
-        Body::PreVote { last, .. } => last.index.0 > 0,
+        // A pre-vote request with an empty log may be a query about the sender's membership. Only a receiver with an empty
+        // log can grant it, and such a receiver knows of no removal to report.
+        Body::PreVote { last, .. } => last.index.0 > 0 || receiver.last().index.0 == 0,
         Body::PreVoteAnswer { granted } => *granted,
         Body::TimeoutNow { .. } => true,
         _ => false,

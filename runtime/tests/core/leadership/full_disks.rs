@@ -267,6 +267,22 @@ fn a_replica_that_cannot_record_a_vote_causes_no_new_terms() {
 }
 
 #[test]
+fn a_replica_that_cannot_record_a_vote_causes_no_new_terms_in_a_new_group() {
+    let mut fixture = Fixture::new(3, 0);
+    fixture.cluster.kill(ONE);
+    fixture.cluster.isolate(TWO);
+    fixture.group = groups_on_core(0, 3)[2];
+    fixture.create(fixture.group, &[1, 2, 3]);
+    fixture.cluster.advance(TIMEOUT);
+    fixture.fill(TWO);
+    fixture.cluster.network.isolated.clear();
+    fixture.cluster.advance(20 * TIMEOUT);
+    assert_eq!(fixture.cluster.raft(THREE, fixture.group).map(|raft| raft.term().0), Some(0));
+    fixture.free(TWO);
+    fixture.assert_writes_resume();
+}
+
+#[test]
 fn a_repeated_write_that_hangs_is_reported_as_pending() {
     let mut fixture = Fixture::new(3, 0);
     fixture.cluster.kill(THREE);
