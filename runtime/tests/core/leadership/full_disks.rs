@@ -217,6 +217,21 @@ fn a_full_leader_keeps_serving_reads_if_the_returned_peer_is_full_too() {
 }
 
 #[test]
+fn a_full_leader_keeps_serving_reads_if_a_peer_can_write_only_on_its_other_core() {
+    for has_failed in [false, true] {
+        let mut fixture = Fixture::new(3, 1);
+        match has_failed {
+            true => fixture.cluster.fail_disk(fixture.addr(THREE)),
+            false => fixture.cluster.stalled_disk = Some(fixture.addr(THREE)),
+        }
+        assert_eq!(write_commands(&mut fixture.cluster, fixture.group, 5), 5);
+        fixture.cluster.advance(3 * TIMEOUT);
+        fixture.fill(ONE);
+        fixture.assert_node_one_serves_reads();
+    }
+}
+
+#[test]
 fn acknowledgements_of_a_peer_count_only_once_its_restart_is_recorded() {
     let mut fixture = Fixture::new(3, 0);
     let (group, before) = (fixture.group, fixture.cluster.last_index(ONE, fixture.group));

@@ -72,15 +72,18 @@ impl Replicas {
         nodes
     }
 
-    /// The other members of a group that are up and have disk space, even if they lag or need a snapshot. For a member that is
-    /// not in contact with this leader, the reports of the remaining members decide.
+    /// The other members of a group that are up and have disk space, even if they lag or need a snapshot. For a member whose
+    /// node is not in contact with this leader, the reports of the remaining members decide.
     pub(in crate::core) fn writable_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<PeerStatus> {
         let session =
             |peer: &PeerStatus| self.session_for(links, peer.node, slot).filter(|session| is_heard(cx, session));
         let mut peers = self.peers_of(cx, links, slot);
         let reporters: Vec<_> = peers.iter().filter_map(session).filter(|_| !planted(Bug::FullLeaderStays)).collect();
+        let is_in_contact = |node| self.sessions().iter().any(|session| session.node == node && is_heard(cx, session));
         peers.retain(|peer| match session(peer) {
             Some(session) => peer.down_for.is_none() && session.drain_level(cx.now) < DrainLevel::DiskFull,
+            // Only the member's core is silent, so its log has failed or is stalled. A report may refer to another core.
+            None if is_in_contact(peer.node) => false,
             None => reporters.iter().any(|reporter| reporter.reports_writer(cx.now, peer.node)),
         });
         peers
