@@ -1,6 +1,6 @@
 //! A node that cannot write must not keep its peers from committing. While no majority can write, it keeps serving reads.
 
-use crate::harness::{CoreAddr, SimCluster, group_configs, groups_on_core, write_commands};
+use crate::harness::{CoreAddr, SimCluster, change_members, group_configs, groups_on_core, write_commands};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, MemberChange, NodeId, ReplicaId, Role};
 use raftyard_runtime::core::port::{CoreId, Notice};
@@ -318,4 +318,88 @@ fn a_repeated_write_that_hangs_is_reported_as_pending() {
     fixture.cluster.advance(TIMEOUT);
     let disk = fixture.disk_health(ONE);
     assert_eq!((disk.full, disk.pending_for), (false, Duration::ZERO));
+}
+
+/// Node 2 is a witness without the entries that node 3 needs. A snapshot takes three election timeouts.
+fn with_voter_that_needs_a_snapshot() -> Fixture {
+    let cluster = SimCluster::with_config(3, |config| (config.start, config.retain_entries) = (config.boot, 100));
+    let mut fixture = Fixture { cluster, core: CoreId(0), group: groups_on_core(0, 1)[0] };
+    fixture.cluster.echo.settings().snapshot_bytes = 6_000;
+    fixture.create(fixture.group, &[1, 2, 3]);
+    fixture.cluster.advance(3 * TIMEOUT);
+    fixture.cluster.kill(THREE);
+    assert!(write_commands(&mut fixture.cluster, fixture.group, 400) > 390);
+    fixture.cluster.advance(TIMEOUT);
+    let mut options = GroupOptions::default();
+    options.witness = true;
+    fixture.cluster.kill(TWO);
+    fixture.cluster.options.insert(TWO, options);
+    fixture.cluster.start(TWO);
+    fixture.cluster.advance(5 * TIMEOUT);
+    assert_eq!(fixture.leader(), Some(ONE));
+    assert!(fixture.cluster.raft(TWO, fixture.group).expect("the witness runs").base().position.index.0 > 100);
+    fixture.cluster.echo.settings().snapshot_bytes_per_ms = 10;
+    fixture
+}
+
+#[test]
+fn two_full_voters_of_five_do_not_block_the_other_three() {
+    let mut fixture = Fixture::new(5, 1);
+    fixture.cluster.kill(NodeId(5));
+    fixture.fill(TWO);
+    fixture.fill(ONE);
+    fixture.assert_node_one_serves_reads();
+    fixture.cluster.start(NodeId(5));
+    fixture.assert_writes_resume();
+}
+
+#[test]
+fn a_full_follower_of_a_restarted_leader_counts_again_when_it_has_space() {
+    for core in [0, 1] {
+        let mut fixture = Fixture::new(3, core);
+        fixture.fill(TWO);
+        fixture.cluster.kill(ONE);
+        fixture.cluster.advance(5 * TIMEOUT);
+        fixture.cluster.start(ONE);
+        fixture.assert_writes_resume();
+        fixture.cluster.kill(THREE);
+        fixture.cluster.advance(5 * TIMEOUT);
+        fixture.free(TWO);
+        fixture.assert_writes_resume();
+    }
+}
+
+#[test]
+fn a_full_leader_does_not_count_a_learner_towards_the_majority() {
+    let mut fixture = Fixture::new(4, 0);
+    let changes = vec![MemberChange::Demote(ReplicaId(4))];
+    change_members(&mut fixture.cluster, ONE, fixture.group, changes).expect("the change commits");
+    fixture.cluster.kill(THREE);
+    fixture.fill(ONE);
+    fixture.assert_node_one_serves_reads();
+    fixture.cluster.start(THREE);
+    fixture.assert_writes_resume();
+}
+
+/// Leaves node 1 without space for another segment. Its active segment still takes small records.
+fn fill_except_active_segment(fixture: &mut Fixture) {
+    let filler = groups_on_core(0, 2)[1];
+    fixture.create(filler, &[1]);
+    fixture.cluster.advance(TIMEOUT);
+    fixture.cluster.disk((ONE, fixture.core)).set_capacity(0);
+    let is_full = (0..5_000).any(|_| {
+        let data = Bytes::from_static(&[7; 4_000]);
+        drop(fixture.cluster.request((ONE, fixture.core), |reply| Request::Propose { group: filler, data, reply }));
+        fixture.disk_health(ONE).full
+    });
+    assert!(is_full);
+}
+
+#[test]
+fn a_full_leader_that_is_elected_again_allows_more_time_for_a_snapshot() {
+    let mut fixture = with_voter_that_needs_a_snapshot();
+    fill_except_active_segment(&mut fixture);
+    fixture.cluster.start(THREE);
+    fixture.cluster.advance(60 * TIMEOUT);
+    fixture.assert_writes_resume();
 }
