@@ -4,6 +4,7 @@ use super::cluster::{CoreAddr, SimCluster};
 use super::scripted_peer::{DialResponse, ScriptedPeer};
 use raftyard_raft::NodeId;
 use raftyard_runtime::core::port::{CoreId, Input, LinkId};
+use raftyard_runtime::wire::{Frame, FrameKind, Hello, Purpose};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One end of a connection.
@@ -29,6 +30,12 @@ pub(crate) struct Network {
     pub(crate) blocked_dial: Option<(NodeId, NodeId)>,
     /// Nodes that can neither dial nor be dialled.
     pub(crate) isolated: BTreeSet<NodeId>,
+    /// The purpose of each dialled connection that has sent its handshake.
+    purposes: BTreeMap<Endpoint, Purpose>,
+    /// The connections with this purpose from the first node to the second node complete no send after their handshake. Their
+    /// buffers collect in `unsent`.
+    pub(crate) saturated: Option<(NodeId, NodeId, Purpose)>,
+    unsent: Vec<(Endpoint, Vec<u8>)>,
 }
 
 impl Network {
@@ -40,6 +47,11 @@ impl Network {
     pub(super) fn remove_connections_of(&mut self, node: NodeId) -> Vec<(Endpoint, Endpoint)> {
         self.connections.retain(|_, (remote, _)| remote.0 != node);
         self.connections.extract_if(.., |(local, _), _| local.0 == node).collect()
+    }
+
+    /// Whether a send is waiting on a [saturated](Network::saturated) connection.
+    pub(crate) fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
     }
 
     fn next_accepted_link(&mut self) -> LinkId {
@@ -79,6 +91,14 @@ impl SimCluster {
         }
     }
 
+    /// Clears [`Network::saturated`], and completes the sends that have waited.
+    pub(crate) fn end_saturation(&mut self) {
+        self.network.saturated = None;
+        for (local, buffer) in std::mem::take(&mut self.network.unsent) {
+            self.transmit(local, buffer);
+        }
+    }
+
     /// Makes a core accept a connection.
     pub(super) fn accept(&mut self, addr: CoreAddr) -> LinkId {
         let link = self.network.next_accepted_link();
@@ -105,6 +125,13 @@ impl SimCluster {
             return peer.received.push(buffer);
         }
         let Some(&(to, remote_link)) = self.network.connections.get(&local) else { return };
+        if let Some(hello) = read_hello(&buffer) {
+            self.network.purposes.insert(local, hello.purpose);
+        } else if let Some(&purpose) = self.network.purposes.get(&local)
+            && self.network.saturated == Some((from.0, to.0, purpose))
+        {
+            return self.network.unsent.push((local, buffer));
+        }
         *self.network.buffers_sent.entry(local).or_default() += 1;
         let shared = self.cores.get_mut(&from).expect("the sender is running").take_shared(link);
         let sent = shared.slices(&buffer).collect::<Vec<_>>().concat();
@@ -129,4 +156,12 @@ impl SimCluster {
             self.input(addr, Input::LinkDown(link));
         }
     }
+}
+
+/// Returns the handshake that a buffer starts with, if any.
+fn read_hello(buffer: &[u8]) -> Option<Hello> {
+    // Checking the kind first avoids a checksum over every buffer.
+    let buffer = (buffer.get(5) == Some(&(FrameKind::Hello as u8))).then_some(buffer)?;
+    let (frame, _) = Frame::parse(buffer, buffer.len()).ok()??;
+    Hello::read(frame.body).ok()
 }

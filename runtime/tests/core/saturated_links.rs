@@ -1,0 +1,106 @@
+//! Consistency checks and calls between nodes while one of their connections is saturated.
+
+use crate::harness::{SimCluster, config, group_configs, groups_on_core};
+use bytes::Bytes;
+use raftyard_raft::{GroupId, NodeId};
+use raftyard_runtime::call::{CallError, ForwardError, NotHandled, Target};
+use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport, VerifyError};
+use raftyard_runtime::core::port::CoreId;
+use raftyard_runtime::request::Request;
+use raftyard_runtime::wire::Purpose;
+use std::time::Duration;
+
+const LEADER: NodeId = NodeId(1);
+const FOLLOWER: NodeId = NodeId(2);
+const CORE: CoreId = CoreId(0);
+/// The purpose with which a bulk connection is dialled.
+const BULK: Purpose = Purpose::Snapshots;
+/// This is too large for the window of a message connection.
+const LARGE: Bytes = Bytes::from_static(&[7; 64 << 10]);
+const STEP: Duration = Duration::from_millis(2);
+
+type PendingCheck = oneshot::Receiver<Result<ConsistencyReport, VerifyError>>;
+
+/// Returns three nodes and two groups. `LEADER` leads both groups, and has bulk connections to its followers.
+fn cluster_with_bulk_connections() -> (SimCluster, [GroupId; 2]) {
+    let mut cluster = SimCluster::with_config(3, |config| {
+        (config.entry_bytes_max, config.raft.uncommitted_bytes_max) = (LARGE.len(), 16 * LARGE.len());
+    });
+    let groups = groups_on_core(CORE.0, 2);
+    for node in cluster.nodes() {
+        let configs = group_configs(groups.iter().map(|group| group.0), &[1, 2, 3]);
+        drop(cluster.request((node, CORE), |reply| Request::CreateGroups { configs, reply }));
+    }
+    cluster.advance(Duration::from_millis(500));
+    write_large(&mut cluster, groups[0]);
+    (cluster, [groups[0], groups[1]])
+}
+
+#[track_caller]
+fn write_large(cluster: &mut SimCluster, group: GroupId) {
+    let response = cluster.request((LEADER, CORE), |reply| Request::Propose { group, data: LARGE, reply });
+    cluster.advance(STEP);
+    assert!(matches!(response.try_recv(), Ok(Ok(_))));
+}
+
+fn verify(cluster: &mut SimCluster, group: GroupId) -> PendingCheck {
+    let timeout = Duration::from_secs(1);
+    let check = cluster.request((LEADER, CORE), |reply| Request::Verify { group, timeout, reply });
+    cluster.advance(STEP);
+    check
+}
+
+/// The harness's state machines have no checksums. A replica reports that only once it has stopped at the requested index.
+#[track_caller]
+fn assert_all_replicas_were_checked(check: &PendingCheck) {
+    let report = check.try_recv().expect("the check has completed").expect("the leader has started the check");
+    let outcomes: Vec<_> = report.replicas.iter().map(|replica| replica.outcome).collect();
+    assert_eq!(outcomes, [ChecksumOutcome::NotOffered; 3]);
+}
+
+#[test]
+fn checksum_request_does_not_wait_for_a_saturated_bulk_connection() {
+    let (mut cluster, [busy, quiet]) = cluster_with_bulk_connections();
+    cluster.network.saturated = Some((LEADER, FOLLOWER, BULK));
+    (0..4).for_each(|_| write_large(&mut cluster, busy));
+    assert!(cluster.network.has_unsent());
+    assert_all_replicas_were_checked(&verify(&mut cluster, quiet));
+}
+
+#[test]
+fn appends_on_the_bulk_connection_do_not_overtake_a_checksum_request() {
+    let (mut cluster, [group, _]) = cluster_with_bulk_connections();
+    cluster.network.saturated = Some((LEADER, FOLLOWER, Purpose::Messages));
+    let check = verify(&mut cluster, group);
+    (0..2).for_each(|_| write_large(&mut cluster, group));
+    assert_eq!(cluster.last_index(FOLLOWER, group), cluster.last_index(LEADER, group));
+    cluster.end_saturation();
+    cluster.advance(STEP);
+    assert_all_replicas_were_checked(&check);
+}
+
+#[test]
+fn requests_that_wait_for_a_saturated_link_are_rejected_well_before_their_timeout() {
+    let (mut cluster, [group, _]) = cluster_with_bulk_connections();
+    cluster.network.saturated = Some((FOLLOWER, LEADER, BULK));
+    let forward = |cluster: &mut SimCluster| {
+        let request = |reply| Request::forward_proposal(group, Target::Leader, LARGE, reply);
+        let response = cluster.request((FOLLOWER, CORE), request);
+        cluster.advance(STEP);
+        response
+    };
+    let _in_send_buffers = [(); 4].map(|()| forward(&mut cluster));
+    let proposal = forward(&mut cluster);
+    let call = cluster.request((FOLLOWER, CORE), |reply| Request::call(LEADER, LARGE, None, reply));
+
+    let timeout = config().proposal_timeout;
+    cluster.advance(timeout / 10);
+    assert!(proposal.try_recv().is_err(), "a short burst is absorbed");
+    cluster.advance(timeout / 5);
+    let result = proposal.try_recv();
+    assert!(matches!(result, Ok(Err(ForwardError::NotHandled(NotHandled::QueueFull { .. })))), "{result:?}");
+    assert!(call.try_recv().is_err(), "a call may wait for longer, because it does not wait again at a leader");
+    cluster.advance(timeout / 4);
+    let result = call.try_recv();
+    assert!(matches!(result, Ok(Err(CallError::NotHandled(NotHandled::QueueFull { .. })))), "{result:?}");
+}
