@@ -187,7 +187,12 @@ impl Progress {
     pub(crate) fn take_catching_up(&mut self) -> bool {
         let moved = self.marks & MOVED != 0;
         self.marks &= !MOVED;
-        moved || (self.mode == Mode::Snapshot && self.marks & FAILED == 0)
+        moved || self.is_receiving_snapshot()
+    }
+
+    /// Whether a snapshot is in flight, and no snapshot has failed since the peer last made progress.
+    pub(crate) fn is_receiving_snapshot(&self) -> bool {
+        self.mode == Mode::Snapshot && self.marks & FAILED == 0
     }
 
     pub(crate) const fn is_promotion_held(&self) -> bool {

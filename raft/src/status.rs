@@ -50,6 +50,15 @@ impl Raft {
         })
     }
 
+    /// Returns whether this leader is sending a snapshot to `replica`, and no snapshot has failed since that replica last made
+    /// progress.
+    #[must_use]
+    pub fn is_sending_snapshot_to(&self, replica: ReplicaId) -> bool {
+        let State::Leader(leadership) = &self.state else { return false };
+        let slot = self.configuration.member_index(replica);
+        slot.and_then(|slot| leadership.at(self.slot.map(usize::from), slot)).is_some_and(|peer| peer.is_receiving_snapshot())
+    }
+
     /// Returns the group id.
     #[must_use]
     pub fn group(&self) -> GroupId {

@@ -32,8 +32,6 @@ const VISITED_MAX: Slot = 4096;
 const RETRY_AFTER: u32 = 5;
 /// The number of election timeouts that the other members get to elect a leader. Their first attempt may fail.
 const ABSTAIN_FOR: u32 = 2;
-/// Maximum number of times that a leader with a full disk doubles the time that it allows for a snapshot.
-const DOUBLINGS_MAX: u32 = 12;
 
 #[derive(Debug, Default)]
 pub(in crate::core) struct Draining {
@@ -48,18 +46,8 @@ pub(in crate::core) struct Draining {
     failed: FxHashMap<(GroupId, NodeId), Instant>,
     /// For each follower that has lost its leader: the term, and when it started to abstain.
     leaderless: FxHashMap<Slot, (Term, Instant)>,
-    /// The groups whose peers could have committed without this core since its disk became full. At most one per slot.
-    replaceable: FxHashMap<Slot, Replaceable>,
-}
-
-/// Tracks when a leader with a full disk steps down.
-#[derive(Debug)]
-struct Replaceable {
-    group: GroupId,
-    /// The leader's term, and since when its peers have been able to take over in that term.
-    since: Option<(Term, Instant)>,
-    /// How often the replica has stepped down.
-    step_downs: u32,
+    /// For each leader whose peers could commit without this core: its group and term, and since when that has been possible.
+    replaceable: FxHashMap<Slot, (GroupId, Term, Instant)>,
 }
 
 impl Draining {
@@ -183,23 +171,17 @@ impl Draining {
                 && !hosted.knows_as_witness(peer.replica)
                 && view.replicas.lagging.state(slot, peer.replica) != ApplyState::Stalled
         });
-        if heirs.is_empty() {
-            self.replaceable.entry(slot).and_modify(|known| known.since = None);
+        // Stepping down would abort a snapshot. If no witness has the entries, only this replica can send that snapshot, and it
+        // cannot be elected again without space for a vote.
+        if heirs.iter().all(|peer| hosted.raft.is_sending_snapshot_to(peer.replica)) {
+            self.replaceable.remove(&slot);
             return false;
         }
-        let fresh = || Replaceable { group, since: None, step_downs: 0 };
-        let known = self.replaceable.entry(slot).or_insert_with(fresh);
-        if known.group != group {
-            *known = fresh();
+        let known = self.replaceable.entry(slot).or_insert((group, term, now));
+        if (known.0, known.1) != (group, term) {
+            *known = (group, term, now);
         }
-        let since = known.since.filter(|(of, _)| *of == term).map_or(now, |(_, since)| since);
-        known.since = Some((term, since));
-        // A witness may have the entries that spare a voter its snapshot. If not, only this replica can send the snapshot. It
-        // therefore allows more time whenever it is elected again, because stepping down aborts the snapshot.
-        let doublings = if heirs.iter().all(|peer| peer.pending) { known.step_downs.min(DOUBLINGS_MAX) } else { 0 };
-        let is_overdue = now.since(since) >= view.cx.settings.election_timeout_max * (1 << doublings);
-        known.step_downs = known.step_downs.saturating_add(u32::from(is_overdue));
-        is_overdue && !planted(Bug::FullLeaderStays)
+        now.since(known.2) >= view.cx.settings.election_timeout_max && !planted(Bug::FullLeaderStays)
     }
 
     /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of

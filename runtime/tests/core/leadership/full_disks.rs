@@ -343,6 +343,15 @@ fn with_voter_that_needs_a_snapshot() -> Fixture {
 }
 
 #[test]
+fn a_leader_that_cannot_be_elected_again_completes_the_snapshot_that_its_successor_needs() {
+    let mut fixture = with_voter_that_needs_a_snapshot();
+    fixture.fill(ONE);
+    fixture.cluster.start(THREE);
+    fixture.cluster.advance(60 * TIMEOUT);
+    fixture.assert_writes_resume();
+}
+
+#[test]
 fn two_full_voters_of_five_do_not_block_the_other_three() {
     let mut fixture = Fixture::new(5, 1);
     fixture.cluster.kill(NodeId(5));
@@ -396,7 +405,7 @@ fn fill_except_active_segment(fixture: &mut Fixture) {
 }
 
 #[test]
-fn a_full_leader_that_is_elected_again_allows_more_time_for_a_snapshot() {
+fn a_full_leader_with_space_for_small_records_completes_the_snapshot_that_its_successor_needs() {
     let mut fixture = with_voter_that_needs_a_snapshot();
     fill_except_active_segment(&mut fixture);
     fixture.cluster.start(THREE);
