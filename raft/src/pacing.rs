@@ -4,8 +4,8 @@
 //! then sends both again. A replica therefore remembers which channel carries the appends that are in flight to each peer. Nothing
 //! here affects safety, because the caller can only delay messages.
 
-use crate::raft::Raft;
-use crate::types::{Member, ReplicaId};
+use crate::raft::{Raft, State};
+use crate::types::{Member, NodeId, ReplicaId};
 
 /// One of two channels to a peer. Each channel should keep the order of its own messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,5 +47,21 @@ impl Raft {
     /// Ends a [pause](Pace::Pause) of the appends to `replica`. Returns whether they were paused.
     pub fn resume_appends(&mut self, replica: ReplicaId) -> bool {
         self.peer(replica).is_some_and(|peer| peer.set_paused(false))
+    }
+
+    /// Tells a leader to which nodes the bulk channel has recently delivered data. Call this before [`Raft::handle_deadline`].
+    ///
+    /// A leader that commits nothing for a long time steps down, because its appends may be lost although its heartbeats arrive. It
+    /// stays if a majority only waits for a channel that is slow.
+    pub fn note_bulk_deliveries(&mut self, has_delivered: impl Fn(NodeId) -> bool) {
+        let (own, commit) = (self.slot.map(usize::from), self.commit);
+        let State::Leader(leadership) = &mut self.state else { return };
+        let (mut acknowledged, mut waiting) = (0, 0);
+        for (slot, member) in self.configuration.members().iter().enumerate() {
+            let peer = leadership.at(own, slot);
+            acknowledged |= u32::from(peer.is_none_or(|peer| peer.matched > commit)) << slot;
+            waiting |= u32::from(peer.is_some_and(|peer| peer.waits_for_bulk() && has_delivered(member.node))) << slot;
+        }
+        leadership.committed |= waiting != 0 && self.configuration.is_quorum(acknowledged | waiting);
     }
 }

@@ -125,6 +125,11 @@ impl Progress {
         self.marks & BULK != 0
     }
 
+    /// Whether appends wait for the caller's bulk channel, or are in flight on it.
+    pub(crate) fn waits_for_bulk(&self) -> bool {
+        self.marks & PAUSED != 0 || self.uses_bulk() && self.in_flight().0 > 0
+    }
+
     #[inline(always)]
     pub(crate) fn set_channel(&mut self, channel: Channel) {
         self.mark(BULK, channel == Channel::Bulk);

@@ -56,7 +56,8 @@ impl Raft {
     pub fn is_sending_snapshot_to(&self, replica: ReplicaId) -> bool {
         let State::Leader(leadership) = &self.state else { return false };
         let slot = self.configuration.member_index(replica);
-        slot.and_then(|slot| leadership.at(self.slot.map(usize::from), slot)).is_some_and(|peer| peer.is_receiving_snapshot())
+        slot.and_then(|slot| leadership.at(self.slot.map(usize::from), slot))
+            .is_some_and(|peer| peer.is_receiving_snapshot())
     }
 
     /// Returns the group id.

@@ -2,7 +2,7 @@
 
 use crate::harness::{SimCluster, config, group_configs, groups_on_core};
 use bytes::Bytes;
-use raftyard_raft::{GroupId, NodeId};
+use raftyard_raft::{GroupId, NodeId, Role};
 use raftyard_runtime::call::{CallError, ForwardError, NotHandled, Target};
 use raftyard_runtime::consistency::{ChecksumOutcome, ConsistencyReport, VerifyError};
 use raftyard_runtime::core::port::CoreId;
@@ -21,19 +21,20 @@ const STEP: Duration = Duration::from_millis(2);
 
 type PendingCheck = oneshot::Receiver<Result<ConsistencyReport, VerifyError>>;
 
-/// Returns three nodes and two groups. `LEADER` leads both groups, and has bulk connections to its followers.
-fn cluster_with_bulk_connections() -> (SimCluster, [GroupId; 2]) {
+/// Returns three nodes and their groups. `LEADER` leads all groups, and has bulk connections to its followers.
+fn cluster_with_bulk_connections<const GROUPS: usize>() -> (SimCluster, [GroupId; GROUPS]) {
     let mut cluster = SimCluster::with_config(3, |config| {
         (config.entry_bytes_max, config.raft.uncommitted_bytes_max) = (LARGE.len(), 16 * LARGE.len());
+        config.log_bytes_max = 64 * LARGE.len();
     });
-    let groups = groups_on_core(CORE.0, 2);
+    let groups = groups_on_core(CORE.0, GROUPS);
     for node in cluster.nodes() {
         let configs = group_configs(groups.iter().map(|group| group.0), &[1, 2, 3]);
         drop(cluster.request((node, CORE), |reply| Request::CreateGroups { configs, reply }));
     }
     cluster.advance(Duration::from_millis(500));
     write_large(&mut cluster, groups[0]);
-    (cluster, [groups[0], groups[1]])
+    (cluster, std::array::from_fn(|index| groups[index]))
 }
 
 #[track_caller]
@@ -103,4 +104,34 @@ fn requests_that_wait_for_a_saturated_link_are_rejected_well_before_their_timeou
     cluster.advance(timeout / 4);
     let result = call.try_recv();
     assert!(matches!(result, Ok(Err(CallError::NotHandled(NotHandled::QueueFull { .. })))), "{result:?}");
+}
+
+/// Proposes one large entry in each group, which only `FOLLOWER` can acknowledge. Runs `each_timeout` once per election timeout, and
+/// returns the number of groups that lose their leader.
+fn leaders_lost_on_a_saturated_link(each_timeout: impl Fn(&mut SimCluster)) -> usize {
+    let (mut cluster, groups) = cluster_with_bulk_connections::<12>();
+    groups.iter().for_each(|group| write_large(&mut cluster, *group));
+    let terms = groups.map(|group| cluster.raft(LEADER, group).expect("the replica runs").term());
+    cluster.kill(NodeId(3));
+    cluster.network.saturated = Some((LEADER, FOLLOWER, BULK));
+    for group in groups {
+        drop(cluster.request((LEADER, CORE), |reply| Request::Propose { group, data: LARGE, reply }));
+    }
+    for _ in 0..8 {
+        cluster.advance(config().raft.election_timeout_max);
+        assert!(cluster.network.has_unsent());
+        each_timeout(&mut cluster);
+    }
+    let states = groups.map(|group| cluster.raft(LEADER, group).map(|raft| (raft.role(), raft.term())));
+    states.into_iter().zip(terms).filter(|(state, term)| *state != Some((Role::Leader, *term))).count()
+}
+
+#[test]
+fn leaders_stay_while_a_slow_link_delivers_the_appends_of_other_groups() {
+    assert_eq!(leaders_lost_on_a_saturated_link(SimCluster::complete_one_send), 0);
+}
+
+#[test]
+fn leaders_step_down_if_a_link_delivers_heartbeats_but_no_large_appends() {
+    assert_eq!(leaders_lost_on_a_saturated_link(|_| {}), 12);
 }

@@ -119,6 +119,11 @@ impl Leadership {
             return;
         }
         let raft = view.replicas.raft_mut(update);
+        if raft.role() == Role::Leader && raft.commit() < raft.last().index {
+            let intervals = view.cx.settings.election_timeout_max.div_duration_f64(view.cx.config.heartbeat_interval);
+            let group = raft.group();
+            raft.note_bulk_deliveries(|node| view.links.has_delivered_bulk(node, group, intervals.ceil() as u64));
+        }
         raft.handle_deadline(now);
         if campaigns && matches!(raft.role(), Role::PreCandidate | Role::Candidate) {
             self.campaigns.running.push_back((slot, now));

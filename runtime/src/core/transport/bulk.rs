@@ -25,6 +25,8 @@ const PIPELINE_SHARE: usize = 2;
 const RESERVE_SHARE: usize = 4;
 /// Calls may exceed the window by its own size, so appends cannot displace them. A call may take one in this many of the free bytes.
 const CALL_SHARE: usize = 4;
+/// The kernel accepts about half of this many bytes on a new connection, even if the network drops all of its packets.
+const DELIVERED_BYTES_MIN: u64 = 512 << 10;
 
 /// A leader whose appends to one peer are paused until the link has space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -171,6 +173,16 @@ impl Links {
         let index =
             self.core_hosting(node, group).and_then(|core| self.out_by_place.get(&(node, core, Traffic::Messages)));
         index.is_some_and(|&index| !self.out[index].paused.is_empty())
+    }
+
+    /// Whether the bulk connection to the core of `node` that hosts `group` has delivered data within this many heartbeat intervals.
+    pub(in crate::core) fn has_delivered_bulk(&self, node: NodeId, group: GroupId, intervals: u64) -> bool {
+        let index =
+            self.core_hosting(node, group).and_then(|core| self.out_by_place.get(&(node, core, Traffic::Messages)));
+        index.is_some_and(|&index| {
+            matches!(self.bulk_route(index), BulkRoute::Separate(bulk) if self.out[bulk].sent_bytes > DELIVERED_BYTES_MIN)
+                && self.out[index].window.intervals_since_bulk_send() <= intervals
+        })
     }
 
     fn link_to_resume(&self) -> Option<usize> {

@@ -77,6 +77,11 @@ impl Window {
         self.interval_bytes += bytes / if intervals > 1 { intervals + 1 } else { 1 };
     }
 
+    /// The heartbeat intervals that have ended since the bulk connection last completed a send.
+    pub(super) const fn intervals_since_bulk_send(&self) -> u64 {
+        self.sending_intervals
+    }
+
     pub(super) fn handle_receipt(&mut self, Receipt { marker, confirmed }: Receipt) {
         if marker > 0 {
             self.unconfirmed = marker;

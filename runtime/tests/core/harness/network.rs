@@ -36,6 +36,8 @@ pub(crate) struct Network {
     /// buffers collect in `unsent`.
     pub(crate) saturated: Option<(NodeId, NodeId, Purpose)>,
     unsent: Vec<(Endpoint, Vec<u8>)>,
+    /// Whether the next send completes although its connection is saturated.
+    passes_next: bool,
 }
 
 impl Network {
@@ -99,6 +101,15 @@ impl SimCluster {
         }
     }
 
+    /// Completes the oldest send that waits on a [saturated](Network::saturated) connection, if there is one.
+    pub(crate) fn complete_one_send(&mut self) {
+        if self.network.has_unsent() {
+            let (local, buffer) = self.network.unsent.remove(0);
+            self.network.passes_next = true;
+            self.transmit(local, buffer);
+        }
+    }
+
     /// Makes a core accept a connection.
     pub(super) fn accept(&mut self, addr: CoreAddr) -> LinkId {
         let link = self.network.next_accepted_link();
@@ -129,6 +140,7 @@ impl SimCluster {
             self.network.purposes.insert(local, hello.purpose);
         } else if let Some(&purpose) = self.network.purposes.get(&local)
             && self.network.saturated == Some((from.0, to.0, purpose))
+            && !std::mem::take(&mut self.network.passes_next)
         {
             return self.network.unsent.push((local, buffer));
         }
