@@ -49,6 +49,12 @@ impl Raft {
         self.peer(replica).is_some_and(|peer| peer.set_paused(false))
     }
 
+    /// Returns whether this replica leads, and its appends to some peer are paused or are in flight on the bulk channel.
+    #[must_use]
+    pub fn waits_for_bulk(&self) -> bool {
+        matches!(&self.state, State::Leader(leadership) if leadership.has_peer(|peer| peer.waits_for_bulk()))
+    }
+
     /// Tells a leader to which nodes the bulk channel has recently delivered data. Call this before [`Raft::handle_deadline`].
     ///
     /// A leader that commits nothing for a long time steps down, because its appends may be lost although its heartbeats arrive. It

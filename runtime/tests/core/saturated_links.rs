@@ -17,6 +17,7 @@ const CORE: CoreId = CoreId(0);
 const BULK: Purpose = Purpose::Snapshots;
 /// This is too large for the window of a message connection.
 const LARGE: Bytes = Bytes::from_static(&[7; 64 << 10]);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
 const STEP: Duration = Duration::from_millis(2);
 
 type PendingCheck = oneshot::Receiver<Result<ConsistencyReport, VerifyError>>;
@@ -25,7 +26,7 @@ type PendingCheck = oneshot::Receiver<Result<ConsistencyReport, VerifyError>>;
 fn cluster_with_bulk_connections<const GROUPS: usize>() -> (SimCluster, [GroupId; GROUPS]) {
     let mut cluster = SimCluster::with_config(3, |config| {
         (config.entry_bytes_max, config.raft.uncommitted_bytes_max) = (LARGE.len(), 16 * LARGE.len());
-        config.log_bytes_max = 64 * LARGE.len();
+        (config.log_bytes_max, config.heartbeat_interval) = (64 * LARGE.len(), HEARTBEAT_INTERVAL);
     });
     let groups = groups_on_core(CORE.0, GROUPS);
     for node in cluster.nodes() {
@@ -134,4 +135,21 @@ fn leaders_stay_while_a_slow_link_delivers_the_appends_of_other_groups() {
 #[test]
 fn leaders_step_down_if_a_link_delivers_heartbeats_but_no_large_appends() {
     assert_eq!(leaders_lost_on_a_saturated_link(|_| {}), 12);
+}
+
+#[test]
+fn groups_that_wait_for_a_saturated_link_send_few_heartbeats() {
+    let (mut cluster, groups) = cluster_with_bulk_connections::<12>();
+    cluster.network.saturated = Some((LEADER, FOLLOWER, BULK));
+    let bytes_per_group_and_interval = |cluster: &mut SimCluster| {
+        cluster.advance(HEARTBEAT_INTERVAL * 30);
+        let before = cluster.network.bytes_sent;
+        cluster.advance(HEARTBEAT_INTERVAL * 20);
+        (cluster.network.bytes_sent - before) / 20 / groups.len()
+    };
+    let idle = bytes_per_group_and_interval(&mut cluster);
+    groups.iter().for_each(|group| write_large(&mut cluster, *group));
+    let waiting = bytes_per_group_and_interval(&mut cluster);
+    // A heartbeat to each follower and the two replies have several hundred bytes.
+    assert!(waiting < idle + 60, "{waiting} bytes instead of {idle}");
 }

@@ -17,7 +17,7 @@ use crate::core::transport::error::LinkError;
 use crate::request::Unknown;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, DrainLevel, Frame, FrameKind, HeartbeatPart};
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{GroupId, Instant, NodeId, Role, Sender, Settings};
+use raftyard_raft::{GroupId, Instant, Member, NodeId, Role, Sender, Settings};
 use std::time::Duration;
 
 /// Maximum number of releases that a peer has not acknowledged. Above it the session ends, which releases all its groups. The
@@ -34,6 +34,8 @@ const IDLE_BATCH: usize = 64;
 /// exempt. After a restart or a failure, sending heartbeats for all groups at once would delay the coalesced heartbeats until
 /// peers consider this core dead.
 const INDIVIDUAL_MAX: usize = 4096;
+/// A group whose appends wait for a bulk connection sends individual heartbeats in only one of this many intervals.
+const BULK_INTERVALS: u64 = 10;
 
 /// The state of the heartbeat session with one peer core.
 #[derive(Debug)]
@@ -174,6 +176,7 @@ impl Liveness<'_> {
     /// which case its leaders have resigned.
     pub(in crate::core) fn begin_interval(&mut self, now: Instant) -> Option<Vec<HeartbeatPart>> {
         self.heartbeats.unmultiplexed += 1;
+        self.heartbeats.intervals += 1;
         let submitted = self.is_multiplexed();
         for session_index in 0..self.heartbeats.sessions.len() {
             let session = &self.heartbeats.sessions[session_index];
@@ -296,7 +299,11 @@ impl Liveness<'_> {
         // A new leader's voters already know it, and a follower treats a coalescing request as a heartbeat. But the leader needs
         // responses to individual heartbeats to confirm that it has a quorum.
         let silent = now.since(replica.raft.round().max(replica.leading.since)) >= self.patience();
-        let needs_heartbeat = behind == FollowerLag::Entries || (behind == FollowerLag::Coalescing && silent);
+        let needs_heartbeat = match behind {
+            FollowerLag::Entries => !replica.raft.waits_for_bulk() || self.is_due_on_slow_link(slot, silent),
+            FollowerLag::Coalescing => silent,
+            FollowerLag::Nothing | FollowerLag::CommitIndex => false,
+        };
         if needs_heartbeat {
             self.replicas[slot].raft.unlock(self.heartbeats.key).send_heartbeats(now);
         }
@@ -309,6 +316,19 @@ impl Liveness<'_> {
             self.cx.counters.groups_settled += u64::from(leads);
         }
         needs_heartbeat
+    }
+
+    /// Whether a leader whose appends wait for a bulk connection sends individual heartbeats in this interval. The heartbeats of a
+    /// thousand such groups would take much of a slow link, and coalesced followers need them only to detect a lost append.
+    fn is_due_on_slow_link(&self, slot: Slot, is_silent: bool) -> bool {
+        let replica = &self.replicas[slot];
+        let is_uncovered = |(index, member): (usize, &Member)| {
+            replica.coalescing.agreed & 1 << index == 0
+                && member.replica != replica.raft.replica()
+                && self.links.reaches(member.node, replica.raft.group())
+        };
+        (self.heartbeats.intervals + u64::from(slot)).is_multiple_of(BULK_INTERVALS)
+            || is_silent && replica.raft.configuration().members().iter().enumerate().any(is_uncovered)
     }
 
     /// Whether a session is up and can queue another coalescing request.

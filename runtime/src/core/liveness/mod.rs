@@ -50,6 +50,8 @@ struct Heartbeats {
     idle_at: Instant,
     /// Intervals since the first core, which sends this core's heartbeats, last showed that it is alive.
     unmultiplexed: u32,
+    /// The number of heartbeat intervals so far.
+    intervals: u64,
     /// Groups for which this node is a witness, keyed by the leader's core that must be notified. Drained in each turn.
     witnessed: BTreeMap<(NodeId, CoreId), Vec<GroupId>>,
 }
@@ -67,6 +69,7 @@ impl Heartbeats {
             idling: VecDeque::new(),
             idle_at: Instant(0),
             unmultiplexed: 0,
+            intervals: 0,
             witnessed: BTreeMap::new(),
         }
     }
