@@ -173,7 +173,10 @@ impl Draining {
         });
         // Stepping down would abort a snapshot. If no witness has the entries, only this replica can send that snapshot, and it
         // cannot be elected again without space for a vote.
-        if heirs.iter().all(|peer| hosted.raft.is_sending_snapshot_to(peer.replica)) {
+        let receives_snapshot = |peer: &PeerStatus| {
+            peer.reachable && peer.down_for.is_none() && hosted.raft.is_sending_snapshot_to(peer.replica)
+        };
+        if heirs.iter().all(receives_snapshot) {
             self.replaceable.remove(&slot);
             return false;
         }
