@@ -138,8 +138,9 @@ impl Core {
             && let Some(peer) = self.host.links.peers.get_mut(&hello.node)
         {
             peer.boot = hello.boot;
-            // Replies to the calls of the new run would be lost on these connections.
-            for stale in self.host.links.to_other_runs(hello.node, hello.boot) {
+            // Replies to the calls of the new run would be lost on these connections. Closing them also ends the sessions with that run.
+            let stale = self.host.links.to_other_runs(hello.node, hello.boot);
+            for stale in stale.into_iter().filter(|_| !planted(Bug::AgreedWithOtherCores)) {
                 self.disconnect(now, stale, false);
             }
         }

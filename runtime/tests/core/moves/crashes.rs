@@ -1,6 +1,6 @@
 //! A group moves during writes, and the node crashes or loses data at every possible step.
 
-use crate::harness::{PendingProposal, TwoCores, frames};
+use crate::harness::{PendingProposal, TwoCores, frames, groups_on_core};
 use bytes::Bytes;
 use raftyard_raft::{
     Body, Configuration, DiskLoss, Entry, EntryKind, GroupId, LogIndex, LogPosition, Member, Message, NodeId,
@@ -144,6 +144,8 @@ pub(crate) fn a_snapshot_that_completes_during_a_move_is_in_the_new_log() {
         let mut node = TwoCores::with_batch_limit(batch_groups_max);
         let (home, other_core) = TwoCores::home_and_other();
         node.create_group(GROUP, &[1, 2]);
+        let busy: Vec<GroupId> = groups_on_core(home.0, 17).into_iter().filter(|group| *group != GROUP).collect();
+        busy.iter().for_each(|group| node.create_group(*group, &[1]));
         let link = node.accept(home);
         node.receive(home, link, &frames::hello(Purpose::Snapshots, home));
         node.receive(home, link, &frames::snapshot_begin(ReplicaId(1)));
@@ -151,6 +153,10 @@ pub(crate) fn a_snapshot_that_completes_during_a_move_is_in_the_new_log() {
         let moved = node.move_group(home, other_core);
         node.settle();
         assert!(moved.try_recv().is_err(), "the snapshot is waited for");
+        // The record uses the same share of a batch as entries.
+        for group in busy {
+            drop(node.request(home, |reply| Request::Propose { group, data: "1".into(), reply }));
+        }
         let rest = frames::snapshot_chunk(4000, &[b'7'; 4000]);
         node.input(home, Input::Bytes { link, bytes: &rest });
         node.receive(home, link, &frames::snapshot_end(8000, crc32c::crc32c(&[b'7'; 8000])));
