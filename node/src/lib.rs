@@ -11,6 +11,8 @@ pub mod entries;
 pub mod errors;
 pub mod files;
 pub mod health;
+#[doc(hidden)]
+pub mod label;
 pub mod machine;
 #[cfg(feature = "metrics")]
 pub mod metrics;

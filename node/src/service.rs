@@ -4,6 +4,9 @@ use crate::Node;
 use std::any::Any;
 use std::fmt::Debug;
 
+pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials};
+pub use raftyard_runtime::wire::Refusal;
+
 /// Background work that lives as long as its node. Dropping it stops the work and waits for it, but saves nothing.
 pub trait Service: Any + Debug + Send + Sync {
     /// Asks the work to stop, just before the cores are asked to stop. It must not block.

@@ -6,6 +6,7 @@
 
 use crate::cores::CoreId;
 use crate::errors::{OpenError, StartError};
+use crate::label::{Provenance, lock};
 use crate::machine::StateMachineFactory;
 use crate::settings::{NodeConfig, NodeOptions};
 use crate::{Configuration, GroupConfig, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
@@ -251,6 +252,7 @@ impl TestCluster {
     pub fn erase_disk(&self, node: NodeId) {
         self.simulation.network.erase_disk(node);
         *self.simulation.erasures().entry(node).or_default() += 1;
+        *lock(&self.simulation.provenance(node)) = Provenance::default();
     }
 }
 
@@ -271,6 +273,7 @@ pub(crate) struct Simulation {
     startups: Arc<AtomicU64>,
     /// How often the disk of each node was erased, which gives each disk a unique id.
     erasures: Arc<Mutex<BTreeMap<NodeId, u64>>>,
+    labels: Arc<Mutex<BTreeMap<NodeId, Arc<Mutex<Provenance>>>>>,
 }
 
 impl Simulation {
@@ -291,7 +294,12 @@ impl Simulation {
         (settings.mailbox_max, settings.mailbox_bytes_max) = (config.mailbox_max, config.mailbox_bytes_max);
         let wal = move |initialised| config.wal(CoreId(0), initialised);
         let (core, router) = self.network.start_with(core, settings, wal, machines).map_err(StartError::Core)?;
+        lock(&self.provenance(node)).is_used = true;
         Ok(Node::in_memory(node, core, router))
+    }
+
+    pub(crate) fn provenance(&self, node: NodeId) -> Arc<Mutex<Provenance>> {
+        Arc::clone(self.labels.lock().unwrap_or_else(PoisonError::into_inner).entry(node).or_default())
     }
 
     fn erasures(&self) -> MutexGuard<'_, BTreeMap<NodeId, u64>> {

@@ -1,6 +1,8 @@
 //! The core of a Raftyard node, and the driver that runs it on a real host.
 #![deny(unsafe_code)]
 
+#[doc(hidden)]
+pub mod affiliation;
 pub mod apply;
 pub mod call;
 pub mod consistency;

@@ -1,5 +1,6 @@
 //! The builder that configures and starts a node.
 
+use crate::label::Label;
 use crate::config::{ConfigError, NodeConfig};
 use crate::machine::{ApplyThreads, EngineFactory, StateMachineFactory};
 use crate::options::NodeOptions;
@@ -207,6 +208,16 @@ impl NodeBuilder {
     #[must_use]
     pub fn options(&self) -> &NodeOptions {
         &self.options
+    }
+
+    /// Returns the label of the node's data directory. This is not part of the supported API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn label(&self) -> Label {
+        match &self.simulation {
+            Some(simulation) => Label::Memory(simulation.provenance(self.config.node)),
+            None => Label::Directory(self.config.data_dir.clone()),
+        }
     }
 
     pub(crate) fn new(node: NodeId, data_dir: PathBuf) -> NodeBuilder {

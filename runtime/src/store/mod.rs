@@ -109,6 +109,12 @@ pub trait Store: Send + Sync + 'static {
     fn on_leader_change(&self, group: GroupId, leader: Option<NodeId>) {
         let _ = (group, leader);
     }
+
+    /// The credentials with which the node connects to its peers. This is not part of the supported API.
+    #[doc(hidden)]
+    fn affiliation(&self) -> Option<std::sync::Arc<crate::affiliation::Affiliation>> {
+        None
+    }
 }
 
 /// One group's part of a batch: some commands, which may be followed by one membership change.

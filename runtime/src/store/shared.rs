@@ -18,7 +18,7 @@ const COMPACTIONS_MAX: usize = 2;
 
 /// A store, and the progress of its fsyncs.
 pub(crate) struct SharedStore {
-    pub(super) store: Arc<dyn Store>,
+    pub(crate) store: Arc<dyn Store>,
     /// Held during a call of `Store::apply`.
     applying: Mutex<()>,
     /// Held during a call of `Store::sync`. Contains the error of the sync that failed.

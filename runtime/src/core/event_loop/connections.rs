@@ -21,11 +21,13 @@ impl Core {
         link: LinkId,
         node: NodeId,
         welcome: &Welcome,
-        introduction: Introduction,
+        payload: &[u8],
     ) -> Result<(), LinkError> {
+        let introduction = Introduction::read(payload)?;
         if welcome.node != node {
             return Err(LinkError::Refused { node, refusal: Refusal::Node(welcome.node) });
         }
+        self.host.links.check_credentials(node, payload).map_err(|refusal| LinkError::Refused { node, refusal })?;
         let known = match self.host.links.check_peer(
             &mut self.host.cx,
             &mut self.host.log,
@@ -39,6 +41,7 @@ impl Core {
             PeerCheck::Foreign => return Err(LinkError::Refused { node, refusal: Refusal::Store }),
             PeerCheck::Outdated(_) => return Err(LinkError::Outdated { node }),
         };
+        self.host.links.affiliation.iter().for_each(|affiliation| affiliation.note_connected(node));
         self.host.links.note_boot(link, welcome.boot);
         self.host.learn_cores(node, welcome.cores);
         if known {
@@ -103,9 +106,11 @@ impl Core {
         now: Instant,
         link: LinkId,
         hello: &Hello,
-        introduction: Introduction,
+        payload: &[u8],
     ) -> Result<(), LinkError> {
-        if let Err(refusal) = self.host.links.check_hello(&self.host.cx, hello) {
+        let (introduction, links) = (Introduction::read(payload)?, &self.host.links);
+        let checked = links.check_credentials(hello.node, payload).and_then(|()| links.check_hello(&self.host.cx, hello));
+        if let Err(refusal) = checked {
             // A core that is stopping or has failed adds no peers, so it does not know whether the node is a stranger.
             if refusal == Refusal::Stranger && self.host.cx.phase != Phase::Running {
                 return Err(LinkError::NotRunning { node: hello.node });
@@ -184,6 +189,7 @@ impl Core {
     }
 
     pub(in crate::core) fn close(&mut self, now: Instant, link: LinkId, error: LinkError) {
+        self.host.links.note_refusal(error);
         let refused = matches!(error, LinkError::RefusedBy { .. } | LinkError::Refused { .. });
         let is_stranger = matches!(self.host.links.accepted_state(link), Some(Accepted::Silent { .. }));
         if is_stranger && matches!(error, LinkError::Frame(FrameError::Version { .. } | FrameError::Tls)) {

@@ -11,7 +11,7 @@ use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX}
 use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    BULK_VERSION, Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, Introduction, PartialFrame, Purpose,
+    BULK_VERSION, Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, PartialFrame, Purpose,
     RECEIPT_KIND, Receipt, Redirect, Refusal, ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin,
     SnapshotChunk, SnapshotEnd, TransferId, Welcome,
 };
@@ -56,7 +56,7 @@ impl Core {
         if link.is_accepted() {
             match (self.host.links.accepted_state(link), frame.kind) {
                 (Some(Accepted::Silent { .. }), FrameKind::Hello) => {
-                    self.handle_hello(now, link, &Hello::read(frame.body)?, Introduction::read(frame.payload)?)
+                    self.handle_hello(now, link, &Hello::read(frame.body)?, frame.payload)
                 }
                 (Some(Accepted::Up { from }), kind) => match self.host.links.purpose(link) {
                     // A bulk connection has the same purpose as a connection for snapshots.
@@ -84,7 +84,7 @@ impl Core {
                     link,
                     node,
                     &Welcome::read(frame.body)?,
-                    Introduction::read(frame.payload)?,
+                    frame.payload,
                 ),
                 (Some((node, _, DialState::Handshaking { .. })), FrameKind::Refusal) => {
                     let refusal = Refusal::read(frame.body)?;

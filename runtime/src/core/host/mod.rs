@@ -29,10 +29,12 @@ pub(super) struct Host {
 
 impl Host {
     pub(super) fn new(cx: Context, wal: Wal, recovered: &Recovered) -> Host {
+        let mut links = Links::new(&cx.config, &recovered.peers, recovered.first_log_end);
+        links.affiliation = cx.machines.apply_threads().and_then(|threads| threads.store()?.store.affiliation());
         Host {
             replicas: Replicas::new(recovered.groups.len(), cx.config.boot),
             log: Log::new(wal, cx.now),
-            links: Links::new(&cx.config, &recovered.peers, recovered.first_log_end),
+            links,
             watch: ApplyTracker::default(),
             readers: Readers::default(),
             cx,

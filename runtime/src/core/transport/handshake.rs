@@ -1,8 +1,10 @@
 //! Verifies a peer's identity before any of its messages are accepted.
 
 use super::Links;
+use super::error::LinkError;
 use super::incarnations::share_incarnation;
 use super::provisional::UNRECORDED;
+use crate::affiliation::{Conflict, Credentials};
 use crate::core::context::Context;
 use crate::core::ids::LinkId;
 use crate::core::log::Log;
@@ -55,6 +57,26 @@ impl Links {
             return Err(Refusal::Stranger);
         }
         Ok(())
+    }
+
+    /// Checks the credentials at the end of a handshake's payload, if this node has an [affiliation](crate::affiliation).
+    pub(in crate::core) fn check_credentials(&self, node: NodeId, payload: &[u8]) -> Result<(), Refusal> {
+        let presented = payload.get(self.introduction.len()..).and_then(Credentials::decode);
+        self.affiliation.as_ref().map_or(Ok(()), |affiliation| affiliation.admit(node, presented))
+    }
+
+    /// Records why a handshake has failed, so that the partition layer can explain it.
+    pub(in crate::core) fn note_refusal(&self, error: LinkError) {
+        match (&self.affiliation, error) {
+            (Some(affiliation), LinkError::RefusedBy { node, refusal }) => {
+                affiliation.note_conflict(node, Conflict::RejectedByPeer(refusal));
+            }
+            // A stranger is not a conflict, because it may be added at any moment.
+            (Some(affiliation), LinkError::Refused { node, refusal }) if refusal != Refusal::Stranger => {
+                affiliation.note_conflict(node, Conflict::RejectedHere(refusal));
+            }
+            _ => {}
+        }
     }
 
     /// Compares a peer's store id with the first store id seen for its node id, and its incarnation with the last incarnation
@@ -127,7 +149,7 @@ impl Links {
         let mut buffer = Vec::new();
         let start = start_frame(&mut buffer);
         if kind == FrameKind::Welcome {
-            buffer.extend_from_slice(self.introduction());
+            buffer.extend(self.introduction());
         }
         finish_frame(&mut buffer, start, kind, &body);
         cx.outputs.push_back(Output::Send { link, buffer });

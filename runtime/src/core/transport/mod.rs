@@ -21,6 +21,7 @@ mod tests;
 mod unresolved;
 mod window;
 
+use crate::affiliation::Affiliation;
 use crate::core::config::CoreConfig;
 use crate::core::fair_queue::FairQueue;
 use crate::core::ids::{CoreId, LinkId};
@@ -41,6 +42,7 @@ use retired::Retired;
 use rustc_hash::{FxHashMap, FxHashSet};
 use sending::put_frame;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 use unresolved::UnresolvedNodes;
 use window::Window;
@@ -198,6 +200,7 @@ pub(super) struct Links {
     hello: Hello,
     /// The payload of every handshake frame.
     introduction: Vec<u8>,
+    pub(super) affiliation: Option<Arc<Affiliation>>,
     /// The newest wire version that this core uses.
     wire_version: u8,
     send_buffer_bytes_max: usize,
@@ -263,6 +266,7 @@ impl Links {
             followed_up: FxHashSet::default(),
             hello,
             introduction: Introduction::new(config.start, config.names, opened_at).encode(),
+            affiliation: None,
             wire_version: WIRE_VERSION_NEWEST,
             send_buffer_bytes_max: config.send_buffer_bytes_max,
             shared_bytes_min: usize::MAX,
@@ -274,8 +278,10 @@ impl Links {
         }
     }
 
-    fn introduction(&self) -> &[u8] {
-        &self.introduction
+    /// The payload of a handshake frame.
+    fn introduction(&self) -> Vec<u8> {
+        let credentials = self.affiliation.iter().flat_map(|affiliation| affiliation.credentials().encode().concat());
+        self.introduction.iter().copied().chain(credentials).collect()
     }
 
     /// Whether both this node and `node` support a wire version. False until a handshake with `node` has succeeded.
@@ -317,11 +323,11 @@ impl Links {
             return;
         }
         let Some(&index) = self.out_by_link.get(&link) else { return };
-        let out = &mut self.out[index];
+        let (introduction, out) = (self.introduction(), &mut self.out[index]);
         let hello = Hello { to_node: out.node, to_core: out.core, purpose: out.traffic.purpose(), ..self.hello };
         let mut body = Vec::new();
         hello.write(&mut body);
-        put_frame(out, FrameKind::Hello, &self.introduction, &body);
+        put_frame(out, FrameKind::Hello, &introduction, &body);
     }
 
     /// Handles a closed connection. If the connection was up and carried outgoing messages, returns the node that became

@@ -1,0 +1,146 @@
+//! Keeps a node from connecting to the nodes of another cluster, or to nodes whose version the cluster has left behind.
+//!
+//! The setting `cluster` is fixed when a data directory is created. The credentials in this module can change while the node runs, so
+//! that a cluster can choose its identity by consensus. The partition layer uses them. This is not part of the supported API.
+
+use crate::wire::Refusal;
+use raftyard_raft::NodeId;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Maximum number of nodes whose last handshake is remembered.
+const HANDSHAKES_MAX: usize = 1024;
+
+/// What a node presents in its handshakes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Credentials {
+    /// The identity of the node's cluster, or zero if the node knows none.
+    pub identity: u64,
+    /// The version of the node's application.
+    pub version: u64,
+    /// The lowest version that the node's cluster accepts.
+    pub version_min: u64,
+}
+
+/// Why two nodes must not connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Conflict {
+    /// The peer belongs to the cluster with this identity.
+    Identity(u64),
+    /// This node's cluster has an identity, and the peer's release knows no identities.
+    OlderRelease,
+    /// The peer's application has this version, which is too low.
+    PeerVersion(u64),
+    /// The peer's cluster requires this version, which this node's application lacks.
+    OwnVersion(u64),
+    /// The peer has rejected this node for another reason.
+    RejectedByPeer(Refusal),
+    /// This node has rejected the peer for another reason.
+    RejectedHere(Refusal),
+}
+
+/// A node's credentials, and the conflicts that its cores have found. All cores of the node share it.
+#[derive(Debug, Default)]
+pub struct Affiliation(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    own: Credentials,
+    conflicts: BTreeMap<NodeId, Conflict>,
+}
+
+impl Credentials {
+    /// Returns why a peer with these credentials must be rejected. A peer of an older release has none.
+    #[must_use]
+    pub fn conflict_with(self, peer: Option<Credentials>) -> Option<Conflict> {
+        let Some(peer) = peer else { return (self.identity != 0).then_some(Conflict::OlderRelease) };
+        if self.identity != 0 && peer.identity != 0 && self.identity != peer.identity {
+            Some(Conflict::Identity(peer.identity))
+        } else if peer.version < self.version_min {
+            Some(Conflict::PeerVersion(peer.version))
+        } else {
+            (self.version < peer.version_min).then_some(Conflict::OwnVersion(peer.version_min))
+        }
+    }
+
+    pub(crate) fn encode(self) -> [[u8; 8]; 3] {
+        [self.identity, self.version, self.version_min].map(u64::to_le_bytes)
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Credentials> {
+        let [identity, version, version_min] = bytes.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
+        Some(Credentials { identity, version, version_min })
+    }
+}
+
+impl Affiliation {
+    /// Returns this node's credentials.
+    #[must_use]
+    pub fn credentials(&self) -> Credentials {
+        self.state().own
+    }
+
+    /// Changes this node's credentials. Established connections stay open.
+    pub fn set_credentials(&self, own: Credentials) {
+        self.state().own = own;
+    }
+
+    /// Returns the nodes with which a handshake has failed, and to which no connection has been established since.
+    #[must_use]
+    pub fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
+        self.state().conflicts.clone()
+    }
+
+    /// Checks the credentials in a peer's handshake, and remembers a conflict.
+    pub(crate) fn admit(&self, node: NodeId, peer: Option<Credentials>) -> Result<(), Refusal> {
+        let own = self.credentials();
+        let Some(conflict) = own.conflict_with(peer) else { return Ok(()) };
+        self.note_conflict(node, conflict);
+        // Older releases must understand the reason.
+        Err(if matches!(conflict, Conflict::Identity(_)) { Refusal::Cluster(own.identity) } else { Refusal::Format })
+    }
+
+    pub(crate) fn note_conflict(&self, node: NodeId, conflict: Conflict) {
+        let conflicts = &mut self.state().conflicts;
+        // A refusal says less than the credentials that have caused it.
+        let is_vague = matches!(
+            conflict,
+            Conflict::RejectedByPeer(Refusal::Format) | Conflict::RejectedHere(Refusal::Format | Refusal::Cluster(_))
+        );
+        if conflicts.len() == HANDSHAKES_MAX && !conflicts.contains_key(&node) {
+            conflicts.pop_last();
+        }
+        if !is_vague || !conflicts.contains_key(&node) {
+            conflicts.insert(node, conflict);
+        }
+    }
+
+    pub(crate) fn note_connected(&self, node: NodeId) {
+        self.state().conflicts.remove(&node);
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_conflict_if_their_identities_differ_or_one_is_too_old_for_the_other() {
+        let node = |identity, version, version_min| Credentials { identity, version, version_min };
+        for (own, peer, conflict) in [
+            (node(0, 0, 0), None, None),
+            (node(7, 0, 0), None, Some(Conflict::OlderRelease)),
+            (node(7, 2, 2), Some(node(0, 3, 0)), None),
+            (node(7, 0, 0), Some(node(8, 0, 0)), Some(Conflict::Identity(8))),
+            (node(7, 2, 2), Some(node(7, 1, 1)), Some(Conflict::PeerVersion(1))),
+            (node(0, 1, 0), Some(node(7, 2, 2)), Some(Conflict::OwnVersion(2))),
+        ] {
+            let sent = peer.map(|peer| peer.encode().concat()).unwrap_or_default();
+            assert_eq!(own.conflict_with(Credentials::decode(&sent)), conflict, "{own:?} and {peer:?}");
+        }
+    }
+}
