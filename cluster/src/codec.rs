@@ -1,7 +1,7 @@
 //! The encoding of commands, records and calls: a version byte, followed by the value in postcard's format.
 //!
 //! These bytes are stored and are exchanged between releases. Add enum variants only at the end, and never change a struct without
-//! a new version.
+//! a new version. The version is never a printable ASCII character.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -30,6 +30,11 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
         _ => "the format version is unknown".to_owned(),
     };
     Err(corrupt(&problem))
+}
+
+/// Whether no release can have encoded these bytes, because they are empty or start like text.
+pub(crate) fn is_text(bytes: &[u8]) -> bool {
+    bytes.first().is_none_or(|first| (b' '..=b'~').contains(first))
 }
 
 pub(crate) fn corrupt(problem: &str) -> io::Error {

@@ -2,11 +2,12 @@
 
 use super::{Hosted, Transaction, invalid_request, no_record};
 use crate::catalog::CATALOG;
-use crate::codec::{decode, encode};
+use crate::codec::{decode, encode, is_text};
 use crate::error::Rejection;
 use crate::partition::{Attempt, ClientId, Command, LastCommand, Members, Phase, Record, Reply, Verdict};
 use crate::store::Request;
 use bytes::Bytes;
+use raftyard_node::GroupId;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::store::GroupBatch;
 use raftyard_raft::planted::{Bug, planted};
@@ -45,7 +46,12 @@ pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>
                 }
                 partition.restructure(command, position)?
             }
-            Err(_) => invalid_request(),
+            Err(_) if is_text(command.data) => invalid_request(),
+            Err(_) => {
+                partition.save();
+                part.fail(unknown_command(group, position));
+                return Ok(());
+            }
         };
         partition.hosted.position = position;
         part.respond(encode(&reply));
@@ -57,6 +63,14 @@ pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>
     partition.save();
     transaction.local.activities().count(group, requests, bytes);
     Ok(())
+}
+
+/// Another replica may understand the command, so skipping it would make the replicas differ.
+fn unknown_command(group: GroupId, position: LogPosition) -> io::Error {
+    io::Error::other(format!(
+        "group {group} has a command at index {} that this release cannot decode; upgrade this node",
+        position.index
+    ))
 }
 
 /// A partition whose commands are being applied.
@@ -204,8 +218,18 @@ fn apply_to_catalog(
         return Ok(());
     };
     for command in part.commands() {
-        let command = decode(command.data).map_err(|error| Rejection::Invalid(error.to_string()));
-        part.respond(encode(&command.and_then(|command| catalog.apply(command, &mut changed))));
+        let position = LogPosition { index: command.index, term: command.term };
+        let result = match decode(command.data) {
+            Ok(command) => catalog.apply(command, &mut changed),
+            Err(error) if is_text(command.data) => Err(Rejection::Invalid(error.to_string())),
+            Err(_) => {
+                transaction.store_catalog(catalog, changed);
+                part.fail(unknown_command(CATALOG, position));
+                return Ok(());
+            }
+        };
+        catalog.position = position;
+        part.respond(encode(&result));
     }
     let has_new_members = members.is_some();
     members.into_iter().for_each(|members| catalog.set_members(members));

@@ -6,6 +6,7 @@ mod partitioned_node;
 mod recovery;
 mod replicas;
 mod slow_stores;
+mod upgrades;
 
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, Descriptor, NodeSpec};
