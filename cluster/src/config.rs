@@ -66,6 +66,9 @@ pub struct PartitionConfig {
     /// majority of the initial nodes lose their disks and start again, they create new, empty partitions and accept writes.
     /// Default: true.
     pub may_bootstrap: bool,
+    /// The longest time between a write to the store and the start of its fsync. This bounds how far a snapshot of the filesystem
+    /// lags. Durability does not depend on it, because the log has the writes. Default: 5 s.
+    pub sync_interval: Duration,
 }
 
 impl Default for PartitionConfig {
@@ -77,6 +80,7 @@ impl Default for PartitionConfig {
             poll_interval: Duration::from_millis(250),
             sessions_max: 1024,
             may_bootstrap: true,
+            sync_interval: Duration::from_secs(5),
         }
     }
 }
@@ -86,6 +90,7 @@ impl PartitionConfig {
         check_duration("request_timeout", self.request_timeout)?;
         check_duration("merge_timeout", self.merge_timeout)?;
         check_duration("poll_interval", self.poll_interval)?;
+        check_duration("sync_interval", self.sync_interval)?;
         require(self.sessions_max > 0, "sessions_max must be greater than zero")
     }
 }

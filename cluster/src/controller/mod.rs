@@ -19,7 +19,7 @@ pub(crate) use view::{Addresses, ClusterLink, FRESH_FOR, View};
 
 use crate::environment::BoxFuture;
 use crate::router::Router;
-use futures_util::future::{FutureExt, join, join3};
+use futures_util::future::{FutureExt, join3};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
@@ -70,7 +70,8 @@ impl Controller {
                     join3(cluster.follow_catalog(), cluster.send_reports(), cluster.coordinate()).await;
                 }
             };
-            join(join3(self.visit_groups(), self.watch_failures(), self.serve_calls()), cluster).await;
+            let groups = join3(self.visit_groups(), self.watch_failures(), self.serve_calls());
+            join3(groups, presync::sync_at_intervals(&self.router), cluster).await;
         })
     }
 

@@ -1,7 +1,7 @@
-//! Syncs the stores of a partition's members before a split or a merge.
+//! Syncs the store at intervals, and the stores of a partition's members before a split or a merge. Safety never depends on it.
 //!
-//! Both operations fsync each store while writers wait. A store is otherwise synced only when a log needs space, so that fsync could
-//! have to write hundreds of megabytes. An earlier fsync writes them while the partition still serves. Safety never depends on it.
+//! Both operations fsync each store while writers wait, and that fsync could have to write hundreds of megabytes. An earlier fsync
+//! writes them while the partition still serves.
 
 use super::calls::Message;
 use crate::codec::encode;
@@ -56,5 +56,20 @@ pub(super) async fn serve(router: &Router, waiting: flume::Receiver<Call>) {
             Ok(()) => calls.into_iter().for_each(|call| call.reply(encode(&true))),
             Err(error) => tracing::debug!(%error, "cannot sync the store before a split or a merge"),
         }
+    }
+}
+
+/// Bounds how far a snapshot of the filesystem lags behind the store. An idle store is not synced.
+pub(super) async fn sync_at_intervals(router: &Router) {
+    let (environment, mut pause) = (&router.environment, router.config.sync_interval);
+    loop {
+        environment.sleep(pause).await;
+        let started = environment.now();
+        if router.local.has_unsynced()
+            && let Err(error) = router.unblock(Store::sync).await
+        {
+            return tracing::warn!(%error, "cannot sync the store");
+        }
+        pause = router.config.sync_interval.saturating_sub(environment.now().saturating_sub(started));
     }
 }

@@ -34,6 +34,7 @@ use raftyard_raft::planted::{Bug, planted};
 use snapshots::Reservations;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use transaction::Writer;
 
@@ -51,6 +52,8 @@ pub(crate) struct Local {
     routes: Mutex<Routes>,
     /// The error of an fsync that has failed.
     sync_failure: Mutex<Option<String>>,
+    /// Whether a write has completed since the last fsync started.
+    has_unsynced: AtomicBool,
     this: Weak<Local>,
 }
 
@@ -84,6 +87,7 @@ impl Local {
             activities: Mutex::default(),
             routes: Mutex::new(routes),
             sync_failure: Mutex::default(),
+            has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
         Ok((local, loaded.seen_head))
@@ -103,6 +107,10 @@ impl Local {
 
     pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
         lock(&self.routes)
+    }
+
+    pub(crate) fn has_unsynced(&self) -> bool {
+        self.has_unsynced.load(Ordering::SeqCst)
     }
 
     pub(crate) fn hosted(&self, group: GroupId) -> Option<Hosted> {
@@ -181,6 +189,7 @@ impl Store for Local {
     fn sync(&self) -> io::Result<()> {
         // The controller syncs too, and after a failure no later fsync can be trusted.
         let mut failure = lock(&self.sync_failure);
+        self.has_unsynced.store(false, Ordering::SeqCst);
         if let Some(error) = &*failure {
             return Err(io::Error::other(format!("an fsync of the store has failed, so restart the node: {error}")));
         }

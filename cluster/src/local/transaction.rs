@@ -14,6 +14,7 @@ use raftyard_node::entries::LogPosition;
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
 /// The state that only transactions use.
@@ -88,7 +89,9 @@ impl<'a> Transaction<'a> {
         }
         positions::store(&self.local.table(), &self.partitions, &mut self.records);
         let records = std::mem::take(&mut self.records).into_iter();
-        write(&records.map(|(key, value)| RecordChange { key: encode(&key), value }).collect::<Vec<_>>())?;
+        let written = write(&records.map(|(key, value)| RecordChange { key: encode(&key), value }).collect::<Vec<_>>());
+        self.local.has_unsynced.store(true, Ordering::SeqCst);
+        written?;
         let (mut table, mut changed) = (self.local.table(), Vec::new());
         for (group, hosted) in std::mem::take(&mut self.partitions) {
             if table.set(group, hosted.clone()) {

@@ -222,3 +222,19 @@ fn a_failed_measurement_is_repeated() {
     cluster.propose("a", vec![1; 500]).wait().unwrap();
     settled(&cluster, "the new size", |status| status.partitions[0].usage.is_some_and(|usage| usage.bytes >= 500));
 }
+
+#[test]
+fn a_store_is_synced_soon_after_a_write() {
+    let (journal, mut config) = (Journal::default(), config(1, ""));
+    config.partitions.sync_interval = Duration::from_millis(200);
+    let (network, store) = (TestCluster::new(1), journal.recover(MemoryStore::default()).unwrap());
+    let cluster = Cluster::open(network.builder(NodeId(1)), config, store).unwrap();
+    for value in ["x", "y"] {
+        cluster.propose("a", value).wait().unwrap();
+        wait_until("the store is synced", || journal.unsynced() == 0);
+    }
+    network.lose_power(cluster.into_node());
+    let copy = MemoryStore::default();
+    journal.recover(copy.clone()).unwrap();
+    assert_eq!(copy.pairs().into_values().collect::<Vec<_>>(), ["xy"]);
+}
