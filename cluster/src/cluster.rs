@@ -1,26 +1,28 @@
 //! A node of a cluster that places, routes, splits and merges its partitions automatically.
 
-use crate::catalog::{Catalog, Command, Head, NodeChange, NodeState, Usage, bootstrap};
+use crate::catalog::{Amendment, Catalog, ClusterId, Command, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
-use crate::controller::{Addresses, ClusterLink, Controller, View};
-use crate::environment::{BoxFuture, Environment, Operation};
+use crate::controller::{ClusterLink, View};
+use crate::environment::Operation;
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
-use crate::local::Local;
+use crate::lock;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::Descriptor;
-use crate::router::{OUT_OF_CONTACT, Router, check_merge, check_split};
+use crate::router::{Membership, check_merge, check_split};
 use crate::service::PartitionService;
+use crate::settings::SharedSettings;
+use crate::startup::{NodeSetup, PreparedCluster};
+use crate::status::ClusterStatus;
 use crate::store::PartitionStore;
 use bytes::Bytes;
-use raftyard_node::cores::CoreId;
 use raftyard_node::errors::CoreLost;
-use raftyard_node::settings::Resolver;
-use raftyard_node::store::Store;
-use raftyard_node::{Configuration, Node, NodeBuilder, NodeId};
+use raftyard_node::{Node, NodeBuilder, NodeId};
 use std::fmt;
-use std::net::SocketAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
+/// A node whose data may belong to another cluster waits this long for the nodes in its settings before it starts.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The nodes of a `TestCluster` have no sockets, and their settings have this port as a placeholder.
 const TEST_CLUSTER_PORT: u16 = 1;
 
@@ -32,77 +34,36 @@ const TEST_CLUSTER_PORT: u16 = 1;
 /// The cluster owns all groups of its node, and uses [`Node::calls`] for its own messages. Do not create groups or receive calls on
 /// that node.
 pub struct Cluster {
-    link: Arc<ClusterLink>,
-    node: Node,
-}
-
-/// The nodes and the partitions of a cluster, according to its catalog.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct ClusterStatus {
-    /// The number of replicas that each partition should have.
-    pub replicas: usize,
-    /// The nodes, in the order of their ids.
-    pub nodes: Vec<NodeStatus>,
-    /// The partitions, in the order of their keys. The list may lag behind a split or a merge for a moment.
-    pub partitions: Vec<PartitionStatus>,
-    /// Whether the placement reflects the current nodes, the partitions cover all keys, every group is on its wanted nodes, and no merge is pending.
-    pub is_settled: bool,
-}
-
-/// A node of a cluster.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct NodeStatus {
-    /// The node's id, address and zone.
-    pub spec: NodeSpec,
-    /// What the operator has decided about the node.
-    pub state: NodeState,
-    /// Whether the node has contacted the catalog's leader recently.
-    pub is_alive: bool,
-    /// Whether the node has been silent for `down_after`, so that its replicas are being replaced.
-    pub is_down: bool,
-    /// The number of the node's replicas, including the catalog's, that have failed, or that are voters and lack their data. The node
-    /// reports this number itself, so it is zero unless the node is alive. The child of a split may count for a moment.
-    pub replicas_missing: usize,
-}
-
-/// A partition of a cluster.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct PartitionStatus {
-    /// The partition's group, range and generation.
-    pub descriptor: Descriptor,
-    /// The partition's members.
-    pub members: Arc<Configuration>,
-    /// The nodes that the partition is on or is moving to, its preferred leader first.
-    pub wanted: Vec<NodeId>,
-    /// The size and the load, or `None` if the current range has not been measured yet.
-    pub usage: Option<Usage>,
-    /// Whether the partition is about to absorb its right neighbour.
-    pub is_merging: bool,
+    pub(crate) link: Arc<ClusterLink>,
+    pub(crate) node: Node,
 }
 
 impl Cluster {
-    /// Starts a node. On its first start, a node that is among the `initial_nodes` bootstraps the cluster, and any other node joins
-    /// it. The call does not wait for other nodes.
+    /// Starts a node. With an empty store, the node then waits in the background until [`create`](Cluster::create) or
+    /// [`add_node`](Cluster::add_node) lists it, or until it has created the cluster with the other `initial_nodes`. The call waits for
+    /// other nodes for at most a second, and only if they may show that this node must not start.
     ///
     /// The builder needs a listening address but no peers, because the cluster knows their addresses. If the builder has a
     /// resolver, the addresses from that resolver take precedence. Otherwise, the node logs a warning if it listens on another
     /// address than the cluster has for it.
     ///
     /// # Errors
-    /// Returns an error if a setting is invalid, if the store fails or belongs to another node, or if the node does not start.
+    /// Returns an error if a setting is invalid, if the store fails or has data that no node has written, or if the node does not start.
+    /// Returns [`OpenError::Mismatch`] if the store or the log directory belongs to another cluster, or if the node is too old for it.
     pub fn open(builder: NodeBuilder, config: ClusterConfig, store: impl PartitionStore) -> Result<Cluster, OpenError> {
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
-        let (own, entry_bytes_max) = (builder.config().node, builder.config().entry_bytes_max);
-        let prepared = PreparedCluster::new(own, entry_bytes_max, config, store)?;
-        let resolver =
-            NodeAddresses { preferred: builder.options().resolver.clone(), known: Arc::clone(&prepared.addresses) };
+        let setup = NodeSetup {
+            id: builder.config().node,
+            entry_bytes_max: builder.config().entry_bytes_max,
+            label: builder.label(),
+            resolver: builder.options().resolver.clone(),
+            is_previous_release: false,
+        };
         // With a resolver, the catalog's addresses need not be used.
         let listen = Some(builder.config().listen)
-            .filter(|listen| resolver.preferred.is_none() && listen.port() != TEST_CLUSTER_PORT);
-        let node = builder.resolver(Arc::new(resolver)).open_store(Arc::clone(&prepared.local))?;
+            .filter(|listen| setup.resolver.is_none() && listen.port() != TEST_CLUSTER_PORT);
+        let prepared = PreparedCluster::new(setup, config, store)?;
+        let node = builder.resolver(prepared.addresses.clone()).open_store(Arc::clone(&prepared.local))?;
         let mut link = None;
         let node = PartitionService::start(node, |node, environment| {
             let (created, controller) = prepared.link(node, environment);
@@ -110,7 +71,26 @@ impl Cluster {
         })?;
         let link = link.expect("the controller was created");
         listen.into_iter().for_each(|listen| link.expect_address(listen));
-        Ok(Cluster { link, node })
+        Cluster { link, node }.check_with_peers()
+    }
+
+    /// Creates a new cluster of `nodes`, and returns its identity. Call this once, on any of those nodes. All of them must be running
+    /// with empty stores and the same settings from [`ClusterConfig::join`], and must include every address in those settings.
+    ///
+    /// # Errors
+    /// Returns [`Rejection::ClusterExists`] if one of the nodes already belongs to a cluster, so a repeated call is harmless. Returns
+    /// another [`Rejection`] if the settings differ. After [`OperationError::InProgress`], the creation completes when all nodes run.
+    pub fn create(&self, nodes: impl IntoIterator<Item = NodeSpec>) -> Operation<Result<ClusterId, OperationError>> {
+        let (link, nodes) = (Arc::clone(&self.link), nodes.into_iter().collect());
+        Operation::new(async move { link.create(nodes).await })
+    }
+
+    /// Returns the highest [`application_version`](ClusterConfig::application_version) that every node supports, including the nodes
+    /// that are down. Propose a new kind of command only if this version is high enough. The version never decreases, and a node with
+    /// a lower version can no longer start or connect. It is zero until this node has learned it.
+    #[must_use]
+    pub fn application_version(&self) -> u64 {
+        self.link.router.local.charter().map_or(0, |charter| charter.versions.application)
     }
 
     /// Returns the underlying node, for its health, its events and the status of its replicas.
@@ -246,6 +226,25 @@ impl Cluster {
         self.change_nodes(NodeChange::SetReplicas(replicas))
     }
 
+    /// Changes the settings of all nodes. `change` receives the settings that are in effect, and only the fields that it changes are
+    /// stored. The new values reach the other nodes within about a poll interval.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if a value is invalid, or if the cluster has no identity yet.
+    pub fn change_settings(
+        &self,
+        change: impl FnOnce(&mut SharedSettings) + Send + 'static,
+    ) -> Operation<Result<(), OperationError>> {
+        let link = Arc::clone(&self.link);
+        Operation::new(async move {
+            let old = link.current_charter().await?.settings;
+            let mut new = old;
+            change(&mut new);
+            link.config.check_shared(&new).map_err(Rejection::Invalid)?;
+            link.amend(Amendment::Set(old.change_to(new))).await
+        })
+    }
+
     /// Returns the state of the catalog. It includes every change of the catalog that has completed before this call. A split does not
     /// wait for the catalog, so it appears here a moment after it has returned.
     ///
@@ -254,14 +253,10 @@ impl Cluster {
     pub fn status(&self) -> Operation<Result<ClusterStatus, RequestError>> {
         let link = Arc::clone(&self.link);
         Operation::new(async move {
-            let (asked_at, timeout) = (link.router.environment.now(), link.router.config.request_timeout);
-            let status = link.wait_for(timeout, |view| {
-                Some(status_of(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?))
-            });
-            status
-                .await
-                .filter(|_| link.router.permanent_failure().is_none())
-                .ok_or_else(|| link.router.unavailable_or_failed(OUT_OF_CONTACT))
+            link.with_current_view(|view, head| {
+                ClusterStatus::new(view, head, link.router.local.charter().as_deref(), link.settings())
+            })
+            .await
         })
     }
 
@@ -279,6 +274,28 @@ impl Cluster {
     pub fn shutdown(self) -> Result<(), CoreLost> {
         drop(self.link);
         self.node.shutdown()
+    }
+
+    /// Gives the other nodes a moment to show that this node must not start. The same checks continue in the background.
+    fn check_with_peers(self) -> Result<Cluster, OpenError> {
+        let (link, started) = (&self.link, Instant::now());
+        let candidacy_timeout = PROBE_TIMEOUT.min(link.router.config.poll_interval);
+        loop {
+            link.check_own_part();
+            let membership = lock(&link.router.membership).clone();
+            if let Membership::Refused(reason) = membership {
+                // The mismatch is the error that the caller needs.
+                let _ = self.shutdown();
+                return Err(OpenError::Mismatch(reason));
+            }
+            let is_suspect = !link.addresses.unknown_seeds.is_empty() && !link.has_company();
+            if !(is_suspect && started.elapsed() < PROBE_TIMEOUT
+                || link.is_candidate() && started.elapsed() < candidacy_timeout)
+            {
+                return Ok(self);
+            }
+            std::thread::sleep(Duration::from_millis(2));
+        }
     }
 
     fn change_nodes(&self, change: NodeChange) -> Operation<Result<(), OperationError>> {
@@ -314,112 +331,5 @@ pub(crate) fn merge_outcome(
         (None, Some(target)) if *target == merged || target.generation > merged.generation => Some(Ok(target.clone())),
         // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
         _ => view.entries.is_complete().then_some(cancelled),
-    }
-}
-
-fn status_of(view: &View, head: &Head) -> ClusterStatus {
-    let is_placed = |members: &Configuration, wanted: &[NodeId]| {
-        let voters = members.voters().filter(|voter| wanted.contains(&voter.node)).count();
-        voters == wanted.len() && members.members().len() == voters && wanted.iter().all(|node| head.is_staying(*node))
-    };
-    let is_settled = head.unreviewed.is_none()
-        && view.entries.is_complete()
-        && is_placed(&head.members.configuration, &head.wanted)
-        && view
-            .entries
-            .values()
-            .all(|entry| entry.absorbs.is_none() && is_placed(&entry.members.configuration, &entry.wanted));
-    let nodes = head.nodes.values().map(|node| NodeStatus {
-        spec: node.spec.clone(),
-        state: node.state,
-        is_alive: view.alive.contains(&node.spec.id),
-        is_down: node.is_down,
-        replicas_missing: view.replicas_missing.get(&node.spec.id).copied().unwrap_or(0),
-    });
-    let partitions = view.entries.values().map(|entry| PartitionStatus {
-        descriptor: entry.descriptor.clone(),
-        members: Arc::clone(&entry.members.configuration),
-        wanted: entry.wanted.clone(),
-        usage: entry.usage,
-        is_merging: entry.absorbs.is_some(),
-    });
-    ClusterStatus { replicas: head.replicas, nodes: nodes.collect(), partitions: partitions.collect(), is_settled }
-}
-
-/// A cluster's store, before its node has started.
-pub struct PreparedCluster {
-    local: Arc<Local>,
-    config: ClusterConfig,
-    entry_bytes_max: usize,
-    addresses: Addresses,
-    seen_head: Option<Head>,
-}
-
-impl PreparedCluster {
-    /// Reads the store, and bootstraps it if it is new.
-    pub fn new(
-        own: NodeId,
-        entry_bytes_max: usize,
-        config: ClusterConfig,
-        store: impl PartitionStore,
-    ) -> Result<PreparedCluster, OpenError> {
-        config.validate()?;
-        let (local, seen_head) = Local::load(own, true, Box::new(store))?;
-        local.prepare(|transaction| {
-            let is_initial = config.initial_nodes.iter().any(|node| node.id == own);
-            if transaction.is_store_new() && is_initial && config.partitions.may_bootstrap {
-                transaction.bootstrap(bootstrap(&config), config.partitions.sessions_max);
-            }
-        })?;
-        let seen = seen_head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
-        let addresses = config.initial_nodes.iter().chain(seen).map(|node| (node.id, node.address)).collect();
-        // The list is needed only once, and may be long.
-        let config = ClusterConfig { initial_splits: Vec::new(), ..config };
-        Ok(PreparedCluster { local, config, entry_bytes_max, addresses: Arc::new(RwLock::new(addresses)), seen_head })
-    }
-
-    /// The store that the node's cores must use.
-    #[must_use]
-    pub fn store(&self) -> Arc<dyn Store> {
-        Arc::clone(&self.local) as Arc<dyn Store>
-    }
-
-    /// Returns the cluster, and the future of its background work.
-    #[must_use]
-    pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
-        let (link, controller) = self.link(node.detached(), environment);
-        let node = node.with_service(PartitionService::without_thread(Arc::clone(&link.router)));
-        (Cluster { link, node }, controller)
-    }
-
-    fn link(self, node: Node, environment: Arc<dyn Environment>) -> (Arc<ClusterLink>, BoxFuture<()>) {
-        let PreparedCluster { local, config, entry_bytes_max, addresses, seen_head } = self;
-        let router = Arc::new(Router::new(node, local, environment, config.partitions.clone()));
-        let link = Arc::new(ClusterLink::new(Arc::clone(&router), config, entry_bytes_max, addresses, seen_head));
-        (Arc::clone(&link), Controller::new(router, Some(link)).run())
-    }
-}
-
-impl fmt::Debug for PreparedCluster {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PreparedCluster").field("node", &self.local.own).finish_non_exhaustive()
-    }
-}
-
-/// Resolves the nodes that the catalog lists.
-struct NodeAddresses {
-    preferred: Option<Arc<dyn Resolver>>,
-    known: Addresses,
-}
-
-impl Resolver for NodeAddresses {
-    fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
-        self.addresses(node, core).first().copied()
-    }
-
-    fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
-        let preferred =
-            self.preferred.as_ref().map(|resolver| resolver.addresses(node, core)).filter(|found| !found.is_empty());
-        preferred.unwrap_or_else(|| self.known.read().unwrap_or_else(PoisonError::into_inner).addresses(node, core))
     }
 }

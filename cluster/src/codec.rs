@@ -1,7 +1,8 @@
 //! The encoding of commands, records and calls: a version byte, followed by the value in postcard's format.
 //!
 //! These bytes are stored and are exchanged between releases. Add enum variants only at the end, and never change a struct without
-//! a new version. The version is never a printable ASCII character.
+//! a new version. The version is never a printable ASCII character. A call or a snapshot can also be *extended* by a second value,
+//! which older releases ignore. A command must never be extended.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -22,14 +23,24 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-    let problem = match bytes.split_first() {
-        Some((&VERSION, rest)) => match postcard::from_bytes(rest) {
-            Ok(value) => return Ok(value),
-            Err(error) => error.to_string(),
-        },
-        _ => "the format version is unknown".to_owned(),
-    };
-    Err(corrupt(&problem))
+    take(bytes).map(|(value, _)| value)
+}
+
+pub(crate) fn encode_extended(value: &impl Serialize, extension: Option<impl Serialize>) -> Bytes {
+    extension.map_or_else(|| encode(value), |extension| encode(&(value, extension)))
+}
+
+pub(crate) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, Option<E>)> {
+    let (value, rest) = take(bytes)?;
+    let extension = (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose();
+    Ok((value, extension.map_err(|error| corrupt(&error.to_string()))?))
+}
+
+fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
+    match bytes.split_first() {
+        Some((&VERSION, rest)) => postcard::take_from_bytes(rest).map_err(|error| corrupt(&error.to_string())),
+        _ => Err(corrupt("the format version is unknown")),
+    }
 }
 
 /// Whether no release can have encoded these bytes, because they are empty or start like text.

@@ -1,8 +1,9 @@
 //! The settings of partitions and of a cluster.
 
+use crate::catalog::ClusterId;
 use crate::controller::FRESH_FOR;
-use crate::error::OpenError;
 use crate::partition::KEY_BYTES_MAX;
+use crate::settings::SharedSettings;
 use bytes::Bytes;
 use raftyard_node::{Configuration, NodeId, ReadMode};
 use serde::{Deserialize, Serialize};
@@ -59,11 +60,11 @@ pub struct PartitionConfig {
     /// The pause between two attempts of the background work, and between two polls of the catalog. Default: 250 ms.
     pub poll_interval: Duration,
     /// Maximum number of clients whose last command a partition remembers, for `propose_exactly_once`. Each request in flight is
-    /// one client. The value is stored when the first partition is created, and must be the same on the initial nodes.
+    /// one client. It must be the same on the initial nodes. Without a `Cluster`, it cannot be changed after the first start.
     /// Default: 1,024.
     pub sessions_max: u32,
     /// Whether an initial node with an empty store creates the first partitions. Set this to false once they exist. Otherwise, if a
-    /// majority of the initial nodes lose their disks and start again, they create new, empty partitions and accept writes.
+    /// majority of the initial nodes lose their disks and cannot reach the others, they create new, empty partitions and accept writes.
     /// Default: true.
     pub may_bootstrap: bool,
     /// The longest time between a write to the store and the start of its fsync. This bounds how far a snapshot of the filesystem
@@ -86,7 +87,7 @@ impl Default for PartitionConfig {
 }
 
 impl PartitionConfig {
-    pub(crate) fn validate(&self) -> Result<(), OpenError> {
+    pub(crate) fn validate(&self) -> Result<(), String> {
         check_duration("request_timeout", self.request_timeout)?;
         check_duration("merge_timeout", self.merge_timeout)?;
         check_duration("poll_interval", self.poll_interval)?;
@@ -95,14 +96,15 @@ impl PartitionConfig {
     }
 }
 
-/// The settings of a cluster. Use the same values on all nodes. Initial nodes whose `initial_nodes`, `initial_splits`,
-/// `replicas` or `sessions_max` differ at their first start do not form groups with each other.
+/// The settings of a cluster. Start from [`ClusterConfig::join`], and use the same values on all nodes.
+///
+/// The catalog stores the settings that are also in [`SharedSettings`], and its values take precedence. The initial nodes must agree on
+/// `initial_nodes`, `initial_splits`, `replicas` and `sessions_max`, or they do not create a cluster together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterConfig {
-    /// The nodes that bootstrap the cluster. A node that is not listed here contacts these nodes to join, and waits until
-    /// [`Cluster::add_node`](crate::Cluster::add_node) has added it. After its first start, a node also uses the addresses
-    /// that it has stored.
+    /// The nodes that create the cluster by themselves when they start with empty stores. A node that is not listed here contacts these
+    /// nodes, and waits until [`Cluster::add_node`](crate::Cluster::add_node) has added it. Prefer `join`, and leave this list empty.
     pub initial_nodes: Vec<NodeSpec>,
     /// The keys at which a new cluster is already split, in ascending order. Default: none, which gives one partition.
     pub initial_splits: Vec<Bytes>,
@@ -125,10 +127,38 @@ pub struct ClusterConfig {
     pub policy_interval: Duration,
     /// The settings of requests and merges.
     pub partitions: PartitionConfig,
+    /// The addresses of some members. An empty node joins only a cluster that has a node at one of them.
+    pub join: Vec<SocketAddr>,
+    /// The identity that the cluster must have, as its [status](crate::ClusterStatus::identity) shows it. A node with this setting
+    /// never creates a cluster, and joins that cluster whatever its addresses are. Default: none.
+    pub identity: Option<ClusterId>,
+    /// Whether data that the store has before its first start becomes the data of a new cluster. Otherwise such a store is rejected.
+    /// This node must create the cluster, and the other nodes then receive copies. Default: false.
+    pub adopt_data: bool,
+    /// The newest version of your commands and data that this node understands. See
+    /// [`Cluster::application_version`](crate::Cluster::application_version). Default: 0.
+    pub application_version: u64,
+    /// Maximum size of the keys and responses that a partition remembers for `propose_exactly_once`. The same limit applies separately
+    /// to `propose_with_id`. Default: 8 MiB.
+    pub session_bytes_max: u64,
+    /// A partition remembers the response to an exactly-once command for at least this long, and for about twice as long at most.
+    /// Default: 1 minute.
+    pub session_timeout: Duration,
+    /// How often the replicas of each partition are compared, if the store has [checksums](crate::PartitionStore::checksum). Zero
+    /// disables the background comparison. Default: 24 hours.
+    pub verify_interval: Duration,
+    /// The average rate at which each node compares the partitions that it leads. Default: 8 MiB per second.
+    pub verify_bytes_per_second: u64,
 }
 
 impl ClusterConfig {
-    /// Returns the default settings for a cluster that starts with these nodes.
+    /// Returns the default settings for a node that never creates a cluster by itself. It waits until
+    /// [`Cluster::create`](crate::Cluster::create) or [`Cluster::add_node`](crate::Cluster::add_node) lists it.
+    pub fn join(members: impl IntoIterator<Item = SocketAddr>) -> ClusterConfig {
+        ClusterConfig { join: members.into_iter().collect(), ..ClusterConfig::new([]) }
+    }
+
+    /// Returns the default settings for a cluster that these nodes create as soon as they have found each other.
     pub fn new(initial_nodes: impl IntoIterator<Item = NodeSpec>) -> ClusterConfig {
         ClusterConfig {
             initial_nodes: initial_nodes.into_iter().collect(),
@@ -141,38 +171,79 @@ impl ClusterConfig {
             down_after: Duration::from_secs(300),
             policy_interval: Duration::from_secs(5),
             partitions: PartitionConfig::default(),
+            join: Vec::new(),
+            identity: None,
+            adopt_data: false,
+            application_version: 0,
+            session_bytes_max: 8 << 20,
+            session_timeout: Duration::from_secs(60),
+            verify_interval: Duration::from_secs(24 * 3600),
+            verify_bytes_per_second: 8 << 20,
         }
     }
 
-    pub(crate) fn validate(&self) -> Result<(), OpenError> {
-        let nodes = &self.initial_nodes;
-        require((1..=NODES_MAX).contains(&nodes.len()), format!("initial_nodes must list 1 to {NODES_MAX} nodes"))?;
-        let ids: BTreeSet<_> = nodes.iter().map(|node| node.id).filter(|id| id.0 > 0).collect();
-        require(ids.len() == nodes.len(), "initial_nodes must have distinct ids above 0")?;
-        let addresses: BTreeSet<_> = nodes.iter().map(|node| node.address).collect();
-        require(addresses.len() == nodes.len(), "initial_nodes must have distinct addresses")?;
-        nodes.iter().try_for_each(|node| check_zone(&node.zone)).map_err(OpenError::Config)?;
+    pub(crate) const fn is_join_only(&self) -> bool {
+        self.initial_nodes.is_empty()
+    }
+
+    pub(crate) const fn may_create(&self) -> bool {
+        self.partitions.may_bootstrap && self.identity.is_none()
+    }
+
+    pub(crate) const fn shared(&self) -> SharedSettings {
+        SharedSettings {
+            split_bytes: self.split_bytes,
+            split_load: self.split_load,
+            merge_bytes: self.merge_bytes,
+            merge_after: self.merge_after,
+            down_after: self.down_after,
+            sessions_max: self.partitions.sessions_max,
+            session_bytes_max: self.session_bytes_max,
+            session_timeout: self.session_timeout,
+            verify_interval: self.verify_interval,
+            verify_bytes_per_second: self.verify_bytes_per_second,
+        }
+    }
+
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        if self.join.is_empty() {
+            check_nodes("initial_nodes", &self.initial_nodes)?;
+        } else {
+            require(self.is_join_only(), "initial_nodes and join exclude each other; remove one of them")?;
+            require(self.join.len() <= NODES_MAX, format!("join can have at most {NODES_MAX} addresses"))?;
+        }
+        require(
+            !self.adopt_data || self.initial_nodes.len() <= 1,
+            "with adopt_data, initial_nodes must list only this node; add the other nodes afterwards, or use Cluster::create",
+        )?;
         let is_valid = |key: &Bytes| (1..=KEY_BYTES_MAX).contains(&key.len());
         require(
             self.initial_splits.is_sorted_by(|left, right| left < right) && self.initial_splits.iter().all(is_valid),
             format!("initial_splits must be distinct keys of 1 to {KEY_BYTES_MAX} bytes, in ascending order"),
         )?;
-        check_replicas(self.replicas).map_err(OpenError::Config)?;
-        require(self.split_bytes > 0 && self.split_load > 0, "split_bytes and split_load must be greater than zero")?;
-        require(
-            self.merge_bytes <= self.split_bytes / 2,
-            format!("merge_bytes must be at most half of split_bytes, which is {}", self.split_bytes / 2),
-        )?;
-        check_duration("merge_after", self.merge_after)?;
-        check_duration("down_after", self.down_after)?;
+        check_replicas(self.replicas)?;
         check_duration("policy_interval", self.policy_interval)?;
         self.partitions.validate()?;
+        self.check_shared(&self.shared())
+    }
+
+    pub(crate) fn check_shared(&self, settings: &SharedSettings) -> Result<(), String> {
+        settings.validate()?;
         // A poll is a node's only sign of life, and one lost poll must not mark the node as down.
         require(
-            self.down_after >= self.partitions.poll_interval * FRESH_FOR,
+            settings.down_after >= self.partitions.poll_interval * FRESH_FOR,
             format!("down_after must be at least {FRESH_FOR} times poll_interval"),
         )
     }
+}
+
+pub(crate) fn check_nodes(name: &str, nodes: &[NodeSpec]) -> Result<(), String> {
+    require((1..=NODES_MAX).contains(&nodes.len()), format!("{name} must list 1 to {NODES_MAX} nodes"))?;
+    let ids: BTreeSet<_> = nodes.iter().map(|node| node.id).filter(|id| id.0 > 0).collect();
+    require(ids.len() == nodes.len(), format!("{name} must have distinct ids above 0"))?;
+    let addresses: BTreeSet<_> = nodes.iter().map(|node| node.address).collect();
+    require(addresses.len() == nodes.len(), format!("{name} must have distinct addresses"))?;
+    nodes.iter().try_for_each(|node| check_zone(&node.zone))
 }
 
 pub(crate) fn check_zone(zone: &str) -> Result<(), String> {
@@ -185,10 +256,10 @@ pub(crate) fn check_replicas(replicas: usize) -> Result<(), String> {
     (1..=REPLICAS_MAX).contains(&replicas).then_some(()).ok_or_else(problem)
 }
 
-fn check_duration(name: &str, value: Duration) -> Result<(), OpenError> {
+pub(crate) fn check_duration(name: &str, value: Duration) -> Result<(), String> {
     require((Duration::from_millis(1)..=DURATION_MAX).contains(&value), format!("{name} must be from 1 ms to 10 years"))
 }
 
-fn require(holds: bool, problem: impl Into<String>) -> Result<(), OpenError> {
-    holds.then_some(()).ok_or_else(|| OpenError::Config(problem.into()))
+fn require(holds: bool, problem: impl Into<String>) -> Result<(), String> {
+    holds.then_some(()).ok_or_else(|| problem.into())
 }

@@ -17,6 +17,16 @@ pub enum OpenError {
     /// The node did not start.
     #[error(transparent)]
     Node(#[from] raftyard_node::errors::OpenError),
+    /// The store, the log directory, the settings and the other nodes do not all belong to one cluster, or this node is too old for it.
+    /// Nothing was changed.
+    #[error("{0}")]
+    Mismatch(String),
+    /// The store has data, but no node has ever used it.
+    #[error(
+        "the store has data but none of Raftyard's records, so this replica would differ from the others; use an empty store, or set \
+         adopt_data to create a cluster from this data"
+    )]
+    UnexpectedData,
 }
 
 /// Why a command or a query has no response.
@@ -102,6 +112,21 @@ pub enum Rejection {
     /// A value is beyond its limit.
     #[error("{0}")]
     Invalid(String),
+    /// The command did not carry the identity of the catalog that has received it.
+    #[error("the catalog belongs to another cluster than this node; check the addresses of the nodes")]
+    OtherCluster,
+    /// The operation needs the cluster's identity, which the cluster gets when all of its nodes run this release.
+    #[error(
+        "the cluster has no identity yet, because a node has not announced support for this release; upgrade, start or remove the \
+         nodes whose status shows no release"
+    )]
+    UpgradeIncomplete,
+    /// A node that should create a cluster already belongs to one.
+    #[error("node {0} already belongs to a cluster; use add_node to add nodes to that cluster")]
+    ClusterExists(NodeId),
+    /// A backup can be restored only into an empty cluster.
+    #[error("the cluster has data, or is restoring another backup; restore into a new cluster")]
+    NotEmpty,
 }
 
 impl RequestError {
@@ -129,7 +154,7 @@ impl Rejection {
     /// Returns whether the operation may succeed later, with the descriptors that are current then.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
-        matches!(self, Rejection::Stale(_) | Rejection::Conflict(_) | Rejection::Aborted)
+        matches!(self, Rejection::Stale(_) | Rejection::Conflict(_) | Rejection::Aborted | Rejection::UpgradeIncomplete)
     }
 }
 

@@ -17,8 +17,9 @@
 //! use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
 //! use raftyard_node::{NodeId, testing::TestCluster};
 //!
-//! let config = ClusterConfig::new([NodeSpec::new(NodeId(1), "127.0.0.1:7000".parse()?)]);
-//! let cluster = Cluster::open(TestCluster::new(1).builder(NodeId(1)), config, MemoryStore::default())?;
+//! let address = "127.0.0.1:7000".parse()?;
+//! let cluster = Cluster::open(TestCluster::new(1).builder(NodeId(1)), ClusterConfig::join([address]), MemoryStore::default())?;
+//! cluster.create([NodeSpec::new(NodeId(1), address)]).wait()?;
 //! cluster.propose("pear", "green").wait()?;
 //!
 //! let partition = cluster.route(b"pear").ok_or("no partition")?;
@@ -35,6 +36,7 @@ pub mod recovery;
 pub mod steps;
 pub mod testing;
 
+mod addresses;
 mod catalog;
 mod cluster;
 mod codec;
@@ -50,23 +52,28 @@ mod range_map;
 mod router;
 mod routes;
 mod service;
+mod settings;
+mod startup;
+mod status;
 mod store;
 
-pub use catalog::{NodeState, Usage};
-pub use cluster::{Cluster, ClusterStatus, NodeStatus, PartitionStatus};
+pub use catalog::{ClusterId, NodeState, Usage};
+pub use cluster::Cluster;
 pub use config::{ClusterConfig, NodeSpec, PartitionConfig};
 pub use environment::Operation;
 pub use error::{OpenError, OperationError, Rejection, RequestError};
 pub use partitioned_node::PartitionedNode;
 pub use range::{Descriptor, KeyRange};
+pub use settings::SharedSettings;
+pub use status::{ClusterStatus, NodeStatus, PartitionStatus};
 pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 
 /// The parts that the simulator needs to run a cluster without threads. They are not part of the supported API.
 #[doc(hidden)]
 pub mod simulation {
-    pub use crate::cluster::PreparedCluster;
     pub use crate::environment::{BoxFuture, Environment};
     pub use crate::local::{StoredPartition, stored_catalog_members, stored_partitions};
+    pub use crate::startup::{NodeSetup, PreparedCluster};
 }
 
 /// Locks a mutex whose data stays valid if a thread panics.

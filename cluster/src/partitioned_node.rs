@@ -135,7 +135,7 @@ impl PartitionedNode for Node {
         first: &GroupConfig,
         store: impl PartitionStore,
     ) -> Result<Node, OpenError> {
-        config.validate()?;
+        config.validate().map_err(OpenError::Config)?;
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
         if first.group <= CATALOG || first.configuration.is_joint() {
             return Err(OpenError::Config(

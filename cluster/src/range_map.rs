@@ -51,6 +51,10 @@ impl<V: Versioned> RangeMap<V> {
         self.by_start.values()
     }
 
+    pub(crate) fn into_values(self) -> impl Iterator<Item = V> {
+        self.by_start.into_values()
+    }
+
     pub(crate) fn get(&self, group: GroupId) -> Option<&V> {
         self.by_start.get(self.starts.get(&group)?)
     }

@@ -2,8 +2,10 @@
 
 mod clients;
 
+use crate::catalog::Charter;
 use crate::codec::{decode, encode};
 use crate::config::PartitionConfig;
+use crate::controller::FRESH_FOR;
 use crate::environment::{Backoff, Environment};
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Local;
@@ -33,16 +35,21 @@ pub(crate) struct Router {
     /// A message makes the node poll the catalog now.
     pub(crate) refresh: (flume::Sender<()>, flume::Receiver<()>),
     pub(crate) membership: Mutex<Membership>,
+    pub(crate) charter_expected_until: Mutex<Duration>,
     clients: Clients,
 }
 
 /// What this node knows about its own part in a cluster.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Membership {
     #[default]
     Member,
     /// The node cannot reach the catalog. A node that was removed while it was down never learns more than this.
     OutOfContact,
+    /// The node has not entered a cluster yet. The text has the reason.
+    Waiting(String),
+    /// The node's data, settings or version do not fit the nodes around it. The text has the reason.
+    Refused(String),
     Removed,
     /// The node's background work has stopped.
     Stopped,
@@ -92,7 +99,8 @@ impl Router {
         config: PartitionConfig,
     ) -> Router {
         let clients = Clients::new(environment.nonce());
-        Router { node, local, environment, config, refresh: flume::bounded(1), membership: Mutex::default(), clients }
+        let (refresh, membership, charter_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
+        Router { node, local, environment, config, refresh, membership, charter_expected_until, clients }
     }
 
     pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
@@ -118,12 +126,55 @@ impl Router {
     /// Returns the reason why no request can succeed, if this node has stopped or knows that it was removed.
     pub(crate) fn permanent_failure(&self) -> Option<String> {
         let own = self.local.own;
-        match *lock(&self.membership) {
-            Membership::Member | Membership::OutOfContact => None,
+        match &*lock(&self.membership) {
+            Membership::Member | Membership::OutOfContact | Membership::Waiting(_) => None,
+            Membership::Refused(reason) => Some(reason.clone()),
             Membership::Removed => Some(format!(
                 "node {own} was removed from the cluster; send requests to another node, and stop this node"
             )),
             Membership::Stopped => Some(format!("node {own} has stopped; send requests to another node")),
+        }
+    }
+
+    /// Records a state, unless the node is in a state that ends only with a restart or with [`withdraw_refusal`](Router::withdraw_refusal).
+    pub(crate) fn note_membership(&self, new: Membership) {
+        let mut membership = lock(&self.membership);
+        match (&*membership, &new) {
+            (Membership::Removed | Membership::Stopped, _) => {}
+            (Membership::Refused(_), Membership::Member | Membership::OutOfContact | Membership::Waiting(_)) => {}
+            _ => *membership = new,
+        }
+    }
+
+    pub(crate) fn withdraw_refusal(&self) {
+        let mut membership = lock(&self.membership);
+        if matches!(*membership, Membership::Refused(_)) {
+            *membership = Membership::OutOfContact;
+        }
+    }
+
+    /// Returns what the operator can do if this node has no contact with a catalog.
+    pub(crate) fn advice(&self) -> Option<String> {
+        match &*lock(&self.membership) {
+            Membership::OutOfContact => Some(OUT_OF_CONTACT.to_owned()),
+            Membership::Waiting(reason) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
+    /// Notes that the cluster will probably get its charter within a few polls.
+    pub(crate) fn expect_charter(&self) {
+        *lock(&self.charter_expected_until) = self.environment.now() + self.config.poll_interval * FRESH_FOR;
+    }
+
+    /// Returns the charter. If the cluster is about to get one, waits for that.
+    pub(crate) async fn expected_charter(&self) -> Option<Arc<Charter>> {
+        loop {
+            let charter = self.local.charter();
+            if charter.is_some() || self.environment.now() >= *lock(&self.charter_expected_until) {
+                return charter;
+            }
+            self.environment.sleep(self.config.poll_interval / 25).await;
         }
     }
 
@@ -429,7 +480,7 @@ impl Attempts<'_> {
         to.leader.or_else(|| to.nodes.get((first + self.turn) % to.nodes.len().max(1)).copied())
     }
 
-    async fn pause(&mut self, cause: &str, retry_after: Option<Duration>) -> Result<(), RequestError> {
+    pub(crate) async fn pause(&mut self, cause: &str, retry_after: Option<Duration>) -> Result<(), RequestError> {
         if retry_after.is_none() {
             self.router.request_refresh();
         }
@@ -452,8 +503,8 @@ impl Attempts<'_> {
     }
 
     fn give_up(&self, mut cause: String) -> RequestError {
-        if *lock(&self.router.membership) == Membership::OutOfContact {
-            cause = format!("{cause}. Also, {OUT_OF_CONTACT}");
+        if let Some(advice) = self.router.advice() {
+            cause = format!("{cause}. Also, {advice}");
         }
         if self.may_be_applied { RequestError::Unknown(cause) } else { RequestError::Unavailable(cause) }
     }

@@ -40,6 +40,35 @@ pub trait PartitionStore: Send + Sync + 'static {
     /// Estimates the size of your data in `range`. Raftyard calls this after a partition was written to, and uses the result to
     /// split, merge and place partitions.
     fn measure(&self, range: &KeyRange) -> io::Result<Size>;
+
+    /// Returns whether `range` contains any of your data. Raftyard asks this before a node's first start and before a restore, so
+    /// that it never mixes existing data with the data of a cluster.
+    ///
+    /// The default returns true if both the [size](PartitionStore::measure) and the [snapshot](PartitionStore::snapshot) of the range
+    /// are larger than those of an unused range. Implement this method if your estimates can miss data.
+    fn has_data(&self, range: &KeyRange) -> io::Result<bool> {
+        let bytes = self.measure(range)?.bytes;
+        let unused = KeyRange { start: Bytes::from_static(&[0xff; 32]), end: Some(Bytes::from_static(&[0xff; 33])) };
+        if bytes == 0 || bytes <= self.measure(&unused)?.bytes {
+            return Ok(false);
+        }
+        // An estimate may include deleted data, or the size of an empty file.
+        let length = |range| snapshot_length(&mut *self.snapshot(range)?);
+        Ok(length(range).and_then(|length_used| Ok(length_used > length(&unused)?)).unwrap_or(true))
+    }
+}
+
+/// Returns the length of a snapshot, but stops reading after about a mebibyte.
+fn snapshot_length(source: &mut dyn SnapshotSource) -> io::Result<usize> {
+    const BYTES_MAX: usize = 1 << 20;
+    source.on_accepted(&[]);
+    let mut length = 0;
+    while length < BYTES_MAX
+        && let Some(chunk) = source.next(BYTES_MAX)?
+    {
+        length += chunk.len().max(1);
+    }
+    Ok(length.min(BYTES_MAX))
 }
 
 /// A command or a query for one partition.

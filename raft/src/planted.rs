@@ -159,4 +159,9 @@ pub enum Bug {
     ReplyDropped = 204,
     FullLeaderStays = 205,
     HangReportedAsFull = 206,
+    UpgradeSkipsDownNode = 207,
+    ForeignStoreAccepted = 208,
+    BootstrapWithoutAsking = 209,
+    ClientReusedInDoubt = 210,
+    BackupTrustsRoute = 211,
 }

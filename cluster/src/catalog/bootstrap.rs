@@ -25,15 +25,58 @@ pub(crate) struct Origin {
     pub(crate) partitions: Vec<(KeyRange, Vec<NodeId>)>,
 }
 
+/// A short description of the cluster that a node's settings create. Nodes compare their blueprints before they bootstrap.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Blueprint {
+    /// See [`Origin::ring`].
+    pub(crate) ring: Vec<NodeSpec>,
+    replicas: usize,
+    sessions_max: u32,
+    /// See [`Origin::checksum`]. It also covers the initial splits.
+    checksum: u32,
+}
+
 /// Places the groups round-robin. The placement review improves on this once the cluster runs.
 pub(crate) fn bootstrap(config: &ClusterConfig) -> Catalog {
-    let (ring, splits, replicas) = (alternate_zones(&config.initial_nodes), &config.initial_splits, config.replicas);
-    let checksum = crc32c::crc32c(&encode(&(&ring, splits, replicas, config.partitions.sessions_max)));
-    let partition = |(index, start): (usize, &Bytes)| {
-        (KeyRange { start: start.clone(), end: splits.get(index).cloned() }, round_robin(&ring, index, replicas))
-    };
-    let partitions = std::iter::once(&Bytes::new()).chain(splits).enumerate().map(partition).collect();
-    Origin { ring, removed: BTreeSet::new(), replicas, checksum, generation: 1, partitions }.catalog()
+    Blueprint::new(config, &config.initial_nodes).catalog(&config.initial_splits)
+}
+
+impl Blueprint {
+    pub(crate) fn new(config: &ClusterConfig, nodes: &[NodeSpec]) -> Blueprint {
+        let (ring, replicas, sessions_max) = (alternate_zones(nodes), config.replicas, config.partitions.sessions_max);
+        let checksum = crc32c::crc32c(&encode(&(&ring, &config.initial_splits, replicas, sessions_max)));
+        Blueprint { ring, replicas, sessions_max, checksum }
+    }
+
+    pub(crate) fn catalog(&self, splits: &[Bytes]) -> Catalog {
+        let Blueprint { ring, replicas, checksum, .. } = self.clone();
+        let partition = |(index, start): (usize, &Bytes)| {
+            (KeyRange { start: start.clone(), end: splits.get(index).cloned() }, round_robin(&ring, index, replicas))
+        };
+        let partitions = std::iter::once(&Bytes::new()).chain(splits).enumerate().map(partition).collect();
+        Origin { ring, removed: BTreeSet::new(), replicas, checksum, generation: 1, partitions }.catalog()
+    }
+
+    pub(crate) fn lists(&self, node: NodeId) -> bool {
+        self.ring.iter().any(|listed| listed.id == node)
+    }
+
+    pub(crate) fn is_origin_of(&self, head: &Head) -> bool {
+        head.descends_from(&self.catalog(&[]).head)
+    }
+
+    /// Describes the first setting in which the blueprints of two nodes differ.
+    pub(crate) fn difference(&self, own: NodeId, other: &Blueprint, node: NodeId) -> Option<String> {
+        let values = |name: &str, here: usize, there: usize| {
+            (here != there).then(|| format!("{name} is {here} on node {own} and {there} on node {node}"))
+        };
+        let lists =
+            |name: &str, differs: bool| differs.then(|| format!("{name} differs between nodes {own} and {node}"));
+        lists("initial_nodes", self.ring != other.ring)
+            .or_else(|| values("replicas", self.replicas, other.replicas))
+            .or_else(|| values("sessions_max", self.sessions_max as usize, other.sessions_max as usize))
+            .or_else(|| lists("initial_splits", self.checksum != other.checksum))
+    }
 }
 
 impl Origin {
@@ -103,5 +146,21 @@ mod tests {
         let config = ClusterConfig::new([1, 2, 3].map(node));
         assert_eq!(members(&config), members(&ClusterConfig::new([3, 1, 2].map(node))));
         assert_ne!(members(&config), members(&ClusterConfig { initial_splits: vec!["m".into()], ..config.clone() }));
+    }
+
+    #[test]
+    fn a_head_descends_only_from_the_blueprint_that_has_created_it() {
+        let node = |id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], id).into());
+        let config = ClusterConfig::new([1, 2, 3].map(node));
+        let (blueprint, mut head) = (Blueprint::new(&config, &config.initial_nodes), bootstrap(&config).head);
+        head.nodes.insert(NodeId(4), NodeRecord::new(node(4)));
+        head.members.index.0 = 1_000_000;
+        assert!(blueprint.is_origin_of(&head));
+        assert!(!Blueprint::new(&config, &[node(4)]).is_origin_of(&head));
+        assert!(!Blueprint::new(&config, &[1, 2, 3, 4].map(node)).is_origin_of(&head));
+        assert!(
+            !Blueprint::new(&ClusterConfig { replicas: 2, ..config.clone() }, &config.initial_nodes)
+                .is_origin_of(&head)
+        );
     }
 }

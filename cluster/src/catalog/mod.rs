@@ -4,21 +4,27 @@
 //! decides where partitions should be, and which of them should be merged.
 
 mod bootstrap;
+mod charter;
 mod nodes;
 
-pub(crate) use bootstrap::{Origin, alternate_zones, bootstrap, round_robin};
+pub(crate) use bootstrap::{Blueprint, Origin, alternate_zones, bootstrap, round_robin};
+pub use charter::ClusterId;
+pub(crate) use charter::{Amendment, CHARTER_FORMAT, Charter, FORMAT, Versions};
 pub use nodes::NodeState;
 pub(crate) use nodes::{NodeChange, NodeRecord};
 
-use crate::codec::encode;
+use crate::codec::{decode, encode};
 use crate::error::Rejection;
 use crate::partition::Members;
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
+use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::{GroupId, NodeId};
+use raftyard_raft::planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 /// The group that replicates the catalog.
 pub(crate) const CATALOG: GroupId = GroupId(1);
@@ -88,6 +94,11 @@ pub(crate) enum Command {
     Node(NodeChange),
     /// The placement has been reviewed for the change at this version.
     Reviewed(u64),
+    /// These nodes have promised to support the charter. It has no effect if the cluster has other nodes too.
+    Establish(Box<Charter>, BTreeSet<NodeId>),
+    /// Another encoded command, with the identity of its sender's cluster. A catalog with a charter accepts no other commands.
+    Signed(ClusterId, Bytes),
+    Amend(Box<Amendment>),
 }
 
 #[derive(Clone, Debug)]
@@ -95,6 +106,7 @@ pub(crate) struct Catalog {
     pub(crate) position: LogPosition,
     pub(crate) head: Head,
     pub(crate) entries: RangeMap<Entry>,
+    pub(crate) charter: Option<Charter>,
     by_version: BTreeMap<u64, GroupId>,
 }
 
@@ -105,6 +117,20 @@ impl Versioned for Entry {
 
     fn version(&self) -> (u64, LogIndex) {
         (self.descriptor.generation, self.members.index)
+    }
+}
+
+impl Command {
+    /// Returns the identity with which a command was signed, and the command itself.
+    pub(crate) fn decode(bytes: &[u8]) -> io::Result<(Option<ClusterId>, Command)> {
+        match decode(bytes)? {
+            Command::Signed(identity, signed) => Ok((Some(identity), decode(&signed)?)),
+            command => Ok((None, command)),
+        }
+    }
+
+    pub(crate) fn encode(&self, identity: Option<ClusterId>) -> Bytes {
+        identity.map_or_else(|| encode(self), |identity| encode(&Command::Signed(identity, encode(self))))
     }
 }
 
@@ -127,7 +153,15 @@ impl Entry {
 impl Catalog {
     pub(crate) fn new(position: LogPosition, head: Head, entries: Vec<Entry>) -> Catalog {
         let by_version = entries.iter().map(|entry| (entry.version, entry.descriptor.group)).collect();
-        Catalog { position, head, entries: RangeMap::restore(entries), by_version }
+        Catalog { position, head, entries: RangeMap::restore(entries), charter: None, by_version }
+    }
+
+    pub(crate) fn with_charter(self, charter: Option<Charter>) -> Catalog {
+        Catalog { charter, ..self }
+    }
+
+    pub(crate) fn identity(&self) -> Option<ClusterId> {
+        self.charter.as_ref().map(|charter| charter.identity)
     }
 
     /// Applies a command, and adds the groups whose entries have changed to `changed`. Returns the catalog's version, or the
@@ -152,6 +186,22 @@ impl Catalog {
                 self.head.unreviewed.take_if(|unreviewed| *unreviewed == version);
                 self.head.version += 1;
             }
+            Command::Establish(charter, nodes) => {
+                if self.charter.is_none() && (self.head.has_only(&nodes) || planted(Bug::UpgradeSkipsDownNode)) {
+                    self.charter = Some(*charter);
+                    self.head.version += 1;
+                }
+            }
+            Command::Amend(amendment) => {
+                self.charter.as_mut().ok_or(Rejection::UpgradeIncomplete)?.amend(
+                    *amendment,
+                    &self.head,
+                    &self.entries,
+                )?;
+                // The placement depends on the settings.
+                self.head.version += 1;
+            }
+            Command::Signed(..) => return Err(Rejection::OtherCluster),
         }
         Ok(self.head.version)
     }
@@ -186,7 +236,20 @@ impl Catalog {
         entries.before(&source.range.start).filter(|left| left.absorbs == Some(source.group))
     }
 
+    /// Whether a report can describe one of this cluster's partitions. Any other report could make nodes delete their data.
+    fn can_trace(&self, descriptor: &Descriptor, members: &Members) -> bool {
+        let is_allocated = |group: &GroupId| (CATALOG.0 + 1..self.head.next_group).contains(&group.0);
+        let known = self.entries.get(descriptor.group);
+        descriptor.next.iter().chain([&descriptor.group]).all(is_allocated)
+            && known.is_none_or(|known| known.descriptor.range.start == descriptor.range.start)
+            && members.nodes().iter().all(|node| self.head.knows(*node))
+    }
+
     fn report(&mut self, Report { descriptor, members, usage }: Report, changed: &mut BTreeSet<GroupId>) {
+        // Without a charter, a replica of the catalog may run a release that accepts every report.
+        if self.charter.is_some() && !self.can_trace(&descriptor, &members) {
+            return;
+        }
         let Some(known) = self.entries.get(descriptor.group).cloned() else {
             // A child can be reported before its parent. It then separates that parent from the source of its requested merge.
             let (group, left) = (descriptor.group, self.entries.before(&descriptor.range.start).cloned());

@@ -7,6 +7,12 @@ use crate::partition::Members;
 use crate::range_map::RangeMap;
 use raftyard_node::NodeId;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+
+/// A catalog does not gain more members than this while a node is away.
+const CATALOG_CHANGES_MAX: u64 = 10_000;
+/// The replica ids that a group may skip when it replaces lost replicas. The first ids of two clusters differ by at least 100.
+const SKIPPED_IDS_MAX: u64 = 50;
 
 /// What the operator has decided about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +53,30 @@ impl NodeRecord {
 impl Head {
     pub(crate) fn is_staying(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(|node| node.state != NodeState::Leaving)
+    }
+
+    /// Whether a node is or was part of the cluster.
+    pub(crate) fn knows(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node) || self.removed.contains(&node)
+    }
+
+    pub(super) fn has_only(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        self.nodes.keys().all(|node| nodes.contains(node))
+    }
+
+    /// Whether this head can be a later state of `earlier`. This tells clusters apart while they have no identity.
+    ///
+    /// The first replica ids of a catalog follow from a checksum of the cluster's initial settings, and each later id needs a log entry.
+    pub(crate) fn descends_from(&self, earlier: &Head) -> bool {
+        let has_stayed = |old: &NodeRecord| {
+            self.nodes.get(&old.spec.id).map_or(self.removed.contains(&old.spec.id), |node| node.spec == old.spec)
+        };
+        let highest = |head: &Head| head.members.configuration.highest_replica().0;
+        let entries = self.members.index.0.checked_sub(earlier.members.index.0);
+        let ids_max = entries.map(|entries| entries.min(CATALOG_CHANGES_MAX) + SKIPPED_IDS_MAX);
+        earlier.removed.is_subset(&self.removed)
+            && earlier.nodes.values().all(has_stayed)
+            && highest(self).checked_sub(highest(earlier)).zip(ids_max).is_some_and(|(ids, ids_max)| ids <= ids_max)
     }
 
     /// Whether no group has a member on this node. A gap between the entries is a partition that has not been reported yet.

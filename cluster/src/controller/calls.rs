@@ -1,10 +1,12 @@
 //! The calls between the controllers of two nodes.
 
+use super::coordinator::Contact;
 use super::{Controller, presync};
-use crate::catalog::{Entry, Head};
-use crate::codec::{decode, encode};
+use crate::catalog::{Blueprint, Charter, ClusterId, Entry, Head, Versions};
+use crate::codec::{decode_extended, encode, encode_extended};
 use crate::partition::Attempt;
 use crate::reconcile::Mismatch;
+use crate::settings::SharedSettings;
 use futures_util::future::join;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::calls::Call;
@@ -12,6 +14,7 @@ use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 /// Maximum number of calls that are served concurrently.
 const CALLS_MAX: usize = 256;
@@ -21,11 +24,71 @@ pub(super) enum Message {
     /// The reply is a `bool`.
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a [`PollReply`].
+    /// Since format 2, the call is extended by a [`Presence`], and the reply by [`Notes`].
     Poll { version: u64, cores: u16, replicas_missing: usize },
     /// Asks the leader of a group to resolve a mismatch with the sender. The reply is empty.
     Mismatch(GroupId, Mismatch),
     /// Asks a node to fsync its store. The reply is `true`, and the call is dropped if the fsync fails.
     Sync,
+    /// The reply is the receiver's [`Introduction`].
+    Greeting(Box<Introduction>),
+}
+
+/// What a node knows about its cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Introduction {
+    pub(super) identity: Option<ClusterId>,
+    /// `None` unless the node has bootstrapped or joined a cluster.
+    pub(super) head: Option<Head>,
+    pub(super) blueprint: Option<Blueprint>,
+    pub(super) intent: Intent,
+    /// In a reply, why the node does not join the sender.
+    pub(super) objection: Option<String>,
+}
+
+/// What a node wants to do with its blueprint.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Intent {
+    #[default]
+    None,
+    /// The node is one of the `initial_nodes`.
+    Bootstrap,
+    /// The operator has called `create`.
+    Create,
+}
+
+/// What a node tells the catalog's leader about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Presence {
+    pub(super) identity: Option<ClusterId>,
+    pub(super) release: String,
+    pub(super) supported: Versions,
+    pub(super) promised: Versions,
+    /// The values with which the node was started.
+    pub(super) settings: SharedSettings,
+    /// Whether the node has accepted the whole catalog as that of its cluster, and so knows which replicas it lacks.
+    pub(super) has_read: bool,
+}
+
+/// What the catalog's leader adds to its changes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Notes {
+    /// It is sent together with the head.
+    pub(super) charter: Option<Arc<Charter>>,
+    /// The versions that the node should promise.
+    pub(super) promise: Versions,
+    /// The nodes that are alive, unless they run version 0.1.3.
+    pub(crate) nodes: BTreeMap<NodeId, NodeNotes>,
+    /// Why nodes that are not alive cannot take part.
+    pub(crate) problems: BTreeMap<NodeId, String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct NodeNotes {
+    pub(crate) release: String,
+    pub(crate) application_version: u64,
+    /// See [`SharedSettings::differences`].
+    pub(crate) differing_settings: u32,
 }
 
 /// A stage of a merge that every member of the target must reach.
@@ -67,19 +130,25 @@ impl Controller {
 
     /// A call that this release does not understand is dropped, which its sender sees as an error.
     async fn serve(&self, call: Call, syncs: &flume::Sender<Call>) {
-        match (decode(call.data()), &self.cluster) {
-            (Ok(Message::Confirm(attempt, confirmation)), _) => {
+        let Ok((message, presence)) = decode_extended(call.data()) else { return };
+        match (message, &self.cluster) {
+            (Message::Confirm(attempt, confirmation), _) => {
                 call.reply(encode(&self.confirm(attempt, confirmation).await))
             }
-            (Ok(Message::Poll { version, cores, replicas_missing }), Some(cluster)) => {
-                let reply = cluster.serve_poll(call.sender(), version, cores, replicas_missing).await;
+            (Message::Poll { version, cores, replicas_missing }, Some(cluster)) => {
+                let contact = Contact { at: self.router.environment.now(), cores, replicas_missing, presence };
+                let (reply, notes) = cluster.serve_poll(call.sender(), version, contact).await;
+                call.reply(encode_extended(&reply, notes));
+            }
+            (Message::Greeting(other), Some(cluster)) if cluster.has_greetings() => {
+                let reply = cluster.serve_greeting(call.sender(), &other);
                 call.reply(encode(&reply));
             }
-            (Ok(Message::Mismatch(group, mismatch)), Some(_)) => {
+            (Message::Mismatch(group, mismatch), Some(_)) => {
                 self.handle_mismatch(group, call.sender(), mismatch).await;
                 call.reply(encode(&()));
             }
-            (Ok(Message::Sync), _) => drop(syncs.try_send(call)),
+            (Message::Sync, _) => drop(syncs.try_send(call)),
             _ => {}
         }
     }

@@ -1,13 +1,15 @@
 //! The work of the catalog's leader: serving polls, detecting dead nodes, and reviewing the placement.
 
-use super::calls::{Changes, PollReply};
+use super::calls::{Changes, NodeNotes, Notes, PollReply, Presence};
 use super::planning::{Ages, plan};
 use super::view::{ClusterLink, FRESH_FOR, take_message};
-use crate::catalog::{CATALOG, Command, NodeChange, NodeRecord};
+use crate::catalog::{CATALOG, Catalog, Charter, Command, NodeChange, NodeRecord};
 use crate::lock;
-use futures_util::future::join;
+use crate::settings::SharedSettings;
+use futures_util::future::join3;
 use raftyard_node::{NodeId, ReadMode};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A review takes time in proportion to the number of partitions, so each partition adds this much to the pause between reviews.
@@ -17,9 +19,11 @@ const REVIEW_PAUSE_PER_PARTITION: Duration = Duration::from_millis(1);
 pub(super) type Contacts = BTreeMap<NodeId, Contact>;
 
 pub(super) struct Contact {
-    at: Duration,
-    cores: u16,
-    replicas_missing: usize,
+    pub(super) at: Duration,
+    pub(super) cores: u16,
+    pub(super) replicas_missing: usize,
+    /// `None` if the node runs version 0.1.3.
+    pub(super) presence: Option<Presence>,
 }
 
 /// The state of one period of leadership.
@@ -32,15 +36,26 @@ struct Tenure {
     next_review: Duration,
 }
 
+impl Contact {
+    /// Whether the node counts as alive, so that it may be given replicas. A node of another cluster rejects the catalog, and so never
+    /// finishes reading it.
+    fn counts_for(&self, charter: Option<&Charter>) -> bool {
+        self.presence.as_ref().map_or(charter.is_none(), |presence| {
+            presence.has_read
+                && presence.identity.is_none_or(|identity| charter.is_some_and(|charter| charter.identity == identity))
+                && charter.is_none_or(|charter| presence.promised.covers(charter.versions))
+        })
+    }
+}
+
 impl ClusterLink {
     pub(super) async fn serve_poll(
         &self,
         sender: NodeId,
         version: u64,
-        cores: u16,
-        replicas_missing: usize,
-    ) -> PollReply {
-        let (router, now) = (&self.router, self.router.environment.now());
+        contact: Contact,
+    ) -> (PollReply, Option<Notes>) {
+        let (router, now) = (&self.router, contact.at);
         // Nodes delete replicas because of this reply, so it must never be older than an earlier one.
         if let Err(error) = router.node.group(CATALOG).read_barrier(ReadMode::Index).await {
             let known = router
@@ -49,26 +64,63 @@ impl ClusterLink {
                 .destination(CATALOG, [].into())
                 .leader
                 .filter(|leader| *leader != router.local.own);
-            return PollReply::NotLeader(
-                error.leader().or(known).and_then(|leader| Some((leader, self.address_of(leader)?))),
-            );
+            let leader = error.leader().or(known).and_then(|leader| Some((leader, self.addresses.get(leader)?)));
+            return (PollReply::NotLeader(leader), None);
         }
+        let Some(catalog) = &*router.local.catalog() else { return (PollReply::NotLeader(None), None) };
+        let wants_notes = contact.presence.is_some() && self.has_greetings();
         let mut contacts = lock(&self.contacts);
-        contacts.insert(sender, Contact { at: now, cores, replicas_missing });
-        let is_alive = |at: Duration| now.saturating_sub(at) <= router.config.poll_interval * FRESH_FOR;
-        let recent = contacts.iter().filter(|(_, contact)| is_alive(contact.at));
-        let alive = recent.clone().map(|(node, _)| *node).collect();
+        if contact.counts_for(catalog.charter.as_ref()) || !self.has_greetings() {
+            contacts.insert(sender, contact);
+        } else if wants_notes {
+            contacts.remove(&sender);
+        } else {
+            return (PollReply::NotLeader(None), None);
+        }
+        let recent = contacts.iter().filter(|(_, contact)| self.is_recent(contact, now));
+        let alive: Vec<NodeId> = recent.clone().map(|(node, _)| *node).collect();
         let replicas_missing =
             recent.map(|(node, contact)| (*node, contact.replicas_missing)).filter(|(_, count)| *count > 0).collect();
         drop(contacts);
-        let Some(catalog) = &*router.local.catalog() else { return PollReply::NotLeader(None) };
         let head = (catalog.head.version != version).then(|| catalog.head.clone());
+        let notes = wants_notes.then(|| self.notes(catalog, &alive, head.is_some()));
         let (entries, version) = catalog.changes_after(version, self.message_bytes);
-        PollReply::Changes(Box::new(Changes { head, entries, version, alive, replicas_missing }))
+        (PollReply::Changes(Box::new(Changes { head, entries, version, alive, replicas_missing })), notes)
+    }
+
+    pub(super) fn is_recent(&self, contact: &Contact, now: Duration) -> bool {
+        now.saturating_sub(contact.at) <= self.router.config.poll_interval * FRESH_FOR
+    }
+
+    fn notes(&self, catalog: &Catalog, alive: &[NodeId], has_changed: bool) -> Notes {
+        let Catalog { head, charter, .. } = catalog;
+        let supported = self.common_versions(head, |presence| presence.supported).unwrap_or_default();
+        let absent = head.nodes.keys().filter(|node| !alive.contains(node));
+        let problems = absent.filter_map(|node| Some((*node, self.conflict_with(*node)?))).collect();
+        let contacts = lock(&self.contacts);
+        let describe = |node: &NodeId| {
+            let Presence { release, supported, settings, .. } = contacts.get(node)?.presence.as_ref()?;
+            let differing_settings = charter.as_ref().map_or(0, |charter| charter.settings.differences(*settings));
+            Some((
+                *node,
+                NodeNotes { release: release.clone(), application_version: supported.application, differing_settings },
+            ))
+        };
+        Notes {
+            charter: charter.as_ref().filter(|_| has_changed).cloned().map(Arc::new),
+            promise: charter.as_ref().map_or(supported, |charter| charter.versions.highest(supported)),
+            nodes: alive.iter().filter_map(describe).collect(),
+            problems,
+        }
     }
 
     pub(super) async fn coordinate(&self) {
-        join(self.measure_load(), self.lead_catalog()).await;
+        let greet = async {
+            if self.has_greetings() {
+                self.greet_absent_nodes().await;
+            }
+        };
+        join3(self.measure_load(), self.lead_catalog(), greet).await;
     }
 
     async fn measure_load(&self) {
@@ -77,11 +129,8 @@ impl ClusterLink {
             let start = environment.now();
             environment.sleep(self.config.policy_interval).await;
             let length = environment.now().saturating_sub(start).max(self.config.policy_interval);
-            self.router.local.activities().end_window(
-                length,
-                (self.config.split_bytes / 16).max(1),
-                (self.config.split_load / 16).max(1),
-            );
+            let SharedSettings { split_bytes, split_load, .. } = self.settings();
+            self.router.local.activities().end_window(length, (split_bytes / 16).max(1), (split_load / 16).max(1));
         }
     }
 
@@ -91,6 +140,9 @@ impl ClusterLink {
             environment.sleep(self.router.config.poll_interval).await;
             if self.router.local.activities().get(CATALOG).leads && self.is_current() {
                 let tenure = tenure.get_or_insert_with(|| Tenure { since: environment.now(), ..Tenure::default() });
+                if let Some(command) = self.next_amendment().filter(|_| self.has_greetings()) {
+                    self.submit(command).await;
+                }
                 self.detect_failures(tenure).await;
                 self.review(tenure).await;
             } else {
@@ -102,13 +154,14 @@ impl ClusterLink {
     async fn detect_failures(&self, tenure: &Tenure) {
         let now = self.router.environment.now();
         let changes: Vec<(NodeId, bool)> = {
-            let contacts = lock(&self.contacts);
+            // Another node with a shorter poll interval may have chosen the setting.
+            let down_after = self.settings().down_after.max(self.router.config.poll_interval * FRESH_FOR);
+            let (catalog, contacts) = (self.router.local.catalog(), lock(&self.contacts));
             let has_changed = |node: &NodeRecord| {
                 let heard = contacts.get(&node.spec.id).map(|contact| contact.at).filter(|at| *at >= tenure.since);
-                let is_silent = now.saturating_sub(heard.unwrap_or(tenure.since)) > self.config.down_after;
+                let is_silent = now.saturating_sub(heard.unwrap_or(tenure.since)) > down_after;
                 if node.is_down { heard.is_some() && !is_silent } else { is_silent }
             };
-            let catalog = self.router.local.catalog();
             let nodes = catalog.iter().flat_map(|catalog| catalog.head.nodes.values());
             nodes.filter(|node| has_changed(node)).map(|node| (node.spec.id, !node.is_down)).collect()
         };
@@ -130,10 +183,10 @@ impl ClusterLink {
             return;
         }
         let cores = lock(&self.contacts).iter().map(|(node, contact)| (*node, contact.cores)).collect();
-        let (config, mut ages) = (self.config.clone(), std::mem::take(&mut tenure.ages));
+        let (settings, mut ages) = (self.settings(), std::mem::take(&mut tenure.ages));
         let planned = self.router.unblock(move |local| {
             let catalog = local.catalog().clone();
-            Ok(catalog.map(|catalog| (plan(&catalog, &config, &cores, now, &mut ages), catalog.entries.len(), ages)))
+            Ok(catalog.map(|catalog| (plan(&catalog, &settings, &cores, now, &mut ages), catalog.entries.len(), ages)))
         });
         let Ok(Some((plan, partitions, ages))) = planned.await else { return };
         let (mut assignments, mut is_finished) = (plan.assignments.into_iter(), true);

@@ -96,7 +96,7 @@ impl Controller {
         record: Arc<Record>,
         moves: Work,
     ) -> Work {
-        let (router, group) = (&self.router, record.group());
+        let (router, group, settings) = (&self.router, record.group(), cluster.settings());
         let listed = {
             let view = cluster.view();
             let entry = view.entries.get(group).filter(|entry| entry.descriptor.range == record.descriptor.range);
@@ -121,7 +121,7 @@ impl Controller {
         // A partition that outgrows a merge is split, which cancels the merge.
         let unchanged = if absorbs.is_some() { Work::Pending } else { Work::Done };
         let activity = router.local.activities().get(group);
-        let is_oversized = usage.is_some_and(|usage| usage.bytes > cluster.config.split_bytes);
+        let is_oversized = usage.is_some_and(|usage| usage.bytes > settings.split_bytes);
         if usage.is_some() && !activity.needs_measuring && (!is_oversized || is_merging) {
             // An earlier leader may have reported a load that has ended since.
             if usage.is_some_and(|usage| cluster.differ(usage, Usage { load: activity.load, ..usage })) {
@@ -146,7 +146,7 @@ impl Controller {
         if usage.is_none_or(|usage| cluster.differ(usage, measured)) {
             cluster.report(&record, Some(measured));
         }
-        let is_due = (measured.bytes > cluster.config.split_bytes || measured.load > cluster.config.split_load)
+        let is_due = (measured.bytes > settings.split_bytes || measured.load > settings.split_load)
             && (!is_merging || activity.needs_measuring);
         let middle = size.middle.map(|key| key.slice(..key.len().min(KEY_BYTES_MAX)));
         let Some(key) = middle.filter(|key| is_due && check_split(&router.local, &record.descriptor, key).is_ok())

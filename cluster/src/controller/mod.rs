@@ -5,6 +5,9 @@
 
 mod calls;
 mod coordinator;
+mod following;
+mod founding;
+mod greeting;
 mod leading;
 mod merging;
 mod mismatches;
@@ -12,10 +15,11 @@ mod planning;
 mod presync;
 mod replicas;
 mod schedule;
+mod upgrading;
 mod view;
 
 pub(crate) use presync::sync_and_split;
-pub(crate) use view::{Addresses, ClusterLink, FRESH_FOR, View};
+pub(crate) use view::{ClusterLink, FRESH_FOR, View};
 
 use crate::environment::BoxFuture;
 use crate::router::Router;

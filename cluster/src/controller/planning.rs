@@ -1,8 +1,8 @@
 //! Decides where the partitions should be, and which of them should be merged. This module performs no I/O.
 
-use crate::catalog::{CATALOG, Catalog, Command, Entry, Head, NodeChange, NodeState};
-use crate::config::ClusterConfig;
+use crate::catalog::{CATALOG, Catalog, Charter, Command, Entry, Head, NodeChange, NodeState};
 use crate::placement::{Assignment, Host, spread};
+use crate::settings::SharedSettings;
 use raftyard_node::{GroupId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) struct Plan {
 
 pub(super) fn plan(
     catalog: &Catalog,
-    config: &ClusterConfig,
+    settings: &SharedSettings,
     cores: &BTreeMap<NodeId, u16>,
     now: Duration,
     ages: &mut Ages,
@@ -35,14 +35,14 @@ pub(super) fn plan(
     let head = &catalog.head;
     let unused = head.nodes.keys().filter(|node| !head.is_staying(**node) && head.is_unused(**node, &catalog.entries));
     let commands = unused.map(|node| Command::Node(NodeChange::Retire(*node))).collect();
-    let mut plan = Plan { assignments: place(catalog, config, cores), commands, has_waiting_merges: false };
-    if config.merge_bytes > 0 {
-        choose_merges(catalog, config, now, ages, &mut plan);
+    let mut plan = Plan { assignments: place(catalog, settings, cores), commands, has_waiting_merges: false };
+    if settings.merge_bytes > 0 && !catalog.charter.as_ref().is_some_and(Charter::is_restoring) {
+        choose_merges(catalog, settings, now, ages, &mut plan);
     }
     plan
 }
 
-fn place(catalog: &Catalog, config: &ClusterConfig, cores: &BTreeMap<NodeId, u16>) -> Vec<(GroupId, Vec<NodeId>)> {
+fn place(catalog: &Catalog, settings: &SharedSettings, cores: &BTreeMap<NodeId, u16>) -> Vec<(GroupId, Vec<NodeId>)> {
     let head = &catalog.head;
     let staying = head.nodes.iter().filter(|(node, _)| head.is_staying(**node));
     let hosts = staying.map(|(id, node)| {
@@ -53,8 +53,8 @@ fn place(catalog: &Catalog, config: &ClusterConfig, cores: &BTreeMap<NodeId, u16
     let steps = |value: u64, limit: u64| (value.saturating_mul(WEIGHT_STEPS) / limit).min(2 * WEIGHT_STEPS) as u32;
     let assignment = |unit: &[&Entry]| {
         let usages = unit.iter().map(|entry| entry.usage.unwrap_or_default());
-        let leader_weight: u32 = usages.clone().map(|usage| 1 + steps(usage.load, config.split_load)).sum();
-        let weight = leader_weight + usages.map(|usage| steps(usage.bytes, config.split_bytes)).sum::<u32>();
+        let leader_weight: u32 = usages.clone().map(|usage| 1 + steps(usage.load, settings.split_load)).sum();
+        let weight = leader_weight + usages.map(|usage| steps(usage.bytes, settings.split_bytes)).sum::<u32>();
         Assignment { group: unit[0].descriptor.group, nodes: unit[0].wanted.clone(), weight, leader_weight }
     };
     // The catalog moves the source of a requested merge together with its target, so they are placed as one unit. A move that
@@ -70,7 +70,7 @@ fn place(catalog: &Catalog, config: &ClusterConfig, cores: &BTreeMap<NodeId, u16
     changed.map(|(after, _)| (after.group, after.nodes)).collect()
 }
 
-fn choose_merges(catalog: &Catalog, config: &ClusterConfig, now: Duration, ages: &mut Ages, plan: &mut Plan) {
+fn choose_merges(catalog: &Catalog, settings: &SharedSettings, now: Duration, ages: &mut Ages, plan: &mut Plan) {
     let entries = &catalog.entries;
     let age = |entry: &Entry| {
         let (group, generation) = (entry.descriptor.group, entry.descriptor.generation);
@@ -83,8 +83,8 @@ fn choose_merges(catalog: &Catalog, config: &ClusterConfig, now: Duration, ages:
         && let Some((left, right)) = pairs.next()
     {
         let is_small = left.usage.zip(right.usage).is_some_and(|(left, right)| {
-            left.bytes.saturating_add(right.bytes) < config.merge_bytes
-                && left.load.saturating_add(right.load) <= config.split_load / 4
+            left.bytes.saturating_add(right.bytes) < settings.merge_bytes
+                && left.load.saturating_add(right.load) <= settings.split_load / 4
         });
         let is_down = |node: &NodeId| catalog.head.nodes.get(node).is_none_or(|node| node.is_down);
         if !is_small
@@ -93,7 +93,8 @@ fn choose_merges(catalog: &Catalog, config: &ClusterConfig, now: Duration, ages:
         {
             continue;
         }
-        if [left, right].iter().any(|entry| now.saturating_sub(ages[&entry.descriptor.group].1) < config.merge_after) {
+        if [left, right].iter().any(|entry| now.saturating_sub(ages[&entry.descriptor.group].1) < settings.merge_after)
+        {
             plan.has_waiting_merges = true;
         } else if left.descriptor.next == Some(right.descriptor.group) {
             plan.commands.push(Command::Merge(left.descriptor.clone(), right.descriptor.clone()));
@@ -108,7 +109,7 @@ fn choose_merges(catalog: &Catalog, config: &ClusterConfig, now: Duration, ages:
 mod tests {
     use super::*;
     use crate::catalog::{Report, Usage, bootstrap};
-    use crate::config::NodeSpec;
+    use crate::config::{ClusterConfig, NodeSpec};
     use std::collections::BTreeSet;
 
     fn apply(catalog: &mut Catalog, command: Command) {
@@ -126,9 +127,9 @@ mod tests {
         let report = Report { descriptor: source.descriptor, members: source.members, usage: Some(usage(&config)) };
         apply(&mut catalog, Command::Report(vec![report]));
 
-        let assignments = place(&catalog, &config, &BTreeMap::new());
+        let assignments = place(&catalog, &config.shared(), &BTreeMap::new());
         apply(&mut catalog, Command::Assign(assignments));
-        assert_eq!(place(&catalog, &config, &BTreeMap::new()), []);
+        assert_eq!(place(&catalog, &config.shared(), &BTreeMap::new()), []);
     }
 
     #[test]

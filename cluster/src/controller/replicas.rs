@@ -53,7 +53,8 @@ impl Controller {
         let has_data = local.activities().get(group).has_data;
         // This comes before the step, because a restart can wait for several election timeouts.
         let has_failed = status.as_ref().is_some_and(|status| status.role == RoleName::Failed);
-        let is_absent = (status.is_none() || !has_data) && self.is_routed(group) && placement.has_voter_on(local.own);
+        let is_listed = status.as_ref().is_some_and(|status| placement.lists(status.replica));
+        let is_absent = (!is_listed || !has_data) && self.is_routed(group) && placement.has_voter_on(local.own);
         self.note_missing(group, has_failed || is_absent);
         let standing = match &placement {
             _ if hosted.is_some_and(|hosted| local.routes().is_merged_away(&hosted.record.descriptor)) => {

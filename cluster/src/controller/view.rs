@@ -1,32 +1,35 @@
 //! This node's copy of the catalog, and its requests to the catalog. Partitions keep serving while the copy is outdated.
 
-use super::calls::{Changes, Message, PollReply};
+use super::calls::Notes;
 use super::coordinator::Contacts;
+use super::founding::Founding;
 use super::presync::sync_and_split;
-use crate::catalog::{CATALOG, Command, Entry, Head, NodeState, Report, Usage};
+use crate::addresses::Addresses;
+use crate::catalog::{Amendment, CATALOG, CHARTER_FORMAT, Charter, Command, Entry, Head, Report, Usage, Versions};
 use crate::codec::{decode, encode};
 use crate::config::ClusterConfig;
 use crate::error::{OperationError, Rejection, RequestError};
+use crate::local::Standing;
 use crate::lock;
 use crate::partition::{Members, Record};
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
-use crate::router::{Membership, Payload, Router, uncertain};
+use crate::router::{Membership, OUT_OF_CONTACT, Payload, Router, uncertain};
+use crate::settings::SharedSettings;
+use crate::startup::PreparedCluster;
 use bytes::Bytes;
-use futures_lite::FutureExt;
-use raftyard_node::{GroupId, NodeId};
+use raftyard_node::label::Label;
+use raftyard_node::{GroupId, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// A node counts as alive, and its copy as current, for this many poll intervals after a poll.
 pub(crate) const FRESH_FOR: u32 = 8;
 /// The number of poll intervals after which a follower reports what its leader has not.
 const FOLLOWERS_REPORT_AFTER: u32 = 2;
-/// Requests that miss their partition cause at most this many additional polls per interval.
-const REFRESHES_MAX: u32 = 25;
 /// A node collects reports for the poll interval divided by this number before it sends them.
 const REPORT_DELAY_DIVISOR: u32 = 25;
 /// Maximum number of groups for which a node fills new replicas at a time.
@@ -34,18 +37,22 @@ const FILLS_MAX: usize = 8;
 /// The number of group ids that a node reserves at a time, so that most splits do not wait for the catalog.
 const IDS_PER_ALLOCATION: u32 = 64;
 
-/// The addresses of the nodes, for the node's resolver.
-pub(crate) type Addresses = Arc<RwLock<BTreeMap<NodeId, SocketAddr>>>;
-
 /// Connects a node to the catalog.
 pub(crate) struct ClusterLink {
     pub(crate) router: Arc<Router>,
     pub(crate) config: ClusterConfig,
     /// The size at which a list of entries is continued in another message.
-    pub(super) message_bytes: usize,
-    addresses: Addresses,
+    pub(crate) message_bytes: usize,
+    pub(crate) addresses: Arc<Addresses>,
+    pub(super) label: Label,
+    pub(super) supported: Versions,
+    /// What the store has durably.
+    pub(super) standing: Mutex<Standing>,
+    pub(super) founding: Mutex<Founding>,
+    /// Why other nodes and this node cannot be in one cluster, according to their last greetings.
+    pub(super) objections: Mutex<BTreeMap<NodeId, String>>,
     /// The address at which this node listens, until it has been compared with the address that the cluster has for this node.
-    unchecked_listen: Mutex<Option<SocketAddr>>,
+    pub(super) unchecked_listen: Mutex<Option<SocketAddr>>,
     view: Mutex<View>,
     pub(super) contacts: Mutex<Contacts>,
     reports: Mutex<BTreeMap<GroupId, Report>>,
@@ -64,6 +71,12 @@ pub(crate) struct View {
     pub(crate) complete_at: Option<Duration>,
     pub(crate) alive: Vec<NodeId>,
     pub(crate) replicas_missing: BTreeMap<NodeId, usize>,
+    pub(crate) notes: Notes,
+    /// The initial nodes that have greeted this node.
+    pub(super) guests: BTreeSet<NodeId>,
+    pub(super) last_warning: String,
+    /// The settings that this node has warned about.
+    pub(super) differing_settings: u32,
     /// The groups whose replica on this node has failed, and those that have a voter here whose replica or data is absent.
     pub(super) missing: BTreeSet<GroupId>,
     /// The groups led by this node in which a learner is catching up.
@@ -83,6 +96,10 @@ pub(super) enum Placement {
 }
 
 impl Placement {
+    pub(super) fn lists(&self, replica: ReplicaId) -> bool {
+        matches!(self, Placement::Listed { members, .. } if members.configuration.node_of(replica).is_some())
+    }
+
     pub(super) fn has_voter_on(&self, node: NodeId) -> bool {
         matches!(self, Placement::Listed { members, .. } if members.configuration.voters().any(|voter| voter.node == node))
     }
@@ -95,21 +112,29 @@ impl View {
 }
 
 impl ClusterLink {
-    pub(crate) fn new(
-        router: Arc<Router>,
-        config: ClusterConfig,
-        entry_bytes_max: usize,
-        addresses: Addresses,
-        head: Option<Head>,
-    ) -> ClusterLink {
+    pub(crate) fn new(router: Arc<Router>, prepared: PreparedCluster) -> ClusterLink {
+        let PreparedCluster { local, mut config, setup, addresses, supported, seen_head: head, standing } = prepared;
+        let founding = Mutex::new(Founding::new(&local, &config, head.as_ref()));
+        if head.is_some() {
+            // The list is no longer needed, and may be long.
+            config.initial_splits = Vec::new();
+        }
+        if supported.format >= CHARTER_FORMAT {
+            router.expect_charter();
+        }
         if head.as_ref().is_some_and(|head| head.removed.contains(&router.local.own)) {
             *lock(&router.membership) = Membership::Removed;
         }
         ClusterLink {
             router,
             config,
-            message_bytes: (entry_bytes_max / 4).min(256 << 10),
+            message_bytes: (setup.entry_bytes_max / 4).min(256 << 10),
             addresses,
+            label: setup.label,
+            supported,
+            standing: Mutex::new(standing),
+            founding,
+            objections: Mutex::default(),
             unchecked_listen: Mutex::default(),
             view: Mutex::new(View { head, ..View::default() }),
             contacts: Mutex::default(),
@@ -121,6 +146,11 @@ impl ClusterLink {
 
     pub(crate) fn view(&self) -> MutexGuard<'_, View> {
         lock(&self.view)
+    }
+
+    /// This is false only on a simulated node of the previous release.
+    pub(super) const fn has_greetings(&self) -> bool {
+        self.supported.format >= CHARTER_FORMAT
     }
 
     pub(super) fn placement(&self, group: GroupId) -> Placement {
@@ -143,19 +173,56 @@ impl ClusterLink {
 
     /// Proposes a command to the catalog, and returns its result.
     pub(crate) async fn command(&self, command: &Command, timeout: Duration) -> Result<u64, OperationError> {
-        let (nodes, command) = (self.catalog_nodes(), encode(command));
         let mut attempts = self.router.attempts(timeout, true);
-        let sent = attempts.send(
-            |routes| Some(routes.destination(CATALOG, Arc::clone(&nodes))),
-            |_| Payload::Propose(command.clone()),
-        );
-        let result: Result<u64, Rejection> =
-            decode(&sent.await?).map_err(|error| RequestError::Unknown(error.to_string()))?;
-        self.router.request_refresh();
-        match result {
-            Err(rejection) if attempts.may_be_applied => Err(uncertain(&rejection)),
-            result => Ok(result?),
+        loop {
+            let identity = self.router.local.charter().map(|charter| charter.identity);
+            let encoded = command.encode(identity);
+            // A node that has not read the catalog may be in contact with that of another cluster.
+            let nodes = Some(self.catalog_nodes()).filter(|_| self.view().head.is_some());
+            let Some(nodes) = nodes else {
+                attempts.pause("this node has not read the catalog yet", None).await?;
+                continue;
+            };
+            let sent = attempts.send(
+                |routes| Some(routes.destination(CATALOG, Arc::clone(&nodes))),
+                |_| Payload::Propose(encoded.clone()),
+            );
+            let result: Result<u64, Rejection> =
+                decode(&sent.await?).map_err(|error| RequestError::Unknown(error.to_string()))?;
+            self.router.request_refresh();
+            match result {
+                Err(Rejection::OtherCluster) if identity.is_none() => {
+                    attempts.pause("this node has not learned the cluster's identity yet", None).await?;
+                }
+                Err(rejection) if attempts.may_be_applied => return Err(uncertain(&rejection)),
+                result => return Ok(result?),
+            }
         }
+    }
+
+    /// Changes the charter, and waits until this node has seen the change.
+    pub(crate) async fn amend(&self, amendment: Amendment) -> Result<(), OperationError> {
+        // Without a charter, an earlier release might receive the command.
+        self.router.local.charter().ok_or(Rejection::UpgradeIncomplete)?;
+        let timeout = self.router.config.request_timeout;
+        let version = self.command(&Command::Amend(Box::new(amendment)), timeout).await?;
+        self.wait_for(timeout, |view| (view.version >= version).then_some(())).await;
+        Ok(())
+    }
+
+    /// Calls `read` with a copy that includes every change that the catalog has completed before this call.
+    pub(crate) async fn with_current_view<T>(&self, read: impl Fn(&View, &Head) -> T) -> Result<T, RequestError> {
+        let (router, asked_at) = (&self.router, self.router.environment.now());
+        let check = |view: &View| Some(read(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?));
+        let found = self.wait_for(router.config.request_timeout, check).await;
+        found
+            .filter(|_| router.permanent_failure().is_none())
+            .ok_or_else(|| router.unavailable_or_failed(router.advice().as_deref().unwrap_or(OUT_OF_CONTACT)))
+    }
+
+    pub(crate) async fn current_charter(&self) -> Result<Arc<Charter>, OperationError> {
+        self.with_current_view(|_, _| ()).await?;
+        Ok(self.router.expected_charter().await.ok_or(Rejection::UpgradeIncomplete)?)
     }
 
     /// Waits until `check` returns a value for this node's copy. Returns `None` early if the node stops or is removed.
@@ -223,7 +290,7 @@ impl ClusterLink {
 
     /// Whether a change in size or load is worth a report.
     pub(super) fn differ(&self, old: Usage, new: Usage) -> bool {
-        let ClusterConfig { split_bytes, merge_bytes, split_load, .. } = self.config;
+        let SharedSettings { split_bytes, merge_bytes, split_load, .. } = self.settings();
         let differs = |old: u64, new: u64, floor: u64| old.abs_diff(new) > floor.max(old / 4);
         let has_crossed = |limit: u64| (old.bytes > limit) != (new.bytes > limit);
         let bytes_floor = if merge_bytes > 0 { merge_bytes / 8 } else { split_bytes / 64 };
@@ -257,168 +324,6 @@ impl ClusterLink {
                 }
             }
         }
-    }
-
-    /// Polls the catalog's leader for changes, until this node has seen its own removal.
-    pub(super) async fn follow_catalog(&self) {
-        let Router { node, environment, refresh, config, .. } = &*self.router;
-        let (mut leader, mut turn, mut applied, mut departing) = (None, 0, None, BTreeSet::new());
-        loop {
-            let (nodes, version, sent_at) = (self.catalog_nodes(), self.view().version, environment.now());
-            let target = leader.take().unwrap_or(nodes[turn % nodes.len()]);
-            let replicas_missing = self.view().missing.len();
-            let poll = encode(&Message::Poll { version, cores: node.cores(), replicas_missing });
-            let reply = node.call_within(config.poll_interval * FRESH_FOR / 2, target, poll).await;
-            let mut pause = config.poll_interval;
-            match reply.ok().and_then(|reply| decode(&reply).ok()) {
-                Some(PollReply::Changes(changes)) if self.is_foreign(&changes) => turn += 1,
-                Some(PollReply::Changes(changes)) => {
-                    leader = Some(target);
-                    self.router.local.routes().set_leader(CATALOG, leader);
-                    if let Some(head) = &changes.head {
-                        self.apply_head(head, &mut applied, &mut departing).await;
-                    }
-                    self.retire_silent_nodes(&mut departing, &changes.alive);
-                    if !self.apply_changes(*changes, sent_at) {
-                        continue;
-                    }
-                    if let Some(removal) = self.router.permanent_failure() {
-                        return tracing::warn!("{removal}");
-                    }
-                }
-                Some(PollReply::NotLeader(known)) => {
-                    self.addresses.write().unwrap_or_else(PoisonError::into_inner).extend(known);
-                    (leader, turn, pause) = (known.map(|(leader, _)| leader), turn + 1, pause / 4);
-                }
-                None => (turn, pause) = (turn + 1, pause / 2),
-            }
-            self.note_contact();
-            environment.sleep(pause / REFRESHES_MAX).await;
-            environment.sleep(pause).or(async { refresh.1.recv_async().await.unwrap_or_default() }).await;
-        }
-    }
-
-    /// Whether the changes come from the cluster from which this node's cluster was recovered. That cluster has other groups with the
-    /// same ids, so its catalog could make this node delete its data. Within one cluster, the set of removed nodes only grows.
-    fn is_foreign(&self, changes: &Changes) -> bool {
-        let view = self.view();
-        view.head.as_ref().zip(changes.head.as_ref()).is_some_and(|(known, new)| !known.removed.is_subset(&new.removed))
-    }
-
-    /// Bans the removed nodes that no longer poll. An earlier ban would keep a node from learning that it was removed.
-    fn retire_silent_nodes(&self, departing: &mut BTreeSet<NodeId>, alive: &[NodeId]) {
-        while let Some(node) = departing.iter().copied().find(|node| !alive.contains(node)) {
-            departing.remove(&node);
-            self.addresses.write().unwrap_or_else(PoisonError::into_inner).remove(&node);
-            self.router.node.retire_node(node);
-        }
-    }
-
-    fn note_contact(&self) {
-        let current = if self.is_current() { Membership::Member } else { Membership::OutOfContact };
-        let mut membership = lock(&self.router.membership);
-        if *membership != Membership::Removed {
-            *membership = current;
-        }
-    }
-
-    pub(super) fn address_of(&self, node: NodeId) -> Option<SocketAddr> {
-        self.addresses.read().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
-    }
-
-    /// Warns if the other nodes have another address than `listen` for this node. A new node learns that address from the catalog.
-    pub(crate) fn expect_address(&self, listen: SocketAddr) {
-        *lock(&self.unchecked_listen) = Some(listen);
-        self.check_address();
-    }
-
-    /// A difference is not an error, because address translation may forward one address to the other.
-    fn check_address(&self) {
-        let node = self.router.local.own;
-        if let Some(listed) = self.address_of(node)
-            && let Some(listen) = lock(&self.unchecked_listen).take()
-            && (listen.port() != listed.port() || listen.ip() != listed.ip() && !listen.ip().is_unspecified())
-        {
-            tracing::warn!(
-                "node {node} listens on {listen}, but the other nodes connect to it at {listed}. Unless that address is \
-                 forwarded, restart the node on {listed}. To change the address, add a node with a new id and remove this node"
-            );
-        }
-    }
-
-    /// The nodes that may know the catalog's leader, its members first.
-    fn catalog_nodes(&self) -> Arc<[NodeId]> {
-        let view = self.view();
-        let members = view.head.as_ref().map(|head| head.members.nodes()).unwrap_or_default();
-        let addresses = self.addresses.read().unwrap_or_else(PoisonError::into_inner);
-        members.iter().chain(addresses.keys().filter(|node| !members.contains(node))).copied().collect()
-    }
-
-    /// Passes changes of the nodes to this node's transport, and stores them for the next start. `departing` has the removed nodes
-    /// that are not banned yet.
-    async fn apply_head(&self, head: &Head, applied: &mut Option<Head>, departing: &mut BTreeSet<NodeId>) {
-        if applied
-            .as_ref()
-            .is_some_and(|old| (&old.nodes, &old.members, &old.wanted) == (&head.nodes, &head.members, &head.wanted))
-        {
-            return;
-        }
-        let node = &self.router.node;
-        let is_new = |id: &&NodeId| applied.as_ref().is_none_or(|old| !old.removed.contains(id));
-        departing.extend(head.removed.iter().filter(is_new).filter(|id| **id != node.id()));
-        let listed = head.nodes.values().map(|node| (node.spec.id, node.spec.address));
-        let addresses = departing.iter().filter_map(|id| Some((*id, self.address_of(*id)?))).chain(listed).collect();
-        *self.addresses.write().unwrap_or_else(PoisonError::into_inner) = addresses;
-        self.check_address();
-        if head.removed.contains(&node.id()) {
-            *lock(&self.router.membership) = Membership::Removed;
-        }
-        node.set_draining(head.nodes.get(&node.id()).is_none_or(|own| own.state != NodeState::Active));
-        let seen = applied.insert(head.clone()).clone();
-        let store = move |local: &crate::local::Local| {
-            local.write(|transaction| {
-                transaction.store_seen_head(&seen);
-                Ok(())
-            })?;
-            raftyard_node::store::Store::sync(local)
-        };
-        if let Err(error) = self.router.unblock(store).await {
-            tracing::warn!(%error, "cannot store the addresses of the nodes");
-        }
-    }
-
-    /// Returns whether the copy is complete.
-    fn apply_changes(&self, changes: Changes, sent_at: Duration) -> bool {
-        let Changes { head, entries, version, alive, replicas_missing } = changes;
-        let (local, mut view, mut affected) = (&self.router.local, self.view(), BTreeSet::new());
-        let is_complete = head.as_ref().is_none_or(|head| head.version <= version);
-        if let Some(head) = head {
-            if view.head.as_ref().is_none_or(|old| (&old.members, &old.wanted) != (&head.members, &head.wanted)) {
-                affected.insert(CATALOG);
-            }
-            view.head = Some(head);
-        }
-        for entry in entries {
-            local.routes().learn(&entry.descriptor, &entry.members);
-            // A group that is stored here may have been merged away, although this copy has never listed it.
-            affected.extend(local.table().overlapping(&entry.descriptor.range));
-            let is_relevant = |entry: &Entry| entry.members.configuration.member_on(local.own).is_some();
-            let group = entry.descriptor.group;
-            affected.extend((is_relevant(&entry) || local.activities().is_known(group)).then_some(group));
-            let replaced = view.entries.insert(entry).into_iter().flatten().map(|old| old.descriptor.group);
-            affected.extend(replaced.filter(|old| local.activities().is_known(*old)));
-        }
-        (view.version, view.alive, view.replicas_missing) = (version, alive, replicas_missing);
-        if is_complete && view.complete_at.replace(sent_at).is_none() {
-            // The visits before the first complete poll have seen no placement.
-            let listed =
-                view.entries.values().filter(|entry| entry.members.configuration.member_on(local.own).is_some());
-            affected.extend(listed.map(|entry| entry.descriptor.group).chain([CATALOG]));
-            affected.extend(local.activities().groups());
-        }
-        drop(view);
-        affected.into_iter().for_each(|group| local.activities().wake(group));
-        is_complete
     }
 }
 

@@ -61,6 +61,15 @@ impl Activities {
         self.controller.take().into_iter().for_each(Waker::wake);
     }
 
+    /// The groups that this node leads, in ascending order.
+    pub(crate) fn led(&self) -> BTreeSet<GroupId> {
+        self.groups.iter().filter(|(_, activity)| activity.leads).map(|(group, _)| *group).collect()
+    }
+
+    pub(crate) fn wake_leaders(&mut self) {
+        self.led().into_iter().for_each(|group| self.wake(group));
+    }
+
     pub(crate) fn take_woken(&mut self, controller: &Waker) -> BTreeSet<GroupId> {
         self.controller = Some(controller.clone());
         std::mem::take(&mut self.woken)

@@ -1,7 +1,7 @@
 //! Applies committed commands to partitions and to the catalog.
 
 use super::{Hosted, Transaction, invalid_request, no_record};
-use crate::catalog::CATALOG;
+use crate::catalog::{self, CATALOG};
 use crate::codec::{decode, encode, is_text};
 use crate::error::Rejection;
 use crate::partition::{Attempt, ClientId, Command, LastCommand, Members, Phase, Record, Reply, Verdict};
@@ -219,8 +219,9 @@ fn apply_to_catalog(
     };
     for command in part.commands() {
         let position = LogPosition { index: command.index, term: command.term };
-        let result = match decode(command.data) {
-            Ok(command) => catalog.apply(command, &mut changed),
+        let result = match catalog::Command::decode(command.data) {
+            Ok((signature, _)) if signature != catalog.identity() => Err(Rejection::OtherCluster),
+            Ok((_, command)) => catalog.apply(command, &mut changed),
             Err(error) if is_text(command.data) => Err(Rejection::Invalid(error.to_string())),
             Err(_) => {
                 transaction.store_catalog(catalog, changed);

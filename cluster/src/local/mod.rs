@@ -10,16 +10,18 @@ mod children;
 mod positions;
 mod records;
 mod snapshots;
+mod standing;
 mod table;
 mod transaction;
 
 pub(crate) use activity::Activities;
 pub(crate) use records::{Loaded, load as load_records};
 pub use records::{StoredPartition, stored_catalog_members, stored_partitions};
+pub(crate) use standing::Standing;
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;
 
-use crate::catalog::{CATALOG, Catalog, Head};
+use crate::catalog::{CATALOG, Catalog, Charter, ClusterId, Head};
 use crate::codec::{decode, encode};
 use crate::error::Rejection;
 use crate::lock;
@@ -28,6 +30,7 @@ use crate::routes::Routes;
 use crate::store::{PartitionStore, Request};
 use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
+use raftyard_node::service::{Affiliation, Credentials};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::planted::{Bug, planted};
@@ -35,7 +38,7 @@ use snapshots::Reservations;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use transaction::Writer;
 
 pub(crate) struct Local {
@@ -50,6 +53,10 @@ pub(crate) struct Local {
     reservations: Mutex<Reservations>,
     activities: Mutex<Activities>,
     routes: Mutex<Routes>,
+    /// The newest charter that this node has seen. The cluster has committed it, but the store may not have it yet.
+    charter: Mutex<Option<Arc<Charter>>>,
+    /// The credentials for the handshakes. Only a `Cluster` has them.
+    pub(crate) affiliation: OnceLock<Arc<Affiliation>>,
     /// The error of an fsync that has failed.
     sync_failure: Mutex<Option<String>>,
     /// Whether a write has completed since the last fsync started.
@@ -57,13 +64,19 @@ pub(crate) struct Local {
     this: Weak<Local>,
 }
 
+pub(crate) struct Remembered {
+    /// The catalog's head as this node has last seen it.
+    pub(crate) seen_head: Option<Head>,
+    pub(crate) standing: Standing,
+}
+
 impl Local {
-    /// Reads the records. Also returns the catalog's head as this node has last seen it.
+    /// Reads the records. Also returns what the node has stored about its cluster.
     pub(crate) fn load(
         own: NodeId,
         has_catalog: bool,
         store: Box<dyn PartitionStore>,
-    ) -> io::Result<(Arc<Local>, Option<Head>)> {
+    ) -> io::Result<(Arc<Local>, Remembered)> {
         let loaded = records::load(store.records()?)?;
         if let Some(owner) = loaded.owner.filter(|owner| *owner != own) {
             let remedy = match loaded.recovery {
@@ -86,11 +99,13 @@ impl Local {
             reservations: Mutex::default(),
             activities: Mutex::default(),
             routes: Mutex::new(routes),
+            charter: Mutex::new(loaded.standing.charter.clone()),
+            affiliation: OnceLock::new(),
             sync_failure: Mutex::default(),
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
-        Ok((local, loaded.seen_head))
+        Ok((local, Remembered { seen_head: loaded.seen_head, standing: loaded.standing }))
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
@@ -107,6 +122,28 @@ impl Local {
 
     pub(crate) fn routes(&self) -> MutexGuard<'_, Routes> {
         lock(&self.routes)
+    }
+
+    pub(crate) fn charter(&self) -> Option<Arc<Charter>> {
+        lock(&self.charter).clone()
+    }
+
+    /// Adopts a charter from the catalog, and rejects the nodes that it excludes from now on.
+    pub(crate) fn set_charter(&self, charter: Arc<Charter>) {
+        if let Some(affiliation) = self.affiliation.get() {
+            let (identity, version_min) = (charter.identity.get(), charter.versions.application);
+            affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
+        }
+        *lock(&self.charter) = Some(charter);
+    }
+
+    /// The identity from the charter, the log directory or the settings.
+    pub(crate) fn identity(&self) -> Option<ClusterId> {
+        ClusterId::new(self.affiliation.get()?.credentials().identity)
+    }
+
+    pub(crate) fn is_store_new(&self) -> bool {
+        !lock(&self.writer).has_owner
     }
 
     pub(crate) fn has_unsynced(&self) -> bool {
@@ -230,6 +267,10 @@ impl Store for Local {
     fn on_leader_change(&self, group: GroupId, leader: Option<NodeId>) {
         self.routes().set_leader(group, leader);
         self.activities().note_leader(group, leader.is_some(), leader == Some(self.own));
+    }
+
+    fn affiliation(&self) -> Option<Arc<Affiliation>> {
+        self.affiliation.get().cloned()
     }
 }
 

@@ -1,7 +1,7 @@
 //! The keys of the records in the application's store, and reading the records at startup.
 
 use super::positions::StoredPositions;
-use super::{Hosted, Table};
+use super::{Hosted, Standing, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::{decode, encode};
 use crate::partition::{ClientId, Phase, Record, Sessions};
@@ -35,6 +35,10 @@ pub(crate) enum Key {
     Recovery,
     /// The positions of a block of partitions, as `positions.rs` describes.
     Positions(u64),
+    /// `Standing`. It is the first record of format 2, so it keeps earlier releases from opening the store.
+    Standing,
+    /// `Charter`, if this node has a replica of the catalog.
+    Charter,
 }
 
 #[derive(Default)]
@@ -45,11 +49,12 @@ pub(crate) struct Loaded {
     pub(crate) catalog: Option<Catalog>,
     pub(crate) seen_head: Option<Head>,
     pub(crate) recovery: Option<u32>,
+    pub(crate) standing: Standing,
 }
 
 pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
     let (mut loaded, mut positions) = (Loaded::default(), StoredPositions::default());
-    let (mut partitions, mut head, mut entries) = (Vec::new(), None, Vec::new());
+    let (mut partitions, mut head, mut entries, mut charter) = (Vec::new(), None, Vec::new(), None);
     for (key, value) in records {
         match decode(&key)? {
             Key::Owner => loaded.owner = Some(decode(&value)?),
@@ -62,6 +67,8 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
+            Key::Standing => loaded.standing = decode(&value)?,
+            Key::Charter => charter = Some(decode(&value)?),
             Key::Recovery => loaded.recovery = Some(decode(&value)?),
         }
     }
@@ -69,8 +76,9 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
         let group = record.group();
         loaded.table.set(group, Some(Hosted { record, position: positions.get(group)?, is_detached }));
     }
-    loaded.catalog =
-        head.map(|head| io::Result::Ok(Catalog::new(positions.get(CATALOG)?, head, entries))).transpose()?;
+    if let Some(head) = head {
+        loaded.catalog = Some(Catalog::new(positions.get(CATALOG)?, head, entries).with_charter(charter));
+    }
     Ok(loaded)
 }
 

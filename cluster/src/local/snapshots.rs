@@ -6,7 +6,7 @@
 
 use super::{Hosted, Local, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
-use crate::codec::{corrupt, decode, encode};
+use crate::codec::{corrupt, decode, decode_extended, encode, encode_extended};
 use crate::lock;
 use crate::partition::{ClientId, LastCommand, Phase, Record};
 use crate::range::KeyRange;
@@ -30,10 +30,9 @@ pub(super) struct Reservations {
 pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Result<Option<Snapshot>> {
     let local = transaction.local;
     if group == CATALOG {
-        let state = local
-            .catalog()
-            .as_ref()
-            .map(|catalog| encode(&(&catalog.head, catalog.entries.values().collect::<Vec<_>>())));
+        let state = local.catalog().as_ref().map(|catalog| {
+            encode_extended(&(&catalog.head, catalog.entries.values().collect::<Vec<_>>()), catalog.charter.as_ref())
+        });
         return Ok(state.map(|state| Snapshot::new(Source::new(&state, None))));
     }
     let Some(Hosted { record, .. }) = transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged)
@@ -173,8 +172,8 @@ impl StoreSink for Sink {
         self.local.write(|transaction| match partition {
             Some((record, data)) => install(transaction, record, decode(prefix)?, data, base),
             None => {
-                let (head, entries): (Head, Vec<Entry>) = decode(prefix)?;
-                transaction.replace_catalog(Some(Catalog::new(base.position, head, entries)));
+                let ((head, entries), charter): ((Head, Vec<Entry>), _) = decode_extended(prefix)?;
+                transaction.replace_catalog(Some(Catalog::new(base.position, head, entries).with_charter(charter)));
                 transaction.local.activities().note_opened(CATALOG, true);
                 Ok(())
             }

@@ -1,8 +1,8 @@
 //! Atomic writes to the store. Changes to partitions become visible to other threads only when the store has committed them.
 
 use super::records::{self, Key};
-use super::{Hosted, Local, positions};
-use crate::catalog::{CATALOG, Catalog, Head};
+use super::{Hosted, Local, Standing, positions};
+use crate::catalog::{CATALOG, CHARTER_FORMAT, Catalog, Head};
 use crate::codec::encode;
 use crate::lock;
 use crate::partition::{ClientId, INITIAL_POSITION, LastCommand, Phase, Record, Sessions};
@@ -21,7 +21,7 @@ use std::sync::{Arc, MutexGuard};
 pub(super) struct Writer {
     sessions: BTreeMap<GroupId, Sessions>,
     /// Whether the store has been written to.
-    has_owner: bool,
+    pub(super) has_owner: bool,
     /// Set while a transaction runs. If it is still set afterwards, memory may differ from the store.
     is_dirty: bool,
 }
@@ -115,6 +115,18 @@ impl<'a> Transaction<'a> {
         self.partitions.get(&group).cloned().unwrap_or_else(|| self.local.hosted(group))
     }
 
+    /// Bootstraps a node's own store, and returns its standing. If the store was emptied and the log directory was kept, the log
+    /// replays the charter, so the store must have the promise that precedes it.
+    pub(crate) fn bootstrap_cluster(&mut self, catalog: Catalog, sessions_max: u32) -> Standing {
+        self.bootstrap(catalog, sessions_max);
+        let mut standing = Standing::default();
+        if self.local.identity().is_some() {
+            standing.promised.format = CHARTER_FORMAT;
+            self.store_standing(&standing);
+        }
+        standing
+    }
+
     /// Stores this node's part of a new cluster.
     pub(crate) fn bootstrap(&mut self, catalog: Catalog, sessions_max: u32) {
         let own = self.local.own;
@@ -206,6 +218,8 @@ impl<'a> Transaction<'a> {
         let old = catalog.iter().flat_map(|old| old.entries.values());
         self.records.extend(old.map(|entry| (Key::CatalogEntry(entry.descriptor.group), None)));
         self.records.extend([(Key::CatalogHead, None), (Key::Position(CATALOG), None)]);
+        // Even the deletion of a record of format 2 must not reach a store that an earlier release may open.
+        self.records.extend(catalog.as_ref().and_then(Catalog::identity).map(|_| (Key::Charter, None)));
         *catalog = new;
         if let Some(new) = &*catalog {
             self.store_catalog(new, new.entries.values().map(|entry| entry.descriptor.group));
@@ -219,6 +233,7 @@ impl<'a> Transaction<'a> {
         let position: LogPosition = catalog.position;
         self.records.insert(Key::Position(CATALOG), Some(positions::encode_position(position)));
         self.records.insert(Key::CatalogHead, Some(encode(&catalog.head)));
+        self.records.extend(catalog.charter.as_ref().map(|charter| (Key::Charter, Some(encode(charter)))));
         let entries =
             changed.into_iter().map(|group| (Key::CatalogEntry(group), catalog.entries.get(group).map(encode)));
         self.records.extend(entries);
@@ -226,6 +241,10 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn store_recovery(&mut self, plan_checksum: u32) {
         self.records.insert(Key::Recovery, Some(encode(&plan_checksum)));
+    }
+
+    pub(crate) fn store_standing(&mut self, standing: &Standing) {
+        self.records.insert(Key::Standing, Some(encode(standing)));
     }
 
     pub(crate) fn store_seen_head(&mut self, head: &Head) {

@@ -76,7 +76,7 @@ impl RecoveryPlan {
         config: &ClusterConfig,
         survivors: impl IntoIterator<Item = Survivor>,
     ) -> Result<RecoveryPlan, RecoveryError> {
-        config.validate().map_err(|error| RecoveryError::Config(error.to_string()))?;
+        config.validate().map_err(RecoveryError::Config)?;
         let mut inventories: Vec<Inventory> = survivors.into_iter().map(|survivor| survivor.0).collect();
         inventories.sort_by_key(|inventory| inventory.new_id);
         let removed = check_ids(config, &inventories)?;

@@ -137,6 +137,10 @@ impl<S: PartitionStore> PartitionStore for Journaled<S> {
         self.store.read(query)
     }
 
+    fn has_data(&self, range: &KeyRange) -> io::Result<bool> {
+        self.store.has_data(range)
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         self.store.snapshot(range)
     }

@@ -1,18 +1,21 @@
 //! Clusters of in-memory nodes with real threads. The simulator tests the same code under faults.
 
+mod creation;
+mod identity;
 mod nodes;
 mod operations;
 mod partitioned_node;
 mod recovery;
 mod replicas;
+mod settings;
 mod slow_stores;
 mod upgrades;
 
 use raftyard_cluster::testing::MemoryStore;
-use raftyard_cluster::{Cluster, ClusterConfig, ClusterStatus, Descriptor, NodeSpec};
+use raftyard_cluster::{Cluster, ClusterConfig, ClusterId, ClusterStatus, Descriptor, NodeSpec};
 use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
-use raftyard_testkit::eventually;
+use raftyard_testkit::{eventually, wait_until};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
@@ -27,6 +30,35 @@ fn config(nodes: u64, splits: &str) -> ClusterConfig {
     config.policy_interval = Duration::from_millis(100);
     config.partitions.poll_interval = Duration::from_millis(100);
     config
+}
+
+/// The settings of a node that only joins, given the addresses of the nodes `members`.
+fn join_config(members: &[u64]) -> ClusterConfig {
+    let mut config = config(0, "");
+    config.join = members.iter().map(|id| spec(*id).address).collect();
+    config
+}
+
+#[track_caller]
+fn open_error(network: &TestCluster, id: u64, config: &ClusterConfig, store: &MemoryStore) -> String {
+    Cluster::open(network.builder(NodeId(id)), config.clone(), store.clone())
+        .expect_err("the node must not start")
+        .to_string()
+}
+
+/// Waits until this node has stored the cluster's identity, and returns that identity.
+#[track_caller]
+fn identity(cluster: &Cluster) -> ClusterId {
+    let identity = eventually("an identity", || cluster.status().wait().ok()?.identity);
+    // The poll that follows has waited for the write.
+    cluster.status().wait().expect("the catalog has a leader");
+    identity
+}
+
+/// Waits until a node's requests fail, or its status does, with an error that contains `text`.
+#[track_caller]
+fn explains(cluster: &Cluster, text: &str) {
+    wait_until(text, || cluster.status().wait().is_err_and(|error| error.to_string().contains(text)));
 }
 
 fn open(network: &TestCluster, id: u64, config: &ClusterConfig, store: &MemoryStore) -> Cluster {

@@ -70,7 +70,8 @@ fn the_status_counts_the_replicas_that_a_node_lacks() {
     nodes[0].propose_exactly_once("h", "x").wait().unwrap();
     settled(&nodes[0], "no replica is missing", |status| missing(status) == [0, 0, 0]);
     nodes[1].node().remove_group_anyway(route(&nodes[0], "h").group()).wait().unwrap();
-    settled(&nodes[0], "node 2 lacks a replica", |status| missing(status) == [0, 1, 0]);
+    let lacks_replica = |status: ClusterStatus| missing(&status) == [0, 1, 0] && !status.is_settled;
+    wait_until("node 2 lacks a replica", || nodes[0].status().wait().is_ok_and(lacks_replica));
 }
 
 #[test]
@@ -115,7 +116,7 @@ fn invalid_settings_and_another_nodes_store_are_rejected() {
     assert!(error(1, |config| config.split_bytes = 1 << 20).contains("at most half of split_bytes"));
     assert!(error(1, |config| config.down_after = Duration::MAX).starts_with("down_after"));
     assert!(error(1, |config| config.down_after = config.partitions.poll_interval * 7).contains("poll_interval"));
-    open(&network, 1, &config(2, ""), &store).shutdown().unwrap();
+    open(&network, 1, &config(1, ""), &store).shutdown().unwrap();
     assert!(error(2, |_| ()).contains("belongs to node 1"));
 }
 
@@ -159,7 +160,7 @@ fn partitions_serve_while_the_catalog_has_no_leader() {
     for host in [NodeId(4), NodeId(5)] {
         let partition = status.partitions.iter().find(|partition| partition.wanted == [host]).unwrap();
         let key = &partition.descriptor.range().start;
-        wait_until("a write", || nodes[3].propose(key.clone(), "served").wait().is_ok());
-        wait_until("a read", || nodes[3].read(key.clone(), "").wait().is_ok_and(|value| value.ends_with(b"served")));
+        assert_eq!(nodes[3].propose_exactly_once(key.clone(), "served").wait().unwrap(), "served");
+        assert_eq!(nodes[3].read(key.clone(), "").wait().unwrap(), "served");
     }
 }

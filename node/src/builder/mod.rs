@@ -1,7 +1,7 @@
 //! The builder that configures and starts a node.
 
-use crate::label::Label;
 use crate::config::{ConfigError, NodeConfig};
+use crate::label::Label;
 use crate::machine::{ApplyThreads, EngineFactory, StateMachineFactory};
 use crate::options::NodeOptions;
 use crate::settings::GroupOptions;

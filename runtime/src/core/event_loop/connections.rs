@@ -109,7 +109,8 @@ impl Core {
         payload: &[u8],
     ) -> Result<(), LinkError> {
         let (introduction, links) = (Introduction::read(payload)?, &self.host.links);
-        let checked = links.check_credentials(hello.node, payload).and_then(|()| links.check_hello(&self.host.cx, hello));
+        let checked =
+            links.check_credentials(hello.node, payload).and_then(|()| links.check_hello(&self.host.cx, hello));
         if let Err(refusal) = checked {
             // A core that is stopping or has failed adds no peers, so it does not know whether the node is a stranger.
             if refusal == Refusal::Stranger && self.host.cx.phase != Phase::Running {

@@ -11,9 +11,9 @@ use crate::core::transport::handshake::{HANDSHAKE_BYTES_MAX, RECEIVED_BYTES_MAX}
 use crate::core::transport::{Accepted, DialState};
 use crate::identity::GroupIdentity;
 use crate::wire::{
-    BULK_VERSION, Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, PartialFrame, Purpose,
-    RECEIPT_KIND, Receipt, Redirect, Refusal, ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin,
-    SnapshotChunk, SnapshotEnd, TransferId, Welcome,
+    BULK_VERSION, Batch, BatchReader, Frame, FrameBuffer, FrameKind, Hello, PartialFrame, Purpose, RECEIPT_KIND,
+    Receipt, Redirect, Refusal, ReplacementAnswer, ReplacementRequest, SnapshotAnswer, SnapshotBegin, SnapshotChunk,
+    SnapshotEnd, TransferId, Welcome,
 };
 use bytes::Bytes;
 use raftyard_raft::{Body, Entry, Instant, Member, Message, NodeId, Raft, Sender};
@@ -79,13 +79,9 @@ impl Core {
             }
         } else {
             match (self.host.links.dialled_peer(link), frame.kind) {
-                (Some((node, _, DialState::Handshaking { .. })), FrameKind::Welcome) => self.handle_welcome(
-                    now,
-                    link,
-                    node,
-                    &Welcome::read(frame.body)?,
-                    frame.payload,
-                ),
+                (Some((node, _, DialState::Handshaking { .. })), FrameKind::Welcome) => {
+                    self.handle_welcome(now, link, node, &Welcome::read(frame.body)?, frame.payload)
+                }
                 (Some((node, _, DialState::Handshaking { .. })), FrameKind::Refusal) => {
                     let refusal = Refusal::read(frame.body)?;
                     match refusal {

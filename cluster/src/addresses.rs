@@ -1,0 +1,91 @@
+//! The addresses of the other nodes. The node's transport accepts connections only from nodes that it can resolve.
+
+use raftyard_node::NodeId;
+use raftyard_node::cores::CoreId;
+use raftyard_node::settings::Resolver;
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+type Map = BTreeMap<NodeId, SocketAddr>;
+
+pub(crate) struct Addresses {
+    /// The application's resolver, which takes precedence.
+    preferred: Option<Arc<dyn Resolver>>,
+    /// The nodes in the settings that the stored cluster does not know. They may show that the store is a foreign one.
+    pub(crate) unknown_seeds: Map,
+    state: RwLock<State>,
+}
+
+struct State {
+    listed: Map,
+    /// The nodes that have contacted this node, until it knows the members of its cluster. Until then, it accepts every node.
+    guests: Option<Map>,
+}
+
+impl Addresses {
+    pub(crate) fn new(
+        preferred: Option<Arc<dyn Resolver>>,
+        listed: Map,
+        unknown_seeds: Map,
+        is_member: bool,
+    ) -> Addresses {
+        Addresses {
+            preferred,
+            unknown_seeds,
+            state: RwLock::new(State { listed, guests: (!is_member).then(Map::new) }),
+        }
+    }
+
+    pub(crate) fn get(&self, node: NodeId) -> Option<SocketAddr> {
+        self.read().listed.get(&node).copied()
+    }
+
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        self.read().listed.keys().copied().collect()
+    }
+
+    pub(crate) fn extend(&self, nodes: impl IntoIterator<Item = (NodeId, SocketAddr)>) {
+        self.write().listed.extend(nodes);
+    }
+
+    pub(crate) fn remove(&self, node: NodeId) {
+        self.write().listed.remove(&node);
+    }
+
+    /// Replaces the addresses with those from the catalog, and rejects all other nodes from now on.
+    pub(crate) fn set_members(&self, listed: Map) {
+        *self.write() = State { listed, guests: None };
+    }
+
+    /// Makes a node reachable without asking it for the catalog. This has no effect on a member.
+    pub(crate) fn add_guest(&self, node: NodeId, address: SocketAddr) {
+        self.write().guests.iter_mut().for_each(|guests| _ = guests.insert(node, address));
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, State> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Resolver for Addresses {
+    /// The transport uses this method only to decide whether to accept a node, so it never dials the placeholder.
+    fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
+        let placeholder = || self.read().guests.is_some().then_some((Ipv4Addr::UNSPECIFIED, 0).into());
+        self.addresses(node, core).first().copied().or_else(placeholder)
+    }
+
+    fn addresses(&self, node: NodeId, core: CoreId) -> Vec<SocketAddr> {
+        let preferred =
+            self.preferred.as_ref().map(|resolver| resolver.addresses(node, core)).filter(|found| !found.is_empty());
+        preferred.unwrap_or_else(|| {
+            let state = self.read();
+            let mut maps = state.guests.iter().chain([&state.listed, &self.unknown_seeds]);
+            maps.find_map(|map| map.address(node, core)).into_iter().collect()
+        })
+    }
+}

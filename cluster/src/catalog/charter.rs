@@ -1,0 +1,184 @@
+//! The part of the catalog that format 2 has added: the cluster's identity, its versions and its shared settings.
+//!
+//! A catalog starts without a charter. Its leader establishes the charter when every node has promised to support it, so a new cluster
+//! and an upgraded cluster take the same steps.
+
+use super::{Entry, Head};
+use crate::error::Rejection;
+use crate::range_map::RangeMap;
+use crate::settings::{SettingsChange, SharedSettings};
+use raftyard_node::{GroupId, NodeId, ReplicaId};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::num::{NonZeroU64, ParseIntError};
+use std::str::FromStr;
+
+/// The newest format of commands and records that this release supports. Version 0.1.3 supports only format 1.
+pub(crate) const FORMAT: u32 = 2;
+/// The format that has added the charter.
+pub(crate) const CHARTER_FORMAT: u32 = 2;
+/// Maximum number of differing replicas that the catalog lists.
+const DIFFERING_MAX: usize = 256;
+
+/// The random identity of a cluster. It is displayed and parsed as a decimal number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ClusterId(NonZeroU64);
+
+/// What a node supports, or what a cluster requires.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Versions {
+    pub(crate) format: u32,
+    pub(crate) application: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Charter {
+    pub(crate) identity: ClusterId,
+    /// Every node supports these versions. They never decrease.
+    pub(crate) versions: Versions,
+    pub(crate) settings: SharedSettings,
+    /// The last values on which the local settings of all nodes agreed. They show whether the operator has changed those since.
+    pub(crate) configured: SharedSettings,
+    pub(crate) restore: Restore,
+    /// The replicas whose data differed in their partition's last comparison.
+    pub(crate) differing: BTreeSet<(GroupId, ReplicaId)>,
+}
+
+/// Whether a backup is restored into the cluster. The value is the backup's id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Restore {
+    Never,
+    InProgress(u64),
+    Done(u64),
+}
+
+/// A change to the charter.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Amendment {
+    /// These nodes have promised to support the versions. It has no effect if the cluster has other nodes too.
+    Raise(Versions, BTreeSet<NodeId>),
+    /// The operator has changed settings.
+    Set(SettingsChange),
+    /// All nodes have been restarted with new settings.
+    Configure(SettingsChange),
+    BeginRestore(u64),
+    EndRestore(u64),
+    /// The result of a comparison: the replicas that have reported a checksum, each with whether it differs.
+    Compared(GroupId, Vec<(ReplicaId, bool)>),
+}
+
+impl ClusterId {
+    pub(crate) const fn new(number: u64) -> Option<ClusterId> {
+        match NonZeroU64::new(number) {
+            Some(number) => Some(ClusterId(number)),
+            None => None,
+        }
+    }
+
+    /// Returns the identity as a number, which is never zero.
+    #[must_use]
+    pub const fn get(self) -> u64 {
+        self.0.get()
+    }
+}
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl FromStr for ClusterId {
+    type Err = ParseIntError;
+
+    fn from_str(text: &str) -> Result<ClusterId, ParseIntError> {
+        text.trim().parse().map(ClusterId)
+    }
+}
+
+impl Versions {
+    pub(crate) const fn covers(self, other: Versions) -> bool {
+        self.format >= other.format && self.application >= other.application
+    }
+
+    pub(crate) fn lowest(self, other: Versions) -> Versions {
+        Versions { format: self.format.min(other.format), application: self.application.min(other.application) }
+    }
+
+    pub(crate) fn highest(self, other: Versions) -> Versions {
+        Versions { format: self.format.max(other.format), application: self.application.max(other.application) }
+    }
+}
+
+impl Charter {
+    pub(crate) const fn new(identity: ClusterId, versions: Versions, settings: SharedSettings) -> Charter {
+        Charter {
+            identity,
+            versions,
+            settings,
+            configured: settings,
+            restore: Restore::Never,
+            differing: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) const fn is_restoring(&self) -> bool {
+        matches!(self.restore, Restore::InProgress(_))
+    }
+
+    pub(super) fn amend(
+        &mut self,
+        amendment: Amendment,
+        head: &Head,
+        entries: &RangeMap<Entry>,
+    ) -> Result<(), Rejection> {
+        match amendment {
+            Amendment::Raise(versions, nodes) if head.has_only(&nodes) => {
+                self.versions = self.versions.highest(versions)
+            }
+            Amendment::Raise(..) => {}
+            Amendment::Set(change) => self.change_settings(&change).map_err(Rejection::Invalid)?,
+            Amendment::Configure(change) => {
+                // A repeated command must not undo a later `Set`.
+                let change = self.configured.change_to(self.configured.changed(&change));
+                self.configured = self.configured.changed(&change);
+                // If the values conflict with an earlier `Set`, the status shows that the nodes' settings differ.
+                let _ = self.change_settings(&change);
+            }
+            Amendment::BeginRestore(backup) => match self.restore {
+                Restore::Never => self.restore = Restore::InProgress(backup),
+                Restore::InProgress(known) | Restore::Done(known) if known == backup => {}
+                _ => return Err(Rejection::NotEmpty),
+            },
+            Amendment::EndRestore(backup) if self.restore == Restore::InProgress(backup) => {
+                self.restore = Restore::Done(backup);
+            }
+            Amendment::EndRestore(_) => {}
+            Amendment::Compared(group, replicas) => self.note_comparison(group, replicas, entries),
+        }
+        Ok(())
+    }
+
+    fn change_settings(&mut self, change: &SettingsChange) -> Result<(), String> {
+        let changed = self.settings.changed(change);
+        changed.validate().map(|()| self.settings = changed)
+    }
+
+    fn note_comparison(&mut self, group: GroupId, replicas: Vec<(ReplicaId, bool)>, entries: &RangeMap<Entry>) {
+        // The catalog may not have learned yet that a replica was added.
+        self.differing.retain(|(group, replica)| {
+            entries
+                .get(*group)
+                .map(|entry| &entry.members.configuration)
+                .is_some_and(|members| members.node_of(*replica).is_some() || *replica > members.highest_replica())
+        });
+        for (replica, differs) in replicas {
+            if !differs {
+                self.differing.remove(&(group, replica));
+            } else if self.differing.len() < DIFFERING_MAX {
+                self.differing.insert((group, replica));
+            }
+        }
+    }
+}

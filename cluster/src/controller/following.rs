@@ -1,0 +1,202 @@
+//! Polls the catalog, and passes its changes on to the rest of the node.
+
+use super::calls::{Changes, Message, Notes, PollReply};
+use super::greeting::different_clusters;
+use super::view::ClusterLink;
+use crate::catalog::{CATALOG, Entry, Head, NodeState};
+use crate::codec::{decode_extended, encode_extended};
+use crate::lock;
+use crate::router::{Membership, Router};
+use futures_lite::FutureExt;
+use raftyard_node::{GroupId, NodeId};
+use raftyard_raft::planted::{Bug, planted};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Requests that miss their partition cause at most this many additional polls per interval.
+const REFRESHES_MAX: u32 = 25;
+
+impl ClusterLink {
+    /// Polls the catalog's leader for changes, until this node has seen its own removal.
+    pub(super) async fn follow_catalog(&self) {
+        self.enter().await;
+        let Router { node, local, environment, config, .. } = &*self.router;
+        let (mut leader, mut turn, mut applied, mut departing) = (None, 0, None, BTreeSet::new());
+        loop {
+            let (nodes, version, sent_at) = (self.catalog_nodes(), self.view().version, environment.now());
+            let target = leader.take().unwrap_or(nodes[turn % nodes.len()]);
+            let replicas_missing = self.view().missing.len();
+            let poll =
+                encode_extended(&Message::Poll { version, cores: node.cores(), replicas_missing }, self.presence());
+            let reply = node.call_within(self.call_timeout(), target, poll).await;
+            let mut pause = config.poll_interval;
+            match reply.ok().and_then(|reply| decode_extended::<_, Notes>(&reply).ok()) {
+                Some((PollReply::Changes(changes), notes)) if self.is_foreign(&changes, notes.as_ref()) => {
+                    let theirs = notes.and_then(|notes| notes.charter).map(|charter| charter.identity);
+                    self.warn_once(&different_clusters(local.own, local.identity(), target, theirs));
+                    turn += 1;
+                }
+                Some((PollReply::Changes(changes), notes)) => {
+                    leader = Some(target);
+                    local.routes().set_leader(CATALOG, leader);
+                    if notes.as_ref().is_none_or(|notes| notes.nodes.len() < changes.alive.len()) {
+                        // A node runs the previous release, so no charter is coming.
+                        *lock(&self.router.charter_expected_until) = Duration::ZERO;
+                    }
+                    let notes = notes.unwrap_or_default();
+                    let has_news = self.keep_standing(&notes).await || self.view().complete_at.is_none();
+                    if let Some(head) = &changes.head {
+                        self.apply_head(head, &mut applied, &mut departing).await;
+                    }
+                    self.retire_silent_nodes(&mut departing, &changes.alive);
+                    if !self.apply_changes(*changes, notes, sent_at) {
+                        continue;
+                    }
+                    if *lock(&self.router.membership) == Membership::Removed {
+                        return tracing::warn!("{}", self.router.permanent_failure().unwrap_or_default());
+                    } else if has_news {
+                        self.router.request_refresh();
+                    }
+                }
+                Some((PollReply::NotLeader(known), _)) => {
+                    self.addresses.extend(known);
+                    (leader, turn, pause) = (known.map(|(leader, _)| leader), turn + 1, pause / 4);
+                }
+                None => (turn, pause) = (turn + 1, pause / 2),
+            }
+            self.router.note_membership(if self.is_current() { Membership::Member } else { Membership::OutOfContact });
+            self.pause_between_polls(pause).await;
+        }
+    }
+
+    /// Pauses, but continues early if a refresh is requested.
+    pub(super) async fn pause_between_polls(&self, pause: Duration) {
+        let Router { environment, refresh, .. } = &*self.router;
+        environment.sleep(pause / REFRESHES_MAX).await;
+        environment.sleep(pause).or(async { refresh.1.recv_async().await.unwrap_or_default() }).await;
+    }
+
+    /// Whether the changes come from another cluster. That cluster has other groups with the same ids, so its catalog could make this
+    /// node delete its data, and this node's reports could make its nodes delete theirs.
+    fn is_foreign(&self, changes: &Changes, notes: Option<&Notes>) -> bool {
+        let Some(head) = changes.head.as_ref().filter(|_| !planted(Bug::ForeignStoreAccepted)) else { return false };
+        match self.router.local.identity() {
+            Some(own) => notes.and_then(|notes| notes.charter.as_ref()).is_none_or(|charter| charter.identity != own),
+            None => self.view().head.as_ref().is_some_and(|known| !head.descends_from(known)),
+        }
+    }
+
+    /// Bans the removed nodes that no longer poll. An earlier ban would keep a node from learning that it was removed.
+    fn retire_silent_nodes(&self, departing: &mut BTreeSet<NodeId>, alive: &[NodeId]) {
+        while let Some(node) = departing.iter().copied().find(|node| !alive.contains(node)) {
+            departing.remove(&node);
+            self.addresses.remove(node);
+            self.router.node.retire_node(node);
+        }
+    }
+
+    /// Warns if the other nodes have another address than `listen` for this node. A new node learns that address from the catalog.
+    pub(crate) fn expect_address(&self, listen: SocketAddr) {
+        *lock(&self.unchecked_listen) = Some(listen);
+        self.check_address();
+    }
+
+    /// A difference is not an error, because address translation may forward one address to the other.
+    fn check_address(&self) {
+        let node = self.router.local.own;
+        if let Some(listed) = self.addresses.get(node)
+            && let Some(listen) = lock(&self.unchecked_listen).take()
+            && (listen.port() != listed.port() || listen.ip() != listed.ip() && !listen.ip().is_unspecified())
+        {
+            tracing::warn!(
+                "node {node} listens on {listen}, but the other nodes connect to it at {listed}. Unless that address is \
+                 forwarded, restart the node on {listed}. To change the address, add a node with a new id and remove this node"
+            );
+        }
+    }
+
+    /// The nodes that may know the catalog's leader, its members first.
+    pub(super) fn catalog_nodes(&self) -> Arc<[NodeId]> {
+        let view = self.view();
+        let members = view.head.as_ref().map(|head| head.members.nodes()).unwrap_or_default();
+        let others = self.addresses.nodes().into_iter().filter(|node| !members.contains(node));
+        members.iter().copied().chain(others).collect()
+    }
+
+    /// Passes changes of the nodes to this node's transport, and stores them for the next start. `departing` has the removed nodes
+    /// that are not banned yet.
+    async fn apply_head(&self, head: &Head, applied: &mut Option<Head>, departing: &mut BTreeSet<NodeId>) {
+        if applied
+            .as_ref()
+            .is_some_and(|old| (&old.nodes, &old.members, &old.wanted) == (&head.nodes, &head.members, &head.wanted))
+        {
+            return;
+        }
+        let node = &self.router.node;
+        let is_new = |id: &&NodeId| applied.as_ref().is_none_or(|old| !old.removed.contains(id));
+        departing.extend(head.removed.iter().filter(is_new).filter(|id| **id != node.id()));
+        let listed = head.nodes.values().map(|node| (node.spec.id, node.spec.address));
+        let addresses = departing.iter().filter_map(|id| Some((*id, self.addresses.get(*id)?))).chain(listed).collect();
+        self.addresses.set_members(addresses);
+        self.check_address();
+        if head.removed.contains(&node.id()) {
+            *lock(&self.router.membership) = Membership::Removed;
+        }
+        node.set_draining(head.nodes.get(&node.id()).is_none_or(|own| own.state != NodeState::Active));
+        let seen = applied.insert(head.clone()).clone();
+        let store = move |local: &crate::local::Local| {
+            local.write(|transaction| {
+                transaction.store_seen_head(&seen);
+                Ok(())
+            })?;
+            raftyard_node::store::Store::sync(local)
+        };
+        if let Err(error) = self.router.unblock(store).await {
+            tracing::warn!(%error, "cannot store the addresses of the nodes");
+        }
+    }
+
+    /// Returns whether the copy is complete.
+    fn apply_changes(&self, changes: Changes, notes: Notes, sent_at: Duration) -> bool {
+        let Changes { head, entries, version, alive, replicas_missing } = changes;
+        let (local, mut view, mut affected) = (&self.router.local, self.view(), BTreeSet::new());
+        let is_complete = head.as_ref().is_none_or(|head| head.version <= version);
+        if let Some(head) = head {
+            if view.head.as_ref().is_none_or(|old| (&old.members, &old.wanted) != (&head.members, &head.wanted)) {
+                affected.insert(CATALOG);
+            }
+            view.head = Some(head);
+        }
+        for entry in entries {
+            local.routes().learn(&entry.descriptor, &entry.members);
+            // A group that is stored here may have been merged away, although this copy has never listed it.
+            affected.extend(local.table().overlapping(&entry.descriptor.range));
+            let is_relevant = |entry: &Entry| entry.members.configuration.member_on(local.own).is_some();
+            let group = entry.descriptor.group;
+            affected.extend((is_relevant(&entry) || local.activities().is_known(group)).then_some(group));
+            let replaced = view.entries.insert(entry).into_iter().flatten().map(|old| old.descriptor.group);
+            affected.extend(replaced.filter(|old| local.activities().is_known(*old)));
+        }
+        (view.version, view.alive, view.replicas_missing, view.notes) = (version, alive, replicas_missing, notes);
+        if is_complete && view.complete_at.replace(sent_at).is_none() {
+            // The visits before the first complete poll have seen no placement.
+            let listed =
+                view.entries.values().filter(|entry| entry.members.configuration.member_on(local.own).is_some());
+            affected.extend(listed.map(|entry| entry.descriptor.group).chain([CATALOG]));
+            affected.extend(local.activities().groups());
+        }
+        // The next poll must count these replicas, even if they have not been visited by then.
+        let is_new_voter = |group: &&GroupId| {
+            let members = view.entries.get(**group).map(|entry| &entry.members.configuration);
+            members.is_some_and(|members| members.voters().any(|voter| voter.node == local.own))
+                && !local.activities().get(**group).has_data
+        };
+        let absent: Vec<GroupId> = affected.iter().filter(is_new_voter).copied().collect();
+        view.missing.extend(absent);
+        drop(view);
+        affected.into_iter().for_each(|group| local.activities().wake(group));
+        is_complete
+    }
+}

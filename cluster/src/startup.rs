@@ -1,0 +1,208 @@
+//! Checks that a node's store, log directory and settings belong together, before the node starts.
+
+use crate::addresses::Addresses;
+use crate::catalog::{CATALOG, CHARTER_FORMAT, ClusterId, FORMAT, Head, Versions, bootstrap};
+use crate::cluster::Cluster;
+use crate::config::ClusterConfig;
+use crate::controller::{ClusterLink, Controller};
+use crate::environment::{BoxFuture, Environment};
+use crate::error::OpenError;
+use crate::local::{Local, Remembered, Standing};
+use crate::partition::INITIAL_POSITION;
+use crate::range::KeyRange;
+use crate::router::Router;
+use crate::service::PartitionService;
+use crate::store::PartitionStore;
+use raftyard_node::label::{Label, Provenance};
+use raftyard_node::service::{Affiliation, Credentials};
+use raftyard_node::settings::Resolver;
+use raftyard_node::store::Store;
+use raftyard_node::{Node, NodeId};
+use raftyard_raft::planted::{Bug, planted};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// The ids under which the addresses in `join` are dialled start here. A node of another cluster rejects the identity before it
+/// checks the id.
+const PLACEHOLDER_IDS: u64 = 1 << 62;
+
+/// What a cluster needs to know about its node.
+#[derive(Clone)]
+pub struct NodeSetup {
+    /// The node's id.
+    pub id: NodeId,
+    /// The node's `entry_bytes_max`.
+    pub entry_bytes_max: usize,
+    /// The label of the node's log directory.
+    pub label: Label,
+    /// The application's resolver.
+    pub resolver: Option<Arc<dyn Resolver>>,
+    /// Whether the node behaves like version 0.1.3, which lets the simulator mix releases.
+    pub is_previous_release: bool,
+}
+
+/// A cluster's store, before its node has started.
+pub struct PreparedCluster {
+    pub(crate) local: Arc<Local>,
+    pub(crate) config: ClusterConfig,
+    pub(crate) setup: NodeSetup,
+    pub(crate) addresses: Arc<Addresses>,
+    pub(crate) supported: Versions,
+    pub(crate) seen_head: Option<Head>,
+    pub(crate) standing: Standing,
+}
+
+impl PreparedCluster {
+    /// Reads and checks the store. If it is new and this node is the only initial node, also bootstraps it.
+    pub fn new(
+        setup: NodeSetup,
+        config: ClusterConfig,
+        store: impl PartitionStore,
+    ) -> Result<PreparedCluster, OpenError> {
+        config.validate().map_err(OpenError::Config)?;
+        let (local, Remembered { mut seen_head, mut standing }) = Local::load(setup.id, true, Box::new(store))?;
+        let supported = match setup.is_previous_release {
+            true => Versions { format: 1, application: 0 },
+            false => Versions { format: FORMAT, application: config.application_version },
+        };
+        check_versions(supported, standing.promised)?;
+        if local.is_store_new() && !config.adopt_data && local.store.has_data(&KeyRange::default())? {
+            return Err(OpenError::UnexpectedData);
+        }
+        if !setup.is_previous_release {
+            let identity = check_identities(&local, &standing, setup.label.read()?, &config)?.map_or(0, ClusterId::get);
+            let version_min = standing.charter.as_ref().map_or(0, |charter| charter.versions.application);
+            let affiliation = local.affiliation.get_or_init(Arc::<Affiliation>::default);
+            affiliation.set_credentials(Credentials { identity, version: supported.application, version_min });
+        }
+        let is_initial = config.initial_nodes.iter().any(|node| node.id == setup.id);
+        let asks_others =
+            config.initial_nodes.len() > 1 && !setup.is_previous_release && !planted(Bug::BootstrapWithoutAsking);
+        if local.is_store_new() && config.adopt_data && !config.is_join_only() && !(is_initial && config.may_create()) {
+            return Err(OpenError::Config("adopt_data needs a node that may create the cluster".to_owned()));
+        }
+        local.prepare(|transaction| {
+            if transaction.is_store_new() && is_initial && config.may_create() && !asks_others {
+                let catalog = bootstrap(&config);
+                seen_head = Some(catalog.head.clone());
+                standing = transaction.bootstrap_cluster(catalog, config.partitions.sessions_max);
+            }
+        })?;
+        let seen = seen_head.iter().flat_map(|head| head.nodes.values()).map(|node| &node.spec);
+        let listed = config.initial_nodes.iter().chain(seen).map(|node| (node.id, node.address)).collect();
+        let has_history = seen_head.is_some() || local.identity().is_some();
+        let unknown = if has_history { unknown_seeds(setup.id, &config, seen_head.as_ref()) } else { BTreeMap::new() };
+        let addresses = Arc::new(Addresses::new(setup.resolver.clone(), listed, unknown, seen_head.is_some()));
+        Ok(PreparedCluster { local, config, setup, addresses, supported, seen_head, standing })
+    }
+
+    /// The store that the node's cores must use.
+    #[must_use]
+    pub fn store(&self) -> Arc<dyn Store> {
+        Arc::clone(&self.local) as Arc<dyn Store>
+    }
+
+    /// Returns the cluster, and the future of its background work.
+    #[must_use]
+    pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
+        let (link, controller) = self.link(node.detached(), environment);
+        let node = node.with_service(PartitionService::without_thread(Arc::clone(&link.router)));
+        (Cluster { link, node }, controller)
+    }
+
+    pub(crate) fn link(self, node: Node, environment: Arc<dyn Environment>) -> (Arc<ClusterLink>, BoxFuture<()>) {
+        let router = Arc::new(Router::new(node, Arc::clone(&self.local), environment, self.config.partitions.clone()));
+        let link = Arc::new(ClusterLink::new(Arc::clone(&router), self));
+        (Arc::clone(&link), Controller::new(router, Some(link)).run())
+    }
+}
+
+impl fmt::Debug for PreparedCluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PreparedCluster").field("node", &self.local.own).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for NodeSetup {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NodeSetup").field("id", &self.id).finish_non_exhaustive()
+    }
+}
+
+fn check_versions(supported: Versions, promised: Versions) -> Result<(), OpenError> {
+    if supported.format < promised.format {
+        Err(OpenError::Mismatch(
+            "the cluster uses the formats of a later release of Raftyard; upgrade this node".to_owned(),
+        ))
+    } else if supported.application < promised.application {
+        Err(OpenError::Mismatch(format!(
+            "this node has application_version {}, but all nodes of its cluster have already run version {}; upgrade this node",
+            supported.application, promised.application
+        )))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the identity on which the store, the log directory and the settings agree, if any of them has one.
+fn check_identities(
+    local: &Local,
+    standing: &Standing,
+    log: Provenance,
+    config: &ClusterConfig,
+) -> Result<Option<ClusterId>, OpenError> {
+    let stored = standing.identity().or(local.catalog().as_ref().and_then(|catalog| catalog.identity()));
+    let logged = log.identity.and_then(ClusterId::new);
+    if planted(Bug::ForeignStoreAccepted) {
+        return Ok(None);
+    }
+    let name = |identity: Option<ClusterId>| {
+        identity.map_or("a cluster without an identity".to_owned(), |identity| format!("cluster {identity}"))
+    };
+    let is_initial = |position| position == INITIAL_POSITION;
+    let has_run = standing.charter.is_some()
+        || !local.table().values().all(|hosted| is_initial(hosted.position))
+        || local.state_of(CATALOG).is_some_and(|(position, _)| !is_initial(position));
+    // A node promises the charter's format first, then labels its log directory, and then stores the charter.
+    let is_foreign = match (stored, logged) {
+        (Some(stored), Some(logged)) => stored != logged,
+        (_, None) => standing.charter.is_some(),
+        (None, Some(_)) => !local.is_store_new() && standing.promised.format < CHARTER_FORMAT,
+    };
+    let problem = if has_run && !log.is_used {
+        format!(
+            "the store belongs to {}, but the log directory is new; use the node's own log directory, or empty the store and add the \
+             node under a new id. To build a cluster from stores alone, follow the recovery procedure",
+            name(stored)
+        )
+    } else if is_foreign {
+        format!(
+            "the store belongs to {}, but the log directory belongs to {}; use the store and the log directory of one node",
+            name(stored),
+            name(logged)
+        )
+    } else if let Some((found, expected)) =
+        stored.or(logged).zip(config.identity).filter(|(found, expected)| found != expected)
+    {
+        format!(
+            "this node's data belongs to cluster {found}, but the setting identity is {expected}; use the right directories, or empty them"
+        )
+    } else {
+        return Ok(stored.or(logged).or(config.identity));
+    };
+    Err(OpenError::Mismatch(problem))
+}
+
+/// Returns the other nodes that the settings name, if the stored cluster knows none of them.
+fn unknown_seeds(own: NodeId, config: &ClusterConfig, head: Option<&Head>) -> BTreeMap<NodeId, SocketAddr> {
+    let owner =
+        |address: &SocketAddr| head?.nodes.values().find(|node| node.spec.address == *address).map(|node| node.spec.id);
+    let by_address = (PLACEHOLDER_IDS..).map(NodeId).zip(&config.join);
+    let by_address = by_address.map(|(placeholder, address)| (owner(address).unwrap_or(placeholder), *address));
+    let seeds = config.initial_nodes.iter().map(|node| (node.id, node.address)).chain(by_address);
+    let seeds: BTreeMap<_, _> = seeds.filter(|(node, _)| *node != own).collect();
+    let knows_any = head.is_some_and(|head| seeds.keys().any(|node| head.knows(*node)));
+    if knows_any { BTreeMap::new() } else { seeds }
+}

@@ -1,0 +1,177 @@
+//! Creating a cluster, joining it, and the mistakes that could create a second one.
+
+use crate::{config, explains, identity, join_config, open, open_all, replicas_on, settled, spec};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, OpenError, PartitionStore, Rejection, Request};
+use raftyard_node::testing::TestCluster;
+use raftyard_node::{Node, NodeId};
+use raftyard_testkit::{eventually, wait_until};
+use std::time::Duration;
+
+/// Requests that are expected to fail do so quickly.
+fn impatient(mut config: ClusterConfig) -> ClusterConfig {
+    config.partitions.request_timeout = Duration::from_secs(1);
+    config
+}
+
+fn store_with_data() -> MemoryStore {
+    let store = MemoryStore::default();
+    let mut batch = store.begin().unwrap();
+    batch.apply(Request::new(&"pear".into(), &"green".into(), &KeyRange::default())).unwrap();
+    batch.commit(&[]).unwrap();
+    store
+}
+
+#[test]
+fn nodes_that_only_join_wait_for_create_and_a_second_create_is_rejected() {
+    let (nodes, stores) = open_all(&TestCluster::new(4), 4, &join_config(&[1, 2]));
+    let rejection = |node: usize, ids: &[u64]| nodes[node].create(ids.iter().copied().map(spec)).wait().unwrap_err();
+    assert!(rejection(0, &[1, 3]).to_string().contains("must include the node at that address"));
+    assert!(rejection(3, &[1, 2]).to_string().contains("must include node 4"));
+    assert!(stores.iter().all(|store| store.records().unwrap().is_empty()));
+
+    let created = nodes[2].create([1, 2, 3].map(spec)).wait().unwrap();
+    assert_eq!(nodes[0].propose("a", "x").wait().unwrap(), "x");
+    assert_eq!(rejection(0, &[1, 2, 3]), Rejection::ClusterExists(NodeId(1)).into());
+    assert_eq!(rejection(3, &[1, 2, 4]), Rejection::ClusterExists(NodeId(1)).into());
+    nodes[1].add_node(spec(4)).wait().unwrap();
+    assert_eq!((identity(&nodes[3]), nodes[3].read("a", "").wait().unwrap()), (created, "x".into()));
+}
+
+#[test]
+fn create_names_a_differing_setting_and_a_node_that_is_down() {
+    let (network, config) = (TestCluster::new(3), impatient(join_config(&[1])));
+    let first = open(&network, 1, &config, &MemoryStore::default());
+    let error = first.create([1, 2].map(spec)).wait().unwrap_err();
+    assert!(error.is_retryable() && error.to_string().contains("node 2"), "{error}");
+    let mut other = config.clone();
+    other.replicas = 5;
+    let _second = open(&network, 2, &other, &MemoryStore::default());
+    let error = eventually("node 2 has responded", || {
+        first.create([1, 2].map(spec)).wait().err().filter(|error| !error.is_retryable())
+    });
+    assert_eq!(error.to_string(), "replicas is 3 on node 1 and 5 on node 2; use the same settings");
+    explains(&first, "call add_node on a member, or call create");
+}
+
+#[test]
+fn a_node_does_not_join_a_cluster_that_its_settings_do_not_name() {
+    let network = TestCluster::new(3);
+    let first = open(&network, 1, &config(1, ""), &MemoryStore::default());
+    let identity = identity(&first);
+    let stray = open(&network, 2, &join_config(&[3]), &MemoryStore::default());
+    first.add_node(spec(2)).wait().unwrap();
+    let problem = eventually("a problem", || first.status().wait().ok()?.nodes.pop()?.problem);
+    assert!(problem.contains("correct join or initial_nodes"), "{problem}");
+    stray.shutdown().unwrap();
+
+    let mut config = join_config(&[3]);
+    config.identity = Some(identity);
+    let _second = open(&network, 2, &config, &MemoryStore::default());
+    settled(&first, "node 2 has joined", |status| replicas_on(status, 2) == 1);
+}
+
+#[test]
+fn new_nodes_that_list_themselves_join_the_existing_cluster() {
+    let network = TestCluster::new(3);
+    let first = open(&network, 1, &config(1, ""), &MemoryStore::default());
+    first.propose("a", "old").wait().unwrap();
+    let new = [2, 3].map(|id| open(&network, id, &config(3, "m"), &MemoryStore::default()));
+    [2, 3].into_iter().for_each(|id| first.add_node(spec(id)).wait().unwrap());
+    assert_eq!(new[0].propose_exactly_once("a", "+new").wait().unwrap(), "old+new");
+    assert_eq!(settled(&new[1], "both have joined", |status| replicas_on(status, 3) == 1).partitions.len(), 1);
+}
+
+#[test]
+fn a_majority_with_erased_disks_does_not_bootstrap_while_a_member_rejects_it() {
+    let (network, config) = (TestCluster::new(3), config(3, ""));
+    let (mut nodes, _) = open_all(&network, 3, &config);
+    identity(&nodes[2]);
+    let erased = [1, 2].map(|id| {
+        nodes.remove(0).shutdown().unwrap();
+        network.erase_disk(NodeId(id));
+        (id, MemoryStore::default())
+    });
+    let mut config = config;
+    // This is longer than the time for which a majority waits for the remaining nodes.
+    config.partitions.request_timeout = Duration::from_secs(2);
+    let restarted = erased.each_ref().map(|(id, store)| open(&network, *id, &config, store));
+    let error = restarted[0].propose("a", "x").wait().unwrap_err().to_string();
+    assert!(error.contains("node 3 rejects node 1"), "{error}");
+    assert!(erased.iter().all(|(_, store)| store.records().unwrap().is_empty()));
+}
+
+#[test]
+fn an_initial_node_with_another_setting_stays_out_until_it_is_corrected() {
+    let (network, config, store) = (TestCluster::new(3), config(3, ""), MemoryStore::default());
+    let (nodes, _) = open_all(&network, 2, &config);
+    nodes[0].propose_exactly_once("a", "x").wait().unwrap();
+    let mut odd = config.clone();
+    odd.partitions.sessions_max = 7;
+    let expected = "sessions_max is 7 on node 3 and 1024 on node";
+    match Cluster::open(network.builder(NodeId(3)), odd, store.clone()) {
+        Ok(third) => {
+            explains(&third, expected);
+            third.shutdown().unwrap();
+        }
+        Err(error) => assert!(error.to_string().contains(expected), "{error}"),
+    }
+    assert!(!nodes[0].status().wait().unwrap().is_settled);
+
+    let _third = open(&network, 3, &config, &store);
+    settled(&nodes[0], "node 3 has joined", |status| status.identity.is_some());
+    wait_until("node 3 has the data", || store.pairs().len() == 1);
+}
+
+#[test]
+fn existing_data_is_rejected_unless_it_is_adopted_and_is_then_replicated() {
+    let (network, mut config) = (TestCluster::new(3), join_config(&[1, 2, 3]));
+    let stores = [MemoryStore::default(), store_with_data(), MemoryStore::default()];
+    let error = Cluster::open(network.builder(NodeId(2)), config.clone(), stores[1].clone()).unwrap_err();
+    assert!(matches!(error, OpenError::UnexpectedData), "{error}");
+    let others = [0, 2].map(|index| open(&network, index as u64 + 1, &config, &stores[index]));
+    config.adopt_data = true;
+    let adopter = open(&network, 2, &config, &stores[1]);
+    assert!(others[0].create([1, 2, 3].map(spec)).wait().unwrap_err().to_string().contains("call create on that node"));
+
+    adopter.create([1, 2, 3].map(spec)).wait().unwrap();
+    settled(&others[1], "all nodes have the partition", |status| (1..=3).all(|node| replicas_on(status, node) == 1));
+    assert!(stores.iter().all(|store| store.pairs() == store_with_data().pairs()));
+}
+
+/// Only real nodes reject the nodes that they cannot resolve, and keep the identity in a file.
+#[test]
+fn real_nodes_join_through_any_member_after_the_first_node_is_gone() {
+    let directory = tempfile::tempdir().unwrap();
+    let addresses = raftyard_testkit::free_addresses(4);
+    let spec = |id: usize| raftyard_cluster::NodeSpec::new(NodeId(id as u64), addresses[id - 1]);
+    let start = |id: usize, log: usize, member: usize, store: &MemoryStore| {
+        let builder =
+            Node::builder(NodeId(id as u64), directory.path().join(log.to_string())).listen(addresses[id - 1]);
+        let mut config = join_config(&[]);
+        config.join = vec![addresses[member - 1]];
+        Cluster::open(builder.pin(false).segment_bytes(1 << 20).entry_bytes_max(64 << 10), config, store.clone())
+    };
+    let stores = [(); 4].map(|()| MemoryStore::default());
+    let [first, second, _third] = [1, 2, 3].map(|id| start(id, id, 1, &stores[id - 1]).unwrap());
+    let created = first.create([1, 2, 3].map(spec)).wait().unwrap();
+    second.propose_exactly_once("a", "x").wait().unwrap();
+    identity(&first);
+    first.shutdown().unwrap();
+
+    let fourth = start(4, 4, 3, &stores[3]).unwrap();
+    second.add_node(spec(4)).wait().unwrap();
+    second.remove_node(NodeId(1)).wait().unwrap();
+    settled(&fourth, "node 4 has replaced node 1", |status| status.nodes.len() == 3 && replicas_on(status, 4) == 1);
+    assert_eq!(stores[3].pairs().len(), 1);
+
+    let other_store = MemoryStore::default();
+    let other = start(1, 5, 1, &other_store).unwrap();
+    let other_identity = other.create([spec(1)]).wait().unwrap();
+    identity(&other);
+    other.shutdown().unwrap();
+    for (log, member, store) in [(5, 1, &stores[0]), (5, 2, &other_store)] {
+        let error = start(1, log, member, store).unwrap_err().to_string();
+        assert!(error.contains(&created.to_string()) && error.contains(&other_identity.to_string()), "{error}");
+    }
+}

@@ -1,0 +1,76 @@
+//! Stores, logs and nodes that belong to another cluster.
+
+use crate::{config, identity, open, open_all, open_error, route, settled, spec};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{Cluster, ClusterConfig, ClusterId};
+use raftyard_node::NodeId;
+use raftyard_node::testing::TestCluster;
+use raftyard_testkit::{eventually, wait_until};
+
+/// Runs node `id` as a cluster of its own, whose partitions have high generations.
+fn trial(network: &TestCluster, id: u64) -> (ClusterId, MemoryStore) {
+    let (mut config, store) = (config(0, ""), MemoryStore::default());
+    config.initial_nodes.push(spec(id));
+    let cluster = open(network, id, &config, &store);
+    let identity = identity(&cluster);
+    for key in ["y", "x", "w", "b"] {
+        cluster.split(&route(&cluster, key), key).wait().unwrap();
+    }
+    cluster.propose("c", "trial").wait().unwrap();
+    cluster.shutdown().unwrap();
+    (identity, store)
+}
+
+#[test]
+fn a_node_starts_only_if_its_store_its_log_and_its_settings_belong_to_one_cluster() {
+    let (networks, mut config) = ([(); 3].map(|()| TestCluster::new(1)), config(1, ""));
+    let [(first, store), (second, _)] = [0, 1].map(|index| trial(&networks[index], 1));
+    let records = raftyard_cluster::PartitionStore::records(&store).unwrap();
+    let names_both = |error: String| error.contains(&first.to_string()) && error.contains(&second.to_string());
+    assert!(names_both(open_error(&networks[1], 1, &config, &store)));
+    assert!(open_error(&networks[2], 1, &config, &store).contains("the log directory is new"));
+    config.identity = Some(second);
+    assert!(names_both(open_error(&networks[0], 1, &config, &store)));
+    assert_eq!(raftyard_cluster::PartitionStore::records(&store).unwrap(), records);
+
+    config.identity = Some(first.to_string().parse().unwrap());
+    assert_eq!(open(&networks[0], 1, &config, &store).read("c", "").wait().unwrap(), "trial");
+}
+
+#[test]
+fn an_added_node_of_another_cluster_gets_no_replicas_and_causes_no_deletions() {
+    let (network, config) = (TestCluster::new(4), config(3, "dhm"));
+    let (foreign, leftover) = trial(&network, 4);
+    let (nodes, stores) = open_all(&network, 3, &config);
+    ('a'..='z').for_each(|key| drop(nodes[0].propose_exactly_once(key.to_string(), "x").wait().unwrap()));
+    let own = identity(&nodes[0]);
+    nodes.iter().for_each(|node| assert_eq!(identity(node), own));
+    nodes[0].add_node(spec(4)).wait().unwrap();
+    let names_both = |text: &str| text.contains(&own.to_string()) && text.contains(&foreign.to_string());
+    assert!(names_both(&open_error(&network, 4, &config, &leftover)));
+
+    // With its old settings, the node is a healthy cluster of its own, which the wrong address must not disturb.
+    let fourth: Cluster = open(&network, 4, &ClusterConfig::new([spec(4)]), &leftover);
+    let status =
+        eventually("a problem", || nodes[0].status().wait().ok().filter(|status| status.nodes[3].problem.is_some()));
+    assert!(status.nodes[3].problem.as_deref().is_some_and(names_both) && !status.nodes[3].is_alive);
+    assert_eq!(fourth.read("c", "").wait().unwrap(), "trial");
+    nodes[0].remove_node(NodeId(4)).wait().unwrap();
+    settled(&nodes[0], "node 4 is removed", |status| status.nodes.len() == 3);
+    wait_until("all copies are intact", || stores.iter().all(|store| store.pairs().len() == 26));
+}
+
+#[test]
+fn an_emptied_store_is_refilled_from_its_log_or_its_peers() {
+    for count in [1, 3] {
+        let (network, config) = (TestCluster::new(count), config(count, "m"));
+        let (mut nodes, _) = open_all(&network, count, &config);
+        let before = identity(&nodes[0]);
+        nodes[0].propose_exactly_once("a", "x").wait().unwrap();
+        nodes.remove(0).shutdown().unwrap();
+        let store = MemoryStore::default();
+        let emptied = open(&network, 1, &config, &store);
+        wait_until("the store has the data", || store.pairs().len() == 1);
+        assert_eq!(identity(&emptied), before);
+    }
+}
