@@ -113,6 +113,23 @@ impl Cluster {
         self.node.propose_exactly_once(key, command)
     }
 
+    /// Applies a command once, however often it is proposed with the same `id` and `key` through any node. A repetition returns the
+    /// first response, even if its command differs. Use this if your own clients retry, and give each request a unique id, such as a
+    /// UUID. The partition remembers the id for at least [`session_timeout`](ClusterConfig::session_timeout).
+    ///
+    /// # Errors
+    /// After any error, it is safe to repeat the call within that time. The error is [`RequestError::Unavailable`] while the partition's
+    /// ids and responses exceed `session_bytes_max`, or while the cluster has no identity.
+    pub fn propose_with_id(
+        &self,
+        id: impl Into<Bytes>,
+        key: impl Into<Bytes>,
+        command: impl Into<Bytes>,
+    ) -> Operation<Result<Bytes, RequestError>> {
+        let (router, id, key, command) = (Arc::clone(&self.link.router), id.into(), key.into(), command.into());
+        Operation::new(async move { router.write_with_id(&id, key, command).await })
+    }
+
     /// Performs a linearizable read. See [`PartitionedNode::read`].
     pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
         self.node.read(key, query)

@@ -76,7 +76,8 @@ pub trait PartitionedNode: sealed::Sealed {
     ///
     /// # Errors
     /// Returns [`RequestError::Unknown`] only if `request_timeout` expires, if this node stops or is removed, if the response is too
-    /// large to be forwarded, or if more than `sessions_max` other clients have used the partition since the command was first sent.
+    /// large to be forwarded, or if the partition has evicted the response before a retry, because of `sessions_max` or of a `Cluster`'s
+    /// other limits on sessions.
     fn propose_exactly_once(
         &self,
         key: impl Into<Bytes>,

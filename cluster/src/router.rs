@@ -1,6 +1,7 @@
 //! Sends requests to the leaders of groups, and retries them while that is safe.
 
 mod clients;
+mod once;
 
 use crate::catalog::Charter;
 use crate::codec::{decode, encode};
@@ -196,38 +197,13 @@ impl Router {
     pub(crate) async fn write(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
         let command = encode(&Command::Write { key: key.clone(), data, session: None });
         let mut attempts = self.attempts(self.config.request_timeout, false);
-        response(attempts.send_to_key(&key, || Payload::Propose(command.clone())).await?)
-    }
-
-    pub(crate) async fn write_exactly_once(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
-        let client = self.clients.take();
-        let (mut attempts, mut horizon) = (self.attempts(self.config.request_timeout, true), 0);
-        loop {
-            let stamp = self.clients.next_stamp(self.environment.timestamp().max(horizon));
-            let command =
-                encode(&Command::Write { key: key.clone(), data: data.clone(), session: Some((client.id, stamp)) });
-            match attempts.send_to_key(&key, || Payload::Propose(command.clone())).await {
-                Ok(Reply::Expired(_)) if attempts.may_be_applied => {
-                    break Err(RequestError::Unknown(
-                        "the partition has evicted the session; raise sessions_max".to_owned(),
-                    ));
-                }
-                // No attempt has been applied, so the command can get a new stamp.
-                Ok(Reply::Expired(expired)) => {
-                    match attempts.pause("too many sessions are in use", Some(Duration::ZERO)).await {
-                        Ok(()) => horizon = expired,
-                        Err(error) => break Err(error),
-                    }
-                }
-                result => break result.and_then(response),
-            }
-        }
+        response(attempts.send_request(&key, || Payload::Propose(command.clone())).await?)
     }
 
     pub(crate) async fn read(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
         let query = encode(&Query::Read { key: key.clone(), data });
         let mut attempts = self.attempts(self.config.request_timeout, true);
-        response(attempts.send_to_key(&key, || Payload::Read(self.config.read_mode, query.clone())).await?)
+        response(attempts.send_request(&key, || Payload::Read(self.config.read_mode, query.clone())).await?)
     }
 
     /// Reads a partition's current record from its leader.
@@ -439,8 +415,17 @@ impl Attempts<'_> {
         }
     }
 
+    /// Sends a request of the application.
+    async fn send_request(&mut self, key: &[u8], payload: impl Fn() -> Payload) -> Result<Reply, RequestError> {
+        self.send_to_key(key, payload).await
+    }
+
     /// Sends a request until the partition that serves `key` responds.
-    async fn send_to_key(&mut self, key: &[u8], payload: impl Fn() -> Payload) -> Result<Reply, RequestError> {
+    pub(crate) async fn send_to_key(
+        &mut self,
+        key: &[u8],
+        payload: impl Fn() -> Payload,
+    ) -> Result<Reply, RequestError> {
         let mut last = None;
         loop {
             let response = self.send(|routes| routes.locate_key(key), |_| payload()).await?;

@@ -5,6 +5,7 @@
 
 mod calls;
 mod coordinator;
+mod expiring;
 mod following;
 mod founding;
 mod greeting;

@@ -4,11 +4,11 @@ use super::{Hosted, Transaction, invalid_request, no_record};
 use crate::catalog::{self, CATALOG};
 use crate::codec::{decode, encode, is_text};
 use crate::error::Rejection;
-use crate::partition::{Attempt, ClientId, Command, LastCommand, Members, Phase, Record, Reply, Verdict};
+use crate::partition::{Attempt, ClientId, Command, LastCommand, Members, Phase, Record, Reply, Ticket, Verdict};
 use crate::store::Request;
 use bytes::Bytes;
 use raftyard_node::GroupId;
-use raftyard_node::entries::LogPosition;
+use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::store::GroupBatch;
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
@@ -36,6 +36,11 @@ pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>
                 (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
                 partition.write(&key, &data, session)?
             }
+            Ok(Command::WriteOnce { key, data, ticket }) => {
+                (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
+                partition.write_once(&key, &data, &ticket, position.index)?
+            }
+            Ok(Command::Expire { epoch }) => partition.expire(epoch),
             Ok(command) => {
                 // A step of a split or a merge gets a separate batch, because it may clear a range.
                 partition.save();
@@ -92,27 +97,56 @@ impl Applying<'_, '_> {
     }
 
     fn write(&mut self, key: &Bytes, data: &Bytes, session: Option<(ClientId, u64)>) -> io::Result<Reply> {
-        let record = &self.hosted.record;
-        let (group, range) = (record.group(), &record.descriptor.range);
+        let Some((client, stamp)) = session else { return self.write_if_new(key, data, Verdict::New) };
+        let (group, &Record { horizon, sessions_max, .. }) = (self.hosted.record.group(), &*self.hosted.record);
+        let verdict = self.transaction.with_annex(group, |annex, _| annex.legacy.check(client, stamp, horizon));
+        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict)?);
+        if let (true, Reply::Response(response)) = (is_new, &reply) {
+            let session = vec![(client, LastCommand { stamp, response: response.clone() })];
+            self.transaction.with_annex(group, |annex, records| annex.add_legacy(group, session, records));
+            self.limit_legacy_sessions(sessions_max);
+        }
+        Ok(reply)
+    }
+
+    fn write_once(&mut self, key: &Bytes, data: &Bytes, ticket: &Ticket, index: LogIndex) -> io::Result<Reply> {
+        let group = self.hosted.record.group();
+        let verdict = self.transaction.with_annex(group, |annex, _| annex.sessions.check(ticket));
+        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict)?);
+        if let (true, Reply::Response(response)) = (is_new, &reply) {
+            self.transaction.with_annex(group, |annex, _| annex.sessions.record(ticket, key, response.clone(), index));
+        }
+        Ok(reply)
+    }
+
+    #[inline]
+    fn write_if_new(&mut self, key: &Bytes, data: &Bytes, verdict: Verdict) -> io::Result<Reply> {
+        let (record, range) = (&self.hosted.record, &self.hosted.record.descriptor.range);
         if !record.is_serving() || !range.contains(key) && !planted(Bug::WriteRangeNotChecked) {
             return Ok(Reply::Elsewhere(Arc::clone(record)));
         }
-        match session.map(|(client, stamp)| self.transaction.sessions(group).check(client, stamp, record.horizon)) {
-            Some(Verdict::Duplicate(response)) => return Ok(Reply::Response(response)),
-            Some(Verdict::Expired) => return Ok(Reply::Expired(record.horizon)),
-            Some(Verdict::New) | None => {}
-        }
-        let response = self.transaction.batch()?.apply(Request { key, data, range })?;
-        if let Some((client, stamp)) = session {
-            self.transaction.add_sessions(group, [(client, LastCommand { stamp, response: response.clone() })]);
-            self.limit_sessions();
-        }
-        Ok(Reply::Response(response))
+        Ok(match verdict {
+            Verdict::New => Reply::Response(self.transaction.batch()?.apply(Request { key, data, range })?),
+            Verdict::Duplicate(response) => Reply::Response(response),
+            Verdict::Expired(horizon) => Reply::Expired(horizon),
+            Verdict::Full => Reply::SessionsFull,
+        })
     }
 
-    fn limit_sessions(&mut self) {
-        let record = &mut self.hosted.record;
-        if let Some(stamp) = self.transaction.evict_sessions(record.group(), record.sessions_max) {
+    /// A frozen source must not change, because the replicas of its target absorb it at different positions of its log.
+    fn expire(&mut self, epoch: u64) -> Reply {
+        let (group, is_serving) = (self.hosted.record.group(), self.hosted.record.is_serving());
+        if is_serving && self.transaction.with_annex(group, |annex, _| annex.sessions.expire(epoch)) {
+            self.limit_legacy_sessions(0);
+        }
+        Reply::Record(Arc::clone(&self.hosted.record))
+    }
+
+    fn limit_legacy_sessions(&mut self, sessions_max: u32) {
+        let (group, record) = (self.hosted.record.group(), &mut self.hosted.record);
+        if let Some(stamp) =
+            self.transaction.with_annex(group, |annex, records| annex.evict_legacy(group, sessions_max, records))
+        {
             Arc::make_mut(record).horizon = record.horizon.max(stamp);
         }
     }
@@ -156,20 +190,24 @@ impl Applying<'_, '_> {
             }
             Command::Freeze(attempt) => record.freeze(attempt),
             Command::Unfreeze(attempt) => Ok(record.unfreeze(attempt)),
-            Command::CommitMerge(attempt) if phase == Phase::Merging(attempt) => Ok(self.absorb(attempt)),
+            Command::CommitMerge(attempt) if phase == Phase::Merging(attempt) => {
+                Ok(self.absorb(attempt, position.index))
+            }
             Command::AbortMerge(attempt) if phase == Phase::Merging(attempt) => {
                 Ok(record.with_phase(Phase::Aborting(attempt)))
             }
             Command::EndMerge(attempt) if phase == Phase::Aborting(attempt) => Ok(record.with_phase(Phase::Serving)),
             Command::CommitMerge(_) | Command::AbortMerge(_) | Command::EndMerge(_) => Err(Rejection::Stale(group)),
-            Command::Write { .. } => unreachable!("the caller applies writes"),
+            Command::Write { .. } | Command::WriteOnce { .. } | Command::Expire { .. } => {
+                unreachable!("the caller applies the commands that can share a batch")
+            }
         };
         let changed = match changed {
             Ok(changed) => changed,
             Err(rejection) => return Ok(Reply::Rejected(rejection)),
         };
         (self.hosted.record, self.hosted.position) = (Arc::new(changed), position);
-        self.limit_sessions();
+        self.limit_legacy_sessions(self.hosted.record.sessions_max);
         self.save();
         self.transaction.commit()?;
         Ok(Reply::Record(Arc::clone(&self.hosted.record)))
@@ -177,6 +215,9 @@ impl Applying<'_, '_> {
 
     fn create_child(&mut self, child: Record) -> io::Result<()> {
         let (parent, group, local) = (self.hosted.record.group(), child.group(), self.transaction.local);
+        let range = &child.descriptor.range;
+        let (legacy, sessions) =
+            self.transaction.with_annex(parent, |annex, _| (annex.legacy.to_vec(), annex.sessions.split_off(range)));
         // A new member of the parent may replay a split that happened before it was added.
         let is_member = child.members.configuration.member_on(local.own).is_some();
         if self.transaction.get(group).is_some() || !is_member {
@@ -187,8 +228,10 @@ impl Applying<'_, '_> {
             };
         }
         if !planted(Bug::SessionsNotCopied) {
-            let sessions = self.transaction.sessions(parent).to_vec();
-            self.transaction.add_sessions(group, sessions);
+            self.transaction.with_annex(group, |annex, records| {
+                annex.add_legacy(group, legacy, records);
+                annex.sessions = sessions;
+            });
         }
         local.routes().set_leader(group, child.members.configuration.preferred_leader());
         local.activities().note_split(parent, group);
@@ -196,10 +239,9 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    fn absorb(&mut self, attempt: Attempt) -> Record {
+    fn absorb(&mut self, attempt: Attempt, index: LogIndex) -> Record {
         let source = self.transaction.get(attempt.source).expect("check_local_state has found the source");
-        let sessions = self.transaction.sessions(attempt.source).to_vec();
-        self.transaction.add_sessions(attempt.target, sessions);
+        self.transaction.merge_sessions(attempt.target, attempt.source, index);
         let merged = self.hosted.record.absorb(&source.record);
         self.transaction.mark_merged(source);
         merged

@@ -5,6 +5,7 @@
 //! [`Transaction`], which keeps these two invariants atomically.
 
 mod activity;
+mod annex;
 mod apply;
 mod children;
 mod positions;
@@ -93,7 +94,7 @@ impl Local {
             own,
             store,
             has_catalog,
-            writer: Mutex::new(Writer::new(loaded.sessions, loaded.owner.is_some())),
+            writer: Mutex::new(Writer::new(loaded.annexes, loaded.owner.is_some())),
             table: Mutex::new(loaded.table),
             catalog: Mutex::new(loaded.catalog),
             reservations: Mutex::default(),
@@ -184,6 +185,17 @@ impl Local {
         })?;
         lock(&self.writer).invalidate();
         self.sync()
+    }
+
+    /// Returns the partitions that have sessions, each with its current epoch.
+    pub(crate) fn session_epochs(&self) -> io::Result<Vec<(GroupId, u64)>> {
+        self.write(|transaction| {
+            let used = transaction
+                .annexes()
+                .iter()
+                .filter(|(_, annex)| !annex.sessions.is_empty() || !annex.legacy.is_empty());
+            Ok(used.map(|(group, annex)| (*group, annex.sessions.horizons().epoch)).collect())
+        })
     }
 
     /// Deletes the data of a group whose replica does not run, unless a merge may still need it.

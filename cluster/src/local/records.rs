@@ -1,10 +1,11 @@
 //! The keys of the records in the application's store, and reading the records at startup.
 
+use super::annex::Annex;
 use super::positions::StoredPositions;
 use super::{Hosted, Standing, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
 use crate::codec::{decode, encode};
-use crate::partition::{ClientId, Phase, Record, Sessions};
+use crate::partition::{ClientId, Phase, Record, SessionId};
 use crate::range::Descriptor;
 use bytes::Bytes;
 use raftyard_node::entries::LogPosition;
@@ -24,7 +25,7 @@ pub(crate) enum Key {
     /// `(LogIndex, Term)`. It is separate from the partition's record, because it changes with every command.
     Position(GroupId),
     /// `LastCommand`.
-    Session(GroupId, ClientId),
+    LegacySession(GroupId, ClientId),
     /// `Head`, if this node has a replica of the catalog.
     CatalogHead,
     /// `Entry`.
@@ -39,17 +40,27 @@ pub(crate) enum Key {
     Standing,
     /// `Charter`, if this node has a replica of the catalog.
     Charter,
+    /// `Session`.
+    Session(GroupId, SessionId),
+    /// `Horizons`, unless they have their default value.
+    Horizons(GroupId),
 }
 
 #[derive(Default)]
 pub(crate) struct Loaded {
     pub(crate) owner: Option<NodeId>,
     pub(crate) table: Table,
-    pub(super) sessions: BTreeMap<GroupId, Sessions>,
+    pub(super) annexes: BTreeMap<GroupId, Annex>,
     pub(crate) catalog: Option<Catalog>,
     pub(crate) seen_head: Option<Head>,
     pub(crate) recovery: Option<u32>,
     pub(crate) standing: Standing,
+}
+
+impl Loaded {
+    fn annex(&mut self, group: GroupId) -> &mut Annex {
+        self.annexes.entry(group).or_default()
+    }
 }
 
 pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
@@ -61,9 +72,9 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::Partition(_) => partitions.push(decode::<(Arc<Record>, bool)>(&value)?),
             Key::Position(group) => positions.read_position(group, &value)?,
             Key::Positions(block) => positions.read_block(block, &value)?,
-            Key::Session(group, client) => {
-                loaded.sessions.entry(group).or_default().insert(client, decode(&value)?);
-            }
+            Key::LegacySession(group, client) => _ = loaded.annex(group).legacy.insert(client, decode(&value)?),
+            Key::Session(group, id) => loaded.annex(group).sessions.insert(id, decode(&value)?),
+            Key::Horizons(group) => loaded.annex(group).sessions.set_horizons(decode(&value)?),
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
@@ -72,6 +83,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::Recovery => loaded.recovery = Some(decode(&value)?),
         }
     }
+    loaded.annexes.values_mut().for_each(|annex| drop(annex.sessions.take_changes()));
     for (record, is_detached) in partitions {
         let group = record.group();
         loaded.table.set(group, Some(Hosted { record, position: positions.get(group)?, is_detached }));

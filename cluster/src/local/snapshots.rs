@@ -1,14 +1,14 @@
 //! The snapshots of partitions and of the catalog.
 //!
-//! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded sessions and those
-//! sessions, and continues with the application's snapshot. The catalog has an empty header, and its whole state takes the place of
-//! the sessions.
+//! A partition's header is its record. Its data starts with the length (`u64`, little-endian) of its encoded annex and that
+//! annex, and continues with the application's snapshot. The catalog has an empty header, and its whole state takes the place of
+//! the annex.
 
 use super::{Hosted, Local, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode, decode_extended, encode, encode_extended};
 use crate::lock;
-use crate::partition::{ClientId, LastCommand, Phase, Record};
+use crate::partition::{Phase, Record};
 use crate::range::KeyRange;
 use crate::store::PartitionSink;
 use bytes::Bytes;
@@ -39,9 +39,9 @@ pub(super) fn take(transaction: &mut Transaction<'_>, group: GroupId) -> io::Res
     else {
         return Ok(None);
     };
-    let (sessions, data) =
-        (encode(&transaction.sessions(group).to_vec()), local.store.snapshot(&record.descriptor.range)?);
-    Ok(Some(Snapshot::new(Source::new(&sessions, Some(data))).with_header(encode(&record))))
+    let (annex, data) =
+        (transaction.with_annex(group, |annex, _| annex.encode()), local.store.snapshot(&record.descriptor.range)?);
+    Ok(Some(Snapshot::new(Source::new(&annex, Some(data))).with_header(encode(&record))))
 }
 
 pub(super) fn offer(local: &Arc<Local>, group: GroupId, header: &[u8]) -> io::Result<Offer> {
@@ -170,7 +170,7 @@ impl StoreSink for Sink {
         }
         let (partition, prefix) = (self.partition.take(), &self.prefix[8..]);
         self.local.write(|transaction| match partition {
-            Some((record, data)) => install(transaction, record, decode(prefix)?, data, base),
+            Some((record, data)) => install(transaction, record, prefix, data, base),
             None => {
                 let ((head, entries), charter): ((Head, Vec<Entry>), _) = decode_extended(prefix)?;
                 transaction.replace_catalog(Some(Catalog::new(base.position, head, entries).with_charter(charter)));
@@ -190,7 +190,7 @@ impl Drop for Sink {
 fn install(
     transaction: &mut Transaction<'_>,
     record: Record,
-    sessions: Vec<(ClientId, LastCommand)>,
+    annex: &[u8],
     data: Box<dyn PartitionSink>,
     base: &Base,
 ) -> io::Result<()> {
@@ -222,8 +222,7 @@ fn install(
             transaction.mark_merged(source);
         }
     }
-    transaction.clear_sessions(group);
-    transaction.add_sessions(group, sessions);
+    transaction.with_annex(group, |own, records| own.install(group, annex, records))?;
     transaction.put(Hosted { record: Arc::new(record), position: base.position, is_detached: false });
     transaction.local.activities().note_opened(group, true);
     transaction.commit_with(|records| data.finish(&replaced, records))

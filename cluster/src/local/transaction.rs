@@ -1,16 +1,16 @@
 //! Atomic writes to the store. Changes to partitions become visible to other threads only when the store has committed them.
 
+use super::annex::{Annex, Changes};
 use super::records::{self, Key};
 use super::{Hosted, Local, Standing, positions};
 use crate::catalog::{CATALOG, CHARTER_FORMAT, Catalog, Head};
 use crate::codec::encode;
 use crate::lock;
-use crate::partition::{ClientId, INITIAL_POSITION, LastCommand, Phase, Record, Sessions};
+use crate::partition::{INITIAL_POSITION, Phase, Record};
 use crate::range::KeyRange;
 use crate::store::{RecordChange, WriteBatch};
-use bytes::Bytes;
 use raftyard_node::GroupId;
-use raftyard_node::entries::LogPosition;
+use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,7 @@ use std::sync::{Arc, MutexGuard};
 
 /// The state that only transactions use.
 pub(super) struct Writer {
-    sessions: BTreeMap<GroupId, Sessions>,
+    annexes: BTreeMap<GroupId, Annex>,
     /// Whether the store has been written to.
     pub(super) has_owner: bool,
     /// Set while a transaction runs. If it is still set afterwards, memory may differ from the store.
@@ -27,8 +27,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) const fn new(sessions: BTreeMap<GroupId, Sessions>, has_owner: bool) -> Writer {
-        Writer { sessions, has_owner, is_dirty: false }
+    pub(super) const fn new(annexes: BTreeMap<GroupId, Annex>, has_owner: bool) -> Writer {
+        Writer { annexes, has_owner, is_dirty: false }
     }
 
     /// Makes the next transaction read the records from the store.
@@ -41,7 +41,7 @@ pub(crate) struct Transaction<'a> {
     pub(super) local: &'a Local,
     batch: Option<Box<dyn WriteBatch + 'a>>,
     partitions: BTreeMap<GroupId, Option<Hosted>>,
-    records: BTreeMap<Key, Option<Bytes>>,
+    records: Changes,
     /// This field is last, so that an unfinished batch is dropped before the next transaction starts.
     writer: MutexGuard<'a, Writer>,
 }
@@ -51,7 +51,7 @@ impl<'a> Transaction<'a> {
         let mut writer = lock(&local.writer);
         if std::mem::replace(&mut writer.is_dirty, true) {
             let loaded = records::load(local.store.records()?)?;
-            (writer.sessions, writer.has_owner) = (loaded.sessions, loaded.owner.is_some());
+            (writer.annexes, writer.has_owner) = (loaded.annexes, loaded.owner.is_some());
             // A write that has reported an error may have been committed.
             let groups: Vec<GroupId> = loaded.table.values().map(|hosted| hosted.record.group()).collect();
             loaded.table.values().for_each(|hosted| local.routes().learn_record(&hosted.record));
@@ -177,7 +177,7 @@ impl<'a> Transaction<'a> {
             if record.phase != Phase::Merged || planted(Bug::SourceNotPinned) {
                 self.clear(&record.descriptor.range)?;
             }
-            self.clear_sessions(group);
+            self.writer.annexes.remove(&group).into_iter().for_each(|mut annex| annex.clear(group, &mut self.records));
             self.records.insert(Key::Partition(group), None);
             self.partitions.insert(group, None);
         }
@@ -185,32 +185,27 @@ impl<'a> Transaction<'a> {
         Ok(())
     }
 
-    pub(super) fn sessions(&mut self, group: GroupId) -> &mut Sessions {
-        self.writer.sessions.entry(group).or_default()
+    /// Gives access to a partition's annex, and stores the changes of its sessions.
+    pub(super) fn with_annex<T>(&mut self, group: GroupId, change: impl FnOnce(&mut Annex, &mut Changes) -> T) -> T {
+        let annex = self.writer.annexes.entry(group).or_default();
+        let result = change(annex, &mut self.records);
+        annex.store_sessions(group, &mut self.records);
+        result
     }
 
-    pub(super) fn add_sessions(&mut self, group: GroupId, sessions: impl IntoIterator<Item = (ClientId, LastCommand)>) {
-        for (client, last) in sessions {
-            let value = encode(&last);
-            if self.sessions(group).insert(client, last) {
-                self.records.insert(Key::Session(group, client), Some(value));
-            }
-        }
+    pub(super) fn annexes(&self) -> &BTreeMap<GroupId, Annex> {
+        &self.writer.annexes
     }
 
-    /// Evicts the sessions beyond the limit. Returns the newest evicted stamp.
-    pub(super) fn evict_sessions(&mut self, group: GroupId, sessions_max: u32) -> Option<u64> {
-        let mut newest = None;
-        while let Some((stamp, client)) = self.sessions(group).evict(sessions_max) {
-            self.records.insert(Key::Session(group, client), None);
-            newest = Some(stamp);
-        }
-        newest
-    }
-
-    pub(super) fn clear_sessions(&mut self, group: GroupId) {
-        self.evict_sessions(group, 0);
-        self.writer.sessions.remove(&group);
+    /// Adds the sessions of a merge's source to its target.
+    pub(super) fn merge_sessions(&mut self, target: GroupId, source: GroupId, index: LogIndex) {
+        let absorbed = self.writer.annexes.remove(&source).unwrap_or_default();
+        self.with_annex(target, |annex, records| {
+            annex.add_legacy(target, absorbed.legacy.to_vec(), records);
+            annex.sessions.absorb(&absorbed.sessions, index);
+        });
+        // The source's records are deleted with the source.
+        self.writer.annexes.insert(source, absorbed);
     }
 
     pub(crate) fn replace_catalog(&mut self, new: Option<Catalog>) {

@@ -1,8 +1,10 @@
 //! The replicated state of one partition, and the commands that change it. This module performs no I/O.
 
+mod legacy_sessions;
 mod sessions;
 
-pub(crate) use sessions::{ClientId, LastCommand, Sessions, Verdict};
+pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
+pub(crate) use sessions::{Horizons, Session, SessionId, Sessions, Ticket, Verdict};
 
 use crate::error::Rejection;
 use crate::range::Descriptor;
@@ -35,7 +37,7 @@ pub(crate) struct Record {
     pub(crate) phase: Phase,
     /// The source of the last merge into this partition.
     pub(crate) absorbed: Option<GroupId>,
-    /// The newest stamp of a session that was evicted.
+    /// The newest stamp of a legacy session that was evicted.
     pub(crate) horizon: u64,
     pub(crate) sessions_max: u32,
 }
@@ -91,6 +93,16 @@ pub(crate) enum Command {
     Unfreeze(Attempt),
     /// The source can no longer be frozen for this attempt.
     EndMerge(Attempt),
+    /// A command of the application that is applied at most once. This and all later variants need a charter.
+    WriteOnce {
+        key: Bytes,
+        data: Bytes,
+        ticket: Ticket,
+    },
+    /// Ends an epoch of the sessions, and drops all legacy sessions.
+    Expire {
+        epoch: u64,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -110,6 +122,8 @@ pub(crate) enum Reply {
     /// The partition may have forgotten commands up to this stamp. The request has had no effect.
     Expired(u64),
     Rejected(Rejection),
+    /// The partition cannot remember another request id now. The request has had no effect.
+    SessionsFull,
 }
 
 impl Members {

@@ -1,7 +1,7 @@
 //! The clients and the stamps of this process's exactly-once commands.
 
 use crate::lock;
-use crate::partition::ClientId;
+use crate::partition::{ClientId, SessionId};
 use std::sync::Mutex;
 
 /// Lends a client to each command in flight. Clients are reused, because each of them occupies a session in its partitions.
@@ -18,9 +18,12 @@ struct State {
     stamp: u64,
 }
 
-/// A client that becomes idle when it is dropped. Its last command may still be in flight, but the next command has a higher stamp.
+/// A client that is lent to one command.
 pub(super) struct Client<'a> {
     pub(super) id: ClientId,
+    /// Whether no attempt of the command can still be in flight. Any other client is never used again, so that its session stays
+    /// until an eviction raises the horizon.
+    pub(super) is_reusable: bool,
     clients: &'a Clients,
 }
 
@@ -35,7 +38,7 @@ impl Clients {
             state.created = state.created.wrapping_add(1);
             state.created
         });
-        Client { id: (self.nonce, number), clients: self }
+        Client { id: (self.nonce, number), is_reusable: false, clients: self }
     }
 
     pub(super) fn next_stamp(&self, after: u64) -> u64 {
@@ -45,8 +48,16 @@ impl Clients {
     }
 }
 
+impl Client<'_> {
+    pub(super) fn session_id(&self) -> SessionId {
+        (u128::from(self.id.0) << 64 | u128::from(self.id.1)).to_le_bytes()
+    }
+}
+
 impl Drop for Client<'_> {
     fn drop(&mut self) {
-        lock(&self.clients.state).idle.push(self.id.1);
+        if self.is_reusable {
+            lock(&self.clients.state).idle.push(self.id.1);
+        }
     }
 }

@@ -7,6 +7,7 @@ mod operations;
 mod partitioned_node;
 mod recovery;
 mod replicas;
+mod sessions;
 mod settings;
 mod slow_stores;
 mod upgrades;

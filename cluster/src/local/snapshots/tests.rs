@@ -42,7 +42,7 @@ fn is_deferred(local: &Local, record: &Record) -> bool {
 
 /// Installs a snapshot without data.
 fn install_empty(local: &Local, record: &Record) {
-    let sessions = encode(&Vec::<(ClientId, LastCommand)>::new());
+    let sessions = crate::local::annex::Annex::default().encode();
     let mut source = Source::new(&sessions, Some(MemoryStore::default().snapshot(&record.descriptor.range).unwrap()));
     let Offer::Accept(mut sink) = local.offer(record.group(), &encode(record)).unwrap() else {
         panic!("the snapshot was not accepted");

@@ -1,0 +1,57 @@
+//! The responses that partitions remember for exactly-once commands.
+
+use crate::{config, identity, open, open_all, route};
+use futures_util::future::join_all;
+use raftyard_cluster::PartitionStore;
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_node::testing::TestCluster;
+use raftyard_testkit::wait_until;
+use std::time::Duration;
+
+fn record_bytes(store: &MemoryStore) -> usize {
+    store.records().unwrap().iter().map(|(key, value)| key.len() + value.len()).sum()
+}
+
+#[test]
+fn a_request_id_is_applied_once_through_any_node_across_a_split_a_merge_and_a_restart() {
+    let (network, config) = (TestCluster::new(2), config(2, ""));
+    let (mut nodes, stores) = open_all(&network, 2, &config);
+    let repeat = |node: &raftyard_cluster::Cluster| {
+        ["a", "z"].map(|key| node.propose_with_id("first", key, "x").wait().unwrap()) == ["x", "x"]
+    };
+    assert!(repeat(&nodes[0]) && repeat(&nodes[1]));
+    let (left, right) = nodes[0].split(&route(&nodes[0], "a"), "m").wait().unwrap();
+    assert!(repeat(&nodes[1]));
+    nodes[0].merge(&left, &right).wait().unwrap();
+    nodes.drain(..).for_each(|node| node.shutdown().unwrap());
+    let nodes = [1, 2].map(|id| open(&network, id, &config, &stores[id as usize - 1]));
+    assert!(repeat(&nodes[1]));
+    assert_eq!(nodes[0].propose_with_id("second", "z", "y").wait().unwrap(), "xy");
+}
+
+#[test]
+fn sessions_are_bounded_in_bytes_are_not_multiplied_by_splits_and_expire() {
+    let (mut config, store) = (config(1, ""), MemoryStore::default());
+    config.session_bytes_max = 50_000;
+    let cluster = open(&TestCluster::new(1), 1, &config, &store);
+    let writes = (0..100).map(|number| cluster.propose_exactly_once(format!("a{number}"), vec![7; 1000]));
+    assert!(futures_lite::future::block_on(join_all(writes)).iter().all(Result::is_ok));
+    ('b'..='k').for_each(|key| drop(cluster.split(&route(&cluster, "z"), key.to_string()).wait().unwrap()));
+    assert!((40_000..60_000).contains(&record_bytes(&store)), "{}", record_bytes(&store));
+    cluster.change_settings(|settings| settings.session_timeout = Duration::from_millis(50)).wait().unwrap();
+    wait_until("the sessions have expired", || record_bytes(&store) < 5_000);
+}
+
+#[test]
+fn request_ids_are_never_evicted_early_and_a_raised_limit_takes_effect() {
+    let mut config = config(1, "");
+    (config.session_bytes_max, config.partitions.request_timeout) = (100, Duration::from_secs(2));
+    let cluster = open(&TestCluster::new(1), 1, &config, &MemoryStore::default());
+    identity(&cluster);
+    let first = cluster.propose_with_id("1", "a", vec![7; 100]).wait().unwrap();
+    let error = cluster.propose_with_id("2", "b", "y").wait().unwrap_err();
+    assert!(error.is_retryable() && error.to_string().contains("raise session_bytes_max"), "{error}");
+    assert_eq!(cluster.propose_with_id("1", "a", "another command").wait().unwrap(), first);
+    cluster.change_settings(|settings| settings.session_bytes_max = 1000).wait().unwrap();
+    assert_eq!(cluster.propose_with_id("2", "b", "y").wait().unwrap(), "y");
+}
