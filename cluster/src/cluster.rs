@@ -2,7 +2,7 @@
 
 use crate::catalog::{Amendment, Catalog, ClusterId, Command, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
-use crate::controller::{ClusterLink, View};
+use crate::controller::{ClusterLink, Verification, View};
 use crate::environment::Operation;
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::lock;
@@ -198,6 +198,26 @@ impl Cluster {
             let outcome = |view: &View| merge_outcome(view, &left, &right, version);
             link.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))
         })
+    }
+
+    /// Compares the [checksums](PartitionStore::checksum) of a partition's replicas at one log position. The partition keeps serving. A
+    /// replica that differs appears in the [`status`](Cluster::status) until it is replaced, or until a later comparison finds it equal.
+    ///
+    /// # Errors
+    /// Returns an error if the partition was merged away, or has no leader within `request_timeout`.
+    pub fn verify(&self, partition: &Descriptor) -> Operation<Result<Verification, OperationError>> {
+        let (link, partition) = (Arc::clone(&self.link), partition.clone());
+        Operation::new(async move { link.verify(&partition).await })
+    }
+
+    /// Discards a partition's replica on `node`. The cluster then copies the partition to that node again, and the partition has one
+    /// replica fewer until the [`status`](Cluster::status) is settled.
+    ///
+    /// # Errors
+    /// Returns a [`Rejection`] if the node has no such replica, or if the other replicas are not a healthy majority.
+    pub fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Operation<Result<(), OperationError>> {
+        let (link, partition) = (Arc::clone(&self.link), partition.clone());
+        Operation::new(async move { link.replace_replica(&partition, node).await })
     }
 
     /// Adds a node, which then receives its share of the partitions. Start it before or after this call, with an empty directory and

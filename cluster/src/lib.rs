@@ -60,13 +60,14 @@ mod store;
 pub use catalog::{ClusterId, NodeState, Usage};
 pub use cluster::Cluster;
 pub use config::{ClusterConfig, NodeSpec, PartitionConfig};
+pub use controller::Verification;
 pub use environment::Operation;
 pub use error::{OpenError, OperationError, Rejection, RequestError};
 pub use partitioned_node::PartitionedNode;
 pub use range::{Descriptor, KeyRange};
 pub use settings::SharedSettings;
 pub use status::{ClusterStatus, NodeStatus, PartitionStatus};
-pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, checksum_of};
 
 /// The parts that the simulator needs to run a cluster without threads. They are not part of the supported API.
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 use crate::range::KeyRange;
 use bytes::Bytes;
-use raftyard_node::machine::SnapshotSource;
+use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::io;
 
 /// An ordered key-value database that holds all partitions of a node.
@@ -41,6 +41,14 @@ pub trait PartitionStore: Send + Sync + 'static {
     /// split, merge and place partitions.
     fn measure(&self, range: &KeyRange) -> io::Result<Size>;
 
+    /// Returns a checksum of your data in `range` at this moment, so that the cluster can compare replicas. Later writes must not affect
+    /// it. Equal data must have an equal checksum on all nodes and in all versions of your store. The default returns `None`, and the
+    /// replicas are then never compared.
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        let _ = range;
+        Ok(None)
+    }
+
     /// Returns whether `range` contains any of your data. Raftyard asks this before a node's first start and before a restore, so
     /// that it never mixes existing data with the data of a cluster.
     ///
@@ -56,6 +64,18 @@ pub trait PartitionStore: Send + Sync + 'static {
         let length = |range| snapshot_length(&mut *self.snapshot(range)?);
         Ok(length(range).and_then(|length_used| Ok(length_used > length(&unused)?)).unwrap_or(true))
     }
+}
+
+/// Returns a checksum of a snapshot's bytes, whatever its chunks are. Use it for [`PartitionStore::checksum`] if equal data always gives
+/// equal snapshots. That is true of a list of sorted pairs, but not of the files of an LSM tree.
+#[must_use]
+pub fn checksum_of(mut snapshot: Box<dyn SnapshotSource + Send>) -> Checksum {
+    const STEP_BYTES: usize = 256 << 10;
+    let mut hasher = Box::new(xxhash_rust::xxh3::Xxh3::new());
+    Checksum::in_steps(move || {
+        let chunk = snapshot.next(STEP_BYTES)?;
+        Ok(chunk.map(|chunk| hasher.update(&chunk)).is_none().then(|| hasher.digest()))
+    })
 }
 
 /// Returns the length of a snapshot, but stops reading after about a mebibyte.

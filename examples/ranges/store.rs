@@ -4,7 +4,7 @@ use crate::write_back::write_back;
 use fjall::{Database, Iter, Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
 use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use raftyard_node::Bytes;
-use raftyard_node::machine::SnapshotSource;
+use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -121,6 +121,11 @@ impl PartitionStore for Lsm {
 
     fn restore(&self, _: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         Ok(Box::new(Sink { store: self.clone(), bytes: Vec::new() }))
+    }
+
+    /// A snapshot is the sorted list of pairs, so it is the same on all replicas.
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        Ok(Some(raftyard_cluster::checksum_of(self.snapshot(range)?)))
     }
 
     /// Reads the whole range, because fjall has no estimate for the size of a range.

@@ -10,11 +10,12 @@ use crate::settings::SharedSettings;
 use futures_util::future::join;
 use futures_util::stream::{self, StreamExt};
 use raftyard_node::calls::Call;
-use raftyard_node::{GroupId, NodeId};
+use raftyard_node::{GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Maximum number of calls that are served concurrently.
 const CALLS_MAX: usize = 256;
@@ -32,6 +33,11 @@ pub(super) enum Message {
     Sync,
     /// The reply is the receiver's [`Introduction`].
     Greeting(Box<Introduction>),
+    /// Asks a partition's leader to compare its replicas within a timeout. The reply is `None` from any other node, and otherwise a
+    /// result with a `Verification`.
+    Verify(GroupId, Duration),
+    /// Asks a partition's leader to remove a member. The reply is like that of `Verify`, but has no value.
+    Discard(GroupId, ReplicaId),
 }
 
 /// What a node knows about its cluster.
@@ -147,6 +153,12 @@ impl Controller {
             (Message::Mismatch(group, mismatch), Some(_)) => {
                 self.handle_mismatch(group, call.sender(), mismatch).await;
                 call.reply(encode(&()));
+            }
+            (Message::Verify(group, timeout), Some(cluster)) if cluster.has_greetings() => {
+                call.reply(encode(&cluster.compare(group, timeout).await));
+            }
+            (Message::Discard(group, replica), Some(cluster)) if cluster.has_greetings() => {
+                call.reply(encode(&cluster.discard(group, replica).await));
             }
             (Message::Sync, _) => drop(syncs.try_send(call)),
             _ => {}

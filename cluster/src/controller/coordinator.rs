@@ -6,7 +6,7 @@ use super::view::{ClusterLink, FRESH_FOR, take_message};
 use crate::catalog::{CATALOG, Catalog, Charter, Command, NodeChange, NodeRecord};
 use crate::lock;
 use crate::settings::SharedSettings;
-use futures_util::future::{join, join3};
+use futures_util::future::join3;
 use raftyard_node::{NodeId, ReadMode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,7 +117,7 @@ impl ClusterLink {
     pub(super) async fn coordinate(&self) {
         let since_format_2 = async {
             if self.has_greetings() {
-                join(self.greet_absent_nodes(), self.expire_sessions()).await;
+                join3(self.greet_absent_nodes(), self.expire_sessions(), self.verify_in_background()).await;
             }
         };
         join3(self.measure_load(), self.lead_catalog(), since_format_2).await;

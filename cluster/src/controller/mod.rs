@@ -17,9 +17,11 @@ mod presync;
 mod replicas;
 mod schedule;
 mod upgrading;
+mod verifying;
 mod view;
 
 pub(crate) use presync::sync_and_split;
+pub use verifying::Verification;
 pub(crate) use view::{ClusterLink, FRESH_FOR, View};
 
 use crate::environment::BoxFuture;

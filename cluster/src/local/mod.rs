@@ -31,6 +31,7 @@ use crate::routes::Routes;
 use crate::store::{PartitionStore, Request};
 use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition};
+use raftyard_node::machine::Checksum;
 use raftyard_node::service::{Affiliation, Credentials};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
@@ -273,6 +274,14 @@ impl Store for Local {
                 return Ok(());
             }
             transaction.delete(group)
+        })
+    }
+
+    fn checksum(&self, group: GroupId) -> io::Result<Option<Checksum>> {
+        // The target of a merge may already be writing to the keys of a source that it has absorbed.
+        self.write(|transaction| match transaction.get(group).filter(|hosted| hosted.record.phase != Phase::Merged) {
+            Some(hosted) => self.store.checksum(&hosted.record.descriptor.range),
+            None => Ok(None),
         })
     }
 

@@ -2,7 +2,7 @@
 
 use crate::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, lock};
 use bytes::Bytes;
-use raftyard_node::machine::SnapshotSource;
+use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::io;
 use std::sync::{Arc, Mutex};
 
@@ -135,6 +135,10 @@ impl<S: PartitionStore> PartitionStore for Journaled<S> {
 
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
         self.store.read(query)
+    }
+
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        self.store.checksum(range)
     }
 
     fn has_data(&self, range: &KeyRange) -> io::Result<bool> {

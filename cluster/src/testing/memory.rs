@@ -3,7 +3,7 @@
 use crate::codec::{decode, encode};
 use crate::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, lock};
 use bytes::Bytes;
-use raftyard_node::machine::SnapshotSource;
+use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -68,6 +68,10 @@ impl PartitionStore for MemoryStore {
 
     fn restore(&self, _: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         Ok(Box::new(Sink { store: self.clone(), bytes: Vec::new() }))
+    }
+
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        Ok(Some(crate::checksum_of(self.snapshot(range)?)))
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {

@@ -11,6 +11,7 @@ mod sessions;
 mod settings;
 mod slow_stores;
 mod upgrades;
+mod verification;
 
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterId, ClusterStatus, Descriptor, NodeSpec};

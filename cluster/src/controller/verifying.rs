@@ -1,0 +1,153 @@
+//! Compares the replicas of partitions, and replaces a replica on request.
+
+use super::calls::Message;
+use super::view::ClusterLink;
+use crate::catalog::{Amendment, CATALOG};
+use crate::codec::{decode, encode};
+use crate::error::{OperationError, Rejection};
+use crate::range::Descriptor;
+use raftyard_node::requests::MemberChange;
+use raftyard_node::status::RoleName;
+use raftyard_node::{GroupId, NodeId, ReplicaId};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The first comparison starts at most this long after the node, so that frequent restarts do not prevent it.
+const FIRST_PAUSE_MAX: Duration = Duration::from_secs(3600);
+/// How often a node checks whether a comparison is due.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+/// The time that the replicas get for a comparison in the background.
+const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(600);
+/// A partition counts as at least this large, which limits the number of comparisons per second.
+const PARTITION_BYTES_MIN: u64 = 256 << 10;
+
+/// The result of comparing the replicas of a partition at one log position.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Verification {
+    /// The nodes whose checksum differs from the most common one. In a tie, the leader's checksum counts, although it may be wrong.
+    pub differing: Vec<NodeId>,
+    /// The nodes that have reported no checksum, because they are down or slow, or because their store has no checksums.
+    pub unverified: Vec<NodeId>,
+}
+
+impl Verification {
+    /// Returns whether all replicas have reported the same checksum.
+    #[must_use]
+    pub const fn is_consistent(&self) -> bool {
+        self.differing.is_empty() && self.unverified.is_empty()
+    }
+}
+
+impl ClusterLink {
+    pub(crate) async fn verify(&self, partition: &Descriptor) -> Result<Verification, OperationError> {
+        self.ask_leader(partition, &Message::Verify(partition.group, self.router.config.request_timeout)).await
+    }
+
+    pub(crate) async fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
+        let group = partition.group;
+        let record = self.router.describe(group, self.router.config.request_timeout).await?;
+        let absent = || Rejection::Invalid(format!("partition {group} has no replica on node {node}"));
+        let replica = record.members.configuration.member_on(node).ok_or_else(absent)?.replica;
+        self.ask_leader(partition, &Message::Discard(group, replica)).await
+    }
+
+    /// Compares the replicas, and records the result in the catalog. Returns `None` unless this node leads the partition.
+    pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
+        let report = self.router.node.group(group).verify(timeout).await.ok()?;
+        let differing: Vec<NodeId> = report.differing().map(|replica| replica.node).collect();
+        if !differing.is_empty() {
+            tracing::error!(%group, index = %report.index, ?differing, "the replicas of a partition differ; call replace_replica");
+        }
+        let verified = report.replicas.iter().filter(|replica| replica.checksum().is_some());
+        let results: Vec<_> = verified.map(|replica| (replica.replica, differing.contains(&replica.node))).collect();
+        let is_news = self.router.local.charter().is_some_and(|charter| {
+            results.iter().any(|(replica, differs)| charter.differing.contains(&(group, *replica)) != *differs)
+        });
+        // A single checksum shows nothing.
+        if is_news
+            && results.len() > 1
+            && let Err(error) = self.amend(Amendment::Compared(group, results)).await
+        {
+            tracing::warn!(%group, %error, "cannot record the result of a comparison");
+        }
+        Some(Ok(Verification { differing, unverified: report.unverified().map(|replica| replica.node).collect() }))
+    }
+
+    /// Removes a member. Its node is still wanted, so the leader then adds a new replica there. Returns `None` unless this node leads
+    /// the partition and can change its members.
+    pub(super) async fn discard(&self, group: GroupId, replica: ReplicaId) -> Option<Result<(), Rejection>> {
+        let handle = self.router.node.group(group);
+        let status = handle.status().await.ok().filter(|status| status.role == RoleName::Leader)?;
+        if status.configuration.node_of(replica).is_none() {
+            return (status.configuration_index <= status.commit_index).then_some(Ok(()));
+        }
+        let is_healthy = |id| status.peers.iter().all(|peer| peer.replica != id || peer.is_healthy());
+        let others: Vec<_> = status.configuration.voters().filter(|voter| voter.replica != replica).collect();
+        if others.iter().filter(|voter| is_healthy(voter.replica)).count() <= others.len() / 2 {
+            let problem = format!(
+                "partition {group} would have no healthy majority without this replica; bring its other replicas back first"
+            );
+            return Some(Err(Rejection::Invalid(problem)));
+        }
+        let changes = vec![MemberChange::Remove(replica)];
+        handle.change_membership_if(status.configuration_index, changes, "").await.ok().map(|_| Ok(()))
+    }
+
+    /// Compares the partitions that this node leads, one at a time, once per `verify_interval`.
+    pub(super) async fn verify_in_background(&self) {
+        let environment = &self.router.environment;
+        let (mut round_started, mut pause_max) = (environment.now(), FIRST_PAUSE_MAX);
+        loop {
+            let interval = self.settings().verify_interval;
+            environment
+                .sleep(if interval.is_zero() { CHECK_INTERVAL_MAX } else { interval.min(CHECK_INTERVAL_MAX) })
+                .await;
+            if interval.is_zero() || environment.now() - round_started < interval.min(pause_max) {
+                continue;
+            }
+            (round_started, pause_max) = (environment.now(), Duration::MAX);
+            let led = self.router.local.activities().led();
+            for group in led.into_iter().filter(|group| *group != CATALOG && !self.settings().verify_interval.is_zero())
+            {
+                self.compare(group, BACKGROUND_TIMEOUT).await;
+                let usage = self.view().entries.get(group).and_then(|entry| entry.usage).unwrap_or_default();
+                let seconds =
+                    usage.bytes.max(PARTITION_BYTES_MIN) as f64 / self.settings().verify_bytes_per_second as f64;
+                environment.sleep(Duration::from_secs_f64(seconds.min(FIRST_PAUSE_MAX.as_secs_f64()))).await;
+            }
+        }
+    }
+
+    /// Calls the members of a partition until its leader has replied.
+    async fn ask_leader<T: DeserializeOwned>(
+        &self,
+        partition: &Descriptor,
+        message: &Message,
+    ) -> Result<T, OperationError> {
+        let (router, timeout, group) = (&self.router, self.router.config.request_timeout, partition.group);
+        let mut backoff = router.backoff(timeout);
+        loop {
+            if router.local.routes().is_merged_away(partition) {
+                return Err(Rejection::Stale(group).into());
+            }
+            let destination = router.local.routes().locate_group(group);
+            let nodes: Vec<NodeId> =
+                destination.iter().flat_map(|to| to.leader.iter().chain(&*to.nodes)).copied().collect();
+            for node in nodes {
+                // The leader may need one timeout for its work, and another one to record the result.
+                let reply = router.node.call_within(timeout * 2, node, encode(message)).await;
+                if let Some(result) =
+                    reply.ok().and_then(|reply| decode::<Option<Result<T, Rejection>>>(&reply).ok()?)
+                {
+                    return Ok(result?);
+                }
+            }
+            if router.permanent_failure().is_some() || !backoff.pause().await {
+                let cause = format!("partition {group} has no leader that runs version 0.1.4 or later");
+                return Err(router.unavailable_or_failed(&cause).into());
+            }
+        }
+    }
+}
