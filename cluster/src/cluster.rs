@@ -1,5 +1,6 @@
 //! A node of a cluster that places, routes, splits and merges its partitions automatically.
 
+use crate::backup::{self, Backup, BackupError};
 use crate::catalog::{Amendment, Catalog, ClusterId, Command, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
 use crate::controller::{ClusterLink, Verification, View};
@@ -8,7 +9,7 @@ use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::lock;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::Descriptor;
-use crate::router::{Membership, check_merge, check_split};
+use crate::router::{Membership, check_split};
 use crate::service::PartitionService;
 use crate::settings::SharedSettings;
 use crate::startup::{NodeSetup, PreparedCluster};
@@ -18,6 +19,8 @@ use bytes::Bytes;
 use raftyard_node::errors::CoreLost;
 use raftyard_node::{Node, NodeBuilder, NodeId};
 use std::fmt;
+use std::io::{Read, Seek, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -182,22 +185,7 @@ impl Cluster {
     /// Returns [`OperationError::InProgress`] if the merge takes longer than `request_timeout`, or if this node stops meanwhile.
     pub fn merge(&self, left: &Descriptor, right: &Descriptor) -> Operation<Result<Descriptor, OperationError>> {
         let (link, left, right) = (Arc::clone(&self.link), left.clone(), right.clone());
-        Operation::new(async move {
-            let (local, timeout) = (&link.router.local, link.router.config.request_timeout);
-            check_merge(local, &left, &right)?;
-            // The catalog learns of a split a moment after its caller does.
-            let is_listed = |view: &View, descriptor: &Descriptor| {
-                let entry = view.entries.get(descriptor.group);
-                entry.is_some_and(|entry| entry.descriptor.generation >= descriptor.generation)
-                    || view.entries.supersedes(descriptor)
-            };
-            let listed =
-                link.wait_for(timeout, |view| (is_listed(view, &left) && is_listed(view, &right)).then_some(())).await;
-            listed.ok_or_else(|| link.router.unavailable_or_failed("the catalog does not list both partitions"))?;
-            let version = link.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
-            let outcome = |view: &View| merge_outcome(view, &left, &right, version);
-            link.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))
-        })
+        Operation::new(async move { link.merge(&left, &right).await })
     }
 
     /// Compares the [checksums](PartitionStore::checksum) of a partition's replicas at one log position. The partition keeps serving. A
@@ -218,6 +206,48 @@ impl Cluster {
     pub fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Operation<Result<(), OperationError>> {
         let (link, partition) = (Arc::clone(&self.link), partition.clone());
         Operation::new(async move { link.replace_replica(&partition, node).await })
+    }
+
+    /// Writes a backup of the whole cluster to a new file on this host. The cluster keeps serving. The backup contains every write that
+    /// was acknowledged before the call, and each partition is consistent in itself. The file gets its name only when it is complete and
+    /// fsynced. The backup has no sessions and no settings.
+    ///
+    /// # Errors
+    /// Returns an error if the file exists or cannot be written, or if a partition has no leader within `request_timeout`.
+    pub fn backup(&self, path: impl Into<PathBuf>) -> Operation<Result<Backup, BackupError>> {
+        let (link, path) = (Arc::clone(&self.link), path.into());
+        Operation::new(async move { backup::write_file(&link, path).await })
+    }
+
+    /// Restores a backup into this cluster, which must be new but may have any number of nodes. Its store must accept the snapshots of
+    /// the store that was copied. The whole file is checked first. The cluster then serves no requests until the restore has completed,
+    /// so start the clients afterwards. If the call is interrupted, repeat it with the same backup on any node.
+    ///
+    /// # Errors
+    /// Returns an error if the backup is incomplete or corrupt, if the cluster has data or a lower `application_version` than the
+    /// backup, or if a partition is unavailable.
+    pub fn restore(&self, path: impl Into<PathBuf>) -> Operation<Result<Backup, BackupError>> {
+        let (link, path) = (Arc::clone(&self.link), path.into());
+        Operation::new(async move { backup::restore(&link, move || backup::open_file(&path)).await })
+    }
+
+    /// Writes a backup like [`backup`](Cluster::backup), but to any writer, such as an upload. The writer may block. Afterwards,
+    /// make its data durable yourself.
+    ///
+    /// # Errors
+    /// See `backup`. After an error, the data that was written is recognised as incomplete.
+    pub fn backup_to(&self, writer: impl Write + Send + 'static) -> Operation<Result<Backup, BackupError>> {
+        let link = Arc::clone(&self.link);
+        Operation::new(async move { backup::write(&link, writer).await })
+    }
+
+    /// Restores a backup like [`restore`](Cluster::restore), but from any reader. The backup must start at the reader's offset 0.
+    ///
+    /// # Errors
+    /// See `restore`.
+    pub fn restore_from(&self, reader: impl Read + Seek + Send + 'static) -> Operation<Result<Backup, BackupError>> {
+        let link = Arc::clone(&self.link);
+        Operation::new(async move { backup::restore(&link, || Ok(reader)).await })
     }
 
     /// Adds a node, which then receives its share of the partitions. Start it before or after this call, with an empty directory and
@@ -346,27 +376,5 @@ impl Cluster {
 impl fmt::Debug for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cluster").field("node", &self.node().id()).finish_non_exhaustive()
-    }
-}
-
-/// The result of a merge that the catalog has accepted at `version`, or `None` if the view does not show it yet.
-pub(crate) fn merge_outcome(
-    view: &View,
-    left: &Descriptor,
-    right: &Descriptor,
-    version: u64,
-) -> Option<Result<Descriptor, OperationError>> {
-    // A partial poll may lack the request, if the target's entry has changed again since.
-    let is_partial = view.head.as_ref().is_some_and(|head| head.version > view.version);
-    let target = view.entries.get(left.group);
-    if view.version < version || is_partial || target.is_some_and(|target| target.absorbs == Some(right.group)) {
-        return None;
-    }
-    let (merged, cancelled) = (left.merge(right), Err(Rejection::Conflict(right.group).into()));
-    match (view.entries.get(right.group), target.map(|target| &target.descriptor)) {
-        (None, None) => Some(Ok(merged)),
-        (None, Some(target)) if *target == merged || target.generation > merged.generation => Some(Ok(target.clone())),
-        // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
-        _ => view.entries.is_complete().then_some(cancelled),
     }
 }

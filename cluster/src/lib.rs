@@ -37,6 +37,7 @@ pub mod steps;
 pub mod testing;
 
 mod addresses;
+mod backup;
 mod catalog;
 mod cluster;
 mod codec;
@@ -57,6 +58,7 @@ mod startup;
 mod status;
 mod store;
 
+pub use backup::{Backup, BackupError};
 pub use catalog::{ClusterId, NodeState, Usage};
 pub use cluster::Cluster;
 pub use config::{ClusterConfig, NodeSpec, PartitionConfig};

@@ -99,7 +99,9 @@ impl Router {
         environment: Arc<dyn Environment>,
         config: PartitionConfig,
     ) -> Router {
-        let clients = Clients::new(environment.nonce());
+        let nonce = environment.nonce();
+        let clients = Clients::new(nonce);
+        local.exports.start_ids_after(nonce);
         let (refresh, membership, charter_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
         Router { node, local, environment, config, refresh, membership, charter_expected_until, clients }
     }
@@ -415,8 +417,15 @@ impl Attempts<'_> {
         }
     }
 
-    /// Sends a request of the application.
-    async fn send_request(&mut self, key: &[u8], payload: impl Fn() -> Payload) -> Result<Reply, RequestError> {
+    /// Sends a request that must not see a partly restored cluster.
+    pub(crate) async fn send_request(
+        &mut self,
+        key: &[u8],
+        payload: impl Fn() -> Payload,
+    ) -> Result<Reply, RequestError> {
+        while self.router.local.is_restoring() && self.router.permanent_failure().is_none() {
+            self.pause("the cluster is restoring a backup; if that was interrupted, call restore again", None).await?;
+        }
         self.send_to_key(key, payload).await
     }
 
@@ -541,7 +550,7 @@ fn response(reply: Reply) -> Result<Bytes, RequestError> {
     }
 }
 
-fn unexpected(reply: &Reply) -> RequestError {
+pub(crate) fn unexpected(reply: &Reply) -> RequestError {
     RequestError::Unknown(format!("the leader sent an unexpected reply: {reply:?}"))
 }
 

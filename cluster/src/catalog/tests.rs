@@ -1,7 +1,6 @@
 use super::*;
-use crate::cluster::merge_outcome;
 use crate::config::{ClusterConfig, NodeSpec};
-use crate::controller::View;
+use crate::controller::{View, merge_outcome};
 use bytes::Bytes;
 use raftyard_testkit::Rng;
 

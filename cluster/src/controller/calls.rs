@@ -21,7 +21,7 @@ use std::time::Duration;
 const CALLS_MAX: usize = 256;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Message {
+pub(crate) enum Message {
     /// The reply is a `bool`.
     Confirm(Attempt, Confirmation),
     /// Asks the catalog's leader for the changes after `version`, and shows that the sender is alive. The reply is a [`PollReply`].
@@ -38,11 +38,13 @@ pub(super) enum Message {
     Verify(GroupId, Duration),
     /// Asks a partition's leader to remove a member. The reply is like that of `Verify`, but has no value.
     Discard(GroupId, ReplicaId),
+    /// Reads a snapshot that `Query::Export` has opened. The reply is a `Result<Option<Bytes>, String>`.
+    Chunk { export: u64, number: u64, bytes_max: usize },
 }
 
 /// What a node knows about its cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Introduction {
+pub(crate) struct Introduction {
     pub(super) identity: Option<ClusterId>,
     /// `None` unless the node has bootstrapped or joined a cluster.
     pub(super) head: Option<Head>,
@@ -99,7 +101,7 @@ pub(crate) struct NodeNotes {
 
 /// A stage of a merge that every member of the target must reach.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) enum Confirmation {
+pub(crate) enum Confirmation {
     /// The node has applied the start of the merge, and has the source.
     Prepared,
     /// The node has also applied the freeze, and has fsynced both.
@@ -159,6 +161,11 @@ impl Controller {
             }
             (Message::Discard(group, replica), Some(cluster)) if cluster.has_greetings() => {
                 call.reply(encode(&cluster.discard(group, replica).await));
+            }
+            (Message::Chunk { export, number, bytes_max }, Some(cluster)) => {
+                let bytes_max = bytes_max.clamp(1, cluster.message_bytes);
+                let chunk = self.router.unblock(move |local| local.exports.read(export, number, bytes_max)).await;
+                call.reply(encode(&chunk.map_err(|error| error.to_string())));
             }
             (Message::Sync, _) => drop(syncs.try_send(call)),
             _ => {}

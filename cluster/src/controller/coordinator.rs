@@ -6,7 +6,7 @@ use super::view::{ClusterLink, FRESH_FOR, take_message};
 use crate::catalog::{CATALOG, Catalog, Charter, Command, NodeChange, NodeRecord};
 use crate::lock;
 use crate::settings::SharedSettings;
-use futures_util::future::join3;
+use futures_util::future::{join, join3};
 use raftyard_node::{NodeId, ReadMode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -117,10 +117,25 @@ impl ClusterLink {
     pub(super) async fn coordinate(&self) {
         let since_format_2 = async {
             if self.has_greetings() {
-                join3(self.greet_absent_nodes(), self.expire_sessions(), self.verify_in_background()).await;
+                let cleanup = join(self.expire_sessions(), self.close_abandoned_exports());
+                join3(self.greet_absent_nodes(), self.verify_in_background(), cleanup).await;
             }
         };
         join3(self.measure_load(), self.lead_catalog(), since_format_2).await;
+    }
+
+    /// A snapshot keeps the store from freeing old data, so it must not outlive a backup that has failed.
+    async fn close_abandoned_exports(&self) {
+        loop {
+            self.router.environment.sleep(self.router.config.request_timeout).await;
+            if !self.router.local.exports.is_empty() {
+                let close = |local: &crate::local::Local| {
+                    local.exports.close_abandoned();
+                    Ok(())
+                };
+                let _ = self.router.unblock(close).await;
+            }
+        }
     }
 
     async fn measure_load(&self) {

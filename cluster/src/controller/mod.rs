@@ -15,12 +15,16 @@ mod mismatches;
 mod planning;
 mod presync;
 mod replicas;
+mod requested_merges;
 mod schedule;
 mod upgrading;
 mod verifying;
 mod view;
 
+pub(crate) use calls::Message;
 pub(crate) use presync::sync_and_split;
+#[cfg(test)]
+pub(crate) use requested_merges::merge_outcome;
 pub use verifying::Verification;
 pub(crate) use view::{ClusterLink, FRESH_FOR, View};
 

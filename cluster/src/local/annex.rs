@@ -12,12 +12,15 @@ use std::io;
 pub(super) type Changes = BTreeMap<Key, Option<Bytes>>;
 
 /// The part of a snapshot that format 2 has added.
-type Extension = (Horizons, Vec<(SessionId, Session)>);
+type Extension = (Horizons, Vec<(SessionId, Session)>, Staged);
+/// The chunks of a backup by their numbers, each with the attempt that all of them belong to.
+type Staged = BTreeMap<u32, (u64, Bytes)>;
 
 #[derive(Debug, Default)]
 pub(super) struct Annex {
     pub(super) legacy: LegacySessions,
     pub(super) sessions: Sessions,
+    pub(super) staged: Staged,
 }
 
 impl Annex {
@@ -48,7 +51,37 @@ impl Annex {
         newest
     }
 
+    /// Stages a chunk, unless it is a repetition. Returns false if earlier chunks of its attempt are missing.
+    pub(super) fn stage(
+        &mut self,
+        group: GroupId,
+        (attempt, number): (u64, u32),
+        chunk: Bytes,
+        records: &mut Changes,
+    ) -> bool {
+        let present = self.staged_of(attempt);
+        if number == present {
+            if present == 0 {
+                self.take_staged(group, records);
+            }
+            records.insert(Key::Staged(group, number), Some(encode(&(attempt, &chunk))));
+            self.staged.insert(number, (attempt, chunk));
+        }
+        number <= present
+    }
+
+    /// The number of chunks that an attempt has staged.
+    pub(super) fn staged_of(&self, attempt: u64) -> u32 {
+        self.staged.last_key_value().filter(|(_, (staged, _))| *staged == attempt).map_or(0, |(last, _)| last + 1)
+    }
+
+    pub(super) fn take_staged(&mut self, group: GroupId, records: &mut Changes) -> Vec<Bytes> {
+        records.extend(self.staged.keys().map(|number| (Key::Staged(group, *number), None)));
+        std::mem::take(&mut self.staged).into_values().map(|(_, chunk)| chunk).collect()
+    }
+
     pub(super) fn clear(&mut self, group: GroupId, records: &mut Changes) {
+        self.take_staged(group, records);
         self.evict_legacy(group, 0, records);
         self.sessions.clear();
         self.store_sessions(group, records);
@@ -57,19 +90,22 @@ impl Annex {
     /// Encodes the state for a snapshot. It has the extension only if commands of format 2 have been applied.
     pub(super) fn encode(&self) -> Bytes {
         let (horizons, sessions) = (self.sessions.horizons(), self.sessions.iter().collect::<Vec<_>>());
-        let is_extended = *horizons != Horizons::default() || !sessions.is_empty();
-        encode_extended(&self.legacy.to_vec(), is_extended.then_some((horizons, sessions)))
+        let is_extended = *horizons != Horizons::default() || !sessions.is_empty() || !self.staged.is_empty();
+        encode_extended(&self.legacy.to_vec(), is_extended.then_some((horizons, sessions, &self.staged)))
     }
 
     /// Replaces the state with that of a snapshot.
     pub(super) fn install(&mut self, group: GroupId, snapshot: &[u8], records: &mut Changes) -> io::Result<()> {
         let (legacy, extension) = decode_extended::<_, Extension>(snapshot)?;
-        let (horizons, sessions) = extension.unwrap_or_default();
+        let (horizons, sessions, staged) = extension.unwrap_or_default();
         self.clear(group, records);
         self.add_legacy(group, legacy, records);
         self.sessions.set_horizons(horizons);
         sessions.into_iter().for_each(|(id, session)| self.sessions.insert(id, session));
         self.store_sessions(group, records);
+        staged
+            .into_iter()
+            .for_each(|(number, (attempt, chunk))| _ = self.stage(group, (attempt, number), chunk, records));
         Ok(())
     }
 }

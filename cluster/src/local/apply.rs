@@ -198,6 +198,16 @@ impl Applying<'_, '_> {
             }
             Command::EndMerge(attempt) if phase == Phase::Aborting(attempt) => Ok(record.with_phase(Phase::Serving)),
             Command::CommitMerge(_) | Command::AbortMerge(_) | Command::EndMerge(_) => Err(Rejection::Stale(group)),
+            Command::Stage { generation, attempt, number, chunk } => record.check_idle(generation).and_then(|()| {
+                let is_staged = self
+                    .transaction
+                    .with_annex(group, |annex, records| annex.stage(group, (attempt, number), chunk, records));
+                if is_staged { Ok(Record::clone(&record)) } else { Err(Rejection::Stale(group)) }
+            }),
+            Command::Import { generation, attempt, chunks } => match record.check_idle(generation) {
+                Ok(()) => return self.import(attempt, chunks, position),
+                Err(rejection) => Err(rejection),
+            },
             Command::Write { .. } | Command::WriteOnce { .. } | Command::Expire { .. } => {
                 unreachable!("the caller applies the commands that can share a batch")
             }
@@ -210,6 +220,25 @@ impl Applying<'_, '_> {
         self.limit_legacy_sessions(self.hosted.record.sessions_max);
         self.save();
         self.transaction.commit()?;
+        Ok(Reply::Record(Arc::clone(&self.hosted.record)))
+    }
+
+    fn import(&mut self, attempt: u64, chunks: u32, position: LogPosition) -> io::Result<Reply> {
+        let group = self.hosted.record.group();
+        if self.transaction.with_annex(group, |annex, _| annex.staged_of(attempt)) != chunks {
+            return Ok(Reply::Rejected(Rejection::Stale(group)));
+        }
+        let staged = self.transaction.with_annex(group, |annex, records| annex.take_staged(group, records));
+        let range = self.hosted.record.descriptor.range.clone();
+        let mut sink = self.transaction.local.store.restore(&range)?;
+        // An empty snapshot has no chunks, so the staged chunks may be those of another attempt.
+        staged.into_iter().take(chunks as usize).try_for_each(|chunk| sink.write(&chunk))?;
+        let mut record = Record::clone(&self.hosted.record);
+        record.descriptor.generation += 1;
+        (self.hosted.record, self.hosted.position) = (Arc::new(record), position);
+        self.save();
+        self.transaction.commit_with(|records| sink.finish(&range, records))?;
+        self.transaction.local.activities().note_outdated_report(group);
         Ok(Reply::Record(Arc::clone(&self.hosted.record)))
     }
 

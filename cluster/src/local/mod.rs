@@ -8,6 +8,7 @@ mod activity;
 mod annex;
 mod apply;
 mod children;
+mod exports;
 mod positions;
 mod records;
 mod snapshots;
@@ -27,9 +28,11 @@ use crate::codec::{decode, encode};
 use crate::error::Rejection;
 use crate::lock;
 use crate::partition::{Members, Phase, Query, Reply};
+use crate::range::KeyRange;
 use crate::routes::Routes;
 use crate::store::{PartitionStore, Request};
 use bytes::Bytes;
+use exports::Exports;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;
 use raftyard_node::service::{Affiliation, Credentials};
@@ -59,6 +62,9 @@ pub(crate) struct Local {
     charter: Mutex<Option<Arc<Charter>>>,
     /// The credentials for the handshakes. Only a `Cluster` has them.
     pub(crate) affiliation: OnceLock<Arc<Affiliation>>,
+    pub(crate) exports: Exports,
+    /// Whether the charter shows a restore in progress. Every request checks this.
+    is_restoring: AtomicBool,
     /// The error of an fsync that has failed.
     sync_failure: Mutex<Option<String>>,
     /// Whether a write has completed since the last fsync started.
@@ -103,6 +109,8 @@ impl Local {
             routes: Mutex::new(routes),
             charter: Mutex::new(loaded.standing.charter.clone()),
             affiliation: OnceLock::new(),
+            exports: Exports::default(),
+            is_restoring: AtomicBool::new(loaded.standing.charter.as_deref().is_some_and(Charter::is_restoring)),
             sync_failure: Mutex::default(),
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
@@ -136,7 +144,12 @@ impl Local {
             let (identity, version_min) = (charter.identity.get(), charter.versions.application);
             affiliation.set_credentials(Credentials { identity, version_min, ..affiliation.credentials() });
         }
+        self.is_restoring.store(charter.is_restoring(), Ordering::Relaxed);
         *lock(&self.charter) = Some(charter);
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.is_restoring.load(Ordering::Relaxed)
     }
 
     /// The identity from the charter, the log directory or the settings.
@@ -207,14 +220,28 @@ impl Local {
 
     fn query(&self, group: GroupId, query: &Query) -> io::Result<Reply> {
         let record = self.hosted(group).ok_or_else(|| no_record(group))?.record;
-        let Query::Read { key, data } = query else { return Ok(Reply::Record(record)) };
+        let (Query::Read { key, .. } | Query::Export { start: key } | Query::Inspect { key }) = query else {
+            return Ok(Reply::Record(record));
+        };
         // The read index is confirmed, and this group applies nothing during the read. No other group can change these keys.
         let range = &record.descriptor.range;
         if !record.is_serving() || !range.contains(key) && !planted(Bug::RangeNotChecked) {
             return Ok(Reply::Elsewhere(record));
         }
-        self.activities().count(group, 1, 0);
-        self.store.read(Request { key, data, range }).map(Reply::Response)
+        match query {
+            Query::Read { data, .. } => {
+                self.activities().count(group, 1, 0);
+                self.store.read(Request { key, data, range }).map(Reply::Response)
+            }
+            Query::Export { .. } => {
+                let range = KeyRange { start: key.clone(), end: range.end.clone() };
+                let export = self.exports.open(self.write(|_| self.store.snapshot(&range))?);
+                Ok(Reply::Export { node: self.own, export, range })
+            }
+            Query::Inspect { .. } | Query::Describe => {
+                Ok(Reply::Inspected(Arc::clone(&record), self.store.has_data(range)?))
+            }
+        }
     }
 }
 

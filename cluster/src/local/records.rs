@@ -44,6 +44,8 @@ pub(crate) enum Key {
     Session(GroupId, SessionId),
     /// `Horizons`, unless they have their default value.
     Horizons(GroupId),
+    /// `(u64, Bytes)`: the attempt and a chunk of a backup that is being restored.
+    Staged(GroupId, u32),
 }
 
 #[derive(Default)]
@@ -75,6 +77,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::LegacySession(group, client) => _ = loaded.annex(group).legacy.insert(client, decode(&value)?),
             Key::Session(group, id) => loaded.annex(group).sessions.insert(id, decode(&value)?),
             Key::Horizons(group) => loaded.annex(group).sessions.set_horizons(decode(&value)?),
+            Key::Staged(group, number) => _ = loaded.annex(group).staged.insert(number, decode(&value)?),
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => loaded.seen_head = Some(decode(&value)?),

@@ -7,7 +7,7 @@ pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub(crate) use sessions::{Horizons, Session, SessionId, Sessions, Ticket, Verdict};
 
 use crate::error::Rejection;
-use crate::range::Descriptor;
+use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::{Configuration, GroupId, NodeId};
@@ -103,12 +103,35 @@ pub(crate) enum Command {
     Expire {
         epoch: u64,
     },
+    /// Adds a chunk of a backup. The first chunk of another attempt discards the chunks so far.
+    Stage {
+        generation: u64,
+        attempt: u64,
+        number: u32,
+        chunk: Bytes,
+    },
+    /// Replaces the partition's data with the staged chunks. It raises the generation, which rejects the commands still in flight.
+    Import {
+        generation: u64,
+        attempt: u64,
+        chunks: u32,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Query {
-    Read { key: Bytes, data: Bytes },
+    Read {
+        key: Bytes,
+        data: Bytes,
+    },
     Describe,
+    /// Opens a snapshot of the partition's keys from `start` on.
+    Export {
+        start: Bytes,
+    },
+    Inspect {
+        key: Bytes,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -124,6 +147,14 @@ pub(crate) enum Reply {
     Rejected(Rejection),
     /// The partition cannot remember another request id now. The request has had no effect.
     SessionsFull,
+    /// `node` has opened a snapshot of `range`.
+    Export {
+        node: NodeId,
+        export: u64,
+        range: KeyRange,
+    },
+    /// The record, and whether the partition has data.
+    Inspected(Arc<Record>, bool),
 }
 
 impl Members {
@@ -248,7 +279,7 @@ impl Record {
         Record { members, phase, ..self.clone() }
     }
 
-    fn check_idle(&self, generation: u64) -> Result<(), Rejection> {
+    pub(crate) fn check_idle(&self, generation: u64) -> Result<(), Rejection> {
         if self.descriptor.generation != generation && !planted(Bug::GenerationIgnored) {
             Err(Rejection::Stale(self.group()))
         } else if self.phase != Phase::Serving

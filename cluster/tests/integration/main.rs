@@ -1,5 +1,7 @@
 //! Clusters of in-memory nodes with real threads. The simulator tests the same code under faults.
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod backups;
 mod creation;
 mod identity;
 mod nodes;

@@ -1,0 +1,185 @@
+//! Backups of a running cluster, and their restore into a new cluster.
+//!
+//! A backup is one file with a snapshot of every partition. Each snapshot is taken after a linearizable read, so the backup contains
+//! every write that was acknowledged before it started. Different partitions are from different moments.
+
+mod file;
+mod restore;
+
+pub(crate) use restore::restore;
+
+use crate::catalog::ClusterId;
+use crate::codec::{decode, encode};
+use crate::controller::{ClusterLink, Message};
+use crate::error::{OperationError, RequestError};
+use crate::lock;
+use crate::partition::{Query, Reply};
+use crate::range::KeyRange;
+use crate::router::{Payload, Router, unexpected};
+use bytes::Bytes;
+use file::{Header, Reader, Writer};
+use raftyard_node::files::{private_file, sync_parent};
+use raftyard_node::{NodeId, ReadMode};
+use raftyard_raft::planted::{Bug, planted};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+/// A range is copied at most this many times, if its leader keeps failing during the copy.
+const ATTEMPTS_MAX: usize = 10;
+
+/// The description of a complete backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Backup {
+    /// The identity of the cluster that was copied, if it had one.
+    pub identity: Option<ClusterId>,
+    /// The [application version](crate::Cluster::application_version) of that cluster when the backup was complete.
+    pub application_version: u64,
+    /// The number of partitions.
+    pub partitions: usize,
+    /// The size of their snapshots.
+    pub bytes: u64,
+}
+
+/// Why a backup or a restore has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    /// The file cannot be read or written.
+    #[error("cannot use the backup's file: {0}")]
+    File(#[from] io::Error),
+    /// The file is not a complete and intact backup. The text has the details.
+    #[error("the backup cannot be used, because {0}; use another copy or another backup")]
+    Invalid(String),
+    /// The cluster has rejected the operation, or was unavailable.
+    #[error(transparent)]
+    Cluster(#[from] OperationError),
+}
+
+impl From<RequestError> for BackupError {
+    fn from(error: RequestError) -> BackupError {
+        BackupError::Cluster(error.into())
+    }
+}
+
+impl Backup {
+    /// Reads a whole backup, and verifies its checksums. This needs no cluster, and blocks.
+    ///
+    /// # Errors
+    /// Returns [`BackupError::Invalid`] if the file is incomplete or corrupt.
+    pub fn check(path: impl AsRef<Path>) -> Result<Backup, BackupError> {
+        Ok(Reader::open(open_file(path.as_ref())?)?.backup)
+    }
+}
+
+/// A value whose methods block, so that they must run outside of the executor.
+struct Blocking<T>(Arc<Mutex<T>>);
+
+impl<T: Send + 'static> Blocking<T> {
+    fn new(value: T) -> Blocking<T> {
+        Blocking(Arc::new(Mutex::new(value)))
+    }
+
+    async fn run<R: Send + 'static>(
+        &self,
+        router: &Router,
+        work: impl FnOnce(&mut T) -> Result<R, BackupError> + Send + 'static,
+    ) -> Result<R, BackupError> {
+        let value = Arc::clone(&self.0);
+        router.unblock(move |_| Ok(work(&mut lock(&value)))).await?
+    }
+}
+
+/// The file of a backup in progress. It is deleted unless it was given its final name.
+struct PartialFile(PathBuf);
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+pub(crate) fn open_file(path: &Path) -> io::Result<File> {
+    File::open(path).map_err(|error| name_path(path, &error))
+}
+
+fn name_path(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+pub(crate) async fn write_file(link: &ClusterLink, path: PathBuf) -> Result<Backup, BackupError> {
+    let mut partial = path.clone().into_os_string();
+    partial.push(format!(".{:016x}.partial", link.router.environment.nonce()));
+    let partial = Arc::new(PartialFile(partial.into()));
+    let (target, created) = (path.clone(), Arc::clone(&partial));
+    let create = move |_: &_| match target.symlink_metadata() {
+        Ok(_) => {
+            Err(io::Error::new(io::ErrorKind::AlreadyExists, format!("{} exists; choose a new name", target.display())))
+        }
+        Err(_) => {
+            private_file().write(true).create_new(true).open(&created.0).map_err(|error| name_path(&target, &error))
+        }
+    };
+    let file = link.router.unblock(create).await?;
+    let backup = write(link, file.try_clone()?).await?;
+    let publish =
+        move |_: &_| file.sync_all().and_then(|()| fs::rename(&partial.0, &path)).and_then(|()| sync_parent(&path));
+    link.router.unblock(publish).await?;
+    Ok(backup)
+}
+
+/// Copies the keys from left to right. Each snapshot starts where the previous one ended, so splits and merges leave no gap.
+pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'static) -> Result<Backup, BackupError> {
+    let router = &*link.router;
+    let header = Header { id: router.environment.nonce(), identity: router.local.identity() };
+    let writer = Blocking::new(Writer::new(output, header));
+    let (mut next, mut attempts) = (Some(Bytes::new()), 0);
+    while let Some(start) = next.clone() {
+        let query = encode(&Query::Export { start: start.clone() });
+        let mut request = router.attempts(router.config.request_timeout, true);
+        let (node, export, range) =
+            match request.send_request(&start, || Payload::Read(ReadMode::Index, query.clone())).await? {
+                Reply::Export { node, export, range } => (node, export, range),
+                Reply::Rejected(_) => {
+                    return Err(RequestError::Unavailable("a leader runs version 0.1.3; upgrade it".to_owned()).into());
+                }
+                other => return Err(unexpected(&other).into()),
+            };
+        let routed = router.local.routes().descriptor_of(&start).map(|descriptor| descriptor.range.end.clone());
+        let range = KeyRange { end: routed.filter(|_| planted(Bug::BackupTrustsRoute)).unwrap_or(range.end), ..range };
+        match copy(link, &writer, (node, export), range.clone()).await? {
+            Ok(()) => (next, attempts) = (range.end, 0),
+            Err(_) if attempts + 1 < ATTEMPTS_MAX => attempts += 1,
+            Err(cause) => return Err(router.unavailable_or_failed(&format!("cannot copy {range}: {cause}")).into()),
+        }
+    }
+    // A version that was raised during the backup may have changed the data. The catalog need not be available, though.
+    let version = router.local.charter().map_or(0, |charter| charter.versions.application);
+    writer.run(router, move |writer| Ok(writer.finish(version)?)).await
+}
+
+/// Copies one snapshot. The inner error means that the range must be copied again.
+async fn copy<W: Write + Send + 'static>(
+    link: &ClusterLink,
+    writer: &Blocking<Writer<W>>,
+    (node, export): (NodeId, u64),
+    range: KeyRange,
+) -> Result<Result<(), String>, BackupError> {
+    let router = &*link.router;
+    writer.run(router, move |writer| Ok(writer.begin_range(&range)?)).await?;
+    for number in 0.. {
+        let call = encode(&Message::Chunk { export, number, bytes_max: link.message_bytes });
+        let reply =
+            router.node.call_within(router.config.request_timeout, node, call).await.map_err(|error| error.to_string());
+        match reply
+            .and_then(|reply| decode::<Result<Option<Bytes>, String>>(&reply).map_err(|error| error.to_string())?)
+        {
+            Ok(Some(chunk)) => writer.run(router, move |writer| Ok(writer.write_chunk(&chunk)?)).await?,
+            Ok(None) => break,
+            Err(cause) => return Ok(Err(cause)),
+        }
+    }
+    writer.run(router, |writer| Ok(writer.end_range()?)).await.map(Ok)
+}

@@ -1,0 +1,137 @@
+//! Restores a backup through the logs of the partitions, so that it works with any placement and survives any failure.
+//!
+//! The cluster is split like the backup, because a store can install a snapshot only into the same range. Each snapshot then travels in
+//! chunks, which the replicas stage until the last command installs them. The charter keeps requests away meanwhile.
+
+use super::file::Reader;
+use super::{Backup, BackupError, Blocking};
+use crate::catalog::{Amendment, Restore};
+use crate::codec::encode;
+use crate::controller::ClusterLink;
+use crate::error::{OperationError, Rejection};
+use crate::partition::{Command, Query, Reply};
+use crate::range::{Descriptor, KeyRange};
+use crate::router::{Payload, Router, unexpected};
+use bytes::Bytes;
+use raftyard_node::ReadMode;
+use std::io::{Read, Seek};
+use std::sync::Arc;
+
+/// A range is imported at most this many times, if splits, merges or failures keep interrupting it.
+const ATTEMPTS_MAX: usize = 20;
+/// The number of poll intervals in which the nodes learn that the restore has ended.
+const ANNOUNCEMENT_POLLS: u32 = 2;
+
+pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
+    link: &Arc<ClusterLink>,
+    open: impl FnOnce() -> std::io::Result<R> + Send + 'static,
+) -> Result<Backup, BackupError> {
+    let router = &*link.router;
+    let mut reader = router.unblock(move |_| Ok(Reader::open(open()?))).await??;
+    let (id, backup, ranges) = (reader.id, reader.backup.clone(), std::mem::take(&mut reader.ranges));
+    if begin(link, id, &backup).await? == Restore::Done(id) {
+        return Ok(backup);
+    }
+    // Splitting first lets the placement spread the partitions while they are still empty.
+    for (range, _) in &ranges {
+        retry(router, || align(link, range)).await?;
+    }
+    let reader = Blocking::new(reader);
+    for (done, (range, offset)) in ranges.iter().enumerate() {
+        retry(router, || import(link, &reader, range, *offset)).await?;
+        tracing::info!("restored partition {} of {}", done + 1, ranges.len());
+    }
+    link.amend(Amendment::EndRestore(id)).await?;
+    router.environment.sleep(router.config.poll_interval * ANNOUNCEMENT_POLLS).await;
+    Ok(backup)
+}
+
+/// Checks that the cluster can take the backup, and marks it as restoring. Returns its earlier state.
+async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Restore, OperationError> {
+    let charter = link.current_charter().await?;
+    if charter.versions.application < backup.application_version {
+        let (needed, found) = (backup.application_version, charter.versions.application);
+        let problem = format!(
+            "the backup needs application_version {needed}, but the cluster has version {found}; upgrade its nodes"
+        );
+        return Err(Rejection::Invalid(problem).into());
+    }
+    let mut next = Some(Bytes::new()).filter(|_| charter.restore == Restore::Never);
+    while let Some(key) = next {
+        let (partition, has_data) = inspect(&link.router, &key).await?;
+        next = if has_data { return Err(Rejection::NotEmpty.into()) } else { partition.range.end };
+    }
+    link.amend(Amendment::BeginRestore(id)).await?;
+    Ok(charter.restore)
+}
+
+/// Repeats a step, which is harmless, after the errors that a changing cluster causes.
+async fn retry<T, F: Future<Output = Result<T, BackupError>>>(
+    router: &Router,
+    step: impl Fn() -> F,
+) -> Result<T, BackupError> {
+    for _ in 1..ATTEMPTS_MAX {
+        match step().await {
+            Err(BackupError::Cluster(OperationError::Rejected(rejection))) if rejection.is_retryable() => {}
+            Err(BackupError::Cluster(
+                OperationError::InProgress | OperationError::Request(crate::RequestError::Unknown(_)),
+            )) => {}
+            result => return result,
+        }
+        router.environment.sleep(router.config.poll_interval).await;
+    }
+    step().await
+}
+
+/// Splits and merges partitions until one of them has exactly `range`.
+async fn align(link: &Arc<ClusterLink>, range: &KeyRange) -> Result<Descriptor, BackupError> {
+    loop {
+        let partition = inspect(&link.router, &range.start).await?.0;
+        let too_early = partition.range.end.as_ref().filter(|end| range.contains(end));
+        if partition.range == *range {
+            return Ok(partition);
+        } else if partition.range.start != range.start {
+            link.split(&partition, &range.start).await?;
+        } else if let Some(end) = too_early {
+            link.merge(&partition, &inspect(&link.router, end).await?.0).await?;
+        } else if let Some(end) = &range.end {
+            link.split(&partition, end).await?;
+        }
+    }
+}
+
+async fn import<R: Read + Seek + Send + 'static>(
+    link: &Arc<ClusterLink>,
+    reader: &Blocking<Reader<R>>,
+    range: &KeyRange,
+    offset: u64,
+) -> Result<(), BackupError> {
+    let router = &*link.router;
+    let Descriptor { group, generation, .. } = align(link, range).await?;
+    let (attempt, mut number) = (router.environment.nonce(), 0);
+    reader.run(router, move |reader| Ok(reader.seek(offset)?)).await?;
+    while let Some(mut rest) = reader.run(router, Reader::read_chunk).await? {
+        while !rest.is_empty() {
+            let chunk = rest.split_to(rest.len().min(link.message_bytes));
+            router
+                .step(group, &Command::Stage { generation, attempt, number, chunk }, router.config.request_timeout)
+                .await?;
+            number += 1;
+        }
+    }
+    router.step(group, &Command::Import { generation, attempt, chunks: number }, router.config.request_timeout).await?;
+    Ok(())
+}
+
+/// Returns the partition that has `key`, and whether it has data.
+async fn inspect(router: &Router, key: &Bytes) -> Result<(Descriptor, bool), OperationError> {
+    let (query, mut attempts) =
+        (encode(&Query::Inspect { key: key.clone() }), router.attempts(router.config.request_timeout, true));
+    match attempts.send_to_key(key, || Payload::Read(ReadMode::Index, query.clone())).await? {
+        Reply::Inspected(record, has_data) => {
+            router.local.routes().learn_record(&record);
+            Ok((record.descriptor.clone(), has_data))
+        }
+        other => Err(unexpected(&other).into()),
+    }
+}

@@ -1,0 +1,48 @@
+//! Asks the catalog for a merge, and waits for its outcome.
+
+use super::view::{ClusterLink, View};
+use crate::catalog::Command;
+use crate::error::{OperationError, Rejection};
+use crate::range::Descriptor;
+use crate::router::check_merge;
+
+impl ClusterLink {
+    pub(crate) async fn merge(&self, left: &Descriptor, right: &Descriptor) -> Result<Descriptor, OperationError> {
+        let (local, timeout) = (&self.router.local, self.router.config.request_timeout);
+        check_merge(local, left, right)?;
+        // The catalog learns of a split a moment after its caller does.
+        let is_listed = |view: &View, descriptor: &Descriptor| {
+            let entry = view.entries.get(descriptor.group);
+            entry.is_some_and(|entry| entry.descriptor.generation >= descriptor.generation)
+                || view.entries.supersedes(descriptor)
+        };
+        let listed =
+            self.wait_for(timeout, |view| (is_listed(view, left) && is_listed(view, right)).then_some(())).await;
+        listed.ok_or_else(|| self.router.unavailable_or_failed("the catalog does not list both partitions"))?;
+        let version = self.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
+        let outcome = |view: &View| merge_outcome(view, left, right, version);
+        self.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))
+    }
+}
+
+/// The result of a merge that the catalog has accepted at `version`, or `None` if the view does not show it yet.
+pub(crate) fn merge_outcome(
+    view: &View,
+    left: &Descriptor,
+    right: &Descriptor,
+    version: u64,
+) -> Option<Result<Descriptor, OperationError>> {
+    // A partial poll may lack the request, if the target's entry has changed again since.
+    let is_partial = view.head.as_ref().is_some_and(|head| head.version > view.version);
+    let target = view.entries.get(left.group);
+    if view.version < version || is_partial || target.is_some_and(|target| target.absorbs == Some(right.group)) {
+        return None;
+    }
+    let (merged, cancelled) = (left.merge(right), Err(Rejection::Conflict(right.group).into()));
+    match (view.entries.get(right.group), target.map(|target| &target.descriptor)) {
+        (None, None) => Some(Ok(merged)),
+        (None, Some(target)) if *target == merged || target.generation > merged.generation => Some(Ok(target.clone())),
+        // A split has cancelled the merge, unless the partition that took the source's keys is not listed yet.
+        _ => view.entries.is_complete().then_some(cancelled),
+    }
+}
