@@ -5,11 +5,13 @@
 
 use crate::errors::{ManifestError, WalError};
 use crate::{GroupId, LogIndex, LogPosition, NodeId, Term};
-use raftyard_raft::DiskLoss;
+use raftyard_raft::{DiskLoss, Entry};
 use raftyard_storage::device::ReadOnlyDisk;
 use raftyard_storage::io::WalId;
 use raftyard_storage::manifest::Manifest;
+use raftyard_storage::wal::read;
 use raftyard_storage::wal::tools::{Finding, inspect, verify};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The data directory of a stopped node.
@@ -103,5 +105,36 @@ impl StoppedNode {
             }
         }
         Ok(replicas)
+    }
+
+    /// Returns the entries that follow the given position of each group. **They need not be committed.** A group is omitted if
+    /// its log does not contain that position. This holds one core's whole log in memory at a time.
+    ///
+    /// # Errors
+    /// Fails if a log cannot be read.
+    pub fn entries_after(
+        &self,
+        positions: &BTreeMap<GroupId, LogPosition>,
+    ) -> Result<BTreeMap<GroupId, Vec<Entry>>, WalError> {
+        let (mut disk, mut tails) = (ReadOnlyDisk::new(self.data_dir.clone()), BTreeMap::<_, Vec<Entry>>::new());
+        let end = |entries: &[Entry]| entries.last().map(|last| (last.term, last.index));
+        for wal in &self.logs {
+            let reading = read(&mut disk, *wal)?;
+            let mut loaded = reading.load(&mut disk, *wal)?;
+            for stored in &reading.recovered.groups {
+                let (Some(position), Some(mut entries)) = (positions.get(&stored.group), loaded.remove(&stored.group))
+                else {
+                    continue;
+                };
+                let found = entries.iter().position(|entry| entry.position() == *position).map(|found| found + 1);
+                let Some(first) = found.or((stored.base == *position).then_some(0)) else { continue };
+                // A group that was moving between cores is in two logs.
+                let (tail, known) = (entries.split_off(first), tails.entry(stored.group).or_default());
+                if end(&tail) > end(known) {
+                    *known = tail;
+                }
+            }
+        }
+        Ok(tails)
     }
 }

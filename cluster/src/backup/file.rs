@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn an_abandoned_copy_is_skipped_and_the_format_is_stable() {
         let (bytes, backup) = sample();
-        assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), (0, 0));
+        assert_eq!((bytes.len(), crc32c::crc32c(&bytes)), (150, 661_626_771));
         let mut reader = Reader::open(Cursor::new(bytes)).unwrap();
         assert_eq!((&reader.backup, backup.partitions, backup.bytes), (&backup, 2, 6));
         reader.seek(reader.ranges[1].1).unwrap();

@@ -11,6 +11,7 @@ use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::store::GroupBatch;
 use raftyard_raft::planted::{Bug, planted};
+use raftyard_raft::{Entry, EntryKind};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -67,6 +68,26 @@ pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>
     partition.hosted.position = part.position();
     partition.save();
     transaction.local.activities().count(group, requests, bytes);
+    Ok(())
+}
+
+/// Applies only the commands that affect the application's data and its sessions. A recovery replaces all other state.
+pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries: &[Entry]) -> io::Result<()> {
+    transaction.mark_replayed();
+    let hosted = transaction.get(group).ok_or_else(|| no_record(group))?;
+    let mut partition = Applying { transaction, stored: Arc::clone(&hosted.record), hosted };
+    for entry in entries {
+        match decode(&entry.data).ok().filter(|_| entry.kind == EntryKind::Command) {
+            Some(Command::Write { key, data, session }) => drop(partition.write(&key, &data, session)?),
+            Some(Command::WriteOnce { key, data, ticket }) => {
+                drop(partition.write_once(&key, &data, &ticket, entry.index)?)
+            }
+            Some(Command::Expire { epoch }) => drop(partition.expire(epoch)),
+            _ => {}
+        }
+        partition.hosted.position = entry.position();
+    }
+    partition.save();
     Ok(())
 }
 

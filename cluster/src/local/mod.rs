@@ -38,6 +38,7 @@ use raftyard_node::machine::Checksum;
 use raftyard_node::service::{Affiliation, Credentials};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
+use raftyard_raft::Entry;
 use raftyard_raft::planted::{Bug, planted};
 use snapshots::Reservations;
 use std::io;
@@ -45,6 +46,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use transaction::Writer;
+
+/// The number of entries that a recovery applies in one write.
+const REPLAY_BATCH: usize = 256;
 
 pub(crate) struct Local {
     pub(crate) own: NodeId,
@@ -86,6 +90,23 @@ impl Local {
         store: Box<dyn PartitionStore>,
     ) -> io::Result<(Arc<Local>, Remembered)> {
         let loaded = records::load(store.records()?)?;
+        if loaded.is_replayed {
+            return Err(io::Error::other("a recovery of this store was interrupted; call apply_with_log again"));
+        }
+        Local::new(own, has_catalog, store, loaded)
+    }
+
+    pub(crate) fn load_for_replay(own: NodeId, store: Box<dyn PartitionStore>) -> io::Result<(Arc<Local>, Remembered)> {
+        let loaded = records::load(store.records()?)?;
+        Local::new(own, true, store, loaded)
+    }
+
+    fn new(
+        own: NodeId,
+        has_catalog: bool,
+        store: Box<dyn PartitionStore>,
+        loaded: Loaded,
+    ) -> io::Result<(Arc<Local>, Remembered)> {
         if let Some(owner) = loaded.owner.filter(|owner| *owner != own) {
             let remedy = match loaded.recovery {
                 Some(_) => "after a recovery, start the node with its new id and an empty log directory",
@@ -199,6 +220,13 @@ impl Local {
         })?;
         lock(&self.writer).invalidate();
         self.sync()
+    }
+
+    /// Applies the writes among a stopped partition's entries, for a recovery.
+    pub(crate) fn replay(&self, group: GroupId, entries: &[Entry]) -> io::Result<()> {
+        entries
+            .chunks(REPLAY_BATCH)
+            .try_for_each(|batch| self.write(|transaction| apply::replay(transaction, group, batch)))
     }
 
     /// Returns the partitions that have sessions, each with its current epoch.

@@ -46,6 +46,8 @@ pub(crate) enum Key {
     Horizons(GroupId),
     /// `(u64, Bytes)`: the attempt and a chunk of a backup that is being restored.
     Staged(GroupId, u32),
+    /// `()`. A recovery has applied entries that may not be committed, so the store must not return to its old cluster.
+    Replayed,
 }
 
 #[derive(Default)]
@@ -57,6 +59,7 @@ pub(crate) struct Loaded {
     pub(crate) seen_head: Option<Head>,
     pub(crate) recovery: Option<u32>,
     pub(crate) standing: Standing,
+    pub(super) is_replayed: bool,
 }
 
 impl Loaded {
@@ -81,6 +84,7 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::CatalogHead => head = Some(decode(&value)?),
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
+            Key::Replayed => loaded.is_replayed = true,
             Key::Standing => loaded.standing = decode(&value)?,
             Key::Charter => charter = Some(decode(&value)?),
             Key::Recovery => loaded.recovery = Some(decode(&value)?),

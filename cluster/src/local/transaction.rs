@@ -238,6 +238,10 @@ impl<'a> Transaction<'a> {
         self.records.insert(Key::Recovery, Some(encode(&plan_checksum)));
     }
 
+    pub(super) fn mark_replayed(&mut self) {
+        self.records.insert(Key::Replayed, Some(encode(&())));
+    }
+
     pub(crate) fn store_standing(&mut self, standing: &Standing) {
         self.records.insert(Key::Standing, Some(encode(standing)));
     }

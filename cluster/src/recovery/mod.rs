@@ -1,23 +1,24 @@
 //! Builds a new cluster from the stores that are left of an old one. Use it if a partition or the catalog has permanently lost its
-//! majority, or to restore a backup. **It can lose acknowledged writes.**
+//! majority, or to restore copies of the stores. **It can lose acknowledged writes.**
 //!
 //! The procedure runs while all nodes are stopped:
 //!
-//! 1. On each surviving node, call [`Survivor::inspect`] with a new node id, and collect the results in one place.
+//! 1. On each surviving node, call [`Survivor::inspect_with_log`] with a new node id, and collect the results in one place.
 //! 2. Call [`RecoveryPlan::new`] once, and read the plan. It chooses the newest copy of every key.
-//! 3. On each node, call [`RecoveryPlan::apply`]. This is the only step that changes anything.
+//! 3. On each node, call [`RecoveryPlan::apply_with_log`]. This is the only step that changes anything.
 //! 4. Start each node with its new id and an empty log directory. The cluster then replicates the partitions again.
 //!
-//! `docs/library/partitions.md` has the whole procedure and an example.
+//! For a store whose log is gone, use [`Survivor::inspect`] and [`RecoveryPlan::apply`] instead. `docs/runbooks/partitions.md` has the whole procedure and an example.
 
 mod coverage;
+mod logs;
 mod plan;
 mod survivor;
 
 pub use plan::{Condition, RecoveredRange, RecoveryPlan};
 pub use survivor::Survivor;
 
-use crate::codec::{decode, encode};
+use crate::codec::{decode_extended, encode_extended};
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use serde::Serialize;
@@ -45,8 +46,8 @@ pub enum RecoveryError {
     EmptyStore,
     /// The stores of these two old nodes belong to different clusters.
     #[error(
-        "the stores of nodes {0} and {1} belong to different clusters, because of an earlier recovery; apply that recovery's plan \
-         to all of its nodes, leave one of the stores out, or start again from copies of the stores"
+        "the stores of nodes {0} and {1} belong to different clusters, for example because of an earlier recovery; leave one of \
+         the stores out, apply that recovery's plan to all of its nodes, or start again from copies of the stores"
     )]
     DifferentClusters(NodeId, NodeId),
     /// No survivor has a partition.
@@ -57,24 +58,33 @@ pub enum RecoveryError {
     UnknownNode(NodeId),
     /// The store is not in the state in which it was inspected for this new node id. Nothing was changed.
     #[error(
-        "this is not the store that was inspected for node {0}, or it has changed since; check the directory, or inspect all \
-         stores again and make a new plan"
+        "this is not the store that was inspected for node {0}, or it has changed since; check the directory, use apply_with_log \
+         after inspect_with_log, or inspect all stores again and make a new plan"
     )]
     StoreChanged(NodeId),
     /// The bytes were not produced by `to_bytes` of the same type.
     #[error("the {0} is corrupt or incomplete, or is another kind of file; copy it again as binary data")]
     Corrupt(&'static str),
+    /// The log directory cannot be read, or does not belong to the store.
+    #[error("cannot use the log: {0}; check the directory, or recover this store without its log")]
+    Log(String),
 }
 
 /// Encodes a value for another host, followed by a CRC32C of its kind and its bytes.
-fn seal(kind: &str, value: &impl Serialize) -> Bytes {
-    let bytes = encode(value);
+fn seal(kind: &str, value: &impl Serialize, extension: &impl Serialize) -> Bytes {
+    let bytes = encode_extended(value, Some(extension));
     [&bytes[..], &checksum(kind, &bytes).to_le_bytes()].concat().into()
 }
 
-fn unseal<T: DeserializeOwned>(kind: &'static str, bytes: &[u8]) -> Result<T, RecoveryError> {
+/// The bytes of version 0.1.3 have no extension.
+fn unseal<T: DeserializeOwned, E: DeserializeOwned + Default>(
+    kind: &'static str,
+    bytes: &[u8],
+) -> Result<(T, E), RecoveryError> {
     let intact = bytes.split_last_chunk().filter(|(bytes, stored)| checksum(kind, bytes).to_le_bytes() == **stored);
-    intact.and_then(|(bytes, _)| decode(bytes).ok()).ok_or(RecoveryError::Corrupt(kind))
+    let (value, extension) =
+        intact.and_then(|(bytes, _)| decode_extended(bytes).ok()).ok_or(RecoveryError::Corrupt(kind))?;
+    Ok((value, Option::unwrap_or_default(extension)))
 }
 
 fn checksum(kind: &str, bytes: &[u8]) -> u32 {

@@ -1,7 +1,7 @@
 //! Chooses the newest copy of every key, and rewrites a store so that it bootstraps the new cluster with those copies.
 
 use super::coverage::Unclaimed;
-use super::survivor::{Inventory, StoredReplica, Survivor};
+use super::survivor::{Details, Inventory, StoredReplica, Survivor};
 use super::{RecoveryError, checksum, seal, unseal};
 use crate::catalog::{Origin, alternate_zones, round_robin};
 use crate::codec::encode;
@@ -16,6 +16,7 @@ use raftyard_raft::planted::{Bug, planted};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::{fmt, io};
 
 const KIND: &str = "recovery plan";
@@ -25,7 +26,16 @@ const GENERATION_BITS: u32 = 32;
 
 /// The partitions of a recovered cluster, and the nodes that have their data. Print the plan to see what may be lost.
 #[derive(Clone, Debug)]
-pub struct RecoveryPlan(Plan);
+pub struct RecoveryPlan(Plan, Replay);
+
+/// What version 0.1.4 has added to a plan.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Replay {
+    /// Whether the logs of all survivors were read.
+    has_all_logs: bool,
+    /// [`RecoveredRange::commands_skipped`] of each partition.
+    skipped: Vec<u64>,
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Plan {
@@ -47,14 +57,18 @@ pub struct RecoveredRange<'a> {
     pub nodes: &'a [NodeId],
     /// How much of the old partition has survived.
     pub condition: Condition,
+    /// The number of commands in the chosen copy's log that cannot be replayed, because they are or follow a split or a merge. They
+    /// may include acknowledged writes.
+    pub commands_skipped: u64,
 }
 
 /// How much of a partition has survived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Condition {
-    /// A majority of the voters that the newest copy lists have survived. The copy has all acknowledged writes if the partition
-    /// had a leader among the survivors when they were shut down. A backup, or a store after a crash, may lack the latest writes.
+    /// A majority of the voters that the newest copy lists have survived. The copy has all acknowledged writes if their logs
+    /// were read and no commands are skipped, or if the partition had a leader among them when they were shut down. Otherwise it may
+    /// lack the latest writes.
     Majority,
     /// The newest copy may lack acknowledged writes.
     Minority,
@@ -66,8 +80,8 @@ impl RecoveryPlan {
     /// Plans a recovery. `config` has the settings of the new cluster. Its `initial_nodes` must list exactly the new ids of the
     /// survivors, which may keep their addresses. Its `initial_splits` are ignored.
     ///
-    /// All stores must come from the same cluster. Raftyard detects only the stores that an earlier recovery has separated. Leave out
-    /// the store of a node that has lost its disk and was started again, because that node has bootstrapped another cluster.
+    /// All stores must come from the same cluster. Raftyard detects the stores of clusters with different identities, and those that
+    /// an earlier recovery has separated. Leave out the store of a node that has lost its disk and was started again.
     ///
     /// # Errors
     /// Returns an error if the settings are invalid or do not match the survivors, if a new id has been used, if two stores belong to
@@ -77,23 +91,32 @@ impl RecoveryPlan {
         survivors: impl IntoIterator<Item = Survivor>,
     ) -> Result<RecoveryPlan, RecoveryError> {
         config.validate().map_err(RecoveryError::Config)?;
-        let mut inventories: Vec<Inventory> = survivors.into_iter().map(|survivor| survivor.0).collect();
-        inventories.sort_by_key(|inventory| inventory.new_id);
+        let mut survivors: Vec<Survivor> = survivors.into_iter().collect();
+        survivors.sort_by_key(|survivor| survivor.0.new_id);
+        let (inventories, details): (Vec<_>, Vec<_>) =
+            survivors.into_iter().map(|survivor| (survivor.0, survivor.1)).unzip();
         let removed = check_ids(config, &inventories)?;
-        check_same_cluster(&inventories)?;
+        check_same_cluster(&inventories, &details)?;
         let (ring, sessions_max) = (alternate_zones(&config.initial_nodes), config.partitions.sessions_max);
-        let (partitions, conditions) = choose_copies(&inventories, &ring, config.replicas).into_iter().unzip();
+        let (partitions, (conditions, skipped)) =
+            choose_copies(&inventories, &details, &ring, config.replicas).into_iter().unzip();
+        let replay = Replay { has_all_logs: details.iter().all(|details| details.has_log), skipped };
         let stores = inventories.iter().map(|inventory| (inventory.new_id, inventory.checksum())).collect();
         let checksum = checksum(KIND, &encode(&(&ring, config.replicas, sessions_max, &stores)));
         let generation = u64::from(checksum >> 1 | 1) << GENERATION_BITS;
         let origin = Origin { ring, removed, replicas: config.replicas, checksum, generation, partitions };
-        Ok(RecoveryPlan(Plan { origin, conditions, sessions_max, stores }))
+        Ok(RecoveryPlan(Plan { origin, conditions, sessions_max, stores }, replay))
     }
 
     /// Returns the partitions of the recovered cluster, in the order of their keys. They cover all keys.
     pub fn ranges(&self) -> impl Iterator<Item = RecoveredRange<'_>> {
-        let partitions = self.0.origin.partitions.iter().zip(&self.0.conditions);
-        partitions.map(|((range, nodes), &condition)| RecoveredRange { range, nodes, condition })
+        let partitions = self.0.origin.partitions.iter().zip(&self.0.conditions).enumerate();
+        partitions.map(|(index, ((range, nodes), &condition))| RecoveredRange {
+            range,
+            nodes,
+            condition,
+            commands_skipped: self.1.skipped.get(index).copied().unwrap_or(0),
+        })
     }
 
     /// Rewrites the store of the stopped node that has the new id `node`, in one atomic and durable write. This **deletes the
@@ -103,6 +126,35 @@ impl RecoveryPlan {
     /// # Errors
     /// Returns an error if the plan does not list the node, if the store has changed since it was inspected, or if it fails.
     pub fn apply(&self, node: NodeId, store: &impl PartitionStore) -> Result<(), RecoveryError> {
+        self.rewrite(node, store)
+    }
+
+    /// Replays the writes that [`Survivor::inspect_with_log`] has found, and then rewrites the store like
+    /// [`apply`](RecoveryPlan::apply). The store is dropped afterwards, and the log is not changed. After a crash, repeat the call. The
+    /// store cannot be used in any cluster until then.
+    ///
+    /// # Errors
+    /// Returns the errors of `apply` and of `inspect_with_log`.
+    pub fn apply_with_log(
+        &self,
+        node: NodeId,
+        store: impl PartitionStore,
+        log_dir: impl AsRef<Path>,
+    ) -> Result<(), RecoveryError> {
+        let inspected = *self.0.stores.get(&node).ok_or(RecoveryError::UnknownNode(node))?;
+        if load_records(store.records()?)?.owner == Some(node) {
+            return self.rewrite(node, &store);
+        }
+        let (Survivor(inventory, _), tails) = Survivor::read(node, &store, Some(log_dir.as_ref()))?;
+        if inventory.checksum() != inspected {
+            return Err(RecoveryError::StoreChanged(node));
+        }
+        let (local, _) = Local::load_for_replay(inventory.old_id, Box::new(store))?;
+        tails.iter().try_for_each(|(group, tail)| local.replay(*group, &tail.replayable))?;
+        self.rewrite(node, &*local.store)
+    }
+
+    fn rewrite(&self, node: NodeId, store: &dyn PartitionStore) -> Result<(), RecoveryError> {
         let inspected = *self.0.stores.get(&node).ok_or(RecoveryError::UnknownNode(node))?;
         let records = store.records()?;
         let loaded = load_records(records.clone())?;
@@ -126,7 +178,7 @@ impl RecoveryPlan {
     /// Encodes the plan, so that you can copy it to each node.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        seal(KIND, &self.0)
+        seal(KIND, &self.0, &self.1)
     }
 
     /// Decodes the result of [`to_bytes`](RecoveryPlan::to_bytes).
@@ -134,7 +186,7 @@ impl RecoveryPlan {
     /// # Errors
     /// Returns [`RecoveryError::Corrupt`] if the bytes have changed.
     pub fn from_bytes(bytes: &[u8]) -> Result<RecoveryPlan, RecoveryError> {
-        unseal(KIND, bytes).map(RecoveryPlan)
+        unseal(KIND, bytes).map(|(plan, replay)| RecoveryPlan(plan, replay))
     }
 
     /// Returns the records that the node would write if it bootstrapped the new cluster with an empty store.
@@ -158,13 +210,16 @@ impl fmt::Display for RecoveryPlan {
             f,
             "Partitions with a surviving majority: {majority}, with a minority: {minority}, without a copy: {lost}"
         )?;
-        if majority > 0 {
+        if majority > 0 && !self.1.has_all_logs {
             write!(
                 f,
                 "\nA majority has all acknowledged writes only if it had a leader and was then shut down cleanly"
             )?;
         }
-        self.ranges().try_for_each(|RecoveredRange { range, condition, .. }| match condition {
+        self.ranges().try_for_each(|RecoveredRange { range, condition, commands_skipped, .. }| match condition {
+            Condition::Majority | Condition::Minority if commands_skipped > 0 => {
+                write!(f, "\n{range} may lose acknowledged writes, and skips {commands_skipped} commands from a split or a merge on")
+            }
             Condition::Majority => Ok(()),
             Condition::Minority => write!(f, "\n{range} may lose acknowledged writes"),
             Condition::Lost => write!(f, "\n{range} loses all of its data"),
@@ -194,7 +249,14 @@ fn check_ids(config: &ClusterConfig, inventories: &[Inventory]) -> Result<BTreeS
 }
 
 /// Checks that there is at least one replica, and that all replicas descend from the same bootstrap or recovery.
-fn check_same_cluster(inventories: &[Inventory]) -> Result<(), RecoveryError> {
+fn check_same_cluster(inventories: &[Inventory], details: &[Details]) -> Result<(), RecoveryError> {
+    let mut identities =
+        inventories.iter().zip(details).filter_map(|(inventory, details)| Some((inventory.old_id, details.identity?)));
+    if let Some((first, identity)) = identities.next()
+        && let Some((node, _)) = identities.find(|(_, other)| *other != identity)
+    {
+        return Err(RecoveryError::DifferentClusters(first, node));
+    }
     let cluster_of = |inventory: &Inventory| {
         Some((inventory.old_id, inventory.replicas.first()?.descriptor.generation >> GENERATION_BITS))
     };
@@ -206,26 +268,35 @@ fn check_same_cluster(inventories: &[Inventory]) -> Result<(), RecoveryError> {
     }
 }
 
+/// A range and its nodes.
+type Placed = (KeyRange, Vec<NodeId>);
+
 /// Returns ranges that cover all keys, in ascending order.
 ///
-/// A key's partition gets a higher generation whenever the key changes its group, so the generation and the applied index order all
-/// copies of a key. An outdated replica therefore contributes only those keys of which no newer copy has survived.
+/// A key's partition gets a higher generation whenever the key changes its group, so the generation and the log position order all
+/// copies of a key. The term comes before the index, as in an election, because replayed entries need not be committed. An outdated replica therefore contributes only those keys of which no newer copy has survived.
 fn choose_copies(
     inventories: &[Inventory],
+    details: &[Details],
     ring: &[NodeSpec],
     replicas: usize,
-) -> Vec<((KeyRange, Vec<NodeId>), Condition)> {
+) -> Vec<(Placed, (Condition, u64))> {
     let (mut copies, mut hosts) = (BTreeMap::new(), BTreeSet::new());
-    for inventory in inventories {
-        for replica @ StoredReplica { descriptor, applied, .. } in &inventory.replicas {
+    let has_terms =
+        inventories.iter().zip(details).all(|(inventory, details)| inventory.replicas.len() == details.ends.len());
+    for (inventory, details) in inventories.iter().zip(details) {
+        for (index, replica @ StoredReplica { descriptor, applied, .. }) in inventory.replicas.iter().enumerate() {
+            let (term, skipped) = if has_terms { details.ends[index] } else { Default::default() };
             let generation = if planted(Bug::RecoveryIgnoresGeneration) { 0 } else { descriptor.generation };
-            let version = Reverse((generation, *applied, descriptor.group));
-            copies.entry(version).or_insert((replica, Vec::new())).1.push(inventory.new_id);
+            let version = Reverse((generation, term, *applied, descriptor.group));
+            let (_, nodes, skipped_max) = copies.entry(version).or_insert((replica, Vec::new(), 0));
+            nodes.push(inventory.new_id);
+            *skipped_max = skipped.max(*skipped_max);
             hosts.insert((descriptor.group, Some(inventory.old_id)));
         }
     }
     let (mut unclaimed, mut chosen) = (Unclaimed::all(), Vec::new());
-    for (StoredReplica { descriptor, members, .. }, mut nodes) in copies.into_values() {
+    for (StoredReplica { descriptor, members, .. }, mut nodes, skipped) in copies.into_values() {
         let configuration = &members.configuration;
         let has_majority =
             configuration.has_quorum(|id| hosts.contains(&(descriptor.group, configuration.node_of(id))));
@@ -235,11 +306,12 @@ fn choose_copies(
         nodes.truncate(REPLICAS_MAX);
         for range in unclaimed.claim(&descriptor.range) {
             let is_current = has_majority && range == descriptor.range;
-            chosen.push(((range, nodes.clone()), if is_current { Condition::Majority } else { Condition::Minority }));
+            let condition = if is_current { Condition::Majority } else { Condition::Minority };
+            chosen.push(((range, nodes.clone()), (condition, skipped)));
         }
     }
     let lost = unclaimed.into_ranges().enumerate();
-    chosen.extend(lost.map(|(index, range)| ((range, round_robin(ring, index, replicas)), Condition::Lost)));
+    chosen.extend(lost.map(|(index, range)| ((range, round_robin(ring, index, replicas)), (Condition::Lost, 0))));
     chosen.sort_by(|((left, _), _), ((right, _), _)| left.start.cmp(&right.start));
     chosen
 }

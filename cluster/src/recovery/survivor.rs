@@ -1,6 +1,8 @@
 //! Describes the partitions and the node ids in one store, as the input of a recovery plan.
 
+use super::logs::{Tails, read_tails};
 use super::{RecoveryError, checksum, seal, unseal};
+use crate::catalog::ClusterId;
 use crate::codec::encode;
 use crate::local::{Hosted, Loaded, load_records};
 use crate::partition::Members;
@@ -8,15 +10,26 @@ use crate::range::Descriptor;
 use crate::store::PartitionStore;
 use bytes::Bytes;
 use raftyard_node::NodeId;
-use raftyard_node::entries::LogIndex;
+use raftyard_node::entries::{LogIndex, Term};
+use raftyard_raft::Entry;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::path::Path;
 
 const KIND: &str = "description of a survivor";
 
 /// The partitions in the store of one surviving node. It contains their first and last keys, but no other data.
 #[derive(Clone, Debug)]
-pub struct Survivor(pub(super) Inventory);
+pub struct Survivor(pub(super) Inventory, pub(super) Details);
+
+/// What version 0.1.4 has added to an inventory.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Details {
+    pub(super) identity: Option<ClusterId>,
+    pub(super) has_log: bool,
+    /// For each replica, the term of its last entry and the number of later commands that cannot be replayed.
+    pub(super) ends: Vec<(Term, u64)>,
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Inventory {
@@ -37,21 +50,53 @@ pub(super) struct StoredReplica {
 
 impl Survivor {
     /// Reads the store of a stopped node, which will have the id `new_id` in the recovered cluster. The old cluster must never have
-    /// used that id.
+    /// used that id. The store may lack the writes of its last `sync_interval`, so prefer [`inspect_with_log`](Survivor::inspect_with_log).
     ///
     /// # Errors
     /// Returns an error if the store fails, is empty, or has invalid records.
     pub fn inspect(new_id: NodeId, store: &impl PartitionStore) -> Result<Survivor, RecoveryError> {
+        Survivor::read(new_id, store, None).map(|(survivor, _)| survivor)
+    }
+
+    /// Reads a store like [`inspect`](Survivor::inspect), and also counts the writes that only the node's log has. `log_dir` is the
+    /// data directory that the node's builder had. Nothing is changed.
+    ///
+    /// # Errors
+    /// Also returns an error if the log cannot be read, or belongs to another store.
+    pub fn inspect_with_log(
+        new_id: NodeId,
+        store: &impl PartitionStore,
+        log_dir: impl AsRef<Path>,
+    ) -> Result<Survivor, RecoveryError> {
+        Survivor::read(new_id, store, Some(log_dir.as_ref())).map(|(survivor, _)| survivor)
+    }
+
+    pub(super) fn read(
+        new_id: NodeId,
+        store: &dyn PartitionStore,
+        log_dir: Option<&Path>,
+    ) -> Result<(Survivor, Tails), RecoveryError> {
         // A killed process may have left unsynced writes behind, and the plan must not rely on data that can still be lost.
         store.sync()?;
+        let loaded = load_records(store.records()?)?;
         // An empty node that started before the plan was applied would bootstrap yet another cluster.
-        Inventory::new(new_id, &load_records(store.records()?)?).map(Survivor).ok_or(RecoveryError::EmptyStore)
+        let mut inventory = Inventory::new(new_id, &loaded).ok_or(RecoveryError::EmptyStore)?;
+        let tails = log_dir.map(|log_dir| read_tails(log_dir, &loaded)).transpose()?.unwrap_or_default();
+        let mut details =
+            Details { identity: loaded.standing.identity(), has_log: log_dir.is_some(), ends: Vec::new() };
+        for (replica, hosted) in inventory.replicas.iter_mut().zip(loaded.table.owners()) {
+            let tail = tails.get(&hosted.record.group());
+            let end = tail.and_then(|tail| tail.replayable.last()).map_or(hosted.position, Entry::position);
+            replica.applied = end.index;
+            details.ends.push((end.term, tail.map_or(0, |tail| tail.skipped)));
+        }
+        Ok((Survivor(inventory, details), tails))
     }
 
     /// Encodes the description, so that you can copy it to the host that makes the plan.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        seal(KIND, &self.0)
+        seal(KIND, &self.0, &self.1)
     }
 
     /// Decodes the result of [`to_bytes`](Survivor::to_bytes).
@@ -59,7 +104,7 @@ impl Survivor {
     /// # Errors
     /// Returns [`RecoveryError::Corrupt`] if the bytes have changed.
     pub fn from_bytes(bytes: &[u8]) -> Result<Survivor, RecoveryError> {
-        unseal(KIND, bytes).map(Survivor)
+        unseal(KIND, bytes).map(|(inventory, details)| Survivor(inventory, details))
     }
 }
 

@@ -16,6 +16,8 @@ impl Router {
         // All attempts must have the same format, because each format has its own sessions.
         let settings = self.expected_charter().await.map(|charter| charter.settings);
         let mut client = self.clients.take();
+        // A legacy session stays on both sides of a split, so it still rejects the client's earlier commands.
+        client.is_reusable = settings.is_none();
         let (mut attempts, mut horizon) = (self.attempts(self.config.request_timeout, true), 0);
         let result = loop {
             // The time of day only spares a restarted node the rejection of its first command.
@@ -46,7 +48,7 @@ impl Router {
                 result => break result.and_then(response),
             }
         };
-        client.is_reusable = !attempts.may_be_applied || planted(Bug::ClientReusedInDoubt);
+        client.is_reusable |= !attempts.may_be_applied || planted(Bug::ClientReusedInDoubt);
         result
     }
 

@@ -48,6 +48,7 @@ fn a_removed_node_sends_its_clients_to_another_node() {
 fn a_node_that_was_removed_while_it_was_down_names_that_possibility() {
     let (network, mut config) = (TestCluster::new(4), config(4, ""));
     let (mut nodes, stores) = open_all(&network, 4, &config);
+    settled(&nodes[3], "the cluster has started", |_| true);
     nodes.remove(3).shutdown().unwrap();
     nodes[0].remove_node(NodeId(4)).wait().unwrap();
     settled(&nodes[0], "node 4 is removed", |status| status.nodes.len() == 3);

@@ -184,3 +184,34 @@ fn a_shutdown_and_a_recovery_leave_no_unsynced_writes() {
     plan.apply(NodeId(2), &store()).unwrap();
     assert_eq!(values(&Cluster::open(network.builder(NodeId(2)), config_of([2]), store()).unwrap(), "a"), ["1"]);
 }
+
+/// Only real nodes have logs that can be read while they are stopped.
+#[test]
+fn a_crashed_survivor_keeps_the_writes_that_only_its_log_has() {
+    let (directory, store) = (tempfile::tempdir().unwrap(), MemoryStore::default());
+    let start = |id: u64, store: &MemoryStore| {
+        let builder = raftyard_node::Node::builder(NodeId(id), directory.path().join(id.to_string()));
+        let builder = builder.pin(false).segment_bytes(1 << 20).entry_bytes_max(64 << 10);
+        let mut config = config_of([id]);
+        config.initial_splits = vec!["m".into()];
+        Cluster::open(builder, config, store.clone()).unwrap()
+    };
+    let old = start(1, &store);
+    crate::identity(&old);
+    append(&old, "az", "1");
+    // A crash would leave this state, if the store had been synced now.
+    let crashed = store.copy();
+    append(&old, "az", "2");
+    (0..2).for_each(|_| drop(old.propose_with_id("once", "a", "3").wait().unwrap()));
+    old.shutdown().unwrap();
+
+    let (log, other_log) = (directory.path().join("1"), directory.path().join("absent"));
+    assert!(matches!(Survivor::inspect_with_log(NodeId(2), &crashed, other_log), Err(RecoveryError::Log(_))));
+    let survivor =
+        Survivor::from_bytes(&Survivor::inspect_with_log(NodeId(2), &crashed, &log).unwrap().to_bytes()).unwrap();
+    let plan = RecoveryPlan::from_bytes(&RecoveryPlan::new(&config_of([2]), [survivor]).unwrap().to_bytes()).unwrap();
+    assert_eq!(plan.to_string(), "Partitions with a surviving majority: 2, with a minority: 0, without a copy: 0");
+    assert!(matches!(plan.apply(NodeId(2), &crashed), Err(RecoveryError::StoreChanged(_))));
+    (0..2).for_each(|_| plan.apply_with_log(NodeId(2), crashed.clone(), &log).unwrap());
+    assert_eq!(values(&start(2, &crashed), "az"), ["123", "12"]);
+}

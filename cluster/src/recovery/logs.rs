@@ -1,0 +1,79 @@
+//! Reads the writes that a survivor's log has and its store lacks.
+//!
+//! Nobody knows whether the last entries of a stopped replica were committed. Applying a write that was never acknowledged is harmless,
+//! because its caller was told that the outcome is unknown. A split or a merge that was never committed would break the order of the
+//! generations, though, so a replay ends before such a command.
+
+use super::RecoveryError;
+use crate::codec::{decode, is_text};
+use crate::local::Loaded;
+use crate::partition::Command;
+use raftyard_node::GroupId;
+use raftyard_node::label::Label;
+use raftyard_node::offline::StoppedNode;
+use raftyard_raft::{Entry, EntryKind};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The entries after a partition's stored position.
+#[derive(Debug, Default)]
+pub(crate) struct Tail {
+    pub(crate) replayable: Vec<Entry>,
+    /// The number of commands after those entries.
+    pub(super) skipped: u64,
+}
+
+pub(super) type Tails = BTreeMap<GroupId, Tail>;
+
+pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, RecoveryError> {
+    let failed = |problem: &dyn std::fmt::Display| RecoveryError::Log(format!("{}: {problem}", log_dir.display()));
+    let stopped = StoppedNode::open(log_dir).map_err(|error| failed(&error))?;
+    let stopped = stopped.ok_or_else(|| failed(&"no node has used this directory"))?;
+    let logged = Label::Directory(log_dir.to_owned()).read().map_err(|error| failed(&error))?.identity;
+    let stored = loaded.standing.identity().map(|identity| identity.get());
+    if loaded.owner != Some(stopped.node()) || stored.is_some() && stored != logged {
+        return Err(failed(&"the directory belongs to another node or cluster than the store"));
+    }
+    let positions = loaded.table.owners().map(|hosted| (hosted.record.group(), hosted.position)).collect();
+    let entries = stopped.entries_after(&positions).map_err(|error| failed(&error))?;
+    Ok(entries.into_iter().map(|(group, entries)| (group, Tail::new(entries))).collect())
+}
+
+impl Tail {
+    fn new(mut entries: Vec<Entry>) -> Tail {
+        let is_command = |entry: &Entry| entry.kind == EntryKind::Command && !is_text(&entry.data);
+        let keeps_range = |entry: &Entry| {
+            use Command::{AbortMerge, BeginMerge, EndMerge, Expire, Write, WriteOnce};
+            let command = decode(&entry.data);
+            matches!(
+                command,
+                Ok(Write { .. } | WriteOnce { .. } | Expire { .. } | BeginMerge { .. } | AbortMerge(_) | EndMerge(_))
+            )
+        };
+        let end = entries.iter().position(|entry| is_command(entry) && !keeps_range(entry));
+        let skipped = entries.split_off(end.unwrap_or(entries.len())).into_iter().filter(is_command).count();
+        Tail { replayable: entries, skipped: skipped as u64 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::encode;
+    use raftyard_node::NodeId;
+    use raftyard_raft::{LogIndex, Term};
+
+    #[test]
+    fn a_replay_ends_before_a_split() {
+        let write = Command::Write { key: "a".into(), data: "x".into(), session: None };
+        let split = Command::Split { generation: 1, key: "m".into(), child: GroupId(3), leader: NodeId(1) };
+        let entry = |(index, command)| Entry {
+            term: Term(1),
+            index: LogIndex(index),
+            kind: EntryKind::Command,
+            data: encode(command),
+        };
+        let tail = Tail::new((2..).zip([&write, &split, &write]).map(entry).collect());
+        assert_eq!((tail.replayable.len(), tail.skipped), (1, 2));
+    }
+}
