@@ -5,7 +5,7 @@
 
 use super::file::Reader;
 use super::{Backup, BackupError, Blocking};
-use crate::catalog::{Amendment, Restore};
+use crate::catalog::{Amendment, Claim, Restore};
 use crate::codec::encode;
 use crate::controller::ClusterLink;
 use crate::error::{OperationError, Rejection};
@@ -29,25 +29,24 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
     let router = &*link.router;
     let mut reader = router.unblock(move |_| Ok(Reader::open(open()?))).await??;
     let (id, backup, ranges) = (reader.id, reader.backup.clone(), std::mem::take(&mut reader.ranges));
-    if begin(link, id, &backup).await? == Restore::Done(id) {
-        return Ok(backup);
-    }
+    let Some(claim) = begin(link, id, &backup).await? else { return Ok(backup) };
     // Splitting first lets the placement spread the partitions while they are still empty.
     for (range, _) in &ranges {
         retry(router, || align(link, range)).await?;
     }
     let reader = Blocking::new(reader);
     for (done, (range, offset)) in ranges.iter().enumerate() {
-        retry(router, || import(link, &reader, range, *offset)).await?;
+        retry(router, || import(link, claim, &reader, range, *offset)).await?;
         tracing::info!("restored partition {} of {}", done + 1, ranges.len());
     }
-    link.amend(Amendment::EndRestore(id)).await?;
+    link.amend(Amendment::EndRestore(claim)).await?;
+    expect_state(link, Restore::Done(id)).await?;
     router.environment.sleep(router.config.poll_interval * ANNOUNCEMENT_POLLS).await;
     Ok(backup)
 }
 
-/// Checks that the cluster can take the backup, and marks it as restoring. Returns its earlier state.
-async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Restore, OperationError> {
+/// Checks that the cluster can take the backup, and marks it as restoring. Returns `None` if the backup has already been restored.
+async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Option<Claim>, OperationError> {
     let charter = link.current_charter().await?;
     if charter.versions.application < backup.application_version {
         let (needed, found) = (backup.application_version, charter.versions.application);
@@ -61,8 +60,16 @@ async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Restore, 
         let (partition, has_data) = inspect(&link.router, &key).await?;
         next = if has_data { return Err(Rejection::NotEmpty.into()) } else { partition.range.end };
     }
-    link.amend(Amendment::BeginRestore(id)).await?;
-    Ok(charter.restore)
+    let round = if let Restore::InProgress(known) = charter.restore { known.round + 1 } else { 0 };
+    let claim = Claim { backup: id, round, nonce: link.router.environment.nonce() };
+    link.amend(Amendment::BeginRestore(claim)).await?;
+    Ok(Some(claim).filter(|_| charter.restore != Restore::Done(id)))
+}
+
+async fn expect_state(link: &ClusterLink, expected: Restore) -> Result<(), OperationError> {
+    let problem =
+        || Rejection::Invalid("another call has taken over the restore of this backup; wait for that call".to_owned());
+    if link.current_charter().await?.restore == expected { Ok(()) } else { Err(problem().into()) }
 }
 
 /// Repeats a step, which is harmless, after the errors that a changing cluster causes.
@@ -102,12 +109,16 @@ async fn align(link: &Arc<ClusterLink>, range: &KeyRange) -> Result<Descriptor, 
 
 async fn import<R: Read + Seek + Send + 'static>(
     link: &Arc<ClusterLink>,
+    claim: Claim,
     reader: &Blocking<Reader<R>>,
     range: &KeyRange,
     offset: u64,
 ) -> Result<(), BackupError> {
     let router = &*link.router;
     let Descriptor { group, generation, .. } = align(link, range).await?;
+    // A call that takes over after this check imports the range again before any client writes. That raises the generation, so this
+    // call cannot overwrite a client's write.
+    expect_state(link, Restore::InProgress(claim)).await?;
     let (attempt, mut number) = (router.environment.nonce(), 0);
     reader.run(router, move |reader| Ok(reader.seek(offset)?)).await?;
     while let Some(mut rest) = reader.run(router, Reader::read_chunk).await? {

@@ -45,12 +45,22 @@ pub(crate) struct Charter {
     pub(crate) differing: BTreeSet<(GroupId, ReplicaId)>,
 }
 
-/// Whether a backup is restored into the cluster. The value is the backup's id.
+/// Whether a backup is restored into the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Restore {
     Never,
-    InProgress(u64),
+    InProgress(Claim),
+    /// The value is the backup's id.
     Done(u64),
+}
+
+/// The call that is restoring a backup. A later call takes over, and only the last call can end the restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claim {
+    pub(crate) backup: u64,
+    /// The number of earlier claims. A repeated command therefore cannot renew a claim that was lost.
+    pub(crate) round: u32,
+    pub(crate) nonce: u64,
 }
 
 /// A change to the charter.
@@ -62,8 +72,8 @@ pub(crate) enum Amendment {
     Set(SettingsChange),
     /// All nodes have been restarted with new settings.
     Configure(SettingsChange),
-    BeginRestore(u64),
-    EndRestore(u64),
+    BeginRestore(Claim),
+    EndRestore(Claim),
     /// The result of a comparison: the replicas that have reported a checksum, each with whether it differs.
     Compared(GroupId, Vec<(ReplicaId, bool)>),
 }
@@ -146,13 +156,16 @@ impl Charter {
                 // If the values conflict with an earlier `Set`, the status shows that the nodes' settings differ.
                 let _ = self.change_settings(&change);
             }
-            Amendment::BeginRestore(backup) => match self.restore {
-                Restore::Never => self.restore = Restore::InProgress(backup),
-                Restore::InProgress(known) | Restore::Done(known) if known == backup => {}
-                _ => return Err(Rejection::NotEmpty),
+            Amendment::BeginRestore(claim) => match self.restore {
+                Restore::InProgress(Claim { backup, .. }) | Restore::Done(backup) if backup != claim.backup => {
+                    return Err(Rejection::NotEmpty);
+                }
+                Restore::InProgress(known) if known.round >= claim.round => {}
+                Restore::Done(_) => {}
+                Restore::Never | Restore::InProgress(_) => self.restore = Restore::InProgress(claim),
             },
-            Amendment::EndRestore(backup) if self.restore == Restore::InProgress(backup) => {
-                self.restore = Restore::Done(backup);
+            Amendment::EndRestore(claim) if self.restore == Restore::InProgress(claim) => {
+                self.restore = Restore::Done(claim.backup);
             }
             Amendment::EndRestore(_) => {}
             Amendment::Compared(group, replicas) => self.note_comparison(group, replicas, entries),

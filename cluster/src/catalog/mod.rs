@@ -9,7 +9,7 @@ mod nodes;
 
 pub(crate) use bootstrap::{Blueprint, Origin, alternate_zones, bootstrap, round_robin};
 pub use charter::ClusterId;
-pub(crate) use charter::{Amendment, CHARTER_FORMAT, Charter, FORMAT, Restore, Versions};
+pub(crate) use charter::{Amendment, CHARTER_FORMAT, Charter, Claim, FORMAT, Restore, Versions};
 pub use nodes::NodeState;
 pub(crate) use nodes::{NodeChange, NodeRecord};
 
