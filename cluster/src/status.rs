@@ -77,7 +77,9 @@ pub struct PartitionStatus {
 
 impl ClusterStatus {
     pub(crate) fn new(view: &View, head: &Head, charter: Option<&Charter>, settings: SharedSettings) -> ClusterStatus {
-        let has_data = |node: &NodeId| view.alive.contains(node) && !view.replicas_missing.contains_key(node);
+        let has_data = |node: &NodeId| {
+            view.alive.contains(node) && !view.replicas_missing.contains_key(node) && !view.notes.lagging.contains(node)
+        };
         let is_placed = |members: &Configuration, wanted: &[NodeId]| {
             let voters = members.voters().filter(|voter| wanted.contains(&voter.node)).count();
             voters == wanted.len()

@@ -107,6 +107,8 @@ pub(crate) struct Catalog {
     pub(crate) head: Head,
     pub(crate) entries: RangeMap<Entry>,
     pub(crate) charter: Option<Charter>,
+    /// A node that has read this version knows all partitions. It is not stored.
+    pub(crate) last_listed: u64,
     by_version: BTreeMap<u64, GroupId>,
 }
 
@@ -153,7 +155,14 @@ impl Entry {
 impl Catalog {
     pub(crate) fn new(position: LogPosition, head: Head, entries: Vec<Entry>) -> Catalog {
         let by_version = entries.iter().map(|entry| (entry.version, entry.descriptor.group)).collect();
-        Catalog { position, head, entries: RangeMap::restore(entries), charter: None, by_version }
+        Catalog {
+            position,
+            last_listed: head.version,
+            head,
+            entries: RangeMap::restore(entries),
+            charter: None,
+            by_version,
+        }
     }
 
     pub(crate) fn with_charter(self, charter: Option<Charter>) -> Catalog {
@@ -328,6 +337,9 @@ impl Catalog {
             return;
         }
         let Some(replaced) = self.entries.insert(Entry { version, ..entry }) else { return };
+        if replaced.iter().all(|old| old.descriptor.group != group) {
+            self.last_listed = version;
+        }
         for old in replaced {
             self.by_version.remove(&old.version);
             changed.insert(old.descriptor.group);

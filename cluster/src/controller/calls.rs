@@ -12,7 +12,7 @@ use futures_util::stream::{self, StreamExt};
 use raftyard_node::calls::Call;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,6 +87,8 @@ pub(crate) struct Notes {
     pub(super) promise: Versions,
     /// The nodes that are alive, unless they run version 0.1.3.
     pub(crate) nodes: BTreeMap<NodeId, NodeNotes>,
+    /// The nodes that may not have counted their missing replicas of the newest partitions.
+    pub(crate) lagging: BTreeSet<NodeId>,
     /// Why nodes that are not alive cannot take part.
     pub(crate) problems: BTreeMap<NodeId, String>,
 }
@@ -144,8 +146,8 @@ impl Controller {
                 call.reply(encode(&self.confirm(attempt, confirmation).await))
             }
             (Message::Poll { version, cores, replicas_missing }, Some(cluster)) => {
-                let contact = Contact { at: self.router.environment.now(), cores, replicas_missing, presence };
-                let (reply, notes) = cluster.serve_poll(call.sender(), version, contact).await;
+                let contact = Contact { at: self.router.environment.now(), version, cores, replicas_missing, presence };
+                let (reply, notes) = cluster.serve_poll(call.sender(), contact).await;
                 call.reply(encode_extended(&reply, notes));
             }
             (Message::Greeting(other), Some(cluster)) if cluster.has_greetings() => {

@@ -20,6 +20,8 @@ pub(super) type Contacts = BTreeMap<NodeId, Contact>;
 
 pub(super) struct Contact {
     pub(super) at: Duration,
+    /// The version of the catalog that the node had read.
+    pub(super) version: u64,
     pub(super) cores: u16,
     pub(super) replicas_missing: usize,
     /// `None` if the node runs version 0.1.3.
@@ -49,13 +51,8 @@ impl Contact {
 }
 
 impl ClusterLink {
-    pub(super) async fn serve_poll(
-        &self,
-        sender: NodeId,
-        version: u64,
-        contact: Contact,
-    ) -> (PollReply, Option<Notes>) {
-        let (router, now) = (&self.router, contact.at);
+    pub(super) async fn serve_poll(&self, sender: NodeId, contact: Contact) -> (PollReply, Option<Notes>) {
+        let (router, now, version) = (&self.router, contact.at, contact.version);
         // Nodes delete replicas because of this reply, so it must never be older than an earlier one.
         if let Err(error) = router.node.group(CATALOG).read_barrier(ReadMode::Index).await {
             let known = router
@@ -110,6 +107,11 @@ impl ClusterLink {
             charter: charter.as_ref().filter(|_| has_changed).cloned().map(Arc::new),
             promise: charter.as_ref().map_or(supported, |charter| charter.versions.highest(supported)),
             nodes: alive.iter().filter_map(describe).collect(),
+            lagging: contacts
+                .iter()
+                .filter(|(_, contact)| contact.version < catalog.last_listed)
+                .map(|(node, _)| *node)
+                .collect(),
             problems,
         }
     }
