@@ -39,6 +39,10 @@ struct Nodes;
 #[doc = include_str!("../docs/library/partitions.md")]
 struct Partitions;
 
+#[cfg(feature = "cluster")]
+#[doc = include_str!("../docs/runbooks/partitions.md")]
+struct OperatingPartitions;
+
 #[doc = include_str!("../docs/library/proposals.md")]
 struct Proposals;
 
