@@ -33,6 +33,7 @@ pub(crate) fn run() -> Result<(), Box<dyn Error>> {
     let start = |index: usize| start_node(root.path(), index, peers, clients[index]);
     let mut processes = (0..3).map(start).collect::<Result<Vec<_>, _>>()?;
     let mut client = Client::connect(clients[0])?;
+    client.call(&format!("create 1 {} 2 {} 3 {}", peers[0], peers[1], peers[2]))?;
     wait_until(&mut client, "The cluster has started", |_, _| true)?;
 
     println!("Writing {KEYS} keys through all nodes");
@@ -68,10 +69,10 @@ fn pair(key: usize, separator: char) -> String {
 }
 
 fn start_node(root: &Path, index: usize, peers: &[SocketAddr], clients: SocketAddr) -> io::Result<Process> {
-    let (id, initial) = (index + 1, peers[..3].iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(","));
+    let id = index + 1;
     let arguments = format!(
-        "node --id {id} --listen {} --clients {clients} --initial {initial} --split-bytes {SPLIT_BYTES}",
-        peers[index]
+        "node --id {id} --listen {} --clients {clients} --join {} --split-bytes {SPLIT_BYTES}",
+        peers[index], peers[0]
     );
     let log = root.join(format!("node-{id}.log"));
     let mut command = Command::new(std::env::current_exe()?);

@@ -27,7 +27,7 @@ enum Command {
 
 #[derive(Args)]
 struct NodeArguments {
-    /// The node's id. The initial nodes have the ids 1, 2, 3 and so on. Any other node joins after a member receives `add NODE ADDRESS`
+    /// The node's id. A new node waits until it is named by a request `create NODE ADDRESS ..`, or by `add NODE ADDRESS` to a member
     #[arg(long)]
     id: u64,
     /// The directory for the log and the database
@@ -39,10 +39,13 @@ struct NodeArguments {
     /// The address for clients
     #[arg(long)]
     clients: SocketAddr,
-    /// The addresses of the initial nodes, in the order of their ids, separated by commas
-    #[arg(long, value_delimiter = ',', required = true)]
+    /// The addresses of some members of the cluster, separated by commas
+    #[arg(long, value_delimiter = ',', required_unless_present = "initial", conflicts_with = "initial")]
+    join: Vec<SocketAddr>,
+    /// Instead of --join: the addresses of the nodes 1, 2, 3 and so on, which create the cluster without a request
+    #[arg(long, value_delimiter = ',')]
     initial: Vec<SocketAddr>,
-    /// Never bootstrap a new cluster, even with an empty directory. Set this on all nodes once the cluster has started
+    /// Never create a new cluster, even with an empty directory. With --initial, set this on all nodes once the cluster has started
     #[arg(long)]
     no_bootstrap: bool,
     /// The size at which a partition is split
@@ -62,14 +65,15 @@ fn main() -> ExitCode {
 }
 
 fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
-    let NodeArguments { id, dir, listen, clients, initial, no_bootstrap, split_bytes, exit_with_parent } = arguments;
+    let NodeArguments { id, dir, listen, clients, join, initial, no_bootstrap, split_bytes, exit_with_parent } = arguments;
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     if exit_with_parent {
         std::thread::spawn(|| {
             std::process::exit(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()).map_or(1, |_| 0))
         });
     }
-    let mut config = ClusterConfig::new((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::new(id, address)));
+    let mut config = ClusterConfig::join(join);
+    config.initial_nodes.extend((1..).map(NodeId).zip(initial).map(|(id, address)| NodeSpec::new(id, address)));
     (config.split_bytes, config.merge_bytes) = (split_bytes, split_bytes / 8);
     config.partitions.may_bootstrap = !no_bootstrap;
     config.policy_interval = Duration::from_millis(500);

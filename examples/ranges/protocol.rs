@@ -8,6 +8,7 @@
 //! | `scan [KEY] COUNT` | Up to `COUNT` pairs from `KEY` on, as `KEY=VALUE`, separated by tabs |
 //! | `split KEY` | The range of the new partition, which starts at the key |
 //! | `merge KEY` | The range of the key's partition, after it has absorbed its right neighbour |
+//! | `create NODE ADDRESS ..` | The identity of the new cluster, which has the listed nodes |
 //! | `add NODE ADDRESS`, `remove NODE` | Nothing |
 //! | `status` | `settled`, `moving` or `degraded`, the number of partitions, and `NODE:REPLICAS` for each node. If it is `degraded`, the nodes that are silent or lack data follow in parentheses |
 //!
@@ -22,7 +23,7 @@ use std::net::{SocketAddr, TcpStream};
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
 const USAGE: &str = "the requests are: put KEY VALUE, append KEY VALUE, delete KEY, get KEY, scan [KEY] COUNT, split KEY, merge KEY, \
-                     add NODE ADDRESS, remove NODE, status";
+                     create NODE ADDRESS .., add NODE ADDRESS, remove NODE, status";
 
 /// Serves one connection until the client closes it.
 pub fn serve(cluster: &Cluster, mut stream: &TcpStream) -> io::Result<()> {
@@ -62,7 +63,6 @@ fn execute(cluster: &Cluster, line: &str) -> Result<String, Box<dyn Error>> {
     if key.len() > KEY_BYTES_MAX {
         return Err(format!("a key can have at most {KEY_BYTES_MAX} bytes").into());
     }
-    let node = || key.parse().map(NodeId).map_err(|_| "a node's id must be a positive number");
     let count =
         |text: &str| text.parse::<u32>().map_err(|_| format!("the count must be a number from 0 to {}", u32::MAX));
     let write = |kind: u8| -> Result<String, Box<dyn Error>> {
@@ -96,14 +96,24 @@ fn execute(cluster: &Cluster, line: &str) -> Result<String, Box<dyn Error>> {
             let right = route(left.range().end.as_ref().ok_or("the key's partition has no right neighbour")?)?;
             Ok(cluster.merge(&left, &right).wait()?.range().to_string())
         }
-        ("add", false, false) => {
-            let address = value.parse().map_err(|_| "an address must look like 127.0.0.1:7000")?;
-            Ok(cluster.add_node(NodeSpec::new(node()?, address)).wait().map(|()| String::new())?)
+        ("create", false, false) => {
+            let words: Vec<&str> = rest.split_ascii_whitespace().collect();
+            let nodes = words.chunks(2).map(|pair| node_spec(pair[0], pair.get(1).unwrap_or(&"")));
+            Ok(cluster.create(nodes.collect::<Result<Vec<_>, _>>()?).wait()?.to_string())
         }
-        ("remove", false, true) => Ok(cluster.remove_node(node()?).wait().map(|()| String::new())?),
+        ("add", false, false) => Ok(cluster.add_node(node_spec(key, value)?).wait().map(|()| String::new())?),
+        ("remove", false, true) => Ok(cluster.remove_node(node_id(key)?).wait().map(|()| String::new())?),
         ("status", true, true) => status(cluster),
         _ => Err(USAGE.into()),
     }
+}
+
+fn node_id(text: &str) -> Result<NodeId, &'static str> {
+    text.parse().map(NodeId).map_err(|_| "a node's id must be a positive number")
+}
+
+fn node_spec(id: &str, address: &str) -> Result<NodeSpec, &'static str> {
+    Ok(NodeSpec::new(node_id(id)?, address.parse().map_err(|_| "an address must look like 127.0.0.1:7000")?))
 }
 
 /// Returns `KEY=VALUE` for up to `count` pairs in order, separated by tabs. Each partition is read at a separate moment.
