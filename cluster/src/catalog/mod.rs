@@ -249,9 +249,11 @@ impl Catalog {
     fn can_trace(&self, descriptor: &Descriptor, members: &Members) -> bool {
         let is_allocated = |group: &GroupId| (CATALOG.0 + 1..self.head.next_group).contains(&group.0);
         let known = self.entries.get(descriptor.group);
+        // A program may add a learner on any node. The controller can remove it only if the catalog accepts the report.
+        let mut voters = members.configuration.voters();
         descriptor.next.iter().chain([&descriptor.group]).all(is_allocated)
             && known.is_none_or(|known| known.descriptor.range.start == descriptor.range.start)
-            && members.nodes().iter().all(|node| self.head.knows(*node))
+            && voters.all(|voter| self.head.knows(voter.node))
     }
 
     fn report(&mut self, Report { descriptor, members, usage }: Report, changed: &mut BTreeSet<GroupId>) {
