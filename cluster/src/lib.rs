@@ -74,8 +74,9 @@ pub use store::{PartitionSink, PartitionStore, RecordChange, Request, Size, Writ
 /// The parts that the simulator needs to run a cluster without threads. They are not part of the supported API.
 #[doc(hidden)]
 pub mod simulation {
+    pub use crate::backup::simulation::{pack_backup, unpack_backup};
     pub use crate::environment::{BoxFuture, Environment};
-    pub use crate::local::{StoredPartition, stored_catalog_members, stored_partitions};
+    pub use crate::local::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
     pub use crate::startup::{NodeSetup, PreparedCluster};
 }
 

@@ -65,7 +65,8 @@ fn main() -> ExitCode {
 }
 
 fn run_node(arguments: NodeArguments) -> Result<(), Box<dyn Error>> {
-    let NodeArguments { id, dir, listen, clients, join, initial, no_bootstrap, split_bytes, exit_with_parent } = arguments;
+    let NodeArguments { id, dir, listen, clients, join, initial, no_bootstrap, split_bytes, exit_with_parent } =
+        arguments;
     tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     if exit_with_parent {
         std::thread::spawn(|| {

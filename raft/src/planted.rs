@@ -162,6 +162,4 @@ pub enum Bug {
     UpgradeSkipsDownNode = 207,
     ForeignStoreAccepted = 208,
     BootstrapWithoutAsking = 209,
-    ClientReusedInDoubt = 210,
-    BackupTrustsRoute = 211,
 }

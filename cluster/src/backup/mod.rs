@@ -5,6 +5,7 @@
 
 mod file;
 mod restore;
+pub(crate) mod simulation;
 
 pub(crate) use restore::restore;
 
@@ -20,7 +21,6 @@ use bytes::Bytes;
 use file::{Header, Reader, Writer};
 use raftyard_node::files::{private_file, sync_parent};
 use raftyard_node::{NodeId, ReadMode};
-use raftyard_raft::planted::{Bug, planted};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -147,8 +147,6 @@ pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'stati
                 }
                 other => return Err(unexpected(&other).into()),
             };
-        let routed = router.local.routes().descriptor_of(&start).map(|descriptor| descriptor.range.end.clone());
-        let range = KeyRange { end: routed.filter(|_| planted(Bug::BackupTrustsRoute)).unwrap_or(range.end), ..range };
         match copy(link, &writer, (node, export), range.clone()).await? {
             Ok(()) => (next, attempts) = (range.end, 0),
             Err(_) if attempts + 1 < ATTEMPTS_MAX => attempts += 1,

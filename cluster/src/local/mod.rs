@@ -18,7 +18,7 @@ mod transaction;
 
 pub(crate) use activity::Activities;
 pub(crate) use records::{Loaded, load as load_records};
-pub use records::{StoredPartition, stored_catalog_members, stored_partitions};
+pub use records::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
 pub(crate) use standing::Standing;
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;

@@ -127,6 +127,13 @@ pub fn stored_catalog_members(records: &[(Bytes, Bytes)]) -> io::Result<Option<A
     Ok(head.transpose()?.map(|head| head.members.configuration))
 }
 
+/// Returns whether a node's replica of the catalog has an identity.
+#[must_use]
+pub fn has_stored_identity(records: &[(Bytes, Bytes)]) -> bool {
+    let charter_key = encode(&Key::Charter);
+    records.iter().any(|(key, _)| *key == charter_key)
+}
+
 /// Decodes the partitions in a node's records.
 pub fn stored_partitions(records: Vec<(Bytes, Bytes)>) -> io::Result<Vec<StoredPartition>> {
     let describe = |Hosted { record, position, .. }: &Hosted| StoredPartition {

@@ -7,7 +7,6 @@ use crate::partition::{Command, Reply, SessionId, Ticket};
 use crate::settings::SharedSettings;
 use bytes::Bytes;
 use raftyard_node::NodeId;
-use raftyard_raft::planted::{Bug, planted};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -48,7 +47,7 @@ impl Router {
                 result => break result.and_then(response),
             }
         };
-        client.is_reusable |= !attempts.may_be_applied || planted(Bug::ClientReusedInDoubt);
+        client.is_reusable |= !attempts.may_be_applied;
         result
     }
 

@@ -185,7 +185,10 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
     use raftyard_raft::planted::{Bug, plant};
     /// The bugs in stores and partitions.
-    const OF_PARTITIONS: std::ops::RangeInclusive<u32> = Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32;
+    const OF_PARTITIONS: [std::ops::RangeInclusive<u32>; 2] = [
+        Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32,
+        Bug::UpgradeSkipsDownNode as u32..=Bug::BootstrapWithoutAsking as u32,
+    ];
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;
     let mut missed = 0;
@@ -203,7 +206,11 @@ fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
         plant(Some(entry.bug));
         let end =
             if test.is_some() { seeds.end.min(seeds.start.saturating_add(SEEDS_WITH_TEST_MAX)) } else { seeds.end };
-        let kind = Kind { drills: false, compare: false, partitions: OF_PARTITIONS.contains(&number) };
+        let kind = Kind {
+            drills: false,
+            compare: false,
+            partitions: OF_PARTITIONS.iter().any(|range| range.contains(&number)),
+        };
         let campaign = campaign(kind, seeds.start..end, None, cpus(), false, &ProgressBar::hidden());
         if let Some(violation) = campaign.found.first() {
             let what: String = violation.description.lines().next().unwrap_or_default().chars().take(120).collect();

@@ -315,6 +315,12 @@ registry! {
     FullLeaderStays: simulator,
     /// A repeated write that hangs is reported as a full disk with no pending write.
     HangReportedAsFull: simulator,
+    /// A cluster starts to use the new format although a node that is down has the previous release.
+    UpgradeSkipsDownNode: simulator,
+    /// A node with the store of another cluster reports its partitions to the catalog.
+    ForeignStoreAccepted: simulator,
+    /// An initial node bootstraps without asking the others whether a cluster exists.
+    BootstrapWithoutAsking: simulator,
 }
 
 #[cfg(test)]

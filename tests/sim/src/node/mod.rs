@@ -111,6 +111,8 @@ pub(crate) struct SimNode {
     pub(crate) snapshot_bytes_sent: u64,
     /// The cluster's store, between opening the cores and starting the controller.
     pub(crate) prepared: Option<PreparedCluster>,
+    /// The settings and the release of a node that runs a `Cluster`.
+    pub(crate) installation: Option<crate::partitions::Installation>,
     clock: Clock,
     discoverable: Option<Arc<AtomicU64>>,
 }
@@ -154,6 +156,7 @@ impl SimNode {
             old: shape.old_nodes.contains(&(id.0 as usize - 1)),
             snapshot_bytes_sent: 0,
             prepared: None,
+            installation: None,
             clock: Clock {
                 origin: Instant(0),
                 at_origin: 1 + rng.below(10_000_000_000),

@@ -139,7 +139,7 @@ impl SimNode {
         self.crash_after = None;
         self.seen_by.clear();
         self.incarnation_unrecorded = self.full && shape.copies_on_write;
-        self.prepared = self.prepare_cluster(shape);
+        self.prepared = self.prepare_cluster();
         let mut disk = std::mem::take(&mut self.disk);
         let operations_max = crash_at.unwrap_or(u64::MAX);
         let mut crashing = CrashingDisk { disk: &mut disk, left: operations_max };
@@ -275,6 +275,7 @@ impl World {
         {
             self.upgrade(node);
         }
+        self.choose_release(node);
         let crash_at = self.choose_crash_point(node);
         let started = self.nodes[node].start(&self.shape, self.now, crash_at, &mut self.rng);
         match started {

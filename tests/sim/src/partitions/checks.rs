@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftyard_cluster::simulation::{StoredPartition, stored_catalog_members, stored_partitions};
 use raftyard_cluster::{Descriptor, KeyRange, PartitionStore};
 use raftyard_raft::{GroupId, LogIndex, NodeId, Raft, ReplicaId, Role, Term};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const CATALOG: GroupId = GroupId(1);
 
@@ -29,6 +29,8 @@ pub(super) struct Ownership {
     /// The replica that last ran over a node's data of a partition. The data does not name that replica if it is from a snapshot
     /// that is older than the replica's membership.
     last_replicas: BTreeMap<(usize, GroupId), ReplicaId>,
+    /// The partitions that each node has ever stored.
+    ever_hosted: BTreeSet<(usize, GroupId)>,
 }
 
 impl Ownership {
@@ -124,6 +126,7 @@ impl World {
         self.record_hosted(node, hosted);
         self.partitions.ownership.check_owners()?;
         self.partitions.ownership.check_no_gaps()?;
+        self.check_releases(node)?;
         self.maybe_rehearse_recovery(node)
     }
 
@@ -164,7 +167,16 @@ impl World {
     fn record_hosted(&mut self, node: usize, hosted: BTreeMap<GroupId, StoredPartition>) {
         let running = hosted.keys().filter_map(|group| self.nodes[node].core.as_ref()?.replica(*group));
         self.partitions.ownership.last_replicas.extend(running.map(|raft| ((node, raft.group()), raft.replica())));
+        self.partitions.ownership.ever_hosted.extend(hosted.keys().map(|group| (node, *group)));
         self.partitions.ownership.hosted.insert(node, hosted);
+    }
+
+    /// Checks a replica of a settled status. The node may have lost or removed it since the catalog's leader replied.
+    pub(super) fn check_has_had(&self, node: NodeId, group: GroupId) -> Result<(), String> {
+        let has_had = self.partitions.ownership.ever_hosted.contains(&(node.0 as usize - 1, group));
+        has_had
+            .then_some(())
+            .ok_or_else(|| format!("the status is settled, but node {node} has never had partition {group}"))
     }
 
     fn record_changes(&mut self, node: usize, hosted: &BTreeMap<GroupId, StoredPartition>, unchecked: Unchecked) {
@@ -279,9 +291,16 @@ impl World {
             raft.configuration().voters().count() >= 3
                 && raft.configuration().voters().all(|voter| replica(voter).is_some_and(has_data))
         };
-        let mut replicas = self.nodes.iter().flat_map(|node| &node.core).flat_map(|cores| cores.replicas());
+        let own = self.nodes.iter().filter(|node| !node.is_foreign());
+        let mut replicas = own.flat_map(|node| &node.core).flat_map(|cores| cores.replicas());
         let is_created = |group: &GroupId| self.replicas(*group).next().is_some();
         let newest = &self.partitions.ownership.newest;
-        replicas.all(is_redundant) && newest.iter().all(|(group, partition)| partition.is_frozen || is_created(group))
+        // Every initial node must have its initial replicas first, and a requested replacement may be about to remove a voter.
+        let has_bootstrapped =
+            (0..3).all(|node| self.partitions.ownership.ever_hosted.iter().any(|(host, _)| *host == node));
+        has_bootstrapped
+            && self.partitions.shared.borrow().story != super::Story::Replacements
+            && replicas.all(is_redundant)
+            && newest.iter().all(|(group, partition)| partition.is_frozen || is_created(group))
     }
 }

@@ -29,6 +29,7 @@ pub(super) struct Clock(Mutex<Timers>);
 
 struct Timers {
     now: Duration,
+    skew: Duration,
     rng: Rng,
     /// Dropping a sender ends its sleep.
     sleeping: BTreeMap<Duration, Vec<oneshot::Sender<()>>>,
@@ -42,7 +43,13 @@ impl Wake for Flag {
 
 impl Executor {
     pub(super) fn new(now: Instant, seed: u64) -> Executor {
-        let timers = Timers { now: Duration::from_nanos(now.0), rng: Rng::new(seed), sleeping: BTreeMap::new() };
+        let mut rng = Rng::new(seed);
+        let timers = Timers {
+            now: Duration::from_nanos(now.0),
+            skew: rng.micros(0, 3_600_000_000),
+            rng,
+            sleeping: BTreeMap::new(),
+        };
         Executor { clock: Arc::new(Clock(Mutex::new(timers))), tasks: Vec::new() }
     }
 
@@ -88,9 +95,10 @@ impl Environment for Clock {
         self.timers().now
     }
 
-    /// The nodes' clocks differ by seconds, and go back after a power failure.
+    /// The time of day differs by up to an hour between the nodes, and between two processes of one node.
     fn timestamp(&self) -> u64 {
-        self.now().as_micros() as u64
+        let timers = self.timers();
+        (timers.now + timers.skew).as_micros() as u64
     }
 
     fn nonce(&self) -> u64 {

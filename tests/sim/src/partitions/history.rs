@@ -19,8 +19,9 @@ pub(super) struct History {
 }
 
 /// A request in flight.
+#[derive(Clone, Debug)]
 pub(super) struct Started {
-    key: u8,
+    pub(super) key: u8,
     /// The length of the longest value that had been seen.
     floor: usize,
     pub(super) write: Option<Bytes>,

@@ -11,7 +11,10 @@ impl World {
     pub(super) fn add_unwanted_learner(&mut self, group: GroupId) {
         let Some((leader, raft)) = self.leader(group) else { return };
         let (configuration, processes) = (raft.configuration(), &self.partitions.processes);
-        let running = |node: usize| Some(processes.get(node)?.as_ref()?.cluster.node());
+        // A node with a foreign store has groups with the same ids, which belong to another cluster.
+        let running = |node: usize| {
+            Some(processes.get(node)?.as_ref()?.cluster.node()).filter(|_| !self.nodes[node].is_foreign())
+        };
         let is_outside = |node: &usize| configuration.member_on(self.nodes[*node].id).is_none();
         let outsider = (0..self.nodes.len()).filter(is_outside).find_map(|node| Some((node, running(node)?)));
         let (Some(leading), Some((outsider, joining))) = (running(leader), outsider) else { return };

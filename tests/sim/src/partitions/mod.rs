@@ -1,17 +1,20 @@
 //! Schedules in which every node runs a `Cluster`: its controller, its catalog and its partitions are the production code.
 //!
 //! The storm is the ordinary one. Meanwhile clients append to keys, and operators split and merge partitions, and add, drain and
-//! remove nodes.
+//! remove nodes. Each schedule also has a [story](life::Story).
 
 mod checks;
 mod executor;
 mod history;
 mod learners;
+mod life;
 mod recovery;
 mod settling;
 mod store;
+mod upkeep;
 mod workload;
 
+pub(crate) use life::Installation;
 pub(crate) use store::StoreDisk;
 
 use crate::callers::Callers;
@@ -21,7 +24,7 @@ use crate::shape::Shape;
 use crate::world::{Event, FEATURES_STREAM, World};
 use checks::Ownership;
 use executor::Executor;
-use raftyard_cluster::simulation::PreparedCluster;
+use life::Story;
 use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
 use raftyard_node::Node;
 use raftyard_raft::{Instant, NodeId};
@@ -71,6 +74,21 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "recovery rehearsed",
     "recovery used part of a copy",
     "recovery found no copy",
+    "cluster created",
+    "spare nodes listed themselves",
+    "initial node misconfigured",
+    "node with a foreign store",
+    "releases mixed",
+    "cluster upgraded during a storm",
+    "cluster backed up",
+    "cluster restored",
+    "restore interrupted",
+    "partition verified",
+    "replica replaced on request",
+    "setting changed",
+    "replica count changed",
+    "request id repeated",
+    "settled during a storm",
 ];
 
 /// The state that a world has if its nodes run a `Cluster`.
@@ -111,15 +129,6 @@ fn random_config(rng: &mut Rng, leases: bool) -> ClusterConfig {
     config
 }
 
-impl SimNode {
-    /// Reads the store, before the cores open.
-    pub(crate) fn prepare_cluster(&self, shape: &Shape) -> Option<PreparedCluster> {
-        let (config, store) = (shape.cluster.clone()?, self.machines.lock().store.clone());
-        let prepared = PreparedCluster::new(self.id, self.options.entry_bytes_max.min(4 << 10), config, store);
-        Some(prepared.expect("the store is intact"))
-    }
-}
-
 impl World {
     pub(crate) fn with_partitions(seed: u64, tracing: bool) -> Result<World, String> {
         let mut rng = Rng::stream(seed, PARTITIONS_STREAM);
@@ -142,7 +151,8 @@ impl World {
         shape.choose_log_limits(&mut features);
         let mut world = World::stopped(shape, rng, tracing);
         world.callers = Callers::choose_faults(features);
-        world.prepare_recoveries(seed);
+        let story = world.prepare_life(seed);
+        world.prepare_recoveries(seed, matches!(story, Story::Plain | Story::MixedReleases | Story::Replacements));
         world.start_nodes()
     }
 
@@ -153,6 +163,7 @@ impl World {
         self.run(Instant(0).after(STORM))?;
         self.partitions.shared.borrow_mut().is_over = true;
         self.end_storm()?;
+        self.correct_installations();
         self.may_lose_snapshot = false;
         self.check_cluster_recovers()
     }
@@ -160,6 +171,7 @@ impl World {
     /// Starts the controller and the clients of a node whose cores have just opened.
     pub(crate) fn start_cluster(&mut self, node: usize) -> Result<(), String> {
         let Some(prepared) = self.nodes[node].prepared.take() else { return Ok(()) };
+        self.nodes[node].machines.lock().store.note_started();
         self.check_started(node)?;
         let SimNode { id, core, incarnation, .. } = &self.nodes[node];
         let mailboxes = core.as_ref().expect("the node is running").mailboxes();
@@ -167,7 +179,9 @@ impl World {
         let (cluster, controller) = prepared.start(Node::from_mailboxes(*id, mailboxes), executor.environment());
         let cluster = Rc::new(cluster);
         executor.spawn(controller);
-        workload::spawn(&mut executor, &cluster, &self.partitions.shared, self.nodes.len(), &mut self.rng);
+        if !self.nodes[node].is_foreign() {
+            workload::spawn(&mut executor, &cluster, &self.partitions.shared, self.nodes.len(), &mut self.rng);
+        }
         self.partitions.processes.resize_with(self.nodes.len(), || None);
         self.partitions.processes[node] = Some(Process { incarnation: *incarnation, cluster, executor });
         Ok(())
@@ -203,6 +217,7 @@ impl World {
         }
         shared.learners_due.drain(..).for_each(|group| self.add_unwanted_learner(group));
         shared.descriptors.drain(..).try_for_each(|descriptor| self.partitions.ownership.expect(&descriptor))?;
+        shared.settled.drain(..).try_for_each(|(node, group)| self.check_has_had(node, group))?;
         shared.violation.take().map_or(Ok(()), Err)
     }
 

@@ -3,11 +3,11 @@
 //! During every storm, the simulator rehearses recoveries on copies of the stores, which it takes at different times and so in the
 //! middle of splits, merges and moves. Some schedules also start from a recovery, so that a recovered cluster meets all faults.
 
-use super::{KEYS, node_spec};
+use super::{KEYS, StoreDisk, node_spec};
 use crate::world::World;
 use bytes::Bytes;
 use raftyard_cluster::recovery::{Condition, RecoveryError, RecoveryPlan, Survivor};
-use raftyard_cluster::simulation::{PreparedCluster, stored_partitions};
+use raftyard_cluster::simulation::{NodeSetup, PreparedCluster, stored_partitions};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{ClusterConfig, KeyRange, PartitionStore, Request};
 use raftyard_raft::NodeId;
@@ -17,11 +17,11 @@ use std::collections::BTreeMap;
 /// Recoveries have their own random stream, so that a rehearsal does not change the schedule.
 const RECOVERIES_STREAM: u64 = 5;
 /// The nodes of the other cluster in a recovery have ids above this number.
-const OTHER_IDS: u64 = 100;
+pub(super) const OTHER_IDS: u64 = 100;
 /// On average, one in this many checks of a store also copies that store and rehearses a recovery.
 const CHECKS_PER_REHEARSAL: u64 = 100;
 /// The value of every key in an old cluster. No client writes it.
-const OLD_VALUE: Bytes = Bytes::from_static(&[0xff, 0xff]);
+pub(super) const OLD_VALUE: Bytes = Bytes::from_static(&[0xff, 0xff]);
 
 pub(super) struct Rehearsals {
     rng: Rng,
@@ -37,9 +37,9 @@ impl Default for Rehearsals {
 
 impl World {
     /// Seeds the rehearsals. In some schedules, also gives the initial nodes the recovered stores of an old cluster.
-    pub(super) fn prepare_recoveries(&mut self, seed: u64) {
+    pub(super) fn prepare_recoveries(&mut self, seed: u64, may_start_from_one: bool) {
         let mut rng = Rng::stream(seed, RECOVERIES_STREAM);
-        if rng.chance(10) {
+        if rng.chance(15) && may_start_from_one {
             self.start_from_recovery(&mut rng);
         }
         self.partitions.rehearsals.rng = rng;
@@ -53,7 +53,7 @@ impl World {
         old.replicas = 1 + rng.index(3);
         let stores: Vec<_> = self.nodes[..3].iter().map(|node| node.machines.lock().store.clone()).collect();
         for (spec, store) in old.initial_nodes.iter().zip(&stores) {
-            drop(PreparedCluster::new(spec.id, 4 << 10, old.clone(), store.clone()).expect("the settings are valid"));
+            bootstrap_store(spec.id, &old, store);
             for (key, range) in owned_keys(store) {
                 let mut batch = store.begin().expect("the store is in memory");
                 let written = batch.apply(Request::new(&vec![key].into(), &OLD_VALUE, &range));
@@ -69,7 +69,8 @@ impl World {
     /// Called after a write to a node's store. Recovers copies of some stores, and checks that no key loses its newest value.
     pub(super) fn maybe_rehearse_recovery(&mut self, node: usize) -> Result<(), String> {
         let Rehearsals { rng, backups } = &mut self.partitions.rehearsals;
-        if rng.below(CHECKS_PER_REHEARSAL) > 0 {
+        // A restore does not only append to the keys.
+        if rng.below(CHECKS_PER_REHEARSAL) > 0 || self.partitions.shared.borrow().story == super::Story::Restored {
             return Ok(());
         }
         let mut stores = Vec::new();
@@ -129,8 +130,15 @@ impl World {
     }
 }
 
+/// Stores a node's part of a new cluster, as the previous release did without asking the other nodes.
+pub(super) fn bootstrap_store(id: NodeId, config: &ClusterConfig, store: &StoreDisk) {
+    let setup =
+        NodeSetup { id, entry_bytes_max: 4 << 10, label: store.label(), resolver: None, is_previous_release: true };
+    drop(PreparedCluster::new(setup, config.clone(), store.clone()).expect("the settings are valid"));
+}
+
 /// Recovers the stores, which are in the order of `initial_nodes`.
-fn recover(config: &ClusterConfig, stores: &[impl PartitionStore]) -> Result<RecoveryPlan, RecoveryError> {
+pub(super) fn recover(config: &ClusterConfig, stores: &[impl PartitionStore]) -> Result<RecoveryPlan, RecoveryError> {
     let survivors = || config.initial_nodes.iter().map(|node| node.id).zip(stores);
     let inspected = survivors().map(|(id, store)| Survivor::inspect(id, store)).collect::<Result<Vec<_>, _>>()?;
     let plan = RecoveryPlan::new(config, inspected)?;

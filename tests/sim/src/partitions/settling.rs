@@ -1,6 +1,7 @@
 //! Checks that a cluster settles after the storm, and that it has then kept every write and no leftovers.
 
 use super::checks::CATALOG;
+use super::life::Story;
 use super::workload::Task;
 use super::{KEYS, node_spec};
 use crate::world::World;
@@ -65,8 +66,17 @@ impl World {
         if Some(self.nodes[node].id) == lost || Some(self.nodes[node].id) == self.partitions.shared.borrow().leaving {
             return Ok(None);
         }
-        let repair = async move |Task { cluster, .. }| {
+        let repair = async move |mut task: Task| {
+            let cluster = Rc::clone(&task.cluster);
+            if task.shared.borrow().story == Story::Created {
+                task.set_up().await;
+            }
             let status = cluster.status().await.ok()?;
+            if status.replicas != 3 {
+                let _ = cluster.set_replicas(3).await;
+            } else if status.identity.is_some() && task.shared.borrow().backup.is_some() {
+                task.set_up().await;
+            }
             let state = |id| status.nodes.iter().find(|node| node.spec.id == id).map(|node| node.state);
             for spare in spares.map(NodeId).filter(|spare| state(*spare).is_none() && Some(*spare) != lost) {
                 // This is rejected if the node was removed.
@@ -85,7 +95,8 @@ impl World {
 
     /// Checks that the nodes have exactly the replicas and the data that the catalog lists, and that all replicas have caught up.
     fn check_settled(&self, status: &ClusterStatus) -> Result<(), String> {
-        if !status.is_settled || status.partitions.iter().any(|partition| partition.wanted.len() != 3) {
+        let is_set_up = status.identity.is_some() && self.partitions.shared.borrow().backup.is_none();
+        if !status.is_settled || !is_set_up || status.partitions.iter().any(|partition| partition.wanted.len() != 3) {
             return Err(format!("the catalog is not settled: {status:?}"));
         }
         // The clients have stopped. A leader reports only changes above a sixteenth of `split_load`.

@@ -4,6 +4,8 @@ use crate::machine::INJECTED_PANIC;
 use bytes::Bytes;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
+use raftyard_node::label::{Label, Provenance};
+use raftyard_node::machine::Checksum;
 use raftyard_runtime::group::SnapshotSource;
 use raftyard_testkit::Rng;
 use std::io;
@@ -17,6 +19,8 @@ pub(crate) struct StoreDisk(Arc<Mutex<Versions>>);
 
 #[derive(Debug, Default)]
 struct Versions {
+    /// The label of the log directory, which is copied and lost together with the store.
+    label: Arc<Mutex<Provenance>>,
     current: MemoryStore,
     synced: MemoryStore,
     flushed: Option<MemoryStore>,
@@ -76,10 +80,19 @@ impl StoreDisk {
         self.lock().current.clone()
     }
 
+    pub(super) fn label(&self) -> Label {
+        Label::Memory(Arc::clone(&self.lock().label))
+    }
+
+    pub(super) fn note_started(&self) {
+        self.lock().label.lock().expect("no thread panics while it holds the lock").is_used = true;
+    }
+
     /// A copy of the disk, as a power failure may leave it.
     pub(crate) fn copy(&self) -> StoreDisk {
-        let synced = &self.lock().synced;
+        let Versions { synced, label, .. } = &*self.lock();
         StoreDisk(Arc::new(Mutex::new(Versions {
+            label: Arc::new(Mutex::new(*label.lock().expect("no thread panics while it holds the lock"))),
             current: synced.copy(),
             synced: synced.copy(),
             ..Versions::default()
@@ -172,6 +185,11 @@ impl PartitionStore for StoreDisk {
     fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
         self.fail_if_due(Call::Restore)?;
         Ok(Box::new(Sink { disk: self.clone(), sink: self.current().restore(range)? }))
+    }
+
+    fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
+        self.fail_if_due(Call::Read)?;
+        self.current().checksum(range)
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {

@@ -1,7 +1,8 @@
 //! The clients and the operator of each node. They use only the public API, and die with their process.
 
 use super::executor::{Clock, Executor};
-use super::history::History;
+use super::history::{History, Started};
+use super::life::Story;
 use super::{KEYS, node_spec};
 use raftyard_cluster::simulation::Environment;
 use raftyard_cluster::{Cluster, Descriptor, OperationError, RequestError};
@@ -9,7 +10,7 @@ use raftyard_node::status::{GroupStatus, RoleName};
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_testkit::Rng;
 use std::cell::RefCell;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,17 @@ pub(super) struct Shared {
     pub(super) descriptors: Vec<Descriptor>,
     /// The partitions that are being split or merged, and should get a learner now.
     pub(super) learners_due: Vec<GroupId>,
+    pub(super) story: Story,
+    /// Whether request ids are remembered for the whole schedule.
+    pub(super) keeps_ids: bool,
+    /// A write with a request id, which the next client of any node repeats.
+    to_repeat: Option<Started>,
+    /// The backup to restore, until a restore has succeeded. The clients wait for that.
+    pub(super) backup: Option<Vec<u8>>,
+    /// It is alive while the latest restore runs.
+    pub(super) restores: Weak<()>,
+    /// The replicas of a settled status.
+    pub(super) settled: Vec<(NodeId, GroupId)>,
     pub(super) violation: Option<String>,
 }
 
@@ -55,13 +67,35 @@ pub(super) fn spawn(
     };
     (0..CLIENTS_PER_NODE).for_each(|_| executor.spawn(task().run_client()));
     executor.spawn(task().run_operator(nodes as u64));
+    executor.spawn(task().run_upkeep());
 }
 
 impl Task {
     async fn run_client(mut self) {
         while self.pause(1_000, 80_000).await {
             let (key, is_write) = (self.any_key(), self.rng.chance(60));
-            self.request(key, is_write).await;
+            let (keeps_ids, may_start) = (self.shared.borrow().keeps_ids, self.shared.borrow().backup.is_none());
+            if may_start && keeps_ids && is_write && self.rng.chance(20) {
+                self.write_with_id(key).await;
+            } else if may_start {
+                self.request(key, is_write).await;
+            }
+        }
+    }
+
+    /// Starts a write with a request id, or repeats that of another client, which may still be in flight.
+    async fn write_with_id(&mut self, key: u8) {
+        let repeated = self.shared.borrow_mut().to_repeat.take();
+        let started = repeated.clone().unwrap_or_else(|| self.shared.borrow_mut().history.start(key, true));
+        self.shared.borrow_mut().to_repeat = repeated.is_none().then(|| started.clone());
+        let write = started.write.clone().expect("the request is a write");
+        if let Ok(value) = self.cluster.propose_with_id(write.clone(), vec![started.key], write).await {
+            self.record(
+                if repeated.is_some() { "request id repeated" } else { "partition written" },
+                format!("{started:?}"),
+            );
+            let result = self.shared.borrow_mut().history.finish(started, &value);
+            self.check(result);
         }
     }
 
@@ -153,17 +187,17 @@ impl Task {
             .map_err(|error| RequestError::Failed(error.to_string()).into())
     }
 
-    fn any_key(&mut self) -> u8 {
+    pub(super) fn any_key(&mut self) -> u8 {
         1 + self.rng.below(KEYS.into()) as u8
     }
 
     /// Returns whether the storm continues.
-    async fn pause(&mut self, min_micros: u64, max_micros: u64) -> bool {
+    pub(super) async fn pause(&mut self, min_micros: u64, max_micros: u64) -> bool {
         self.clock.sleep(self.rng.micros(min_micros, max_micros)).await;
         !self.shared.borrow().is_over
     }
 
-    fn record(&self, class: &'static str, line: String) {
+    pub(super) fn record(&self, class: &'static str, line: String) {
         self.shared.borrow_mut().events.push((class, format!("node {}: {line}", self.cluster.node().id())));
     }
 }

@@ -212,9 +212,9 @@ impl World {
         self.nodes.iter().flat_map(|node| &node.core).flat_map(|cores| cores.replicas()).map(Raft::group).collect()
     }
 
-    /// The replicas of a group that are up, with their nodes.
+    /// The replicas of a group that are up, with their nodes. A group with the same id in another cluster's store does not count.
     pub(crate) fn replicas(&self, group: GroupId) -> impl Iterator<Item = (usize, &Raft)> {
-        let nodes = self.nodes.iter().enumerate();
+        let nodes = self.nodes.iter().enumerate().filter(|(_, node)| !node.is_foreign());
         nodes.filter_map(move |(position, node)| Some((position, node.core.as_ref()?.replica(group)?)))
     }
 

@@ -200,7 +200,11 @@ impl World {
                 // The node that dialled may have crashed since, and then it cannot be looked up.
                 let gone = self.shape.discoverable.is_some() && reason.to_string().contains("is not among the peers");
                 let is_retired = self.shape.cluster.is_some() && reason.to_string().contains("retired");
-                if !gone && !is_retired && !self.nodes.iter().any(|node| node.lost || node.corrupted) {
+                if !gone
+                    && !is_retired
+                    && !self.expects_rejections()
+                    && !self.nodes.iter().any(|node| node.lost || node.corrupted)
+                {
                     return Err(format!("node {} rejects a peer, or is rejected, without cause: {reason}", node + 1));
                 }
                 self.coverage.record("empty disk rejected");

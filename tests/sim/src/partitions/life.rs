@@ -1,0 +1,212 @@
+//! How a cluster starts, and the mistakes of its operator: foreign stores, wrong lists of nodes, differing settings and mixed releases.
+
+use super::recovery::{OLD_VALUE, OTHER_IDS, bootstrap_store, recover};
+use super::{KEYS, node_spec};
+use crate::node::SimNode;
+use crate::world::World;
+use raftyard_cluster::simulation::{NodeSetup, PreparedCluster, has_stored_identity, pack_backup};
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{ClusterConfig, KeyRange, OpenError, PartitionStore, Request};
+use raftyard_raft::NodeId;
+use raftyard_testkit::Rng;
+use std::time::Duration;
+
+/// These choices have their own random stream.
+const LIFE_STREAM: u64 = 6;
+/// The number of initial nodes.
+const INITIAL: usize = 3;
+
+/// What is special about a schedule.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Story {
+    #[default]
+    Plain,
+    /// The nodes only join, and the operators of all initial nodes call `create`.
+    Created,
+    /// The nodes start with the previous release, and are upgraded and downgraded when they restart.
+    MixedReleases,
+    /// The spare nodes list themselves among the initial nodes.
+    SparesListThemselves,
+    /// One initial node has another `sessions_max` until the storm is over.
+    OddSetting,
+    /// The operators restore a backup, and the clients start afterwards.
+    Restored,
+    /// The operators replace healthy replicas, so no disk may be lost.
+    Replacements,
+}
+
+/// What a node is started with. It outlives the node's disk.
+#[derive(Clone, Debug)]
+pub(crate) struct Installation {
+    config: ClusterConfig,
+    is_previous_release: bool,
+    /// Whether the node has the store of another cluster.
+    pub(super) is_foreign: bool,
+}
+
+impl SimNode {
+    /// Reads the store, before the cores open. If the store rejects a downgrade, the operator installs the current release again.
+    pub(crate) fn prepare_cluster(&mut self) -> Option<PreparedCluster> {
+        let (installation, store) = (self.installation.as_mut()?, self.machines.lock().store.clone());
+        let setup = NodeSetup {
+            id: self.id,
+            entry_bytes_max: self.options.entry_bytes_max.min(4 << 10),
+            label: store.label(),
+            resolver: None,
+            is_previous_release: installation.is_previous_release,
+        };
+        match PreparedCluster::new(setup, installation.config.clone(), store) {
+            Err(OpenError::Mismatch(_)) if std::mem::take(&mut installation.is_previous_release) => {
+                self.prepare_cluster()
+            }
+            prepared => Some(prepared.expect("the store is intact")),
+        }
+    }
+
+    pub(super) fn runs_previous_release(&self) -> bool {
+        self.installation.as_ref().is_some_and(|installation| installation.is_previous_release)
+    }
+
+    pub(crate) fn is_foreign(&self) -> bool {
+        self.installation.as_ref().is_some_and(|installation| installation.is_foreign)
+    }
+}
+
+impl World {
+    /// Chooses the story, and installs the nodes.
+    pub(super) fn prepare_life(&mut self, seed: u64) -> Story {
+        let mut rng = Rng::stream(seed, LIFE_STREAM);
+        let (story, class) = match rng.below(100) {
+            0..30 => (Story::Plain, None),
+            30..45 => (Story::Created, None),
+            45..68 => (Story::MixedReleases, Some("releases mixed")),
+            68..76 => (Story::SparesListThemselves, Some("spare nodes listed themselves")),
+            76..84 => (Story::OddSetting, Some("initial node misconfigured")),
+            84..93 => (Story::Restored, None),
+            _ => (Story::Replacements, None),
+        };
+        class.into_iter().for_each(|class| self.coverage.record(class));
+        let config = self.shape.cluster.as_mut().expect("the nodes run a cluster");
+        let keeps_ids = rng.chance(50);
+        config.session_timeout = if keeps_ids { Duration::from_secs(3600) } else { rng.micros(100_000, 2_000_000) };
+        config.session_bytes_max = if rng.chance(20) { 500 } else { 1 << 20 };
+        config.verify_interval = if rng.chance(30) { rng.micros(300_000, 2_000_000) } else { Duration::ZERO };
+        let (config, nodes) = (config.clone(), self.nodes.len());
+        for (index, node) in self.nodes.iter_mut().enumerate() {
+            let mut config = config.clone();
+            match story {
+                Story::Created => {
+                    config.join = std::mem::take(&mut config.initial_nodes).iter().map(|node| node.address).collect()
+                }
+                Story::SparesListThemselves if index >= INITIAL => {
+                    config.initial_nodes = (1..=nodes as u64).map(NodeId).map(node_spec).collect();
+                }
+                Story::OddSetting if index == INITIAL - 1 => config.partitions.sessions_max += 1,
+                _ => {}
+            }
+            let is_previous_release = story == Story::MixedReleases && rng.chance(80);
+            node.installation = Some(Installation { config, is_previous_release, is_foreign: false });
+        }
+        if story != Story::SparesListThemselves && rng.chance(15) {
+            self.install_foreign_store(config, &mut rng);
+        }
+        let backup = (story == Story::Restored).then(|| self.make_backup(&mut rng));
+        let mut shared = self.partitions.shared.borrow_mut();
+        (shared.story, shared.keeps_ids, shared.backup) = (story, keeps_ids, backup);
+        drop(shared);
+        self.log(|_| format!("the story is {story:?}"));
+        story
+    }
+
+    /// Gives the last node a store from a recovery of another cluster. Its generations are higher than any in this cluster.
+    fn install_foreign_store(&mut self, config: ClusterConfig, rng: &mut Rng) {
+        let node = self.nodes.last_mut().expect("there are spare nodes");
+        // With a second node, which never runs, the other cluster has no leader and so never gets an identity.
+        let stores = [node.machines.lock().store.clone(), super::StoreDisk::default()];
+        let stores = &stores[..1 + rng.index(2)];
+        let (mut old, mut recovered) = (config.clone(), config.clone());
+        old.initial_nodes = (1..=stores.len() as u64).map(|id| node_spec(NodeId(OTHER_IDS + id))).collect();
+        old.initial_splits = (2..=KEYS).filter(|_| rng.chance(30)).map(|key| vec![key].into()).collect();
+        recovered.initial_nodes = [node.id, NodeId(2 * OTHER_IDS)].map(node_spec)[..stores.len()].to_vec();
+        old.initial_nodes.iter().zip(stores).for_each(|(spec, store)| bootstrap_store(spec.id, &old, store));
+        recover(&recovered, stores).expect("the stores have partitions");
+        // The checks and the operator treat the node like one whose disk is lost.
+        (node.installation, node.lost) =
+            (Some(Installation { config, is_previous_release: false, is_foreign: true }), true);
+        self.coverage.record("node with a foreign store");
+    }
+
+    fn make_backup(&mut self, rng: &mut Rng) -> Vec<u8> {
+        let (store, all) = (MemoryStore::default(), KeyRange::default());
+        let mut batch = store.begin().expect("the store is in memory");
+        for key in 1..=KEYS {
+            batch.apply(Request::new(&vec![key].into(), &OLD_VALUE, &all)).expect("the store is in memory");
+            self.partitions.shared.borrow_mut().history.preload(key, OLD_VALUE);
+        }
+        batch.commit(&[]).expect("the store is in memory");
+        let mut ranges = vec![all];
+        for key in (2..=KEYS).filter(|_| rng.chance(20)) {
+            let left = ranges.last_mut().expect("the list is not empty");
+            left.end = Some(vec![key].into());
+            ranges.push(KeyRange { start: vec![key].into(), end: None });
+        }
+        pack_backup(&store, &ranges).expect("the store is in memory")
+    }
+
+    /// Upgrades or downgrades a node that is about to restart.
+    pub(crate) fn choose_release(&mut self, node: usize) {
+        let is_mixed = self.partitions.shared.borrow().story == Story::MixedReleases && self.in_storm;
+        let is_restart = self.nodes[node].incarnation > 0;
+        if let Some(installation) =
+            self.nodes[node].installation.as_mut().filter(|own| is_mixed && is_restart && !own.is_foreign)
+        {
+            installation.is_previous_release = self.rng.chance(20);
+        }
+    }
+
+    /// Restarts the nodes that have the previous release or a wrong setting with the right ones.
+    pub(super) fn correct_installations(&mut self) {
+        let sessions_max = self.shape.cluster.as_ref().expect("the nodes run a cluster").partitions.sessions_max;
+        for node in 0..self.nodes.len() {
+            let Installation { config, is_previous_release, .. } =
+                self.nodes[node].installation.as_mut().expect("it is installed");
+            if std::mem::take(is_previous_release)
+                | (std::mem::replace(&mut config.partitions.sessions_max, sessions_max) != sessions_max)
+            {
+                self.crash(node, false);
+            }
+        }
+    }
+
+    /// Checks that no node of the previous release has a replica once the cluster has an identity. It would skip the new commands.
+    pub(super) fn check_releases(&mut self, node: usize) -> Result<(), String> {
+        let records = |node: &SimNode| node.machines.lock().store.records().expect("the store is in memory");
+        let is_upgraded = !self.nodes[node].lost && has_stored_identity(&records(&self.nodes[node]));
+        if !is_upgraded || self.partitions.shared.borrow().story != Story::MixedReleases {
+            return Ok(());
+        }
+        if self.in_storm {
+            self.coverage.record("cluster upgraded during a storm");
+        }
+        let leaving = self.partitions.shared.borrow().leaving;
+        let is_excused = |other: &SimNode| other.lost || other.corrupted || Some(other.id) == leaving;
+        let has_replicas = |(index, other): &(usize, &SimNode)| {
+            other.core.is_some()
+                && other.runs_previous_release()
+                && !is_excused(other)
+                && !self.stored_partitions(*index).is_empty()
+        };
+        match self.nodes.iter().enumerate().find(has_replicas) {
+            Some((_, old)) => Err(format!(
+                "the cluster uses the new format, but node {} has replicas and the previous release",
+                old.id
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether the operator's mistakes may make nodes reject each other.
+    pub(crate) fn expects_rejections(&self) -> bool {
+        self.partitions.shared.borrow().story == Story::MixedReleases
+    }
+}

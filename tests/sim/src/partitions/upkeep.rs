@@ -1,0 +1,132 @@
+//! The operator's less frequent work: creating and restoring the cluster, backups, comparisons and changes of settings.
+
+use super::life::Story;
+use super::workload::Task;
+use super::{KEYS, node_spec};
+use raftyard_cluster::simulation::unpack_backup;
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_raft::NodeId;
+use std::io::{self, Cursor, Write};
+use std::sync::{Arc, Mutex};
+
+/// Collects a backup.
+#[derive(Clone, Default)]
+struct Upload(Arc<Mutex<Vec<u8>>>);
+
+impl Write for Upload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().expect("no thread panics while it holds the lock").write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Task {
+    pub(super) async fn run_upkeep(mut self) {
+        while self.pause(10_000, 200_000).await && !self.set_up().await {}
+        while self.pause(50_000, 900_000).await {
+            match self.rng.below(100) {
+                0..35 => self.back_up().await,
+                35..55 => self.verify().await,
+                55..65 => self.change_settings().await,
+                65..72 => self.set_replicas().await,
+                _ => self.check_status().await,
+            }
+        }
+    }
+
+    /// Creates or restores the cluster if the story needs that. The operators of several nodes may do so at once. Returns whether the
+    /// work is done.
+    pub(super) async fn set_up(&mut self) -> bool {
+        let (story, backup) = (self.shared.borrow().story, self.shared.borrow().backup.clone());
+        if story == Story::Created && self.cluster.node().id().0 <= 3 {
+            let result = self.cluster.create((1..=3).map(NodeId).map(node_spec)).await;
+            if let Ok(identity) = result {
+                self.record("cluster created", format!("the identity is {identity}"));
+            }
+            return !result.is_err_and(|error| error.is_retryable());
+        }
+        let Some(backup) = backup else { return true };
+        // A call takes over from any earlier call, so most operators wait.
+        if self.shared.borrow().restores.upgrade().is_some() && !self.rng.chance(2) {
+            return false;
+        }
+        let running = std::rc::Rc::new(());
+        self.shared.borrow_mut().restores = std::rc::Rc::downgrade(&running);
+        let result = self.cluster.restore_from(Cursor::new(backup)).await;
+        if result.is_ok() {
+            self.shared.borrow_mut().backup = None;
+        }
+        self.record(if result.is_ok() { "cluster restored" } else { "restore interrupted" }, format!("{result:?}"));
+        result.is_ok()
+    }
+
+    /// A backup must look like a linearizable read of every key.
+    async fn back_up(&mut self) {
+        if self.shared.borrow().backup.is_some() {
+            return;
+        }
+        let reads: Vec<_> = (1..=KEYS).map(|key| (key, self.shared.borrow_mut().history.start(key, false))).collect();
+        let (upload, restored) = (Upload::default(), MemoryStore::default());
+        let Ok(backup) = self.cluster.backup_to(upload.clone()).await else { return };
+        self.record("cluster backed up", format!("{backup:?}"));
+        let unpacked = unpack_backup(&upload.0.lock().expect("the backup has ended"), &restored)
+            .map_err(|error| error.to_string());
+        let checked = reads.into_iter().try_for_each(|(key, read)| {
+            self.shared.borrow_mut().history.finish(read, &restored.pairs().remove(&[key][..]).unwrap_or_default())
+        });
+        self.check(unpacked.and(checked).map_err(|problem| format!("a backup is wrong: {problem}")));
+    }
+
+    async fn verify(&mut self) {
+        let key = self.any_key();
+        let Some(partition) = self.cluster.route(&[key]) else { return };
+        let Ok(verification) = self.cluster.verify(&partition).await else { return };
+        self.record("partition verified", format!("{verification:?}"));
+        self.check(
+            verification.differing.first().map_or(Ok(()), |node| Err(format!("node {node} differs in {partition:?}"))),
+        );
+        let node = NodeId(1 + self.rng.below(4));
+        let may_replace = self.shared.borrow().story == Story::Replacements;
+        if may_replace && self.cluster.replace_replica(&partition, node).await.is_ok() {
+            self.record("replica replaced on request", format!("node {node} in {partition:?}"));
+        }
+    }
+
+    async fn change_settings(&mut self) {
+        let sessions_max = [1, 2, 32][self.rng.index(3)];
+        if self.cluster.change_settings(move |settings| settings.sessions_max = sessions_max).await.is_ok() {
+            self.record("setting changed", format!("sessions_max is {sessions_max}"));
+        }
+    }
+
+    /// Fewer than three replicas would not survive the storm.
+    async fn set_replicas(&mut self) {
+        let replicas = 3 + self.rng.index(3);
+        if self.cluster.set_replicas(replicas).await.is_ok() {
+            self.record("replica count changed", format!("there are {replicas} replicas"));
+        }
+    }
+
+    async fn check_status(&mut self) {
+        let Ok(status) = self.cluster.status().await else { return };
+        let differing = status.partitions.iter().find(|partition| !partition.differing.is_empty());
+        self.check(differing.map_or(Ok(()), |partition| Err(format!("the replicas of {partition:?} differ"))));
+        // A leader of the previous release does not tell which nodes lag.
+        if status.is_settled && status.identity.is_some() {
+            self.record("settled during a storm", String::new());
+            let replicas = status
+                .partitions
+                .iter()
+                .flat_map(|partition| partition.wanted.iter().map(|node| (*node, partition.descriptor.group())));
+            self.shared.borrow_mut().settled.extend(replicas);
+        }
+    }
+
+    pub(super) fn check(&self, result: Result<(), String>) {
+        let mut shared = self.shared.borrow_mut();
+        shared.violation = shared.violation.take().or(result.err());
+    }
+}
