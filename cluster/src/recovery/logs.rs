@@ -7,11 +7,11 @@
 use super::RecoveryError;
 use crate::codec::{decode, is_text};
 use crate::local::Loaded;
-use crate::partition::Command;
+use crate::partition::{Command, Members};
 use raftyard_node::GroupId;
 use raftyard_node::label::Label;
 use raftyard_node::offline::StoppedNode;
-use raftyard_raft::{Entry, EntryKind};
+use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, LogIndex, Term};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -21,6 +21,10 @@ pub(crate) struct Tail {
     pub(crate) replayable: Vec<Entry>,
     /// The number of commands after those entries.
     pub(super) skipped: u64,
+    /// The end of the log, if it is after the stored position.
+    pub(super) last: Option<(Term, LogIndex)>,
+    /// The last members that the entries list. They need not be committed.
+    pub(super) members: Option<Members>,
 }
 
 pub(super) type Tails = BTreeMap<GroupId, Tail>;
@@ -36,7 +40,16 @@ pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, Recov
     }
     let positions = loaded.table.owners().map(|hosted| (hosted.record.group(), hosted.position)).collect();
     let entries = stopped.entries_after(&positions).map_err(|error| failed(&error))?;
-    Ok(entries.into_iter().map(|(group, entries)| (group, Tail::new(entries))).collect())
+    let mut tails: Tails = entries.into_iter().map(|(group, entries)| (group, Tail::new(entries))).collect();
+    // If the store is an old copy, the log may have been compacted beyond its position.
+    for replica in stopped.replicas().map_err(|error| failed(&error))? {
+        let last = replica.last_intact;
+        if let Some(stored) = positions.get(&replica.group).filter(|stored| stored.index < last.index) {
+            let (skipped, last) = (last.index.0 - stored.index.0, Some((last.term, last.index)));
+            tails.entry(replica.group).or_insert(Tail { skipped, last, ..Tail::default() });
+        }
+    }
+    Ok(tails)
 }
 
 impl Tail {
@@ -50,9 +63,14 @@ impl Tail {
                 Ok(Write { .. } | WriteOnce { .. } | Expire { .. } | BeginMerge { .. } | AbortMerge(_) | EndMerge(_))
             )
         };
+        let last = entries.last().map(|last| (last.term, last.index));
+        let members = entries.iter().rfind(|entry| entry.kind == EntryKind::Configuration).and_then(|entry| {
+            let configuration = ConfigurationEntry::decode(&entry.data).ok()?.configuration.into();
+            Some(Members { configuration, index: entry.index })
+        });
         let end = entries.iter().position(|entry| is_command(entry) && !keeps_range(entry));
         let skipped = entries.split_off(end.unwrap_or(entries.len())).into_iter().filter(is_command).count();
-        Tail { replayable: entries, skipped: skipped as u64 }
+        Tail { replayable: entries, skipped: skipped as u64, last, members }
     }
 }
 
@@ -61,7 +79,6 @@ mod tests {
     use super::*;
     use crate::codec::encode;
     use raftyard_node::NodeId;
-    use raftyard_raft::{LogIndex, Term};
 
     #[test]
     fn a_replay_ends_before_a_split() {
@@ -74,6 +91,6 @@ mod tests {
             data: encode(command),
         };
         let tail = Tail::new((2..).zip([&write, &split, &write]).map(entry).collect());
-        assert_eq!((tail.replayable.len(), tail.skipped), (1, 2));
+        assert_eq!((tail.replayable.len(), tail.skipped, tail.last), (1, 2, Some((Term(1), LogIndex(4)))));
     }
 }

@@ -1,7 +1,7 @@
 //! Chooses the newest copy of every key, and rewrites a store so that it bootstraps the new cluster with those copies.
 
 use super::coverage::Unclaimed;
-use super::survivor::{Details, Inventory, StoredReplica, Survivor};
+use super::survivor::{Details, Inventory, LogEnd, StoredReplica, Survivor};
 use super::{RecoveryError, checksum, seal, unseal};
 use crate::catalog::{Origin, alternate_zones, round_robin};
 use crate::codec::encode;
@@ -57,8 +57,8 @@ pub struct RecoveredRange<'a> {
     pub nodes: &'a [NodeId],
     /// How much of the old partition has survived.
     pub condition: Condition,
-    /// The number of commands in the chosen copy's log that cannot be replayed, because they are or follow a split or a merge. They
-    /// may include acknowledged writes.
+    /// The number of commands that a survivor's log has after the chosen copy, and that cannot be replayed. They are or follow a
+    /// split or a merge, or the log was compacted beyond the store's position. They may include acknowledged writes.
     pub commands_skipped: u64,
 }
 
@@ -218,7 +218,7 @@ impl fmt::Display for RecoveryPlan {
         }
         self.ranges().try_for_each(|RecoveredRange { range, condition, commands_skipped, .. }| match condition {
             Condition::Majority | Condition::Minority if commands_skipped > 0 => {
-                write!(f, "\n{range} may lose acknowledged writes, and skips {commands_skipped} commands from a split or a merge on")
+                write!(f, "\n{range} may lose acknowledged writes, and skips {commands_skipped} commands that cannot be replayed")
             }
             Condition::Majority => Ok(()),
             Condition::Minority => write!(f, "\n{range} may lose acknowledged writes"),
@@ -281,25 +281,27 @@ fn choose_copies(
     ring: &[NodeSpec],
     replicas: usize,
 ) -> Vec<(Placed, (Condition, u64))> {
-    let (mut copies, mut hosts) = (BTreeMap::new(), BTreeSet::new());
+    let (mut copies, mut hosts, mut logs) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::<_, Vec<LogEnd>>::new());
     let has_terms =
         inventories.iter().zip(details).all(|(inventory, details)| inventory.replicas.len() == details.ends.len());
     for (inventory, details) in inventories.iter().zip(details) {
         for (index, replica @ StoredReplica { descriptor, applied, .. }) in inventory.replicas.iter().enumerate() {
-            let (term, skipped) = if has_terms { details.ends[index] } else { Default::default() };
+            let end = if has_terms { details.ends[index].clone() } else { LogEnd::default() };
             let generation = if planted(Bug::RecoveryIgnoresGeneration) { 0 } else { descriptor.generation };
-            let version = Reverse((generation, term, *applied, descriptor.group));
-            let (_, nodes, skipped_max) = copies.entry(version).or_insert((replica, Vec::new(), 0));
-            nodes.push(inventory.new_id);
-            *skipped_max = skipped.max(*skipped_max);
+            let version = Reverse((generation, end.term, *applied, descriptor.group));
+            copies.entry(version).or_insert((replica, Vec::new())).1.push(inventory.new_id);
+            logs.entry(descriptor.group).or_default().push(end);
             hosts.insert((descriptor.group, Some(inventory.old_id)));
         }
     }
     let (mut unclaimed, mut chosen) = (Unclaimed::all(), Vec::new());
-    for (StoredReplica { descriptor, members, .. }, mut nodes, skipped) in copies.into_values() {
-        let configuration = &members.configuration;
-        let has_majority =
-            configuration.has_quorum(|id| hosts.contains(&(descriptor.group, configuration.node_of(id))));
+    for (Reverse((_, term, applied, group)), (StoredReplica { descriptor, members, .. }, mut nodes)) in copies {
+        // The longest log need not belong to the chosen copy, and it may list members that no store has yet.
+        let logs = logs[&group].iter().filter(|log| log.last >= (term, applied));
+        let skipped = logs.clone().filter(|log| log.last > (term, applied)).map(|log| log.skipped).max().unwrap_or(0);
+        let has_majority = logs.filter_map(|log| log.members.as_ref()).chain([members]).all(|members| {
+            members.configuration.has_quorum(|id| hosts.contains(&(group, members.configuration.node_of(id))))
+        });
         // This spreads the leaders.
         let first = chosen.len() % nodes.len();
         nodes.rotate_left(first);
@@ -314,4 +316,45 @@ fn choose_copies(
     chosen.extend(lost.map(|(index, range)| ((range, round_robin(ring, index, replicas)), (Condition::Lost, 0))));
     chosen.sort_by(|((left, _), _), ((right, _), _)| left.start.cmp(&right.start));
     chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::Members;
+    use crate::range::Descriptor;
+    use raftyard_raft::{Configuration, GroupId, LogIndex, Member, ReplicaId, Term};
+
+    fn members(nodes: [u64; 3]) -> Members {
+        let voters = nodes.map(|node| Member { replica: ReplicaId(node), node: NodeId(node) });
+        Members::initial(Configuration::new(voters.to_vec()).unwrap())
+    }
+
+    /// Chooses among the copies of nodes 2 and 3. Each has the index that its replay reaches, its last index and its log's members.
+    fn choose(logs: [(u64, u64, Option<Members>); 2]) -> (Condition, u64) {
+        let survivor = |(node, (applied, last, logged)): (u64, (u64, u64, _))| {
+            let descriptor = Descriptor { group: GroupId(2), range: KeyRange::default(), generation: 1, next: None };
+            let replicas = vec![StoredReplica { descriptor, members: members([1, 2, 3]), applied: LogIndex(applied) }];
+            let end =
+                LogEnd { term: Term(1), skipped: last - applied, last: (Term(1), LogIndex(last)), members: logged };
+            (
+                Inventory { new_id: NodeId(node + 10), old_id: NodeId(node), used_ids: BTreeSet::new(), replicas },
+                Details { identity: None, has_log: true, ends: vec![end] },
+            )
+        };
+        let (inventories, details): (Vec<_>, Vec<_>) = (2..).zip(logs).map(survivor).unzip();
+        choose_copies(&inventories, &details, &[], 3)[0].1
+    }
+
+    #[test]
+    fn skipped_commands_count_if_their_log_ends_after_the_chosen_copy() {
+        assert_eq!(choose([(9, 30, None), (15, 15, None)]), (Condition::Majority, 21));
+        assert_eq!(choose([(9, 15, None), (15, 15, None)]), (Condition::Majority, 0));
+    }
+
+    #[test]
+    fn a_majority_must_also_hold_among_the_members_that_only_a_log_lists() {
+        assert_eq!(choose([(20, 20, Some(members([1, 2, 4]))), (15, 15, None)]).0, Condition::Minority);
+        assert_eq!(choose([(20, 20, Some(members([2, 3, 4]))), (15, 15, None)]).0, Condition::Majority);
+    }
 }

@@ -27,8 +27,21 @@ pub struct Survivor(pub(super) Inventory, pub(super) Details);
 pub(super) struct Details {
     pub(super) identity: Option<ClusterId>,
     pub(super) has_log: bool,
-    /// For each replica, the term of its last entry and the number of later commands that cannot be replayed.
-    pub(super) ends: Vec<(Term, u64)>,
+    /// One for each replica.
+    pub(super) ends: Vec<LogEnd>,
+}
+
+/// What a replica's log adds to its stored state.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct LogEnd {
+    /// The term of the last entry that can be replayed.
+    pub(super) term: Term,
+    /// The number of later commands.
+    pub(super) skipped: u64,
+    /// The log's last entry.
+    pub(super) last: (Term, LogIndex),
+    /// The log's last members, if the store lacks them.
+    pub(super) members: Option<Members>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -88,7 +101,12 @@ impl Survivor {
             let tail = tails.get(&hosted.record.group());
             let end = tail.and_then(|tail| tail.replayable.last()).map_or(hosted.position, Entry::position);
             replica.applied = end.index;
-            details.ends.push((end.term, tail.map_or(0, |tail| tail.skipped)));
+            details.ends.push(LogEnd {
+                term: end.term,
+                skipped: tail.map_or(0, |tail| tail.skipped),
+                last: tail.and_then(|tail| tail.last).unwrap_or((end.term, end.index)),
+                members: tail.and_then(|tail| tail.members.clone()),
+            });
         }
         Ok((Survivor(inventory, details), tails))
     }

@@ -215,3 +215,20 @@ fn a_crashed_survivor_keeps_the_writes_that_only_its_log_has() {
     (0..2).for_each(|_| plan.apply_with_log(NodeId(2), crashed.clone(), &log).unwrap());
     assert_eq!(values(&start(2, &crashed), "az"), ["123", "12"]);
 }
+
+#[test]
+fn a_plan_warns_if_the_log_was_compacted_beyond_an_old_copy_of_the_store() {
+    let (directory, store) = (tempfile::tempdir().unwrap(), MemoryStore::default());
+    let builder = raftyard_node::Node::builder(NodeId(1), directory.path()).pin(false).segment_bytes(1 << 20);
+    let old = Cluster::open(builder.entry_bytes_max(64 << 10), config_of([1]), store.clone()).unwrap();
+    crate::identity(&old);
+    append(&old, "a", "1");
+    let copy = store.copy();
+    append(&old, "a", "2");
+    let group = old.node().group(crate::route(&old, "a").group());
+    group.compact(group.status().wait().unwrap().applied_index).wait().unwrap();
+    old.shutdown().unwrap();
+    let survivor = Survivor::inspect_with_log(NodeId(2), &copy, directory.path()).unwrap();
+    let plan = RecoveryPlan::new(&config_of([2]), [survivor]).unwrap();
+    assert!(plan.to_string().contains("may lose acknowledged writes"), "{plan}");
+}
