@@ -53,16 +53,15 @@ pub trait PartitionStore: Send + Sync + 'static {
     /// that it never mixes existing data with the data of a cluster.
     ///
     /// The default returns true if both the [size](PartitionStore::measure) and the [snapshot](PartitionStore::snapshot) of the range
-    /// are larger than those of an unused range. Implement this method if your estimates can miss data.
+    /// are larger than those of an unused range. Implement this method if your estimates can miss data. A restore also compares
+    /// the snapshots if this method returns false.
     fn has_data(&self, range: &KeyRange) -> io::Result<bool> {
         let bytes = self.measure(range)?.bytes;
-        let unused = KeyRange { start: Bytes::from_static(&[0xff; 32]), end: Some(Bytes::from_static(&[0xff; 33])) };
-        if bytes == 0 || bytes <= self.measure(&unused)?.bytes {
+        if bytes == 0 || bytes <= self.measure(&unused_range(range))?.bytes {
             return Ok(false);
         }
         // An estimate may include deleted data, or the size of an empty file.
-        let length = |range| snapshot_length(&mut *self.snapshot(range)?);
-        Ok(length(range).and_then(|length_used| Ok(length_used > length(&unused)?)).unwrap_or(true))
+        Ok(snapshot_has_data(self, range).unwrap_or(true))
     }
 }
 
@@ -76,6 +75,18 @@ pub fn checksum_of(mut snapshot: Box<dyn SnapshotSource + Send>) -> Checksum {
         let chunk = snapshot.next(STEP_BYTES)?;
         Ok(chunk.map(|chunk| hasher.update(&chunk)).is_none().then(|| hasher.digest()))
     })
+}
+
+/// Returns a range that is unlikely to have keys. Its bounds are longer than those of `range`, because a snapshot may include them.
+fn unused_range(range: &KeyRange) -> KeyRange {
+    let length = 32 + range.start.len().max(range.end.as_ref().map_or(0, Bytes::len));
+    KeyRange { start: vec![0xff; length].into(), end: Some(vec![0xff; length + 1].into()) }
+}
+
+/// Returns whether the snapshot of `range` is longer than that of an unused range.
+pub(crate) fn snapshot_has_data(store: &(impl PartitionStore + ?Sized), range: &KeyRange) -> io::Result<bool> {
+    let length = |range| snapshot_length(&mut *store.snapshot(range)?);
+    Ok(length(range)? > length(&unused_range(range))?)
 }
 
 /// Returns the length of a snapshot, but stops reading after about a mebibyte.

@@ -30,7 +30,7 @@ use crate::lock;
 use crate::partition::{Members, Phase, Query, Reply};
 use crate::range::KeyRange;
 use crate::routes::Routes;
-use crate::store::{PartitionStore, Request};
+use crate::store::{PartitionStore, Request, snapshot_has_data};
 use bytes::Bytes;
 use exports::Exports;
 use raftyard_node::entries::{LogIndex, LogPosition};
@@ -267,7 +267,9 @@ impl Local {
                 Ok(Reply::Export { node: self.own, export, range })
             }
             Query::Inspect { .. } | Query::Describe => {
-                Ok(Reply::Inspected(Arc::clone(&record), self.store.has_data(range)?))
+                // A restore replaces the range, so it must not rely on an estimate.
+                let has_data = self.store.has_data(range)? || snapshot_has_data(&*self.store, range)?;
+                Ok(Reply::Inspected(Arc::clone(&record), has_data))
             }
         }
     }

@@ -30,6 +30,8 @@ struct SlowStore {
     fails_measurement: Arc<AtomicBool>,
     /// Whether the next batch waits until another fsync has started.
     delays_batch: Arc<AtomicBool>,
+    /// Whether every range is estimated to be empty.
+    underestimates: bool,
 }
 
 impl PartitionStore for SlowStore {
@@ -71,7 +73,7 @@ impl PartitionStore for SlowStore {
         if size.bytes > 0 && self.fails_measurement.swap(false, Ordering::SeqCst) {
             return Err(io::Error::other("the read has failed"));
         }
-        Ok(size)
+        Ok(if self.underestimates { Size { bytes: 0, middle: None } } else { size })
     }
 }
 
@@ -237,4 +239,14 @@ fn a_store_is_synced_soon_after_a_write() {
     let copy = MemoryStore::default();
     journal.recover(copy.clone()).unwrap();
     assert_eq!(copy.pairs().into_values().collect::<Vec<_>>(), ["xy"]);
+}
+
+#[test]
+fn a_restore_finds_data_that_the_estimates_miss() {
+    let (directory, store) = (tempfile::tempdir().unwrap(), SlowStore { underestimates: true, ..SlowStore::default() });
+    let cluster = Cluster::open(TestCluster::new(1).builder(NodeId(1)), config(1, ""), store).unwrap();
+    cluster.backup(directory.path().join("empty")).wait().unwrap();
+    cluster.propose_exactly_once("a", "kept").wait().unwrap();
+    assert!(cluster.restore(directory.path().join("empty")).wait().is_err());
+    assert_eq!(cluster.read("a", "").wait().unwrap(), "kept");
 }
