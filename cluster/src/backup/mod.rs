@@ -142,6 +142,11 @@ pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'stati
         let (node, export, range) =
             match request.send_request(&start, || Payload::Read(ReadMode::Index, query.clone())).await? {
                 Reply::Export { node, export, range } => (node, export, range),
+                Reply::Rejected(crate::Rejection::Conflict(group)) => {
+                    let problem =
+                        format!("the leader of partition {group} differs from its followers; call replace_replica");
+                    return Err(RequestError::Failed(problem).into());
+                }
                 Reply::Rejected(_) => {
                     return Err(RequestError::Unavailable("a leader runs version 0.1.3; upgrade it".to_owned()).into());
                 }

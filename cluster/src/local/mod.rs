@@ -27,7 +27,7 @@ use crate::catalog::{CATALOG, Catalog, Charter, ClusterId, Head};
 use crate::codec::{decode, encode};
 use crate::error::Rejection;
 use crate::lock;
-use crate::partition::{Members, Phase, Query, Reply};
+use crate::partition::{Members, Phase, Query, Record, Reply};
 use crate::range::KeyRange;
 use crate::routes::Routes;
 use crate::store::{PartitionStore, Request, snapshot_has_data};
@@ -246,6 +246,12 @@ impl Local {
         self.sync()
     }
 
+    /// Whether this node's replica differed in its partition's last comparison.
+    fn differs(&self, record: &Record) -> bool {
+        let own = record.members.configuration.member_on(self.own).zip(self.charter());
+        own.is_some_and(|(own, charter)| charter.differing.contains(&(record.group(), own.replica)))
+    }
+
     fn query(&self, group: GroupId, query: &Query) -> io::Result<Reply> {
         let record = self.hosted(group).ok_or_else(|| no_record(group))?.record;
         let (Query::Read { key, .. } | Query::Export { start: key } | Query::Inspect { key }) = query else {
@@ -261,6 +267,7 @@ impl Local {
                 self.activities().count(group, 1, 0);
                 self.store.read(Request { key, data, range }).map(Reply::Response)
             }
+            Query::Export { .. } if self.differs(&record) => Ok(Reply::Rejected(Rejection::Conflict(group))),
             Query::Export { .. } => {
                 let range = KeyRange { start: key.clone(), end: range.end.clone() };
                 let export = self.exports.open(self.write(|_| self.store.snapshot(&range))?);

@@ -56,3 +56,16 @@ fn the_only_replica_is_not_discarded() {
     let error = nodes[0].replace_replica(&route(&nodes[0], "a"), NodeId(1)).wait().unwrap_err();
     assert!(error.to_string().contains("no healthy majority"), "{error}");
 }
+
+#[test]
+fn a_backup_does_not_copy_a_replica_that_differs() {
+    let (nodes, stores) = open_all(&TestCluster::new(3), 3, &config(3, ""));
+    identity(&nodes[0]);
+    nodes[0].propose_exactly_once("a", "x").wait().unwrap();
+    let leader = settled(&nodes[0], "all replicas are in place", |_| true).partitions[0].wanted[0];
+    corrupt(&stores[leader.0 as usize - 1], "b");
+    assert_eq!(nodes[0].verify(&route(&nodes[0], "a")).wait().unwrap().differing, [leader]);
+    raftyard_testkit::wait_until("the leader has learned the result", || {
+        nodes[0].backup_to(std::io::sink()).wait().is_err_and(|error| error.to_string().contains("replace_replica"))
+    });
+}
