@@ -83,6 +83,8 @@ impl Cluster {
     /// # Errors
     /// Returns [`Rejection::ClusterExists`] if one of the nodes already belongs to a cluster, so a repeated call is harmless. Returns
     /// another [`Rejection`] if the settings differ. After [`OperationError::InProgress`], the creation completes when all nodes run.
+    /// With [`adopt_data`](ClusterConfig::adopt_data), an interrupted call may leave a cluster of only this node. Complete it with
+    /// [`add_node`](Cluster::add_node).
     pub fn create(&self, nodes: impl IntoIterator<Item = NodeSpec>) -> Operation<Result<ClusterId, OperationError>> {
         let (link, nodes) = (Arc::clone(&self.link), nodes.into_iter().collect());
         Operation::new(async move { link.create(nodes).await })

@@ -18,6 +18,7 @@ use futures_util::future::join_all;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, NoReply};
 use raftyard_node::store::Store;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How far a node has come in entering its cluster.
@@ -30,6 +31,8 @@ pub(super) struct Founding {
     may_bootstrap: bool,
     /// Whether the store was new at the start, and its data must become that of a new cluster.
     adopts_data: bool,
+    /// The nodes of the last call of `create` that this node has agreed to, and the time until which it rejects any other list.
+    reservation: Option<(BTreeSet<NodeId>, Duration)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,12 +67,12 @@ impl Founding {
                 local.routes().learn(&entry.descriptor, &entry.members);
             }
             let stage = if blueprint.is_some() || config.is_join_only() { Stage::Waiting } else { Stage::Following };
-            return Founding { stage, blueprint, may_bootstrap, adopts_data };
+            return Founding { stage, blueprint, may_bootstrap, adopts_data, reservation: None };
         };
         let listed: Vec<NodeSpec> = head.nodes.values().map(|node| node.spec.clone()).collect();
         let blueprint = Some(configured.unwrap_or_else(|| Blueprint::new(config, &listed)));
         let blueprint = blueprint.filter(|blueprint| blueprint.is_origin_of(head));
-        Founding { stage: Stage::Following, blueprint, may_bootstrap, adopts_data }
+        Founding { stage: Stage::Following, blueprint, may_bootstrap, adopts_data, reservation: None }
     }
 
     pub(super) fn intent(&self) -> Intent {
@@ -204,8 +207,23 @@ impl ClusterLink {
                 "node {own} has {address} in its setting join, so the new cluster must include the node at that address"
             ))
         } else {
-            Ok(Blueprint::new(&self.config, nodes))
+            self.reserve(nodes).map(|()| Blueprint::new(&self.config, nodes))
         }
+    }
+
+    /// Keeps two calls of `create` with different lists from both counting on this node. A waiting call renews its reservations.
+    fn reserve(&self, nodes: &[NodeSpec]) -> Result<(), String> {
+        let (ids, now) = (nodes.iter().map(|node| node.id).collect(), self.router.environment.now());
+        let mut founding = lock(&self.founding);
+        let has_decided = founding.stage != Stage::Waiting;
+        if founding.reservation.as_ref().is_some_and(|(other, until)| *other != ids && (has_decided || now < *until)) {
+            let own = self.router.local.own;
+            return Err(format!(
+                "node {own} takes part in a call of create with other nodes; wait until that call has ended"
+            ));
+        }
+        founding.reservation = Some((ids, now + self.call_timeout() * 4));
+        Ok(())
     }
 
     /// Returns false if the node has already decided.
@@ -227,12 +245,14 @@ impl ClusterLink {
         let (own, mut backoff) = (self.router.local.own, self.router.backoff(self.router.config.request_timeout));
         let request =
             Introduction { blueprint: Some(blueprint.clone()), intent: Intent::Create, ..self.introduction() };
-        let mut unanswered: Vec<&NodeSpec> = blueprint.ring.iter().filter(|node| node.id != own).collect();
-        unanswered.iter().for_each(|node| self.addresses.add_guest(node.id, node.address));
+        let others: Vec<&NodeSpec> = blueprint.ring.iter().filter(|node| node.id != own).collect();
+        others.iter().for_each(|node| self.addresses.add_guest(node.id, node.address));
         loop {
-            let replies = join_all(unanswered.iter().map(|node| self.call_with(node.id, &request))).await;
+            // All nodes must agree in the same round, because an earlier reservation may have expired.
+            self.reserve(&blueprint.ring).map_err(Rejection::Invalid)?;
+            let replies = join_all(others.iter().map(|node| self.call_with(node.id, &request))).await;
             let mut obstacle = None;
-            for (node, reply) in std::mem::take(&mut unanswered).into_iter().zip(replies) {
+            for (node, reply) in others.iter().zip(replies) {
                 match reply {
                     Ok(Introduction { head: Some(_), .. }) => return Err(Rejection::ClusterExists(node.id).into()),
                     Ok(Introduction { objection: Some(text), .. }) => return Err(Rejection::Invalid(text).into()),
@@ -241,10 +261,7 @@ impl ClusterLink {
                         difference
                             .map_or(Ok(()), |text| Err(Rejection::Invalid(format!("{text}; use the same settings"))))?;
                     }
-                    Err(error) => {
-                        obstacle = Some(self.conflict_with(node.id).unwrap_or_else(|| error.to_string()));
-                        unanswered.push(node);
-                    }
+                    Err(error) => obstacle = Some(self.conflict_with(node.id).unwrap_or_else(|| error.to_string())),
                 }
             }
             let Some(obstacle) = obstacle else { return Ok(()) };

@@ -39,6 +39,21 @@ fn nodes_that_only_join_wait_for_create_and_a_second_create_is_rejected() {
 }
 
 #[test]
+fn a_create_that_waits_for_a_node_and_a_create_with_other_nodes_do_not_both_succeed() {
+    let (network, config) = (TestCluster::new(3), join_config(&[1]));
+    let (nodes, _) = open_all(&network, 2, &config);
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| nodes[1].create([1, 2, 3].map(spec)).wait());
+        // Node 1 agrees to the first call meanwhile.
+        std::thread::sleep(Duration::from_millis(500));
+        let alone = nodes[0].create([spec(1)]).wait();
+        let _third = open(&network, 3, &config, &MemoryStore::default());
+        let together = waiting.join().unwrap();
+        assert!(alone.is_ok() != together.is_ok(), "{alone:?} and {together:?}");
+    });
+}
+
+#[test]
 fn create_names_a_differing_setting_and_a_node_that_is_down() {
     let (network, config) = (TestCluster::new(3), impatient(join_config(&[1])));
     let first = open(&network, 1, &config, &MemoryStore::default());
