@@ -195,7 +195,7 @@ fn check_identities(
     Err(OpenError::Mismatch(problem))
 }
 
-/// Returns the other nodes that the settings name, if the stored cluster knows none of them.
+/// Returns the other nodes that the settings name, if nothing shows that the stored cluster is the intended one.
 fn unknown_seeds(own: NodeId, config: &ClusterConfig, head: Option<&Head>) -> BTreeMap<NodeId, SocketAddr> {
     let owner =
         |address: &SocketAddr| head?.nodes.values().find(|node| node.spec.address == *address).map(|node| node.spec.id);
@@ -203,6 +203,7 @@ fn unknown_seeds(own: NodeId, config: &ClusterConfig, head: Option<&Head>) -> BT
     let by_address = by_address.map(|(placeholder, address)| (owner(address).unwrap_or(placeholder), *address));
     let seeds = config.initial_nodes.iter().map(|node| (node.id, node.address)).chain(by_address);
     let seeds: BTreeMap<_, _> = seeds.filter(|(node, _)| *node != own).collect();
-    let knows_any = head.is_some_and(|head| seeds.keys().any(|node| head.knows(*node)));
-    if knows_any { BTreeMap::new() } else { seeds }
+    // The setting `identity` confirms that the store is the right one.
+    let is_confirmed = head.is_some_and(|head| config.identity.is_some() || seeds.keys().any(|node| head.knows(*node)));
+    if is_confirmed { BTreeMap::new() } else { seeds }
 }

@@ -169,12 +169,22 @@ impl ClusterLink {
         let requires_more = |(node, conflict): &(&NodeId, &Conflict)| {
             matches!(conflict, Conflict::OwnVersion(_)) && listed.as_ref().is_none_or(|listed| listed.contains(node))
         };
-        let outvoted = listed.as_ref().and_then(|listed| listed.iter().filter(is_foreign).nth(listed.len() / 2));
+        // Nodes that were only added do not count. Otherwise they could stop a small cluster, which then could not remove them.
+        let voters = |head: &Head| head.members.configuration.voters().map(|voter| voter.node).collect();
+        let voters: Vec<NodeId> = self.view().head.as_ref().map(voters).unwrap_or_default();
+        let outvoted = voters.iter().filter(is_foreign).nth(voters.len() / 2);
         let misplaced = self.addresses.unknown_seeds.keys().find(is_foreign).filter(|_| !self.has_company());
         let node = conflicts.iter().find(requires_more).map(|(node, _)| node).or(outvoted).or(misplaced)?;
         let text = self.conflict_with(*node)?;
         Some(match self.addresses.unknown_seeds.get(node) {
-            Some(address) => text.replace(&format!("node {node} "), &format!("the node at {address} ")),
+            Some(address) => {
+                let text = text.replace(&format!("node {node} "), &format!("the node at {address} "));
+                if is_member {
+                    format!("{text}. If only that address is outdated, replace it or set identity")
+                } else {
+                    text
+                }
+            }
             None => text,
         })
     }

@@ -61,6 +61,34 @@ fn an_added_node_of_another_cluster_gets_no_replicas_and_causes_no_deletions() {
 }
 
 #[test]
+fn added_nodes_of_other_clusters_do_not_stop_a_cluster_of_one_node() {
+    let network = TestCluster::new(3);
+    let leftovers = [2, 3].map(|id| (id, trial(&network, id).1));
+    let first = open(&network, 1, &config(1, ""), &MemoryStore::default());
+    identity(&first);
+    [2, 3].into_iter().for_each(|id| first.add_node(spec(id)).wait().unwrap());
+    let _foreign = leftovers.map(|(id, store)| open(&network, id, &ClusterConfig::new([spec(id)]), &store));
+    wait_until("the status names both nodes", || {
+        let is_foreign = |problem: &String| problem.contains("belongs to cluster");
+        first.status().wait().unwrap().nodes[1..].iter().all(|node| node.problem.as_ref().is_some_and(is_foreign))
+    });
+    // The node checks its own part once per poll.
+    std::thread::sleep(config(1, "").partitions.poll_interval * 3);
+    assert_eq!(first.propose("a", "x").wait().unwrap(), "x");
+}
+
+#[test]
+fn a_member_with_the_setting_identity_starts_although_another_cluster_has_its_join_address() {
+    let network = TestCluster::new(2);
+    let [(own, store), (_, other)] = [1, 2].map(|id| trial(&network, id));
+    let _foreign = open(&network, 2, &ClusterConfig::new([spec(2)]), &other);
+    let mut config = ClusterConfig::new([spec(2)]);
+    assert!(open_error(&network, 1, &config, &store).contains("set identity"));
+    config.identity = Some(own);
+    assert_eq!(open(&network, 1, &config, &store).read("c", "").wait().unwrap(), "trial");
+}
+
+#[test]
 fn an_emptied_store_is_refilled_from_its_log_or_its_peers() {
     for count in [1, 3] {
         let (network, config) = (TestCluster::new(count), config(count, "m"));
