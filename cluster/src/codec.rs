@@ -1,7 +1,7 @@
 //! The encoding of commands, records and calls: a version byte, followed by the value in postcard's format.
 //!
 //! These bytes are stored and are exchanged between releases. Add enum variants only at the end, and never change a struct without
-//! a new version. The version is never a printable ASCII character. A call or a snapshot can also be *extended* by a second value,
+//! a new version. The version is always between 1 and 31. A call or a snapshot can also be *extended* by a second value,
 //! which older releases ignore. A command must never be extended.
 
 use bytes::Bytes;
@@ -43,9 +43,9 @@ fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
     }
 }
 
-/// Whether no release can have encoded these bytes, because they are empty or start like text.
-pub(crate) fn is_text(bytes: &[u8]) -> bool {
-    bytes.first().is_none_or(|first| (b' '..=b'~').contains(first))
+/// Whether no release can have encoded these bytes, because they do not start with a version.
+pub(crate) fn is_stray(bytes: &[u8]) -> bool {
+    bytes.first().is_none_or(|first| !(1..=31).contains(first))
 }
 
 pub(crate) fn corrupt(problem: &str) -> io::Error {

@@ -2,7 +2,7 @@
 
 use super::{Hosted, Transaction, invalid_request, no_record};
 use crate::catalog::{self, CATALOG};
-use crate::codec::{decode, encode, is_text};
+use crate::codec::{decode, encode, is_stray};
 use crate::error::Rejection;
 use crate::partition::{Attempt, ClientId, Command, LastCommand, Members, Phase, Record, Reply, Ticket, Verdict};
 use crate::store::Request;
@@ -52,7 +52,7 @@ pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>
                 }
                 partition.restructure(command, position)?
             }
-            Err(_) if is_text(command.data) => invalid_request(),
+            Err(_) if is_stray(command.data) => invalid_request(),
             Err(_) => {
                 partition.save();
                 part.fail(unknown_command(group, position));
@@ -314,7 +314,7 @@ fn apply_to_catalog(
         let result = match catalog::Command::decode(command.data) {
             Ok((signature, _)) if signature != catalog.identity() => Err(Rejection::OtherCluster),
             Ok((_, command)) => catalog.apply(command, &mut changed),
-            Err(error) if is_text(command.data) => Err(Rejection::Invalid(error.to_string())),
+            Err(error) if is_stray(command.data) => Err(Rejection::Invalid(error.to_string())),
             Err(_) => {
                 transaction.store_catalog(catalog, changed);
                 part.fail(unknown_command(CATALOG, position));

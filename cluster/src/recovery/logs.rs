@@ -5,7 +5,7 @@
 //! generations, though, so a replay ends before such a command.
 
 use super::RecoveryError;
-use crate::codec::{decode, is_text};
+use crate::codec::{decode, is_stray};
 use crate::local::Loaded;
 use crate::partition::{Command, Members};
 use raftyard_node::GroupId;
@@ -54,7 +54,7 @@ pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, Recov
 
 impl Tail {
     fn new(mut entries: Vec<Entry>) -> Tail {
-        let is_command = |entry: &Entry| entry.kind == EntryKind::Command && !is_text(&entry.data);
+        let is_command = |entry: &Entry| entry.kind == EntryKind::Command && !is_stray(&entry.data);
         let keeps_range = |entry: &Entry| {
             use Command::{AbortMerge, BeginMerge, EndMerge, Expire, Write, WriteOnce};
             let command = decode(&entry.data);

@@ -17,7 +17,9 @@ fn a_replica_stops_at_a_command_of_a_later_release() {
         cluster.propose("a", "x").wait().unwrap();
         cluster.status().wait().unwrap();
         let handle = cluster.node().group(group);
-        handle.propose("no release writes text").wait().unwrap();
+        for stray in [&b"no release writes text"[..], &[0, 0, 0, 7], &[0x82, 1]] {
+            handle.propose(stray).wait().unwrap();
+        }
         assert!(handle.propose(command).wait().is_err());
         let failure = eventually("the replica has failed", || handle.status().wait().ok()?.failure);
         assert!(format!("{failure:?}").contains("cannot decode; upgrade this node"), "{failure:?}");
