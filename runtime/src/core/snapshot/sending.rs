@@ -52,7 +52,7 @@ const REMINDERS_MAX: u32 = REMINDERS * INSTALL_TIMEOUTS;
 /// Maximum number of peers in need of a snapshot that are checked per turn.
 const CHECKED_MAX: usize = 16;
 /// The pause after a failed transfer. Consecutive failures double it, at most `BACKOFF_MAX` times, or
-/// `BUSY_BACKOFF_MAX` times if the peer was only busy.
+/// `BUSY_BACKOFF_MAX` times if the peer was only busy, or if the group cannot commit without it.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: u32 = 6;
 const BUSY_BACKOFF_MAX: u32 = 3;
@@ -281,7 +281,7 @@ impl Snapshots {
                 let requested = request.and_then(|position| requests.remove(position)).map(|own| own.receiver);
                 if let Some(receiver) = requested.or(out.map(|position| outgoing.swap_remove(position).receiver)) {
                     let backoff_max = if said == TransferState::Busy { BUSY_BACKOFF_MAX } else { BACKOFF_MAX };
-                    self.fail_sending(view.cx, receiver, now, backoff_max);
+                    self.fail_sending(view.cx, view.replicas, receiver, now, backoff_max);
                 }
             }
             // The report is late: its request or transfer has ended.
@@ -333,7 +333,7 @@ impl Snapshots {
                 self.stalls.insert(view.cx, view.replicas, out.receiver.slot);
             }
             abort_transfer(&mut view.links, &out);
-            self.fail_sending(view.cx, out.receiver, now, 0);
+            self.fail_sending(view.cx, view.replicas, out.receiver, now, 0);
         }
         while let Some(index) = self.sending.due.iter().position(|due| due.at <= now) {
             let ScheduledRetry { receiver, catching_up, .. } = self.sending.due.swap_remove(index);
@@ -411,8 +411,17 @@ impl Snapshots {
     }
 
     /// Handles a failed transfer. After a backoff, the protocol requests another snapshot if the peer still needs one.
-    fn fail_sending(&mut self, cx: &mut Context, receiver: Receiver, now: Instant, backoff_max: u32) {
+    fn fail_sending(
+        &mut self,
+        cx: &mut Context,
+        replicas: &ReplicaTable,
+        receiver: Receiver,
+        now: Instant,
+        backoff_max: u32,
+    ) {
         cx.counters.snapshots_failed += 1;
+        let backoff_max =
+            if blocks_commits(replicas, receiver) { backoff_max.min(BUSY_BACKOFF_MAX) } else { backoff_max };
         let times = self.sending.failures.entry((receiver.slot, receiver.to)).or_default();
         let backoff = if planted(Bug::OfferedAtOnce) { 0 } else { backoff_max.min(*times) };
         *times += 1;
@@ -438,6 +447,12 @@ fn needs_snapshot(replicas: &ReplicaTable, receiver: Receiver) -> bool {
     let raft = &replicas[receiver.slot].raft;
     let peer = raft.peers().find(|peer| peer.member.replica == receiver.to);
     peer.is_some_and(|peer| peer.needs_snapshot || peer.matched < raft.base().position.index)
+}
+
+/// Whether the voters have no majority without this peer and the other peers that need a snapshot.
+fn blocks_commits(replicas: &ReplicaTable, receiver: Receiver) -> bool {
+    let can_append = |to| to != receiver.to && !needs_snapshot(replicas, Receiver { to, ..receiver });
+    !replicas[receiver.slot].raft.configuration().has_quorum(can_append)
 }
 
 /// Whether the replica is still the leader in the term in which the peer needed a snapshot.

@@ -165,7 +165,7 @@ impl Snapshots {
         }
         if request.is_sent() && request.heard_at.after(timeout) <= now {
             request.withdraw(links);
-            self.fail_sending(cx, receiver, now, 0);
+            self.fail_sending(cx, replicas, receiver, now, 0);
             return false;
         }
         if slot_expired {
@@ -214,7 +214,7 @@ impl Snapshots {
                 tracing::warn!(%group, replica = %receiver.to, "a peer needs a snapshot, but the state machine returned none");
                 request.withdraw(&mut view.links.snapshot_control());
                 if !planted(Bug::NoneForEver) {
-                    self.fail_sending(view.cx, receiver, view.cx.now, BACKOFF_MAX);
+                    self.fail_sending(view.cx, view.replicas, receiver, view.cx.now, BACKOFF_MAX);
                 }
                 return true;
             }

@@ -125,7 +125,7 @@ impl Snapshots {
             Err(failed) => {
                 abort_transfer(&mut view.links.snapshot_control(), &out);
                 if !self.fail(&mut view.narrow(), slot, failed) {
-                    self.fail_sending(view.cx, out.receiver, view.cx.now, BACKOFF_MAX);
+                    self.fail_sending(view.cx, view.replicas, out.receiver, view.cx.now, BACKOFF_MAX);
                 }
             }
         }

@@ -53,8 +53,13 @@ fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, 
 fn rejected_snapshot_is_retried_with_exponential_backoff() {
     let busy = [200, 400, 800, 1600, 1600, 1600, 1600, 1600];
     let failed = [200, 400, 800, 1600, 3200, 6400, 12_800, 12_800];
-    for (said, expected) in [(TransferState::Busy, busy), (TransferState::Failed, failed)] {
-        let (mut snapshots, mut host) = leader(0);
+    for (said, is_needed_for_commits, expected) in [
+        (TransferState::Busy, false, busy),
+        (TransferState::Failed, false, failed),
+        (TransferState::Failed, true, busy),
+    ] {
+        let (mut snapshots, mut host) =
+            if is_needed_for_commits { leader_that_adds(MemberChange::AddVoter) } else { leader(0) };
         let pauses = expected.map(|_| {
             let (begun, _) = send(&mut snapshots, &mut host);
             answer(&mut snapshots, &mut host, begun[0], said);
