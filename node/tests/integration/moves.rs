@@ -198,7 +198,11 @@ fn a_removed_group_can_be_joined_again_after_the_number_of_cores_has_changed() {
         MemberChange::Remove(ReplicaId(2)),
         MemberChange::AddLearner(Member { replica: ReplicaId(3), node: NodeId(2) }),
     ];
-    cluster.group(1, group).change_membership(changes.into(), "").wait().expect("node 1 is the only voter");
+    // The leader may be making the same change by itself, because node 2 has asked it to replace the old replica.
+    eventually("the new replica is a member", || {
+        let _ = cluster.group(1, group).change_membership(changes.into(), "").wait();
+        cluster.group(1, group).status().wait().ok()?.configuration.node_of(ReplicaId(3))
+    });
     eventually("contact with the leader", || cluster.group(2, group).status().wait().ok()?.leader);
     assert_eq!(cluster.node(2).core_of(group), default_core_of(group, 3));
 }
