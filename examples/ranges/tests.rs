@@ -103,7 +103,8 @@ fn the_status_names_a_node_whose_database_was_deleted_until_it_is_restored() {
     processes.kill(2);
     std::fs::remove_dir_all(processes.dir().join("3/data")).unwrap();
     processes.restart(2);
-    wait_for("node 3 lacks 1 of its replicas");
+    // The node does not bootstrap again, so it lacks both partitions and the catalog.
+    wait_for("node 3 lacks 3 of its replicas");
     wait_for("settled 2 ");
 }
 
