@@ -424,7 +424,8 @@ impl Snapshots {
             if blocks_commits(replicas, receiver) { backoff_max.min(BUSY_BACKOFF_MAX) } else { backoff_max };
         let times = self.sending.failures.entry((receiver.slot, receiver.to)).or_default();
         let backoff = if planted(Bug::OfferedAtOnce) { 0 } else { backoff_max.min(*times) };
-        *times += 1;
+        // Failures with a short pause, such as those of a busy peer, must not lengthen the pause after one of another kind.
+        *times += u32::from(*times < backoff_max);
         self.sending.due.push(ScheduledRetry {
             receiver,
             at: now.after(RETRY_PAUSE * (1 << backoff)),

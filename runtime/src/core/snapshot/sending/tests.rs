@@ -49,30 +49,29 @@ fn answer(snapshots: &mut Snapshots, host: &mut TestHost, transfer: TransferId, 
     );
 }
 
+/// Gives these responses to consecutive transfers. Returns the pause after each one in milliseconds.
+fn pauses((mut snapshots, mut host): (Snapshots, TestHost), responses: [TransferState; 8]) -> [u128; 8] {
+    responses.map(|said| {
+        let (begun, _) = send(&mut snapshots, &mut host);
+        answer(&mut snapshots, &mut host, begun[0], said);
+        let next = snapshots.sending.next_deadline(&host.cx).expect("it is tried again");
+        let pause = next.since(host.cx.now);
+        assert_eq!(send(&mut snapshots, &mut host).0, [], "not before");
+        let now = host.pass(pause);
+        snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
+        snapshots.queue_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
+        pause.as_millis()
+    })
+}
+
 #[test]
 fn rejected_snapshot_is_retried_with_exponential_backoff() {
-    let busy = [200, 400, 800, 1600, 1600, 1600, 1600, 1600];
-    let failed = [200, 400, 800, 1600, 3200, 6400, 12_800, 12_800];
-    for (said, is_needed_for_commits, expected) in [
-        (TransferState::Busy, false, busy),
-        (TransferState::Failed, false, failed),
-        (TransferState::Failed, true, busy),
-    ] {
-        let (mut snapshots, mut host) =
-            if is_needed_for_commits { leader_that_adds(MemberChange::AddVoter) } else { leader(0) };
-        let pauses = expected.map(|_| {
-            let (begun, _) = send(&mut snapshots, &mut host);
-            answer(&mut snapshots, &mut host, begun[0], said);
-            let next = snapshots.sending.next_deadline(&host.cx).expect("it is tried again");
-            let pause = next.since(host.cx.now);
-            assert_eq!(send(&mut snapshots, &mut host).0, [], "not before");
-            let now = host.pass(pause);
-            snapshots.handle_transfer_deadline(&mut host.snapshot_view(), now);
-            snapshots.queue_snapshot(&mut host.snapshot_view(), 0, NodeId(2), ReplicaId(2), Term(1));
-            pause.as_millis()
-        });
-        assert_eq!(pauses, expected);
-    }
+    use TransferState::{Busy, Failed};
+    let short = [200, 400, 800, 1600, 1600, 1600, 1600, 1600];
+    assert_eq!(pauses(leader(0), [Busy; 8]), short);
+    assert_eq!(pauses(leader(0), [Failed; 8]), [200, 400, 800, 1600, 3200, 6400, 12_800, 12_800]);
+    assert_eq!(pauses(leader(0), [Busy, Busy, Busy, Busy, Busy, Busy, Busy, Failed]), short);
+    assert_eq!(pauses(leader_that_adds(MemberChange::AddVoter), [Failed; 8]), short, "commits need this peer");
 }
 
 #[test]
