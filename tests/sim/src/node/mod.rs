@@ -34,8 +34,9 @@ struct Clock {
 
 impl Clock {
     fn read(&self, now: Instant) -> Instant {
-        let passed = i128::from(now.0 - self.origin.0);
-        let passed = passed + passed * i128::from(self.drift_ppm) / 1_000_000;
+        // The product fits for more than a day of simulated time.
+        let passed = (now.0 - self.origin.0).cast_signed();
+        let passed = passed + passed.checked_mul(self.drift_ppm).expect("a schedule is short") / 1_000_000;
         Instant(self.at_origin + u64::try_from(passed).expect("time passes"))
     }
 

@@ -1,5 +1,6 @@
 //! The invariants of partitions, which are checked after every write to a store.
 
+use super::Partitions;
 use super::store::Unchecked;
 use crate::world::World;
 use bytes::Bytes;
@@ -89,11 +90,20 @@ impl Ownership {
     }
 }
 
+impl Partitions {
+    /// Checks that a group has at most one leader per term.
+    pub(crate) fn observe_role(&mut self, raft: &Raft) -> Result<(), String> {
+        let (group, term, replica) = (raft.group(), raft.term(), raft.replica());
+        if raft.role() == Role::Leader && *self.ownership.leaders.entry((group, term)).or_insert(replica) != replica {
+            return Err(format!("group {group} term {term} has two leaders"));
+        }
+        Ok(())
+    }
+}
+
 impl World {
     pub(super) fn stored_partitions(&self, node: usize) -> BTreeMap<GroupId, StoredPartition> {
-        let records = self.nodes[node].machines.lock().store.records().expect("the store is in memory");
-        let partitions = stored_partitions(records).expect("the records are valid");
-        partitions.into_iter().map(|partition| (partition.descriptor.group(), partition)).collect()
+        partitions_of(self.nodes[node].machines.lock().store.records().expect("the store is in memory"))
     }
 
     /// Checks a node's store if it has changed.
@@ -103,10 +113,11 @@ impl World {
             self.handle_store_fault(node, fault);
         }
         let Some(unchecked) = store.take_unchecked() else { return Ok(()) };
-        let (hosted, mut pairs) = (self.stored_partitions(node), store.current().pairs());
+        let records = store.records().expect("the store is in memory");
+        let (hosted, mut pairs) = (partitions_of(records.clone()), store.current().pairs());
         self.check_deletions(node, &hosted)?;
         self.record_changes(node, &hosted, unchecked);
-        self.record_catalog(node, &store.records().expect("the store is in memory"));
+        self.record_catalog(node, &records);
         // A node with a new disk bootstraps again, and its peers ignore it.
         let owners: Vec<_> =
             hosted.values().filter(|partition| partition.owns_keys && !self.nodes[node].lost).collect();
@@ -126,7 +137,7 @@ impl World {
         self.record_hosted(node, hosted);
         self.partitions.ownership.check_owners()?;
         self.partitions.ownership.check_no_gaps()?;
-        self.check_releases(node)?;
+        self.check_releases(node, &records)?;
         self.maybe_rehearse_recovery(node)
     }
 
@@ -257,21 +268,13 @@ impl World {
         self.partitions.ownership.deleted.get(&(node, raft.group())) == Some(&Some(raft.replica()))
     }
 
-    /// Checks the replicas of a node after a turn.
-    pub(crate) fn check_partition_replicas(&mut self, node: usize) -> Result<(), String> {
-        let Some(cores) = self.nodes[node].core.as_ref().filter(|_| !self.nodes[node].lost) else { return Ok(()) };
-        for raft in cores.replicas().filter(|raft| raft.role() == Role::Leader) {
-            if *self.partitions.ownership.leaders.entry((raft.group(), raft.term())).or_insert(raft.replica())
-                != raft.replica()
-            {
-                return Err(format!("group {} term {} has two leaders", raft.group(), raft.term()));
-            }
-        }
-        // Only the loss of data may leave a target without its source.
-        let lacks_source = self.failures(node).into_iter().find(|(_, reason)| reason.contains("has absorbed"));
-        match lacks_source.filter(|_| self.nodes.iter().all(|node| !node.corrupted)) {
-            Some((_, reason)) => Err(format!("node {}: {reason}", node + 1)),
-            None => Ok(()),
+    /// Checks why a replica has failed. Only the loss of data may leave the target of a merge without its source.
+    pub(crate) fn check_partition_failure(&self, node: usize, reason: &str) -> Result<(), String> {
+        let is_excused = self.nodes[node].lost || self.nodes.iter().any(|node| node.corrupted);
+        if reason.contains("has absorbed") && !is_excused {
+            Err(format!("node {}: {reason}", node + 1))
+        } else {
+            Ok(())
         }
     }
 
@@ -303,4 +306,9 @@ impl World {
             && replicas.all(is_redundant)
             && newest.iter().all(|(group, partition)| partition.is_frozen || is_created(group))
     }
+}
+
+fn partitions_of(records: Vec<(Bytes, Bytes)>) -> BTreeMap<GroupId, StoredPartition> {
+    let partitions = stored_partitions(records).expect("the records are valid");
+    partitions.into_iter().map(|partition| (partition.descriptor.group(), partition)).collect()
 }

@@ -5,7 +5,7 @@ use raftyard_raft::Instant;
 use raftyard_testkit::Rng;
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
@@ -23,12 +23,20 @@ struct Task {
     is_woken: Arc<Flag>,
 }
 
-struct Flag(AtomicBool);
+struct Flag {
+    is_set: AtomicBool,
+    clock: Arc<Clock>,
+}
 
-pub(super) struct Clock(Mutex<Timers>);
+/// The world calls [`Executor::run`] after every event, so the fields that show whether there is work need no lock.
+pub(super) struct Clock {
+    now_nanos: AtomicU64,
+    /// The time at which a task must run next. It is zero if a task has been woken.
+    due_nanos: AtomicU64,
+    timers: Mutex<Timers>,
+}
 
 struct Timers {
-    now: Duration,
     skew: Duration,
     rng: Rng,
     /// Dropping a sender ends its sleep.
@@ -37,20 +45,17 @@ struct Timers {
 
 impl Wake for Flag {
     fn wake(self: Arc<Self>) {
-        self.0.store(true, Ordering::Relaxed);
+        self.is_set.store(true, Ordering::Relaxed);
+        self.clock.due_nanos.store(0, Ordering::Relaxed);
     }
 }
 
 impl Executor {
     pub(super) fn new(now: Instant, seed: u64) -> Executor {
         let mut rng = Rng::new(seed);
-        let timers = Timers {
-            now: Duration::from_nanos(now.0),
-            skew: rng.micros(0, 3_600_000_000),
-            rng,
-            sleeping: BTreeMap::new(),
-        };
-        Executor { clock: Arc::new(Clock(Mutex::new(timers))), tasks: Vec::new() }
+        let timers = Timers { skew: rng.micros(0, 3_600_000_000), rng, sleeping: BTreeMap::new() };
+        let clock = Clock { now_nanos: now.0.into(), due_nanos: 0.into(), timers: Mutex::new(timers) };
+        Executor { clock: Arc::new(clock), tasks: Vec::new() }
     }
 
     pub(super) fn environment(&self) -> Arc<Clock> {
@@ -58,23 +63,30 @@ impl Executor {
     }
 
     pub(super) fn spawn(&mut self, future: impl Future<Output = ()> + 'static) {
-        self.tasks.push(Task { future: Box::pin(future), is_woken: Arc::new(Flag(AtomicBool::new(true))) });
+        let is_woken = Arc::new(Flag { is_set: false.into(), clock: self.environment() });
+        is_woken.wake_by_ref();
+        self.tasks.push(Task { future: Box::pin(future), is_woken });
     }
 
     /// Advances the clock, and polls the tasks until all of them wait. Returns whether any task has run.
     pub(super) fn run(&mut self, now: Instant) -> Result<bool, String> {
+        self.clock.now_nanos.store(now.0, Ordering::Relaxed);
+        if now.0 < self.clock.due_nanos.load(Ordering::Relaxed) {
+            return Ok(false);
+        }
         let mut timers = self.clock.timers();
-        timers.now = Duration::from_nanos(now.0);
-        while timers.sleeping.first_key_value().is_some_and(|(until, _)| *until <= timers.now) {
+        while timers.sleeping.first_key_value().is_some_and(|(until, _)| *until <= self.clock.now()) {
             timers.sleeping.pop_first();
         }
         drop(timers);
         for polls in 0..POLLS_MAX {
-            let Some(index) = self.tasks.iter().position(|task| task.is_woken.0.load(Ordering::Relaxed)) else {
+            let Some(index) = self.tasks.iter().position(|task| task.is_woken.is_set.load(Ordering::Relaxed)) else {
+                let first = self.clock.timers().sleeping.first_key_value().map(|(until, _)| until.as_nanos() as u64);
+                self.clock.due_nanos.store(first.unwrap_or(u64::MAX), Ordering::Relaxed);
                 return Ok(polls > 0);
             };
             let task = &mut self.tasks[index];
-            task.is_woken.0.store(false, Ordering::Relaxed);
+            task.is_woken.is_set.store(false, Ordering::Relaxed);
             if task.future.as_mut().poll(&mut Context::from_waker(&Waker::from(Arc::clone(&task.is_woken)))).is_ready()
             {
                 self.tasks.remove(index);
@@ -86,19 +98,18 @@ impl Executor {
 
 impl Clock {
     fn timers(&self) -> MutexGuard<'_, Timers> {
-        self.0.lock().expect("no thread panics while it holds the lock")
+        self.timers.lock().expect("no thread panics while it holds the lock")
     }
 }
 
 impl Environment for Clock {
     fn now(&self) -> Duration {
-        self.timers().now
+        Duration::from_nanos(self.now_nanos.load(Ordering::Relaxed))
     }
 
     /// The time of day differs by up to an hour between the nodes, and between two processes of one node.
     fn timestamp(&self) -> u64 {
-        let timers = self.timers();
-        (timers.now + timers.skew).as_micros() as u64
+        (self.now() + self.timers().skew).as_micros() as u64
     }
 
     fn nonce(&self) -> u64 {
@@ -107,7 +118,8 @@ impl Environment for Clock {
 
     fn sleep(&self, duration: Duration) -> BoxFuture<()> {
         let ((sender, receiver), mut timers) = (oneshot::channel(), self.timers());
-        let until = timers.now + duration;
+        let until = self.now() + duration;
+        self.due_nanos.fetch_min(until.as_nanos() as u64, Ordering::Relaxed);
         timers.sleeping.entry(until).or_default().push(sender);
         Box::pin(async move { receiver.await.unwrap_or_default() })
     }

@@ -4,6 +4,7 @@ use super::recovery::{OLD_VALUE, OTHER_IDS, bootstrap_store, recover};
 use super::{KEYS, node_spec};
 use crate::node::SimNode;
 use crate::world::World;
+use bytes::Bytes;
 use raftyard_cluster::simulation::{NodeSetup, PreparedCluster, has_stored_identity, pack_backup};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{ClusterConfig, KeyRange, OpenError, PartitionStore, Request};
@@ -179,10 +180,9 @@ impl World {
     }
 
     /// Checks that no node of the previous release has a replica once the cluster has an identity. It would skip the new commands.
-    pub(super) fn check_releases(&mut self, node: usize) -> Result<(), String> {
-        let records = |node: &SimNode| node.machines.lock().store.records().expect("the store is in memory");
-        let is_upgraded = !self.nodes[node].lost && has_stored_identity(&records(&self.nodes[node]));
-        if !is_upgraded || self.partitions.shared.borrow().story != Story::MixedReleases {
+    pub(super) fn check_releases(&mut self, node: usize, records: &[(Bytes, Bytes)]) -> Result<(), String> {
+        let is_mixed = self.partitions.shared.borrow().story == Story::MixedReleases;
+        if !is_mixed || self.nodes[node].lost || !has_stored_identity(records) {
             return Ok(());
         }
         if self.in_storm {

@@ -6,8 +6,9 @@ use crate::node::SimNode;
 use crate::node::cores::on_disk;
 use crate::world::{Event, World};
 use crc32c::crc32c;
-use raftyard_raft::Role;
+use raftyard_raft::{DiskLoss, Role};
 use raftyard_runtime::core::port::{Notice, Output};
+use raftyard_runtime::event::Event as CoreEvent;
 use raftyard_storage::io::IoOp;
 
 /// How far a leader may exceed the limit on uncommitted bytes. This allows for one oversized command, membership changes, and the
@@ -26,7 +27,7 @@ impl World {
 
     pub(super) fn turn(&mut self, node: usize) -> Result<(), String> {
         let local = self.nodes[node].local(self.now);
-        let SimNode { id, core, turn_due, counted, core_pause, machines, .. } = &mut self.nodes[node];
+        let SimNode { id, core, turn_due, counted, core_pause, machines, lost, .. } = &mut self.nodes[node];
         *turn_due = false;
         let Some(core) = core else { return Ok(()) };
         let count = core.cores.len();
@@ -52,11 +53,15 @@ impl World {
         }
         // Record the committed entries before any response is delivered.
         let uncommitted_bytes_max = self.shape.uncommitted_bytes_max + UNCOMMITTED_SLACK_BYTES;
+        let mut has_restrictions = false;
         for raft in core.replicas() {
             // A cluster restarts and removes replicas without the operator, on whose records these checks depend.
             if self.shape.cluster.is_none() {
                 self.checks.observe(node, raft)?;
+            } else if !*lost {
+                self.partitions.observe_role(raft)?;
             }
+            has_restrictions |= matches!(raft.limit(), DiskLoss::Bound(_) | DiskLoss::Amnesia);
             if raft.role() == Role::Leader && self.shape.is_witness(*id, raft.group()) {
                 self.coverage.record("witness led");
             }
@@ -113,9 +118,8 @@ impl World {
         self.collect_single()?;
         self.handle_machine_panics(node);
         self.collect_machine_reports(node)?;
-        self.check_restrictions(node)?;
-        if self.shape.cluster.is_some() {
-            self.check_partition_replicas(node)?;
+        if has_restrictions || self.nodes[node].restricted || self.nodes[node].has_amnesia {
+            self.check_restrictions(node)?;
         }
         self.collect_callers()
     }
@@ -165,6 +169,9 @@ impl World {
                 }
             }
             Output::Event(event) => {
+                if let CoreEvent::GroupFailed { failure, .. } = &event {
+                    self.check_partition_failure(node, &failure.reason)?;
+                }
                 if let Some(cores) = &self.nodes[node].core {
                     cores.mailboxes().events().publish(event);
                 }
