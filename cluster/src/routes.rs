@@ -6,6 +6,7 @@ use crate::range_map::{RangeMap, Versioned};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -49,7 +50,11 @@ impl Routes {
         if self.partitions.get(descriptor.group).is_some_and(|known| known.version() >= version) {
             return;
         }
-        let nodes = members.nodes().into_iter().collect();
+        // A learner may never have joined. Its node may belong to another cluster, which has another group with the same id.
+        let configuration = &members.configuration;
+        let voters: BTreeSet<NodeId> =
+            configuration.voters().chain(configuration.outgoing()).map(|voter| voter.node).collect();
+        let nodes = voters.into_iter().collect();
         let replaced =
             self.partitions.insert(Route { descriptor: descriptor.clone(), members_index: members.index, nodes });
         for merged in replaced.into_iter().flatten().filter(|old| old.descriptor.group != descriptor.group) {
@@ -91,5 +96,22 @@ impl Routes {
 
     pub(crate) fn destination(&self, group: GroupId, nodes: Arc<[NodeId]>) -> Destination {
         Destination { group, leader: self.leaders.get(&group).copied(), nodes }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::range::KeyRange;
+    use raftyard_node::{Configuration, Member, ReplicaId};
+
+    #[test]
+    fn requests_are_not_sent_to_learners() {
+        let member = |id| Member { replica: ReplicaId(id), node: NodeId(id) };
+        let configuration = Configuration::with_learners([1, 2, 3].map(member).into(), vec![member(4)]).unwrap();
+        let descriptor = Descriptor { group: GroupId(2), range: KeyRange::default(), generation: 1, next: None };
+        let mut routes = Routes::default();
+        routes.learn(&descriptor, &Members::initial(configuration));
+        assert_eq!(*routes.locate_key(b"a").unwrap().nodes, [1, 2, 3].map(NodeId));
     }
 }
