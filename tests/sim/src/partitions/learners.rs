@@ -21,6 +21,7 @@ impl World {
         let member = Member { replica: ReplicaId(configuration.highest_replica().0 + 1), node: joining.id() };
         drop(joining.join_group(group, member.replica));
         drop(leading.group(group).change_membership(vec![MemberChange::AddLearner(member)], ""));
+        self.partitions.learner_hosts.insert(outsider);
         self.coverage.record("learner added during a split or a merge");
         self.log(|_| format!("the operator adds the learner {member:?} to group {group}"));
         self.turn_soon(leader);

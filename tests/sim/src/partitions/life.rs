@@ -190,10 +190,13 @@ impl World {
         }
         let leaving = self.partitions.shared.borrow().leaving;
         let is_excused = |other: &SimNode| other.lost || other.corrupted || Some(other.id) == leaving;
+        // The catalog waits only for the nodes that it lists.
+        let may_be_unlisted = |index: &usize| *index >= INITIAL && self.partitions.learner_hosts.contains(index);
         let has_replicas = |(index, other): &(usize, &SimNode)| {
             other.core.is_some()
                 && other.runs_previous_release()
                 && !is_excused(other)
+                && !may_be_unlisted(index)
                 && !self.stored_partitions(*index).is_empty()
         };
         match self.nodes.iter().enumerate().find(has_replicas) {

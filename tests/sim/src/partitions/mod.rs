@@ -32,6 +32,7 @@ use raftyard_runtime::request::ReadMode;
 use raftyard_testkit::Rng;
 use recovery::Rehearsals;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::time::Duration;
@@ -97,6 +98,8 @@ pub(crate) struct Partitions {
     shared: Rc<RefCell<Shared>>,
     ownership: Ownership,
     rehearsals: Rehearsals,
+    /// The nodes on which the operator has added a learner without asking the catalog.
+    learner_hosts: BTreeSet<usize>,
     /// The running process of each node.
     processes: Vec<Option<Process>>,
 }
