@@ -16,10 +16,11 @@ use bytes::Bytes;
 use raftyard_node::ReadMode;
 use std::io::{Read, Seek};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A range is imported at most this many times, if splits, merges or failures keep interrupting it.
 const ATTEMPTS_MAX: usize = 20;
-/// The number of poll intervals in which the nodes learn that the restore has ended.
+/// The number of poll intervals in which the nodes learn that the restore has started or ended.
 const ANNOUNCEMENT_POLLS: u32 = 2;
 
 pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
@@ -30,13 +31,16 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
     let mut reader = router.unblock(move |_| Ok(Reader::open(open()?))).await??;
     let (id, backup, ranges) = (reader.id, reader.backup.clone(), std::mem::take(&mut reader.ranges));
     let Some(claim) = begin(link, id, &backup).await? else { return Ok(backup) };
+    // The nodes stop serving when they learn of the restore.
+    router.environment.sleep(router.config.poll_interval * ANNOUNCEMENT_POLLS).await;
     // Splitting first lets the placement spread the partitions while they are still empty.
     for (range, _) in &ranges {
         retry(router, || align(link, range)).await?;
     }
     let reader = Blocking::new(reader);
     for (done, (range, offset)) in ranges.iter().enumerate() {
-        retry(router, || import(link, claim, &reader, range, *offset)).await?;
+        let expects_empty = AtomicBool::new(claim.round == 0);
+        retry(router, || import(link, claim, &reader, (range, *offset), &expects_empty)).await?;
         tracing::info!("restored partition {} of {}", done + 1, ranges.len());
     }
     link.amend(Amendment::EndRestore(claim)).await?;
@@ -107,12 +111,13 @@ async fn align(link: &Arc<ClusterLink>, range: &KeyRange) -> Result<Descriptor, 
     }
 }
 
+/// `expects_empty` is true until an import of this range may have been applied.
 async fn import<R: Read + Seek + Send + 'static>(
     link: &Arc<ClusterLink>,
     claim: Claim,
     reader: &Blocking<Reader<R>>,
-    range: &KeyRange,
-    offset: u64,
+    (range, offset): (&KeyRange, u64),
+    expects_empty: &AtomicBool,
 ) -> Result<(), BackupError> {
     let router = &*link.router;
     let Descriptor { group, generation, .. } = align(link, range).await?;
@@ -130,6 +135,14 @@ async fn import<R: Read + Seek + Send + 'static>(
             number += 1;
         }
     }
+    if expects_empty.load(Ordering::Relaxed) && inspect(router, &range.start).await?.1 {
+        let problem = format!(
+            "a client has written to {range} through a node that had not learned of the restore; stop the clients, and call restore \
+             again to discard their writes"
+        );
+        return Err(OperationError::from(Rejection::Invalid(problem)).into());
+    }
+    expects_empty.store(false, Ordering::Relaxed);
     router.step(group, &Command::Import { generation, attempt, chunks: number }, router.config.request_timeout).await?;
     Ok(())
 }
