@@ -12,6 +12,7 @@ use crate::lock;
 use crate::settings::SharedSettings;
 use raftyard_node::store::Store;
 use raftyard_raft::planted::{Bug, planted};
+use std::io;
 
 impl ClusterLink {
     /// The settings that are in effect.
@@ -45,9 +46,10 @@ impl ClusterLink {
                      restart all nodes with the new values"
                 );
             }
-            let has_new_settings = charter.settings != self.settings();
+            let has_new_differences = local.charter().is_some_and(|known| known.differing != charter.differing);
+            let concerns_leaders = has_new_differences || charter.settings != self.settings();
             local.set_charter(charter);
-            if has_new_settings {
+            if concerns_leaders {
                 local.activities().wake_leaders();
             }
         }
@@ -58,13 +60,17 @@ impl ClusterLink {
         }
         let (label, new) = (self.label.clone(), standing.clone());
         let unlabelled = new.identity().filter(|_| stored.charter.is_none());
+        let has_promised = stored.promised.format >= CHARTER_FORMAT;
         let store = move |local: &Local| {
-            unlabelled.map_or(Ok(()), |identity| label.write(identity.get()))?;
-            local.write(|transaction| {
-                transaction.store_standing(&new);
-                Ok(())
-            })?;
-            local.sync()
+            if let Some(identity) = unlabelled {
+                // A node that was added after the charter has not promised yet. At startup, a used store without a promise counts as
+                // foreign to a labelled log directory.
+                if !has_promised {
+                    store_standing(local, &Standing { promised, charter: None })?;
+                }
+                label.write(identity.get())?;
+            }
+            store_standing(local, &new)
         };
         match self.router.unblock(store).await {
             Ok(()) => *lock(&self.standing) = standing,
@@ -104,4 +110,12 @@ impl ClusterLink {
         let change = charter.configured.unanimous_change(&settings.collect::<Option<Vec<_>>>()?);
         change.iter().any(Option::is_some).then(|| Command::Amend(Box::new(Amendment::Configure(change))))
     }
+}
+
+fn store_standing(local: &Local, standing: &Standing) -> io::Result<()> {
+    local.write(|transaction| {
+        transaction.store_standing(standing);
+        Ok(())
+    })?;
+    local.sync()
 }

@@ -1,6 +1,6 @@
 //! Stores whose writes and fsyncs are slow, or fail.
 
-use crate::{config, route, settled};
+use crate::{config, identity, join_config, open_all, route, settled, spec};
 use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{
     Cluster, KeyRange, PartitionConfig, PartitionSink, PartitionStore, PartitionedNode, RecordChange, Request, Size,
@@ -32,6 +32,8 @@ struct SlowStore {
     delays_batch: Arc<AtomicBool>,
     /// Whether every range is estimated to be empty.
     underestimates: bool,
+    /// A commit fails if one of its records contains these bytes.
+    rejected: Option<Vec<u8>>,
 }
 
 impl PartitionStore for SlowStore {
@@ -44,7 +46,7 @@ impl PartitionStore for SlowStore {
         if self.delays_batch.swap(false, Ordering::SeqCst) {
             wait_until("another fsync", || self.syncs.load(Ordering::SeqCst) > syncs);
         }
-        Ok(Box::new(SlowBatch { inner: self.inner.begin()?, is_slow: false }))
+        Ok(Box::new(SlowBatch { inner: self.inner.begin()?, is_slow: false, rejected: self.rejected.as_deref() }))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -82,6 +84,7 @@ impl PartitionStore for SlowStore {
 struct SlowBatch<'a> {
     inner: Box<dyn WriteBatch + 'a>,
     is_slow: bool,
+    rejected: Option<&'a [u8]>,
 }
 
 impl WriteBatch for SlowBatch<'_> {
@@ -103,6 +106,10 @@ impl WriteBatch for SlowBatch<'_> {
             false => Ok(()),
         };
         fail_for("early")?;
+        let mut values = records.iter().flat_map(|record| &record.value);
+        if self.rejected.is_some_and(|bytes| values.any(|value| value.windows(bytes.len()).any(|part| part == bytes))) {
+            return Err(io::Error::other("the disk has failed"));
+        }
         self.inner.commit(records).and(fail_for("late"))
     }
 }
@@ -249,4 +256,21 @@ fn a_restore_finds_data_that_the_estimates_miss() {
     cluster.propose_exactly_once("a", "kept").wait().unwrap();
     assert!(cluster.restore(directory.path().join("empty")).wait().is_err());
     assert_eq!(cluster.read("a", "").wait().unwrap(), "kept");
+}
+
+#[test]
+fn a_node_restarts_after_it_has_failed_to_store_the_identity_of_the_cluster_that_it_joins() {
+    let network = TestCluster::new(2);
+    let (nodes, _) = open_all(&network, 1, &config(1, ""));
+    let identity = identity(&nodes[0]);
+    let mut encoded = [0; 10];
+    let rejected = Some(postcard::to_slice(&identity, &mut encoded).unwrap().to_vec());
+    let store = SlowStore { rejected, ..SlowStore::default() };
+    let added = Cluster::open(network.builder(NodeId(2)), join_config(&[1]), store.clone()).unwrap();
+    nodes[0].add_node(spec(2)).wait().unwrap();
+    assert_eq!(crate::identity(&added), identity);
+    // The shutdown may report the failed writes.
+    drop(added);
+    let restarted = Cluster::open(network.builder(NodeId(2)), join_config(&[1]), store.inner).unwrap();
+    assert_eq!(crate::identity(&restarted), identity);
 }
