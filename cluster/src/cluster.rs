@@ -204,7 +204,8 @@ impl Cluster {
     /// replica fewer until the [`status`](Cluster::status) is settled.
     ///
     /// # Errors
-    /// Returns a [`Rejection`] if the node has no such replica, or if the other replicas are not a healthy majority.
+    /// Returns a [`Rejection`] if the partition's range has changed, if the node has no such replica, if the partition already lacks a
+    /// replica, or if the other replicas are not a healthy majority.
     pub fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Operation<Result<(), OperationError>> {
         let (link, partition) = (Arc::clone(&self.link), partition.clone());
         Operation::new(async move { link.replace_replica(&partition, node).await })
@@ -227,7 +228,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Returns an error if the backup is incomplete or corrupt, if the cluster has data or a lower `application_version` than the
-    /// backup, or if a partition is unavailable.
+    /// backup, or if a partition is unavailable. Returns [`Rejection::AlreadyRestored`] if an earlier call has completed the restore.
     pub fn restore(&self, path: impl Into<PathBuf>) -> Operation<Result<Backup, BackupError>> {
         let (link, path) = (Arc::clone(&self.link), path.into());
         Operation::new(async move { backup::restore(&link, move || backup::open_file(&path)).await })

@@ -133,7 +133,8 @@ pub struct ClusterConfig {
     /// never creates a cluster, and joins that cluster whatever its addresses are. Default: none.
     pub identity: Option<ClusterId>,
     /// Whether data that the store has before its first start becomes the data of a new cluster. Otherwise such a store is rejected.
-    /// This node must create the cluster, and the other nodes then receive copies. Default: false.
+    /// This node must create the cluster, and the other nodes then receive copies. The setting has no effect on an empty store.
+    /// Default: false.
     pub adopt_data: bool,
     /// The newest version of your commands and data that this node understands. See
     /// [`Cluster::application_version`](crate::Cluster::application_version). Default: 0.

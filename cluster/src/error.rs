@@ -127,6 +127,12 @@ pub enum Rejection {
     /// A backup can be restored only into an empty cluster.
     #[error("the cluster has data, or is restoring another backup; restore into a new cluster")]
     NotEmpty,
+    /// An earlier call has restored this backup, although that call may have returned an error. Nothing was changed.
+    #[error(
+        "the backup has already been restored into this cluster, and clients may have changed the data since; to return to the backup, \
+         restore it into a new cluster"
+    )]
+    AlreadyRestored,
 }
 
 impl RequestError {

@@ -12,7 +12,7 @@ use crate::partition::INITIAL_POSITION;
 use crate::range::KeyRange;
 use crate::router::Router;
 use crate::service::PartitionService;
-use crate::store::PartitionStore;
+use crate::store::{PartitionStore, snapshot_has_data};
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::{Affiliation, Credentials};
 use raftyard_node::settings::Resolver;
@@ -58,18 +58,30 @@ impl PreparedCluster {
     /// Reads and checks the store. If it is new and this node is the only initial node, also bootstraps it.
     pub fn new(
         setup: NodeSetup,
-        config: ClusterConfig,
+        mut config: ClusterConfig,
         store: impl PartitionStore,
     ) -> Result<PreparedCluster, OpenError> {
         config.validate().map_err(OpenError::Config)?;
-        let (local, Remembered { mut seen_head, mut standing }) = Local::load(setup.id, true, Box::new(store))?;
+        let (local, Remembered { mut seen_head, mut standing, is_recovered }) =
+            Local::load(setup.id, true, Box::new(store))?;
         let supported = match setup.is_previous_release {
             true => Versions { format: 1, application: 0 },
             false => Versions { format: FORMAT, application: config.application_version },
         };
         check_versions(supported, standing.promised)?;
-        if local.is_store_new() && !config.adopt_data && local.store.has_data(&KeyRange::default())? {
-            return Err(OpenError::UnexpectedData);
+        if local.is_store_new() {
+            let (store, all) = (&*local.store, KeyRange::default());
+            if !config.adopt_data && store.has_data(&all)? {
+                return Err(OpenError::UnexpectedData);
+            }
+            // All nodes may share their settings, although only one of them has data. `has_data` may be an estimate.
+            config.adopt_data = config.adopt_data && (store.has_data(&all)? || snapshot_has_data(store, &all)?);
+        }
+        if is_recovered && config.identity.is_some() && standing.promised.format < CHARTER_FORMAT {
+            return Err(OpenError::Mismatch(
+                "the store was recovered, and its new cluster has no identity yet; remove the setting identity"
+                    .to_owned(),
+            ));
         }
         if !setup.is_previous_release {
             let identity = check_identities(&local, &standing, setup.label.read()?, &config)?.map_or(0, ClusterId::get);

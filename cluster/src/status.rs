@@ -159,19 +159,13 @@ impl NodeStatus {
 impl PartitionStatus {
     fn new(entry: &Entry, charter: Option<&Charter>) -> PartitionStatus {
         let (group, members) = (entry.descriptor.group, &entry.members.configuration);
-        let differs = |replica| charter.is_some_and(|charter| charter.differing.contains(&(group, replica)));
         PartitionStatus {
             descriptor: entry.descriptor.clone(),
             members: Arc::clone(members),
             wanted: entry.wanted.clone(),
             usage: entry.usage,
             is_merging: entry.absorbs.is_some(),
-            differing: members
-                .members()
-                .iter()
-                .filter(|member| differs(member.replica))
-                .map(|member| member.node)
-                .collect(),
+            differing: charter.map(|charter| charter.differing_nodes(group, members)).unwrap_or_default(),
         }
     }
 }

@@ -30,7 +30,9 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
     let router = &*link.router;
     let mut reader = router.unblock(move |_| Ok(Reader::open(open()?))).await??;
     let (id, backup, ranges) = (reader.id, reader.backup.clone(), std::mem::take(&mut reader.ranges));
-    let Some(claim) = begin(link, id, &backup).await? else { return Ok(backup) };
+    // A cluster that has just been created may not have its charter yet.
+    retry(router, || async { Ok(link.current_charter().await?) }).await?;
+    let claim = begin(link, id, &backup).await?;
     // The nodes stop serving when they learn of the restore.
     router.environment.sleep(router.config.poll_interval * ANNOUNCEMENT_POLLS).await;
     // Splitting first lets the placement spread the partitions while they are still empty.
@@ -49,8 +51,8 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
     Ok(backup)
 }
 
-/// Checks that the cluster can take the backup, and marks it as restoring. Returns `None` if the backup has already been restored.
-async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Option<Claim>, OperationError> {
+/// Checks that the cluster can take the backup, and marks it as restoring.
+async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Claim, OperationError> {
     let charter = link.current_charter().await?;
     if charter.versions.application < backup.application_version {
         let (needed, found) = (backup.application_version, charter.versions.application);
@@ -58,6 +60,9 @@ async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Option<Cl
             "the backup needs application_version {needed}, but the cluster has version {found}; upgrade its nodes"
         );
         return Err(Rejection::Invalid(problem).into());
+    }
+    if charter.restore == Restore::Done(id) {
+        return Err(Rejection::AlreadyRestored.into());
     }
     let mut next = Some(Bytes::new()).filter(|_| charter.restore == Restore::Never);
     while let Some(key) = next {
@@ -67,7 +72,7 @@ async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Option<Cl
     let round = if let Restore::InProgress(known) = charter.restore { known.round + 1 } else { 0 };
     let claim = Claim { backup: id, round, nonce: link.router.environment.nonce() };
     link.amend(Amendment::BeginRestore(claim)).await?;
-    Ok(Some(claim).filter(|_| charter.restore != Restore::Done(id)))
+    Ok(claim)
 }
 
 async fn expect_state(link: &ClusterLink, expected: Restore) -> Result<(), OperationError> {

@@ -7,7 +7,7 @@ use super::{Entry, Head};
 use crate::error::Rejection;
 use crate::range_map::RangeMap;
 use crate::settings::{SettingsChange, SharedSettings};
-use raftyard_node::{GroupId, NodeId, ReplicaId};
+use raftyard_node::{Configuration, GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
@@ -171,6 +171,19 @@ impl Charter {
             Amendment::Compared(group, replicas) => self.note_comparison(group, replicas, entries),
         }
         Ok(())
+    }
+
+    /// The nodes whose replica of a group is known to differ.
+    pub(crate) fn differing_nodes(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {
+        let marked = self.differing.range((group, ReplicaId(0))..=(group, ReplicaId(u64::MAX)));
+        marked.filter_map(|(_, replica)| members.node_of(*replica)).collect()
+    }
+
+    /// Marks the replicas of a partition that has taken over keys from `previous`, if the replicas of `previous` on their nodes differ.
+    pub(super) fn inherit_differences(&mut self, previous: &Entry, group: GroupId, members: &Configuration) {
+        let nodes = self.differing_nodes(previous.descriptor.group, &previous.members.configuration);
+        let heirs = nodes.into_iter().filter_map(|node| Some((group, members.member_on(node)?.replica)));
+        self.differing.extend(heirs.take(DIFFERING_MAX.saturating_sub(self.differing.len())));
     }
 
     fn change_settings(&mut self, change: &SettingsChange) -> Result<(), String> {

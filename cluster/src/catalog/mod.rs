@@ -266,6 +266,7 @@ impl Catalog {
             let (group, left) = (descriptor.group, self.entries.before(&descriptor.range.start).cloned());
             self.put(Entry { usage, ..Entry::new(descriptor, members) }, changed);
             if let Some(left) = left.filter(|_| self.entries.get(group).is_some()) {
+                self.inherit_differences(&left, group);
                 self.put(Entry { absorbs: None, ..left }, changed);
             }
             return;
@@ -281,7 +282,16 @@ impl Catalog {
                 self.put(Entry { absorbs: None, ..target }, changed);
             }
         }
+        let (group, source) = (entry.descriptor.group, known.descriptor.next.and_then(|next| self.entries.get(next)));
+        let absorbed = source.filter(|source| entry.descriptor.range.contains(&source.descriptor.range.start)).cloned();
         self.put(entry, changed);
+        absorbed.into_iter().for_each(|source| self.inherit_differences(&source, group));
+    }
+
+    fn inherit_differences(&mut self, previous: &Entry, group: GroupId) {
+        if let Some((charter, heir)) = self.charter.as_mut().zip(self.entries.get(group)) {
+            charter.inherit_differences(previous, group, &heir.members.configuration);
+        }
     }
 
     fn assign(&mut self, group: GroupId, wanted: Vec<NodeId>, changed: &mut BTreeSet<GroupId>) {

@@ -108,7 +108,7 @@ impl ClusterLink {
         let node = self.router.local.own;
         if let Some(listed) = self.addresses.get(node)
             && let Some(listen) = lock(&self.unchecked_listen).take()
-            && (listen.port() != listed.port() || listen.ip() != listed.ip() && !listen.ip().is_unspecified())
+            && !is_same_address(listen, listed)
         {
             tracing::warn!(
                 "node {node} listens on {listen}, but the other nodes connect to it at {listed}. Unless that address is \
@@ -199,4 +199,9 @@ impl ClusterLink {
         affected.into_iter().for_each(|group| local.activities().wake(group));
         is_complete
     }
+}
+
+/// Whether a connection to `listed` reaches `listen` without address translation.
+pub(super) fn is_same_address(listen: SocketAddr, listed: SocketAddr) -> bool {
+    listen.port() == listed.port() && (listen.ip() == listed.ip() || listen.ip().is_unspecified())
 }

@@ -4,6 +4,7 @@
 //! created from this node's own blueprint and still expects its initial replicas. In any doubt, the node waits and logs why.
 
 use super::calls::{Intent, Introduction, Message, PollReply};
+use super::following::is_same_address;
 use super::greeting::describe;
 use super::view::{ClusterLink, FRESH_FOR};
 use crate::catalog::{Blueprint, ClusterId, Command, Head, NodeChange};
@@ -99,7 +100,8 @@ impl ClusterLink {
                 }
             };
             let Some(obstacle) = obstacle.filter(|_| lock(&self.founding).stage == stage) else { continue };
-            let obstacle = lock(&self.objections).values().next().cloned().unwrap_or(obstacle);
+            let obstacle =
+                self.earlier_life().or_else(|| lock(&self.objections).values().next().cloned()).unwrap_or(obstacle);
             let text = format!("node {} has not entered a cluster: {obstacle}", self.router.local.own);
             if environment.now().saturating_sub(started) >= interval * FRESH_FOR {
                 self.warn_once(&text);
@@ -195,7 +197,9 @@ impl ClusterLink {
     fn blueprint_for(&self, nodes: &[NodeSpec]) -> Result<Blueprint, String> {
         let own = self.router.local.own;
         let unlisted = self.config.join.iter().find(|address| nodes.iter().all(|node| node.address != **address));
-        if !self.config.is_join_only() || !lock(&self.founding).may_bootstrap {
+        if let Some(rejection) = self.earlier_life() {
+            Err(rejection)
+        } else if !self.config.is_join_only() || !lock(&self.founding).may_bootstrap {
             Err(format!(
                 "node {own} takes no part in create; start it with ClusterConfig::join, may_bootstrap, and no identity"
             ))
@@ -266,10 +270,15 @@ impl ClusterLink {
             }
             let Some(obstacle) = obstacle else { return Ok(()) };
             if !backoff.pause_at_least(self.router.config.poll_interval / 4).await {
-                return Err(self
-                    .router
-                    .unavailable_or_failed(&format!("every node must run before create: {obstacle}"))
-                    .into());
+                let listed = blueprint.ring.iter().find(|node| node.id == own).map(|node| node.address);
+                let listen = *lock(&self.unchecked_listen);
+                let cause = match listen.zip(listed).filter(|(listen, listed)| !is_same_address(*listen, *listed)) {
+                    Some((listen, listed)) => format!(
+                        "node {own} listens on {listen}, but the list has {listed} for it, and {obstacle}; correct the list"
+                    ),
+                    None => format!("every node must run before create: {obstacle}"),
+                };
+                return Err(self.router.unavailable_or_failed(&cause).into());
             }
         }
     }

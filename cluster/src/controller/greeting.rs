@@ -132,6 +132,14 @@ impl ClusterLink {
         conflict.or_else(|| lock(&self.objections).get(&node).cloned())
     }
 
+    /// Describes the rejection by a node that knows this node with other directories, or as a removed node.
+    pub(super) fn earlier_life(&self) -> Option<String> {
+        let is_known = |(_, conflict): &(NodeId, Conflict)| {
+            matches!(conflict, Conflict::RejectedByPeer(Refusal::Store | Refusal::Retired))
+        };
+        self.conflict_with(self.conflicts().into_iter().find(is_known)?.0)
+    }
+
     pub(super) fn conflicts(&self) -> BTreeMap<NodeId, Conflict> {
         self.router.local.affiliation.get().map(|affiliation| affiliation.conflicts()).unwrap_or_default()
     }
@@ -223,6 +231,10 @@ pub(super) fn describe(own: NodeId, node: NodeId, conflict: Conflict, identity: 
         Conflict::OwnVersion(version) => {
             format!("the cluster of node {node} requires application_version {version}; upgrade node {own}")
         }
+        Conflict::RejectedByPeer(Refusal::Format) => format!(
+            "node {node} rejects node {own}, because one of them has a release or an application_version that the other node's \
+             cluster has left behind; upgrade the older node"
+        ),
         Conflict::RejectedByPeer(refusal) => format!("node {node} rejects node {own}: {refusal}"),
         Conflict::RejectedHere(refusal) => format!("node {own} rejects node {node}: {refusal}"),
     }

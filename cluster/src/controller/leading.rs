@@ -56,14 +56,30 @@ impl Controller {
         if configuration.is_joint() || index > status.commit_index {
             return Work::Pending;
         }
+        // A replica that differs must not serve reads or send snapshots, so it leads only if no other voter can.
+        let differing = self.router.local.differing_nodes(status.group, configuration);
+        let mut wanted = wanted.to_vec();
+        wanted.sort_by_key(|node| differing.contains(node));
+        let is_successor = |peer: &&PeerStatus| {
+            configuration.is_voter(peer.replica) && peer.is_healthy() && !differing.contains(&peer.node)
+        };
+        let successor = status.peers.iter().filter(is_successor).max_by_key(|peer| peer.node == wanted[0]);
+        let successor = successor.filter(|_| differing.contains(&self.router.local.own));
         let has_wanted_voters = configuration.members().len() == wanted.len()
             && configuration.voters().filter(|voter| wanted.contains(&voter.node)).count() == wanted.len();
         let (step, has_arrived) = {
             let mut view = cluster.view();
             let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
             let alive = view.alive.clone();
-            let group = Group { status, wanted, agreeing: &alive, committed, may_share: true };
-            let step = group.next_step(view.has_capacity_to_fill());
+            let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
+            let step = match successor {
+                // The library would return the leadership to the preferred leader.
+                Some(peer) if status.preferred_leader.is_some_and(|node| differing.contains(&node)) => {
+                    Some(Step::Change(vec![MemberChange::PreferLeader(peer.replica)]))
+                }
+                Some(peer) => Some(Step::Transfer(peer.node)),
+                None => group.next_step(view.has_capacity_to_fill()),
+            };
             visit.is_filling = group.has_learner_catching_up() || matches!(step, Some(Step::Add(_)));
             if visit.is_filling {
                 view.filling.insert(status.group);

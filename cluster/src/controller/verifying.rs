@@ -1,8 +1,8 @@
 //! Compares the replicas of partitions, and replaces a replica on request.
 
 use super::calls::Message;
-use super::view::ClusterLink;
-use crate::catalog::{Amendment, CATALOG};
+use super::view::{ClusterLink, Placement, View};
+use crate::catalog::{Amendment, CATALOG, Entry};
 use crate::codec::{decode, encode};
 use crate::error::{OperationError, Rejection};
 use crate::range::Descriptor;
@@ -26,7 +26,8 @@ const PARTITION_BYTES_MIN: u64 = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Verification {
-    /// The nodes whose checksum differs from the most common one. In a tie, the leader's checksum counts, although it may be wrong.
+    /// The nodes whose checksum differs from the most common one. In a tie, the result of an earlier comparison stands. If there is
+    /// none, the leader's checksum counts, although it may be wrong.
     pub differing: Vec<NodeId>,
     /// The nodes that have reported no checksum, because they are down or slow, or because their store has no checksums.
     pub unverified: Vec<NodeId>,
@@ -48,23 +49,35 @@ impl ClusterLink {
     pub(crate) async fn replace_replica(&self, partition: &Descriptor, node: NodeId) -> Result<(), OperationError> {
         let group = partition.group;
         let record = self.router.describe(group, self.router.config.request_timeout).await?;
+        if record.descriptor.range != partition.range {
+            return Err(Rejection::Stale(group).into());
+        }
         let absent = || Rejection::Invalid(format!("partition {group} has no replica on node {node}"));
         let replica = record.members.configuration.member_on(node).ok_or_else(absent)?.replica;
-        self.ask_leader(partition, &Message::Discard(group, replica)).await
+        self.ask_leader::<()>(partition, &Message::Discard(group, replica)).await?;
+        // The status would otherwise still be settled.
+        let is_listed = |entry: &Entry| entry.members.configuration.node_of(replica).is_some();
+        let is_gone = |view: &View| (!view.entries.get(group).is_some_and(is_listed)).then_some(());
+        self.wait_for(self.router.config.request_timeout, is_gone).await.ok_or(OperationError::InProgress)
     }
 
     /// Compares the replicas, and records the result in the catalog. Returns `None` unless this node leads the partition.
     pub(super) async fn compare(&self, group: GroupId, timeout: Duration) -> Option<Result<Verification, Rejection>> {
         let report = self.router.node.group(group).verify(timeout).await.ok()?;
-        let differing: Vec<NodeId> = report.differing().map(|replica| replica.node).collect();
+        let verified: Vec<_> = report.replicas.iter().filter(|replica| replica.checksum().is_some()).collect();
+        let charter = self.router.local.charter();
+        let is_marked = |replica| charter.as_ref().is_some_and(|charter| charter.differing.contains(&(group, replica)));
+        let mut differing: Vec<NodeId> = report.differing().map(|replica| replica.node).collect();
+        let marked: Vec<NodeId> = verified.iter().filter(|it| is_marked(it.replica)).map(|it| it.node).collect();
+        if differing.len() * 2 >= verified.len() && !marked.is_empty() {
+            differing = marked;
+        }
         if !differing.is_empty() {
             tracing::error!(%group, index = %report.index, ?differing, "the replicas of a partition differ; call replace_replica");
         }
-        let verified = report.replicas.iter().filter(|replica| replica.checksum().is_some());
-        let results: Vec<_> = verified.map(|replica| (replica.replica, differing.contains(&replica.node))).collect();
-        let is_news = self.router.local.charter().is_some_and(|charter| {
-            results.iter().any(|(replica, differs)| charter.differing.contains(&(group, *replica)) != *differs)
-        });
+        let results: Vec<_> =
+            verified.iter().map(|replica| (replica.replica, differing.contains(&replica.node))).collect();
+        let is_news = charter.is_some() && results.iter().any(|(replica, differs)| is_marked(*replica) != *differs);
         // A single checksum shows nothing.
         if is_news
             && results.len() > 1
@@ -89,6 +102,11 @@ impl ClusterLink {
             let problem = format!(
                 "partition {group} would have no healthy majority without this replica; bring its other replicas back first"
             );
+            return Some(Err(Rejection::Invalid(problem)));
+        }
+        let is_short = |wanted: &[NodeId]| status.configuration.voters().count() < wanted.len();
+        if matches!(self.placement(group), Placement::Listed { wanted, .. } if is_short(&wanted)) {
+            let problem = format!("partition {group} already lacks a replica; wait until the status is settled");
             return Some(Err(Rejection::Invalid(problem)));
         }
         let changes = vec![MemberChange::Remove(replica)];

@@ -27,7 +27,7 @@ use crate::catalog::{CATALOG, Catalog, Charter, ClusterId, Head};
 use crate::codec::{decode, encode};
 use crate::error::Rejection;
 use crate::lock;
-use crate::partition::{Members, Phase, Query, Record, Reply};
+use crate::partition::{Members, Phase, Query, Reply};
 use crate::range::KeyRange;
 use crate::routes::Routes;
 use crate::store::{PartitionStore, Request, snapshot_has_data};
@@ -80,6 +80,7 @@ pub(crate) struct Remembered {
     /// The catalog's head as this node has last seen it.
     pub(crate) seen_head: Option<Head>,
     pub(crate) standing: Standing,
+    pub(crate) is_recovered: bool,
 }
 
 impl Local {
@@ -136,7 +137,14 @@ impl Local {
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
-        Ok((local, Remembered { seen_head: loaded.seen_head, standing: loaded.standing }))
+        Ok((
+            local,
+            Remembered {
+                seen_head: loaded.seen_head,
+                standing: loaded.standing,
+                is_recovered: loaded.recovery.is_some(),
+            },
+        ))
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
@@ -246,10 +254,9 @@ impl Local {
         self.sync()
     }
 
-    /// Whether this node's replica differed in its partition's last comparison.
-    fn differs(&self, record: &Record) -> bool {
-        let own = record.members.configuration.member_on(self.own).zip(self.charter());
-        own.is_some_and(|(own, charter)| charter.differing.contains(&(record.group(), own.replica)))
+    /// The nodes whose replica differed in a partition's last comparison.
+    pub(crate) fn differing_nodes(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {
+        self.charter().map(|charter| charter.differing_nodes(group, members)).unwrap_or_default()
     }
 
     fn query(&self, group: GroupId, query: &Query) -> io::Result<Reply> {
@@ -267,7 +274,9 @@ impl Local {
                 self.activities().count(group, 1, 0);
                 self.store.read(Request { key, data, range }).map(Reply::Response)
             }
-            Query::Export { .. } if self.differs(&record) => Ok(Reply::Rejected(Rejection::Conflict(group))),
+            Query::Export { .. } if self.differing_nodes(group, &record.members.configuration).contains(&self.own) => {
+                Ok(Reply::Rejected(Rejection::Conflict(group)))
+            }
             Query::Export { .. } => {
                 let range = KeyRange { start: key.clone(), end: range.end.clone() };
                 let export = self.exports.open(self.write(|_| self.store.snapshot(&range))?);

@@ -9,6 +9,8 @@ use crate::codec::{decode, is_stray};
 use crate::local::Loaded;
 use crate::partition::{Command, Members};
 use raftyard_node::GroupId;
+use raftyard_node::errors::PreflightError;
+use raftyard_node::files::lock_data_dir;
 use raftyard_node::label::Label;
 use raftyard_node::offline::StoppedNode;
 use raftyard_raft::{ConfigurationEntry, Entry, EntryKind, LogIndex, Term};
@@ -33,6 +35,10 @@ pub(super) fn read_tails(log_dir: &Path, loaded: &Loaded) -> Result<Tails, Recov
     let failed = |problem: &dyn std::fmt::Display| RecoveryError::Log(format!("{}: {problem}", log_dir.display()));
     let stopped = StoppedNode::open(log_dir).map_err(|error| failed(&error))?;
     let stopped = stopped.ok_or_else(|| failed(&"no node has used this directory"))?;
+    // A copy of the directory may be read-only, so any other failure to lock it is harmless.
+    if matches!(lock_data_dir(log_dir), Err(PreflightError::InUse { .. })) {
+        return Err(failed(&"the directory is in use, so its node is running; stop the node first"));
+    }
     let logged = Label::Directory(log_dir.to_owned()).read().map_err(|error| failed(&error))?.identity;
     let stored = loaded.standing.identity().map(|identity| identity.get());
     if loaded.owner != Some(stopped.node()) || stored.is_some() && stored != logged {

@@ -3,10 +3,10 @@
 use super::coverage::Unclaimed;
 use super::survivor::{Details, Inventory, LogEnd, StoredReplica, Survivor};
 use super::{RecoveryError, checksum, seal, unseal};
-use crate::catalog::{Origin, alternate_zones, round_robin};
+use crate::catalog::{Origin, Versions, alternate_zones, round_robin};
 use crate::codec::encode;
 use crate::config::{ClusterConfig, NodeSpec, REPLICAS_MAX};
-use crate::local::{Local, load_records};
+use crate::local::{Local, Standing, load_records};
 use crate::range::KeyRange;
 use crate::store::{PartitionStore, RecordChange};
 use crate::testing::MemoryStore;
@@ -33,8 +33,17 @@ pub struct RecoveryPlan(Plan, Replay);
 struct Replay {
     /// Whether the logs of all survivors were read.
     has_all_logs: bool,
-    /// [`RecoveredRange::commands_skipped`] of each partition.
-    skipped: Vec<u64>,
+    /// The highest `application_version` that a survivor has promised.
+    application_version: u64,
+    /// One for each partition.
+    doubts: Vec<Doubts>,
+}
+
+/// See the fields of [`RecoveredRange`].
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct Doubts {
+    commands_skipped: u64,
+    differs: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -60,6 +69,8 @@ pub struct RecoveredRange<'a> {
     /// The number of commands that a survivor's log has after the chosen copy, and that cannot be replayed. They are or follow a
     /// split or a merge, or the log was compacted beyond the store's position. They may include acknowledged writes.
     pub commands_skipped: u64,
+    /// Whether the newest copy differed from the other replicas in the partition's last comparison. It may have wrong data.
+    pub differs: bool,
 }
 
 /// How much of a partition has survived.
@@ -98,9 +109,11 @@ impl RecoveryPlan {
         let removed = check_ids(config, &inventories)?;
         check_same_cluster(&inventories, &details)?;
         let (ring, sessions_max) = (alternate_zones(&config.initial_nodes), config.partitions.sessions_max);
-        let (partitions, (conditions, skipped)) =
+        let (partitions, (conditions, doubts)) =
             choose_copies(&inventories, &details, &ring, config.replicas).into_iter().unzip();
-        let replay = Replay { has_all_logs: details.iter().all(|details| details.has_log), skipped };
+        let application_version = details.iter().map(|details| details.application_version).max().unwrap_or(0);
+        let replay =
+            Replay { has_all_logs: details.iter().all(|details| details.has_log), application_version, doubts };
         let stores = inventories.iter().map(|inventory| (inventory.new_id, inventory.checksum())).collect();
         let checksum = checksum(KIND, &encode(&(&ring, config.replicas, sessions_max, &stores)));
         let generation = u64::from(checksum >> 1 | 1) << GENERATION_BITS;
@@ -111,11 +124,9 @@ impl RecoveryPlan {
     /// Returns the partitions of the recovered cluster, in the order of their keys. They cover all keys.
     pub fn ranges(&self) -> impl Iterator<Item = RecoveredRange<'_>> {
         let partitions = self.0.origin.partitions.iter().zip(&self.0.conditions).enumerate();
-        partitions.map(|(index, ((range, nodes), &condition))| RecoveredRange {
-            range,
-            nodes,
-            condition,
-            commands_skipped: self.1.skipped.get(index).copied().unwrap_or(0),
+        partitions.map(|(index, ((range, nodes), &condition))| {
+            let Doubts { commands_skipped, differs } = self.1.doubts.get(index).copied().unwrap_or_default();
+            RecoveredRange { range, nodes, condition, commands_skipped, differs }
         })
     }
 
@@ -195,6 +206,10 @@ impl RecoveryPlan {
         local.write(|transaction| {
             transaction.bootstrap(self.0.origin.catalog(), self.0.sessions_max);
             transaction.store_recovery(self.0.origin.checksum);
+            if self.1.application_version > 0 {
+                let promised = Versions { application: self.1.application_version, ..Versions::default() };
+                transaction.store_standing(&Standing { promised, charter: None });
+            }
             Ok(())
         })?;
         local.store.records()
@@ -215,6 +230,9 @@ impl fmt::Display for RecoveryPlan {
                 f,
                 "\nA majority has all acknowledged writes only if it had a leader and was then shut down cleanly"
             )?;
+        }
+        for RecoveredRange { range, .. } in self.ranges().filter(|partition| partition.differs) {
+            write!(f, "\n{range} may have wrong data, because its newest copy differed from the other replicas")?;
         }
         self.ranges().try_for_each(|RecoveredRange { range, condition, commands_skipped, .. }| match condition {
             Condition::Majority | Condition::Minority if commands_skipped > 0 => {
@@ -274,28 +292,36 @@ type Placed = (KeyRange, Vec<NodeId>);
 /// Returns ranges that cover all keys, in ascending order.
 ///
 /// A key's partition gets a higher generation whenever the key changes its group, so the generation and the log position order all
-/// copies of a key. The term comes before the index, as in an election, because replayed entries need not be committed. An outdated replica therefore contributes only those keys of which no newer copy has survived.
+/// copies of a key. The term comes before the index, as in an election, because replayed entries need not be committed. An outdated replica
+/// therefore contributes only those keys of which no newer copy has survived. A copy that is known to differ yields to another copy at the
+/// same position.
 fn choose_copies(
     inventories: &[Inventory],
     details: &[Details],
     ring: &[NodeSpec],
     replicas: usize,
-) -> Vec<(Placed, (Condition, u64))> {
+) -> Vec<(Placed, (Condition, Doubts))> {
     let (mut copies, mut hosts, mut logs) = (BTreeMap::new(), BTreeSet::new(), BTreeMap::<_, Vec<LogEnd>>::new());
     let has_terms =
         inventories.iter().zip(details).all(|(inventory, details)| inventory.replicas.len() == details.ends.len());
+    let differing: BTreeSet<_> = details.iter().flat_map(|details| &details.differing).collect();
     for (inventory, details) in inventories.iter().zip(details) {
-        for (index, replica @ StoredReplica { descriptor, applied, .. }) in inventory.replicas.iter().enumerate() {
+        for (index, replica @ StoredReplica { descriptor, applied, members }) in inventory.replicas.iter().enumerate() {
             let end = if has_terms { details.ends[index].clone() } else { LogEnd::default() };
             let generation = if planted(Bug::RecoveryIgnoresGeneration) { 0 } else { descriptor.generation };
-            let version = Reverse((generation, end.term, *applied, descriptor.group));
+            let differs = members
+                .configuration
+                .member_on(inventory.old_id)
+                .is_some_and(|own| differing.contains(&(descriptor.group, own.replica)));
+            let version = Reverse((generation, end.term, *applied, descriptor.group, !differs));
             copies.entry(version).or_insert((replica, Vec::new())).1.push(inventory.new_id);
             logs.entry(descriptor.group).or_default().push(end);
             hosts.insert((descriptor.group, Some(inventory.old_id)));
         }
     }
     let (mut unclaimed, mut chosen) = (Unclaimed::all(), Vec::new());
-    for (Reverse((_, term, applied, group)), (StoredReplica { descriptor, members, .. }, mut nodes)) in copies {
+    for (Reverse((_, term, applied, group, is_sound)), (StoredReplica { descriptor, members, .. }, mut nodes)) in copies
+    {
         // The longest log need not belong to the chosen copy, and it may list members that no store has yet.
         let logs = logs[&group].iter().filter(|log| log.last >= (term, applied));
         let skipped = logs.clone().filter(|log| log.last > (term, applied)).map(|log| log.skipped).max().unwrap_or(0);
@@ -309,11 +335,14 @@ fn choose_copies(
         for range in unclaimed.claim(&descriptor.range) {
             let is_current = has_majority && range == descriptor.range;
             let condition = if is_current { Condition::Majority } else { Condition::Minority };
-            chosen.push(((range, nodes.clone()), (condition, skipped)));
+            chosen
+                .push(((range, nodes.clone()), (condition, Doubts { commands_skipped: skipped, differs: !is_sound })));
         }
     }
     let lost = unclaimed.into_ranges().enumerate();
-    chosen.extend(lost.map(|(index, range)| ((range, round_robin(ring, index, replicas)), (Condition::Lost, 0))));
+    chosen.extend(
+        lost.map(|(index, range)| ((range, round_robin(ring, index, replicas)), (Condition::Lost, Doubts::default()))),
+    );
     chosen.sort_by(|((left, _), _), ((right, _), _)| left.start.cmp(&right.start));
     chosen
 }
@@ -339,11 +368,12 @@ mod tests {
                 LogEnd { term: Term(1), skipped: last - applied, last: (Term(1), LogIndex(last)), members: logged };
             (
                 Inventory { new_id: NodeId(node + 10), old_id: NodeId(node), used_ids: BTreeSet::new(), replicas },
-                Details { identity: None, has_log: true, ends: vec![end] },
+                Details { has_log: true, ends: vec![end], ..Details::default() },
             )
         };
         let (inventories, details): (Vec<_>, Vec<_>) = (2..).zip(logs).map(survivor).unzip();
-        choose_copies(&inventories, &details, &[], 3)[0].1
+        let (condition, doubts) = choose_copies(&inventories, &details, &[], 3)[0].1;
+        (condition, doubts.commands_skipped)
     }
 
     #[test]

@@ -9,8 +9,8 @@ use crate::partition::Members;
 use crate::range::Descriptor;
 use crate::store::PartitionStore;
 use bytes::Bytes;
-use raftyard_node::NodeId;
 use raftyard_node::entries::{LogIndex, Term};
+use raftyard_node::{GroupId, NodeId, ReplicaId};
 use raftyard_raft::Entry;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -26,6 +26,10 @@ pub struct Survivor(pub(super) Inventory, pub(super) Details);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Details {
     pub(super) identity: Option<ClusterId>,
+    /// The `application_version` that the node has promised.
+    pub(super) application_version: u64,
+    /// The replicas on any node that are known to differ.
+    pub(super) differing: BTreeSet<(GroupId, ReplicaId)>,
     pub(super) has_log: bool,
     /// One for each replica.
     pub(super) ends: Vec<LogEnd>,
@@ -95,8 +99,13 @@ impl Survivor {
         // An empty node that started before the plan was applied would bootstrap yet another cluster.
         let mut inventory = Inventory::new(new_id, &loaded).ok_or(RecoveryError::EmptyStore)?;
         let tails = log_dir.map(|log_dir| read_tails(log_dir, &loaded)).transpose()?.unwrap_or_default();
-        let mut details =
-            Details { identity: loaded.standing.identity(), has_log: log_dir.is_some(), ends: Vec::new() };
+        let mut details = Details {
+            identity: loaded.standing.identity(),
+            application_version: loaded.standing.promised.application,
+            differing: loaded.standing.charter.as_ref().map(|charter| charter.differing.clone()).unwrap_or_default(),
+            has_log: log_dir.is_some(),
+            ends: Vec::new(),
+        };
         for (replica, hosted) in inventory.replicas.iter_mut().zip(loaded.table.owners()) {
             let tail = tails.get(&hosted.record.group());
             let end = tail.and_then(|tail| tail.replayable.last()).map_or(hosted.position, Entry::position);

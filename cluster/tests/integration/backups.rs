@@ -86,7 +86,7 @@ fn a_backup_is_restored_into_clusters_of_other_sizes_and_only_into_empty_ones() 
         assert_eq!(new[0].restore(&path).wait().unwrap(), backup);
         assert!(has_all_keys(new.last().unwrap()));
         new[0].propose_exactly_once("a", "later").wait().unwrap();
-        new[0].restore(&path).wait().unwrap();
+        assert!(new[0].restore(&path).wait().unwrap_err().to_string().contains("already been restored"));
         assert!(new[0].read("a", "").wait().unwrap().ends_with(b"later"), "a repeated restore changes nothing");
         settled(&new[0], "every key has its copies", |_| {
             stores.iter().map(|store| store.pairs().len()).sum::<usize>() == KEYS.len() * count.min(3) as usize

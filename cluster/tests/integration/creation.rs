@@ -117,6 +117,20 @@ fn a_majority_with_erased_disks_does_not_bootstrap_while_a_member_rejects_it() {
 }
 
 #[test]
+fn a_member_with_erased_disks_names_the_cause_and_does_not_create_a_cluster() {
+    let (network, config) = (TestCluster::new(3), join_config(&[1]));
+    let (mut nodes, _) = open_all(&network, 3, &config);
+    nodes[0].create([1, 2, 3].map(spec)).wait().unwrap();
+    nodes.iter().for_each(|node| _ = identity(node));
+    nodes.remove(0).shutdown().unwrap();
+    network.erase_disk(NodeId(1));
+    let erased = open(&network, 1, &impatient(config), &MemoryStore::default());
+    explains(&erased, "a different data directory");
+    let error = erased.create([spec(1)]).wait().unwrap_err();
+    assert!(error.to_string().contains("a different data directory"), "{error}");
+}
+
+#[test]
 fn an_initial_node_with_another_setting_stays_out_until_it_is_corrected() {
     let (network, config, store) = (TestCluster::new(3), config(3, ""), MemoryStore::default());
     let (nodes, _) = open_all(&network, 2, &config);
@@ -144,8 +158,9 @@ fn existing_data_is_rejected_unless_it_is_adopted_and_is_then_replicated() {
     let stores = [MemoryStore::default(), store_with_data(), MemoryStore::default()];
     let error = Cluster::open(network.builder(NodeId(2)), config.clone(), stores[1].clone()).unwrap_err();
     assert!(matches!(error, OpenError::UnexpectedData), "{error}");
-    let others = [0, 2].map(|index| open(&network, index as u64 + 1, &config, &stores[index]));
+    // The setting has no effect on the empty stores.
     config.adopt_data = true;
+    let others = [0, 2].map(|index| open(&network, index as u64 + 1, &config, &stores[index]));
     let adopter = open(&network, 2, &config, &stores[1]);
     assert!(others[0].create([1, 2, 3].map(spec)).wait().unwrap_err().to_string().contains("call create on that node"));
 
@@ -189,4 +204,16 @@ fn real_nodes_join_through_any_member_after_the_first_node_is_gone() {
         let error = start(1, log, member, store).unwrap_err().to_string();
         assert!(error.contains(&created.to_string()) && error.contains(&other_identity.to_string()), "{error}");
     }
+}
+
+#[test]
+fn create_names_a_mistyped_address_of_its_own_node() {
+    let (directory, addresses) = (tempfile::tempdir().unwrap(), raftyard_testkit::free_addresses(3));
+    let spec = |id, address| raftyard_cluster::NodeSpec::new(NodeId(id), address);
+    let mut config = impatient(join_config(&[]));
+    config.join = vec![addresses[1]];
+    let builder = Node::builder(NodeId(1), directory.path()).listen(addresses[0]).pin(false).segment_bytes(1 << 20);
+    let node = Cluster::open(builder.entry_bytes_max(64 << 10), config, MemoryStore::default()).unwrap();
+    let error = node.create([spec(1, addresses[2]), spec(2, addresses[1])]).wait().unwrap_err();
+    assert!(error.to_string().contains(&format!("listens on {}", addresses[0])), "{error}");
 }

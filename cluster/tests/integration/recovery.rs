@@ -1,6 +1,6 @@
 //! Building a new cluster from the stores of an old one.
 
-use crate::{config, open, open_all, replicas_on, route, settled, spec};
+use crate::{config, open, open_all, open_error, replicas_on, route, settled, spec};
 use raftyard_cluster::recovery::{Condition, RecoveryError, RecoveryPlan, Survivor};
 use raftyard_cluster::testing::{Journal, MemoryStore};
 use raftyard_cluster::{Cluster, ClusterConfig, PartitionStore, Rejection};
@@ -71,6 +71,22 @@ fn a_single_survivor_becomes_a_cluster_that_grows_and_bans_the_old_nodes() {
     recovered.merge(&route(&recovered, "a"), &route(&recovered, "k")).wait().unwrap();
     recovered.shutdown().unwrap();
     assert_eq!(values(&added[0], "akz"), ["1", "12", "1"]);
+}
+
+#[test]
+fn a_recovered_store_rejects_a_lower_application_version_and_the_old_identity() {
+    let (network, mut old_config) = (TestCluster::new(2), config(1, ""));
+    old_config.application_version = 2;
+    let (mut nodes, stores) = open_all(&network, 1, &old_config);
+    let old_identity = crate::identity(&nodes[0]);
+    nodes.remove(0).shutdown().unwrap();
+    recover(&[(2, &stores[0])]);
+    let mut config = config_of([2]);
+    assert!(open_error(&network, 2, &config, &stores[0]).contains("have already run version 2"));
+    (config.application_version, config.identity) = (2, Some(old_identity));
+    assert!(open_error(&network, 2, &config, &stores[0]).contains("remove the setting identity"));
+    config.identity = None;
+    assert_ne!(crate::identity(&open(&network, 2, &config, &stores[0])), old_identity);
 }
 
 #[test]
@@ -203,9 +219,11 @@ fn a_crashed_survivor_keeps_the_writes_that_only_its_log_has() {
     let crashed = store.copy();
     append(&old, "az", "2");
     (0..2).for_each(|_| drop(old.propose_with_id("once", "a", "3").wait().unwrap()));
+    let (log, other_log) = (directory.path().join("1"), directory.path().join("absent"));
+    let error = Survivor::inspect_with_log(NodeId(2), &crashed, &log).unwrap_err();
+    assert!(error.to_string().contains("its node is running"), "{error}");
     old.shutdown().unwrap();
 
-    let (log, other_log) = (directory.path().join("1"), directory.path().join("absent"));
     assert!(matches!(Survivor::inspect_with_log(NodeId(2), &crashed, other_log), Err(RecoveryError::Log(_))));
     let survivor =
         Survivor::from_bytes(&Survivor::inspect_with_log(NodeId(2), &crashed, &log).unwrap().to_bytes()).unwrap();

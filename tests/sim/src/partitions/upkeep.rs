@@ -5,6 +5,7 @@ use super::workload::Task;
 use super::{KEYS, node_spec};
 use raftyard_cluster::simulation::unpack_backup;
 use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{BackupError, OperationError, Rejection};
 use raftyard_raft::NodeId;
 use std::io::{self, Cursor, Write};
 use std::sync::{Arc, Mutex};
@@ -56,11 +57,13 @@ impl Task {
         let running = std::rc::Rc::new(());
         self.shared.borrow_mut().restores = std::rc::Rc::downgrade(&running);
         let result = self.cluster.restore_from(Cursor::new(backup)).await;
-        if result.is_ok() {
+        let is_done =
+            matches!(result, Ok(_) | Err(BackupError::Cluster(OperationError::Rejected(Rejection::AlreadyRestored))));
+        if is_done {
             self.shared.borrow_mut().backup = None;
         }
-        self.record(if result.is_ok() { "cluster restored" } else { "restore interrupted" }, format!("{result:?}"));
-        result.is_ok()
+        self.record(if is_done { "cluster restored" } else { "restore interrupted" }, format!("{result:?}"));
+        is_done
     }
 
     /// A backup must look like a linearizable read of every key.
