@@ -12,7 +12,7 @@ use crate::partition::INITIAL_POSITION;
 use crate::range::KeyRange;
 use crate::router::Router;
 use crate::service::PartitionService;
-use crate::store::{PartitionStore, snapshot_has_data};
+use crate::store::{PartitionStore, finds_data};
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::{Affiliation, Credentials};
 use raftyard_node::settings::Resolver;
@@ -74,8 +74,8 @@ impl PreparedCluster {
             if !config.adopt_data && store.has_data(&all)? {
                 return Err(OpenError::UnexpectedData);
             }
-            // All nodes may share their settings, although only one of them has data. `has_data` may be an estimate.
-            config.adopt_data = config.adopt_data && (store.has_data(&all)? || snapshot_has_data(store, &all)?);
+            // All nodes may share their settings, although only one of them has data.
+            config.adopt_data = config.adopt_data && finds_data(store, &all)?;
         }
         if is_recovered && config.identity.is_some() && standing.promised.format < CHARTER_FORMAT {
             return Err(OpenError::Mismatch(

@@ -83,8 +83,13 @@ fn unused_range(range: &KeyRange) -> KeyRange {
     KeyRange { start: vec![0xff; length].into(), end: Some(vec![0xff; length + 1].into()) }
 }
 
+/// Returns whether `range` has data. It also checks a snapshot, because `has_data` may rely on an estimate.
+pub(crate) fn finds_data(store: &dyn PartitionStore, range: &KeyRange) -> io::Result<bool> {
+    Ok(store.has_data(range)? || snapshot_has_data(store, range)?)
+}
+
 /// Returns whether the snapshot of `range` is longer than that of an unused range.
-pub(crate) fn snapshot_has_data(store: &(impl PartitionStore + ?Sized), range: &KeyRange) -> io::Result<bool> {
+fn snapshot_has_data(store: &(impl PartitionStore + ?Sized), range: &KeyRange) -> io::Result<bool> {
     let length = |range| snapshot_length(&mut *store.snapshot(range)?);
     Ok(length(range)? > length(&unused_range(range))?)
 }

@@ -5,7 +5,7 @@
 
 use super::file::Reader;
 use super::{Backup, BackupError, Blocking};
-use crate::catalog::{Amendment, Claim, Restore};
+use crate::catalog::{Amendment, Charter, Claim, Restore};
 use crate::codec::encode;
 use crate::controller::ClusterLink;
 use crate::error::{OperationError, Rejection};
@@ -31,8 +31,8 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
     let mut reader = router.unblock(move |_| Ok(Reader::open(open()?))).await??;
     let (id, backup, ranges) = (reader.id, reader.backup.clone(), std::mem::take(&mut reader.ranges));
     // A cluster that has just been created may not have its charter yet.
-    retry(router, || async { Ok(link.current_charter().await?) }).await?;
-    let claim = begin(link, id, &backup).await?;
+    let charter = retry(router, || async { Ok(link.current_charter().await?) }).await?;
+    let claim = begin(link, &charter, id, &backup).await?;
     // The nodes stop serving when they learn of the restore.
     router.environment.sleep(router.config.poll_interval * ANNOUNCEMENT_POLLS).await;
     // Splitting first lets the placement spread the partitions while they are still empty.
@@ -52,8 +52,7 @@ pub(crate) async fn restore<R: Read + Seek + Send + 'static>(
 }
 
 /// Checks that the cluster can take the backup, and marks it as restoring.
-async fn begin(link: &ClusterLink, id: u64, backup: &Backup) -> Result<Claim, OperationError> {
-    let charter = link.current_charter().await?;
+async fn begin(link: &ClusterLink, charter: &Charter, id: u64, backup: &Backup) -> Result<Claim, OperationError> {
     if charter.versions.application < backup.application_version {
         let (needed, found) = (backup.application_version, charter.versions.application);
         let problem = format!(

@@ -147,11 +147,10 @@ impl ClusterLink {
         node.set_draining(head.nodes.get(&node.id()).is_none_or(|own| own.state != NodeState::Active));
         let seen = applied.insert(head.clone()).clone();
         let store = move |local: &crate::local::Local| {
-            local.write(|transaction| {
+            local.write_durably(|transaction| {
                 transaction.store_seen_head(&seen);
                 Ok(())
-            })?;
-            raftyard_node::store::Store::sync(local)
+            })
         };
         if let Err(error) = self.router.unblock(store).await {
             tracing::warn!(%error, "cannot store the addresses of the nodes");

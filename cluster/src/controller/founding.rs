@@ -18,7 +18,6 @@ use crate::routes::Routes;
 use futures_util::future::join_all;
 use raftyard_node::NodeId;
 use raftyard_node::errors::{CallError, NoReply};
-use raftyard_node::store::Store;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -100,8 +99,10 @@ impl ClusterLink {
                 }
             };
             let Some(obstacle) = obstacle.filter(|_| lock(&self.founding).stage == stage) else { continue };
-            let obstacle =
-                self.earlier_life().or_else(|| lock(&self.objections).values().next().cloned()).unwrap_or(obstacle);
+            let obstacle = self
+                .reused_id_rejection()
+                .or_else(|| lock(&self.objections).values().next().cloned())
+                .unwrap_or(obstacle);
             let text = format!("node {} has not entered a cluster: {obstacle}", self.router.local.own);
             if environment.now().saturating_sub(started) >= interval * FRESH_FOR {
                 self.warn_once(&text);
@@ -197,7 +198,7 @@ impl ClusterLink {
     fn blueprint_for(&self, nodes: &[NodeSpec]) -> Result<Blueprint, String> {
         let own = self.router.local.own;
         let unlisted = self.config.join.iter().find(|address| nodes.iter().all(|node| node.address != **address));
-        if let Some(rejection) = self.earlier_life() {
+        if let Some(rejection) = self.reused_id_rejection() {
             Err(rejection)
         } else if !self.config.is_join_only() || !lock(&self.founding).may_bootstrap {
             Err(format!(
@@ -351,10 +352,12 @@ impl ClusterLink {
         let head = catalog.head.clone();
         let store = move |local: &Local| {
             // An earlier attempt may have been stored although it has failed.
-            local.write(|transaction| {
-                Ok(transaction.is_store_new().then(|| transaction.bootstrap_cluster(catalog, sessions_max)))
-            })?;
-            local.sync()
+            local.write_durably(|transaction| {
+                if transaction.is_store_new() {
+                    transaction.bootstrap_cluster(catalog, sessions_max);
+                }
+                Ok(())
+            })
         };
         self.router.unblock(store).await.map_err(|error| format!("cannot bootstrap the store: {error}"))?;
         tracing::info!(nodes = blueprint.ring.len(), "bootstrapped a new cluster");

@@ -132,8 +132,8 @@ impl ClusterLink {
         conflict.or_else(|| lock(&self.objections).get(&node).cloned())
     }
 
-    /// Describes the rejection by a node that knows this node with other directories, or as a removed node.
-    pub(super) fn earlier_life(&self) -> Option<String> {
+    /// Returns the reason if a peer rejects this node because its id was used with another log directory, or was removed.
+    pub(super) fn reused_id_rejection(&self) -> Option<String> {
         let is_known = |(_, conflict): &(NodeId, Conflict)| {
             matches!(conflict, Conflict::RejectedByPeer(Refusal::Store | Refusal::Retired))
         };

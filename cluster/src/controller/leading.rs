@@ -60,11 +60,8 @@ impl Controller {
         let differing = self.router.local.differing_nodes(status.group, configuration);
         let mut wanted = wanted.to_vec();
         wanted.sort_by_key(|node| differing.contains(node));
-        let is_successor = |peer: &&PeerStatus| {
-            configuration.is_voter(peer.replica) && peer.is_healthy() && !differing.contains(&peer.node)
-        };
-        let successor = status.peers.iter().filter(is_successor).max_by_key(|peer| peer.node == wanted[0]);
-        let successor = successor.filter(|_| differing.contains(&self.router.local.own));
+        let handover =
+            differing.contains(&self.router.local.own).then(|| hand_over(status, &wanted, &differing)).flatten();
         let has_wanted_voters = configuration.members().len() == wanted.len()
             && configuration.voters().filter(|voter| wanted.contains(&voter.node)).count() == wanted.len();
         let (step, has_arrived) = {
@@ -72,14 +69,7 @@ impl Controller {
             let committed = visit.committed.replace(status.commit_index).unwrap_or(status.commit_index);
             let alive = view.alive.clone();
             let group = Group { status, wanted: &wanted, agreeing: &alive, committed, may_share: true };
-            let step = match successor {
-                // The library would return the leadership to the preferred leader.
-                Some(peer) if status.preferred_leader.is_some_and(|node| differing.contains(&node)) => {
-                    Some(Step::Change(vec![MemberChange::PreferLeader(peer.replica)]))
-                }
-                Some(peer) => Some(Step::Transfer(peer.node)),
-                None => group.next_step(view.has_capacity_to_fill()),
-            };
+            let step = handover.or_else(|| group.next_step(view.has_capacity_to_fill()));
             visit.is_filling = group.has_learner_catching_up() || matches!(step, Some(Step::Add(_)));
             if visit.is_filling {
                 view.filling.insert(status.group);
@@ -174,4 +164,18 @@ impl Controller {
         router.local.activities().note_split_attempt(group, result.is_ok());
         Work::Pending
     }
+}
+
+/// Returns the next step that moves the leadership to a healthy voter that does not differ, if the group has such a voter.
+fn hand_over(status: &GroupStatus, wanted: &[NodeId], differing: &[NodeId]) -> Option<Step> {
+    let is_successor = |peer: &&PeerStatus| {
+        status.configuration.is_voter(peer.replica) && peer.is_healthy() && !differing.contains(&peer.node)
+    };
+    let successor = status.peers.iter().filter(is_successor).max_by_key(|peer| peer.node == wanted[0])?;
+    // The library would return the leadership to the preferred leader.
+    Some(if status.preferred_leader.is_some_and(|node| differing.contains(&node)) {
+        Step::Change(vec![MemberChange::PreferLeader(successor.replica)])
+    } else {
+        Step::Transfer(successor.node)
+    })
 }

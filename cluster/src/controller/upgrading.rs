@@ -10,7 +10,6 @@ use crate::catalog::{Amendment, CHARTER_FORMAT, Charter, ClusterId, Command, Hea
 use crate::local::{Local, Standing};
 use crate::lock;
 use crate::settings::SharedSettings;
-use raftyard_node::store::Store;
 use raftyard_raft::planted::{Bug, planted};
 use std::io;
 
@@ -46,10 +45,10 @@ impl ClusterLink {
                      restart all nodes with the new values"
                 );
             }
-            let has_new_differences = local.charter().is_some_and(|known| known.differing != charter.differing);
-            let concerns_leaders = has_new_differences || charter.settings != self.settings();
+            let has_differing_changed = local.charter().is_some_and(|known| known.differing != charter.differing);
+            let wakes_leaders = has_differing_changed || charter.settings != self.settings();
             local.set_charter(charter);
-            if concerns_leaders {
+            if wakes_leaders {
                 local.activities().wake_leaders();
             }
         }
@@ -113,9 +112,8 @@ impl ClusterLink {
 }
 
 fn store_standing(local: &Local, standing: &Standing) -> io::Result<()> {
-    local.write(|transaction| {
+    local.write_durably(|transaction| {
         transaction.store_standing(standing);
         Ok(())
-    })?;
-    local.sync()
+    })
 }

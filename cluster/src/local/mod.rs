@@ -30,7 +30,7 @@ use crate::lock;
 use crate::partition::{Members, Phase, Query, Reply};
 use crate::range::KeyRange;
 use crate::routes::Routes;
-use crate::store::{PartitionStore, Request, snapshot_has_data};
+use crate::store::{PartitionStore, Request, finds_data};
 use bytes::Bytes;
 use exports::Exports;
 use raftyard_node::entries::{LogIndex, LogPosition};
@@ -137,14 +137,8 @@ impl Local {
             has_unsynced: AtomicBool::new(false),
             this: Weak::clone(this),
         });
-        Ok((
-            local,
-            Remembered {
-                seen_head: loaded.seen_head,
-                standing: loaded.standing,
-                is_recovered: loaded.recovery.is_some(),
-            },
-        ))
+        let is_recovered = loaded.recovery.is_some();
+        Ok((local, Remembered { seen_head: loaded.seen_head, standing: loaded.standing, is_recovered }))
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
@@ -248,10 +242,15 @@ impl Local {
         })
     }
 
+    /// Makes a change, and then fsyncs the store.
+    pub(crate) fn write_durably(&self, change: impl FnOnce(&mut Transaction<'_>) -> io::Result<()>) -> io::Result<()> {
+        self.write(change)?;
+        self.sync()
+    }
+
     /// Deletes the data of a group whose replica does not run, unless a merge may still need it.
     pub(crate) fn forget(&self, group: GroupId) -> io::Result<()> {
-        self.write(|transaction| if self.table().is_pinned(group) { Ok(()) } else { transaction.delete(group) })?;
-        self.sync()
+        self.write_durably(|transaction| if self.table().is_pinned(group) { Ok(()) } else { transaction.delete(group) })
     }
 
     /// The nodes whose replica differed in a partition's last comparison.
@@ -284,8 +283,7 @@ impl Local {
             }
             Query::Inspect { .. } | Query::Describe => {
                 // A restore replaces the range, so it must not rely on an estimate.
-                let has_data = self.store.has_data(range)? || snapshot_has_data(&*self.store, range)?;
-                Ok(Reply::Inspected(Arc::clone(&record), has_data))
+                Ok(Reply::Inspected(Arc::clone(&record), finds_data(&*self.store, range)?))
             }
         }
     }

@@ -293,8 +293,8 @@ type Placed = (KeyRange, Vec<NodeId>);
 ///
 /// A key's partition gets a higher generation whenever the key changes its group, so the generation and the log position order all
 /// copies of a key. The term comes before the index, as in an election, because replayed entries need not be committed. An outdated replica
-/// therefore contributes only those keys of which no newer copy has survived. A copy that is known to differ yields to another copy at the
-/// same position.
+/// therefore contributes only those keys of which no newer copy has survived. Among the copies at one position, those that are known to
+/// differ come last.
 fn choose_copies(
     inventories: &[Inventory],
     details: &[Details],
