@@ -36,10 +36,11 @@ impl BeaconCluster {
             config.members =
                 addresses.iter().cloned().enumerate().map(|(index, address)| (member_id(index), address)).collect();
             config.data_dir = dir.path().join(index.to_string());
-            // Short timeouts keep the tests fast. No test depends on their values.
+            // A leader steps down if a majority is silent for an election timeout, and a member is silent during an fsync. Most
+            // tests expect their leader to stay, even on a host whose disk is busy. A single member never steps down.
             config.heartbeat_interval = Duration::from_millis(50);
-            config.election_timeout_min = Duration::from_millis(400);
-            config.election_timeout_max = Duration::from_millis(800);
+            config.election_timeout_min = Duration::from_millis(if members == 1 { 400 } else { 3000 });
+            config.election_timeout_max = config.election_timeout_min + Duration::from_millis(400);
             change(&mut config);
             config
         };
