@@ -6,7 +6,6 @@ use crate::range_map::{RangeMap, Versioned};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::{GroupId, NodeId};
 use rustc_hash::FxHashMap;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -50,11 +49,7 @@ impl Routes {
         if self.partitions.get(descriptor.group).is_some_and(|known| known.version() >= version) {
             return;
         }
-        // A learner may never have joined. Its node may belong to another cluster, which has another group with the same id.
-        let configuration = &members.configuration;
-        let voters: BTreeSet<NodeId> =
-            configuration.voters().chain(configuration.outgoing()).map(|voter| voter.node).collect();
-        let nodes = voters.into_iter().collect();
+        let nodes = members.possible_leaders().into_iter().collect();
         let replaced =
             self.partitions.insert(Route { descriptor: descriptor.clone(), members_index: members.index, nodes });
         for merged in replaced.into_iter().flatten().filter(|old| old.descriptor.group != descriptor.group) {

@@ -133,3 +133,18 @@ fn a_report_keeps_an_unsent_measurement_of_the_same_range() {
         assert_eq!(newer.usage, expected);
     }
 }
+
+#[test]
+fn a_node_without_an_identity_follows_only_the_catalog_that_it_knows() {
+    let (own, voter) = (three_partitions().0.head, NodeId(1));
+    let stranger = NodeSpec::new(NodeId(9), ([127, 0, 0, 1], 9).into());
+    let foreign = bootstrap(&ClusterConfig::new([stranger.clone()])).head;
+    assert!(View::default().can_follow(stranger.id, Some(&foreign)), "the settings have named that node");
+    let (mut member, mut greeted) = (View::default(), View::default());
+    (member.head, greeted.introduced) = (Some(own.clone()), Some(own.clone()));
+    for view in [member, greeted] {
+        assert!(view.can_follow(voter, Some(&own)) && view.can_follow(voter, None));
+        assert!(!view.can_follow(stranger.id, Some(&foreign)));
+        assert!(!view.can_follow(stranger.id, None), "the two catalogs have the same version");
+    }
+}

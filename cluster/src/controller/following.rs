@@ -33,7 +33,7 @@ impl ClusterLink {
             let reply = node.call_within(self.call_timeout(), target, poll).await;
             let mut pause = config.poll_interval;
             match reply.ok().and_then(|reply| decode_extended::<_, Notes>(&reply).ok()) {
-                Some((PollReply::Changes(changes), notes)) if self.is_foreign(&changes, notes.as_ref()) => {
+                Some((PollReply::Changes(changes), notes)) if self.is_foreign(target, &changes, notes.as_ref()) => {
                     let theirs = notes.and_then(|notes| notes.charter).map(|charter| charter.identity);
                     self.warn_once(&different_clusters(local.own, local.identity(), target, theirs));
                     turn += 1;
@@ -80,11 +80,13 @@ impl ClusterLink {
 
     /// Whether the changes come from another cluster. That cluster has other groups with the same ids, so its catalog could make this
     /// node delete its data, and this node's reports could make its nodes delete theirs.
-    fn is_foreign(&self, changes: &Changes, notes: Option<&Notes>) -> bool {
-        let Some(head) = changes.head.as_ref().filter(|_| !planted(Bug::ForeignStoreAccepted)) else { return false };
+    fn is_foreign(&self, sender: NodeId, changes: &Changes, notes: Option<&Notes>) -> bool {
+        let charter = notes.and_then(|notes| notes.charter.as_ref());
         match self.router.local.identity() {
-            Some(own) => notes.and_then(|notes| notes.charter.as_ref()).is_none_or(|charter| charter.identity != own),
-            None => self.view().head.as_ref().is_some_and(|known| !head.descends_from(known)),
+            _ if planted(Bug::ForeignStoreAccepted) => false,
+            // The charter is sent together with the head.
+            Some(own) if changes.head.is_some() => charter.is_none_or(|charter| charter.identity != own),
+            _ => !self.view().can_follow(sender, changes.head.as_ref()),
         }
     }
 
@@ -118,7 +120,7 @@ impl ClusterLink {
     }
 
     /// The nodes that may know the catalog's leader, its members first.
-    pub(super) fn catalog_nodes(&self) -> Arc<[NodeId]> {
+    fn catalog_nodes(&self) -> Arc<[NodeId]> {
         let view = self.view();
         let members = view.head.as_ref().map(|head| head.members.nodes()).unwrap_or_default();
         let others = self.addresses.nodes().into_iter().filter(|node| !members.contains(node));

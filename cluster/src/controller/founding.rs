@@ -187,6 +187,7 @@ impl ClusterLink {
             }
         }
         self.addresses.extend(head.nodes.values().map(|node| (node.spec.id, node.spec.address)));
+        self.view().introduced = Some(head.clone());
         self.decide(Stage::Following, None);
         Ok(())
     }

@@ -64,6 +64,8 @@ pub(crate) struct ClusterLink {
 pub(crate) struct View {
     /// `None` until the node has reached the catalog for the first time.
     pub(crate) head: Option<Head>,
+    /// The head in the greeting that has made this node follow a catalog. It identifies the cluster until `head` is known.
+    pub(crate) introduced: Option<Head>,
     pub(crate) entries: RangeMap<Entry>,
     /// The copy has all changes up to this version.
     pub(crate) version: u64,
@@ -106,6 +108,15 @@ impl Placement {
 }
 
 impl View {
+    /// Whether a reply to a poll can come from the catalog of this node's cluster, judged without an identity. The reply has no head if
+    /// the sender's catalog has the version of this copy, which another cluster's catalog can have by chance.
+    pub(crate) fn can_follow(&self, sender: NodeId, head: Option<&Head>) -> bool {
+        self.head.as_ref().or(self.introduced.as_ref()).is_none_or(|known| match head {
+            Some(head) => head.descends_from(known),
+            None => known.members.possible_leaders().contains(&sender),
+        })
+    }
+
     pub(super) fn has_capacity_to_fill(&self) -> bool {
         self.filling.len() < FILLS_MAX
     }
@@ -177,8 +188,9 @@ impl ClusterLink {
         loop {
             let identity = self.router.local.charter().map(|charter| charter.identity);
             let encoded = command.encode(identity);
-            // A node that has not read the catalog may be in contact with that of another cluster.
-            let nodes = Some(self.catalog_nodes()).filter(|_| self.view().head.is_some());
+            // If the catalog has moved to other nodes, the polls find its leader.
+            let nodes: Option<Arc<[NodeId]>> =
+                self.view().head.as_ref().map(|head| head.members.possible_leaders().into_iter().collect());
             let Some(nodes) = nodes else {
                 attempts.pause("this node has not read the catalog yet", None).await?;
                 continue;

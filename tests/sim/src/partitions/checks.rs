@@ -268,10 +268,11 @@ impl World {
         self.partitions.ownership.deleted.get(&(node, raft.group())) == Some(&Some(raft.replica()))
     }
 
-    /// Checks why a replica has failed. Only the loss of data may leave the target of a merge without its source.
+    /// Checks why a replica has failed. Only the loss of data may leave the target of a merge without its source, and nothing
+    /// may make a split reuse an id.
     pub(crate) fn check_partition_failure(&self, node: usize, reason: &str) -> Result<(), String> {
         let is_excused = self.nodes[node].lost || self.nodes.iter().any(|node| node.corrupted);
-        if reason.contains("has absorbed") && !is_excused {
+        if reason.contains("has absorbed") && !is_excused || reason.contains("reuses the id") {
             Err(format!("node {}: {reason}", node + 1))
         } else {
             Ok(())
