@@ -132,7 +132,9 @@ impl Replica {
     #[inline(never)]
     fn adjust_window(&mut self, cx: &Context, now: Tick, sample: Sample) {
         let uncommitted = || self.raft.last().index.0 - self.raft.commit().0;
-        let waits_for_engine = self.engine.is_some() && uncommitted() * 2 <= self.pending.len() as u64;
+        // A slow link often acknowledges all of a group's proposals at once, so an empty queue is no sign of a slow engine.
+        let waiting = self.pending.len() as u64;
+        let waits_for_engine = self.engine.is_some() && waiting > 0 && uncommitted() * 2 <= waiting;
         let (average, base_max) = (cx.throughput.average_window(), cx.throughput.base_max());
         let bounds = Bounds { initial: self.initial_window(), average, waits_for_engine, base_max };
         self.throughput.note(now, &cx.targets, sample, bounds);
