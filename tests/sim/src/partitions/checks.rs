@@ -268,11 +268,15 @@ impl World {
         self.partitions.ownership.deleted.get(&(node, raft.group())) == Some(&Some(raft.replica()))
     }
 
-    /// Checks why a replica has failed. Only the loss of data may leave the target of a merge without its source, and nothing
-    /// may make a split reuse an id.
-    pub(crate) fn check_partition_failure(&self, node: usize, reason: &str) -> Result<(), String> {
-        let is_excused = self.nodes[node].lost || self.nodes.iter().any(|node| node.corrupted);
-        if reason.contains("has absorbed") && !is_excused || reason.contains("reuses the id") {
+    /// Checks why a replica has failed. A split must never reuse an id. The target of a merge may lack its source only after a loss of
+    /// data, or on a node that was not a member during the merge. Such a node replays the merge if it has older data of the target.
+    pub(crate) fn check_partition_failure(&self, node: usize, group: GroupId, reason: &str) -> Result<(), String> {
+        let host = &self.nodes[node];
+        let was_absent = || {
+            self.stored_partitions(node).get(&group).is_some_and(|target| target.members.member_on(host.id).is_none())
+        };
+        let is_excused = || host.lost || self.nodes.iter().any(|node| node.corrupted) || was_absent();
+        if reason.contains("has absorbed") && !is_excused() || reason.contains("reuses the id") {
             Err(format!("node {}: {reason}", node + 1))
         } else {
             Ok(())

@@ -169,8 +169,8 @@ impl World {
                 }
             }
             Output::Event(event) => {
-                if let CoreEvent::GroupFailed { failure, .. } = &event {
-                    self.check_partition_failure(node, &failure.reason)?;
+                if let CoreEvent::GroupFailed { group, failure, .. } = &event {
+                    self.check_partition_failure(node, *group, &failure.reason)?;
                 }
                 if let Some(cores) = &self.nodes[node].core {
                     cores.mailboxes().events().publish(event);
