@@ -47,9 +47,7 @@ impl Engine for Counters {
         let applied = try_io(|| Ok(self.0.begin_read()?.open_table(APPLIED)?.get(())?.map(|row| row.value())))?;
         // A new database is at position zero.
         let (index, term) = applied.unwrap_or_default();
-        let position = LogPosition { index: LogIndex(index), term: Term(term) };
-        // `Configuration::joining` means that this engine leaves it to the log to store the membership.
-        Ok(Some(Base { position, ..Base::initial(Arc::new(Configuration::joining())) }))
+        Ok(Some(Base::at(LogPosition { index: LogIndex(index), term: Term(term) })))
     }
 
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {

@@ -74,6 +74,12 @@ impl Base {
     pub fn initial(configuration: Arc<Configuration>) -> Base {
         Base { position: LogPosition::default(), configuration, configuration_index: LogIndex(0) }
     }
+
+    /// Returns the base of a state machine that stores only its position, and leaves the membership to the log.
+    #[must_use]
+    pub fn at(position: LogPosition) -> Base {
+        Base { position, ..Base::initial(Arc::new(Configuration::joining())) }
+    }
 }
 
 impl Restored {
