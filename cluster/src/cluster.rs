@@ -106,7 +106,8 @@ impl Cluster {
 
     /// Applies a command at most once. See [`PartitionedNode::propose`].
     pub fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        self.node.propose(key, command)
+        let (router, key, command) = (Arc::clone(&self.link.router), key.into(), command.into());
+        Operation::new(async move { router.write(key, command).await })
     }
 
     /// Applies a command exactly once, even if its leader fails. See [`PartitionedNode::propose_exactly_once`].
@@ -115,7 +116,8 @@ impl Cluster {
         key: impl Into<Bytes>,
         command: impl Into<Bytes>,
     ) -> Operation<Result<Bytes, RequestError>> {
-        self.node.propose_exactly_once(key, command)
+        let (router, key, command) = (Arc::clone(&self.link.router), key.into(), command.into());
+        Operation::new(async move { router.write_exactly_once(key, command).await })
     }
 
     /// Applies a command once, however often it is proposed with the same `id` and `key` through any node. A repetition returns the
@@ -137,7 +139,8 @@ impl Cluster {
 
     /// Performs a linearizable read. See [`PartitionedNode::read`].
     pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        self.node.read(key, query)
+        let (router, key, query) = (Arc::clone(&self.link.router), key.into(), query.into());
+        Operation::new(async move { router.read(key, query).await })
     }
 
     /// Returns the partition that has `key`, as far as this node knows. See [`PartitionedNode::route`].

@@ -5,7 +5,7 @@ use raftyard_node::Pending;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant, SystemTime};
 
 /// A future that any executor can run.
@@ -68,13 +68,26 @@ impl Environment for Host {
     }
 }
 
-/// A request or an operation. Await it on any executor, or call [`wait`](Operation::wait). It starts when it is first polled.
-#[must_use = "an operation does nothing until it is awaited or waited for"]
+/// A request or an operation. Await it on any executor, or call [`wait`](Operation::wait). It starts when it is first polled,
+/// unless you call [`start`](Operation::start).
+#[must_use = "an operation does nothing until it is started, awaited or waited for"]
 pub struct Operation<T>(BoxFuture<T>);
 
 impl<T> Operation<T> {
     pub(crate) fn new(future: impl Future<Output = T> + Send + 'static) -> Operation<T> {
         Operation(Box::pin(future))
+    }
+
+    /// Sends the request now, so that one thread can have many requests in flight. If the request needs another attempt, for example
+    /// because its leader has changed, that attempt is made when you await the result or wait for it.
+    pub fn start(mut self) -> Operation<T>
+    where
+        T: Send + 'static,
+    {
+        match self.0.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(result) => Operation::new(std::future::ready(result)),
+            Poll::Pending => self,
+        }
     }
 
     /// Blocks this thread until the result is available. Do not call this on an async executor.

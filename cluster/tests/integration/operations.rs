@@ -162,3 +162,16 @@ fn operations_fail_permanently_once_their_node_has_stopped() {
     assert!(matches!(split, Err(OperationError::Request(RequestError::Failed(_)))), "{split:?}");
     assert!(matches!(merge, Err(OperationError::Request(RequestError::Failed(_)))), "{merge:?}");
 }
+
+#[test]
+fn a_started_request_is_applied_before_its_caller_waits() {
+    let store = MemoryStore::default();
+    let cluster = Cluster::open(TestCluster::new(1).builder(NodeId(1)), config(1, ""), store.clone()).unwrap();
+    cluster.propose_exactly_once("first", "1").wait().unwrap();
+    let lazy = cluster.propose("lazy", "2");
+    let started = [cluster.propose("a", "3").start(), cluster.propose_exactly_once("b", "4").start()];
+    wait_until("both started commands are applied", || store.pairs().len() == 3);
+    assert!(!store.pairs().contains_key(&b"lazy"[..]));
+    assert_eq!(started.map(|request| request.wait().unwrap()), ["3", "4"]);
+    assert_eq!(lazy.wait().unwrap(), "2");
+}
