@@ -67,6 +67,7 @@ struct Stores;
 #[doc = include_str!("../docs/library/testing.md")]
 struct Testing;
 
+#[cfg(feature = "cluster")]
 #[doc = include_str!("../docs/library/tutorial.md")]
 struct Tutorial;
 

@@ -1,11 +1,19 @@
 //! Raftyard is a thread-per-core multi-Raft runtime. It hosts many thousands of Raft groups in one process, and
 //! includes the write-ahead log and the network transport.
 //!
+//! The library has three layers. Start with the highest one that fits your data:
+//!
+//! | Your data | You implement | Raftyard provides |
+//! |---|---|---|
+//! | An ordered key space | `cluster::PartitionStore` | A `cluster::Cluster`, which routes requests by key, and places, splits, merges and repairs the partitions |
+//! | One database for the groups that you manage | [`store::Store`] | Replication, with one write for the commands of many groups |
+//! | Separate data for each group | [`Engine`], or [`StateMachine`] if it never blocks | Replication of each group |
+//!
+//! The documentation of the module `cluster` has a complete program. The lower layers use these types:
+//!
 //! - A [`Node`] is one process of a cluster. It runs one thread per core. Each core has its own write-ahead log and
 //!   sockets, and each group lives on one core. [`Node::builder`] configures and starts a node.
 //! - A [`GroupHandle`] proposes commands and reads state, from any thread or async executor.
-//! - Your [`StateMachine`] applies a group's commands on every replica, after they are durable on a majority. If your
-//!   state machine blocks on I/O, implement [`Engine`] instead.
 //! - A [`SessionClient`] retries commands safely after a leader change or a timeout.
 //! - A [`TestCluster`](testing::TestCluster) runs a cluster in memory for your tests.
 //!
@@ -13,8 +21,8 @@
 //!
 //! # Examples
 //!
-//! This example replicates a counter in a group with one member. It uses an in-memory node so that it runs anywhere.
-//! See [`NodeBuilder`] for a node with a data directory.
+//! This example uses the lowest layer. It replicates a counter in a group with one member. It uses an
+//! in-memory node so that it runs anywhere. See [`NodeBuilder`] for a node with a data directory.
 //!
 //! ```
 //! use raftyard::testing::TestCluster;
@@ -54,11 +62,12 @@
 //!
 //! | Task | Modules |
 //! |---|---|
+//! | Build a partitioned database | `cluster` |
 //! | Configure a node | [`settings`], [`cores`] |
-//! | Write an engine, or support snapshots | [`machine`], [`entries`], [`files`] |
+//! | Write a store or an engine, or support snapshots | [`store`], [`machine`], [`entries`], [`files`] |
 //! | Send requests and handle their results | [`requests`], [`errors`], [`sessions`] |
 //! | Send your own messages to other nodes | [`calls`] |
-//! | Monitor a node | [`health`], [`status`], [`baseline`] |
+//! | Monitor a node | [`health`], [`status`], `metrics`, [`baseline`] |
 //! | Back up and recover data | [`backup`], [`offline`] |
 //! | Test a program | [`testing`] |
 //!
@@ -66,6 +75,8 @@
 //!
 //! | Feature | Enables |
 //! |---|---|
+//! | `cluster` | The module `cluster`. |
+//! | `metrics` | The module `metrics`, with OpenMetrics text and a status page. |
 //! | `tls` | TLS 1.3 between nodes. |
 //! | `serde` | `Serialize` for the status and health types. |
 //! | `executor` | Async tasks and engines on the cores' threads, using glommio. |
@@ -107,7 +118,7 @@ pub use raftyard_node::{
 pub use raftyard_node::*;
 
 /// Compiles the README's example with the documentation tests.
-#[cfg(doctest)]
+#[cfg(all(doctest, feature = "cluster"))]
 #[doc = include_str!("../README.md")]
 struct ReadmeExamples;
 

@@ -52,7 +52,7 @@ impl NodeSpec {
 pub struct PartitionConfig {
     /// How long a request is retried. An attempt that has started may take the node's `proposal_timeout` longer. Default: 30 s.
     pub request_timeout: Duration,
-    /// How reads are confirmed. Default: [`ReadMode::Index`].
+    /// How reads are confirmed. Default: Index.
     pub read_mode: ReadMode,
     /// How long a merge waits for its replicas before it is aborted. The right partition does not serve during part of this time.
     /// A split waits at most this long for its members to sync their stores, and then proceeds. Default: 2 s.
@@ -105,8 +105,9 @@ impl PartitionConfig {
 pub struct ClusterConfig {
     /// The nodes that create the cluster by themselves when they start with empty stores. A node that is not listed here contacts these
     /// nodes, and waits until [`Cluster::add_node`](crate::Cluster::add_node) has added it. Prefer `join`, and leave this list empty.
+    /// Default: empty.
     pub initial_nodes: Vec<NodeSpec>,
-    /// The keys at which a new cluster is already split, in ascending order. Default: none, which gives one partition.
+    /// The keys at which a new cluster is already split, in ascending order. Without any, it has one partition. Default: empty.
     pub initial_splits: Vec<Bytes>,
     /// The number of replicas of each partition in a new cluster. Use [`Cluster::set_replicas`](crate::Cluster::set_replicas) to
     /// change it later. Default: 3.
@@ -118,19 +119,19 @@ pub struct ClusterConfig {
     /// Two neighbours are merged if together they are smaller than this, and have less than a quarter of `split_load`. It must be
     /// at most half of `split_bytes`. Zero disables automatic merges. Default: 32 MiB.
     pub merge_bytes: u64,
-    /// How long a partition stays unchanged before it is merged automatically. Default: 1 hour.
+    /// How long a partition stays unchanged before it is merged automatically. Default: 1 h.
     pub merge_after: Duration,
     /// How long a node is silent before its replicas are replaced on other nodes. It must be at least eight times
-    /// `partitions.poll_interval`. Default: 5 minutes.
+    /// `partitions.poll_interval`. Default: 5 min.
     pub down_after: Duration,
     /// How often load is measured and the placement is reviewed. The review slows down by 1 ms per partition. Default: 5 s.
     pub policy_interval: Duration,
-    /// The settings of requests and merges.
+    /// The settings of requests and merges. Default: its defaults.
     pub partitions: PartitionConfig,
-    /// The addresses of some members. An empty node joins only a cluster that has a node at one of them.
+    /// The addresses of some members. An empty node joins only a cluster that has a node at one of them. Default: empty.
     pub join: Vec<SocketAddr>,
     /// The identity that the cluster must have, as its [status](crate::ClusterStatus::identity) shows it. A node with this setting
-    /// never creates a cluster, and joins that cluster whatever its addresses are. Default: none.
+    /// never creates a cluster, and joins that cluster whatever its addresses are. Default: None.
     pub identity: Option<ClusterId>,
     /// Whether data that the store has before its first start becomes the data of a new cluster. Otherwise such a store is rejected.
     /// This node must create the cluster, and the other nodes then receive copies. The setting has no effect on an empty store.
@@ -143,12 +144,12 @@ pub struct ClusterConfig {
     /// to `propose_with_id`. Default: 8 MiB.
     pub session_bytes_max: u64,
     /// A partition remembers the response to an exactly-once command for at least this long, and for about twice as long at most.
-    /// Default: 1 minute.
+    /// Default: 1 min.
     pub session_timeout: Duration,
     /// How often the replicas of each partition are compared, if the store has [checksums](crate::PartitionStore::checksum). Zero
-    /// disables the background comparison. Default: 24 hours.
+    /// disables the background comparison. Default: 24 h.
     pub verify_interval: Duration,
-    /// The average rate at which each node compares the partitions that it leads. Default: 8 MiB per second.
+    /// The average rate at which each node compares the partitions that it leads. Default: 8 MiB.
     pub verify_bytes_per_second: u64,
 }
 

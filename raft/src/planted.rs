@@ -32,10 +32,10 @@ pub fn plant(bug: Option<Bug>) {
 #[cfg(raftyard_planted)]
 static PLANTED: core::sync::atomic::AtomicU32 = core::sync::atomic::AtomicU32::new(0);
 
-/// A planted bug. Its number identifies it on the command line and in `docs/internals/planted-bugs.md`, which describes it.
+/// A planted bug. Its number identifies it on the command line, and `tests/sim/src/planted.rs` describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
-#[allow(missing_docs, reason = "the descriptions are generated into the documentation")]
+#[allow(missing_docs, reason = "the simulator has the descriptions")]
 pub enum Bug {
     ReadWithoutQuorum = 1,
     ReadByOldRound = 2,

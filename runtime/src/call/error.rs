@@ -61,7 +61,7 @@ pub enum NotHandled {
     /// No connection to the target was established in time.
     #[error("there is no connection to node {0}; check that it is running, and try again")]
     Unreachable(NodeId),
-    /// The target runs version 0.1.2 or earlier.
+    /// The target runs version 0.1.1 or earlier.
     #[error("node {0} runs a release that does not accept requests from other nodes; upgrade it")]
     OlderRelease(NodeId),
     /// Too many requests from this node to the target are in flight.

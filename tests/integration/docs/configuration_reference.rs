@@ -1,11 +1,13 @@
 //! Checks docs/configuration.md against the code: the list of settings, their types, their defaults and their ranges.
 
 use raftyard::{GroupOptions, NodeConfig, NodeId, NodeOptions};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 const PAGE: &str = include_str!("../../../docs/configuration.md");
-const SOURCES: [(&str, &str); 3] = [
+const SOURCES: [(&str, &str); 5] = [
+    ("ClusterConfig", include_str!("../../../cluster/src/config.rs")),
+    ("PartitionConfig", include_str!("../../../cluster/src/config.rs")),
     ("NodeConfig", include_str!("../../../node/src/config.rs")),
     ("NodeOptions", include_str!("../../../node/src/options.rs")),
     ("GroupOptions", include_str!("../../../runtime/src/group.rs")),
@@ -63,8 +65,8 @@ fn quantity(text: &str) -> Option<u64> {
 
 /// Returns the actual default of each listed field in its `Debug` form.
 macro_rules! defaults {
-    ($kind:ty: $($field:ident)*) => {
-        BTreeMap::from([$((stringify!($field), format!("{:?}", <$kind>::default().$field))),*])
+    ($value:expr => $($field:ident)*) => {
+        BTreeMap::from([$((stringify!($field), format!("{:?}", $value.$field))),*])
     };
 }
 
@@ -113,7 +115,7 @@ fn each_field_documents_the_same_default_as_the_page() {
 
 #[test]
 fn the_documented_defaults_are_the_actual_defaults() {
-    let config = defaults!(NodeConfig:
+    let config = defaults!(NodeConfig::default() =>
         cluster node data_dir listen peers cores pin durability write_mode wal_depth segment_bytes batch_bytes_max
         entry_bytes_max log_bytes_max uncommitted_bytes_max mailbox_max mailbox_bytes_max proposals_max reads_max
         send_buffer_bytes_max election_timeout_min election_timeout_max heartbeat_interval proposal_timeout
@@ -122,7 +124,7 @@ fn the_documented_defaults_are_the_actual_defaults() {
     );
     check_defaults("NodeConfig", config);
 
-    let mut options = defaults!(NodeOptions:
+    let mut options = defaults!(NodeOptions::default() =>
         append_bytes_max inflight_appends_max inflight_bytes_max apply_bytes_max snapshot_transfers_max trace
         engine_stall_timeout engine_open_timeout engine_close_timeout busy_poll wal_dirs retain_bytes_per_core
         wal_index_bytes_max
@@ -132,8 +134,37 @@ fn the_documented_defaults_are_the_actual_defaults() {
     options.insert("tls", format!("{:?}", NodeOptions::default().tls.map(drop)));
     check_defaults("NodeOptions", options);
 
-    let group = defaults!(GroupOptions: retain_bytes retain_entries compact_by_hand election_priority witness);
+    let group = defaults!(GroupOptions::default() =>
+        retain_bytes retain_entries compact_by_hand election_priority witness
+    );
     check_defaults("GroupOptions", group);
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn the_documented_defaults_of_a_cluster_are_the_actual_defaults() {
+    use raftyard::cluster::{ClusterConfig, PartitionConfig};
+    let config = ClusterConfig::join([]);
+    let mut cluster = defaults!(config =>
+        join initial_nodes identity adopt_data initial_splits replicas split_bytes split_load merge_bytes merge_after
+        down_after session_timeout session_bytes_max verify_interval verify_bytes_per_second policy_interval
+        application_version
+    );
+    assert_eq!(config.partitions, PartitionConfig::default());
+    cluster.insert("partitions", "its defaults".to_owned());
+    check_defaults("ClusterConfig", cluster);
+
+    let partitions = defaults!(config.partitions =>
+        request_timeout read_mode sync_interval merge_timeout poll_interval sessions_max may_bootstrap
+    );
+    check_defaults("PartitionConfig", partitions);
+}
+
+#[test]
+fn the_page_marks_exactly_the_shared_settings() {
+    let shared = PAGE.lines().filter(|line| line.contains("| Shared |")).filter_map(|line| line.split('`').nth(1));
+    let declared = fields("SharedSettings", include_str!("../../../cluster/src/settings.rs"));
+    assert_eq!(shared.collect::<BTreeSet<_>>(), declared.into_keys().collect());
 }
 
 /// A valid configuration in which the settings restrict each other as little as possible.

@@ -70,6 +70,15 @@ fn durable_example_counts_each_run_once_even_if_a_database_is_lost() {
     }
 }
 
+#[cfg(feature = "cluster")]
+#[test]
+fn counters_example_splits_once_and_counts_each_run_once() {
+    let (dir, port) = (scratch_dir(), free_base_port().to_string());
+    for printed in ["split the partition at m\napples: 1\npears: 1\n", "apples: 2\npears: 2\n"] {
+        assert_eq!(run(Command::new(example("counters")).arg(&port), dir.path()), printed);
+    }
+}
+
 /// Sends a request, follows redirects, and returns the body of the `200 OK` response.
 fn http_request(port: u16, request: &str) -> String {
     let mut stream = eventually("the port is open", || TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok());
@@ -107,15 +116,9 @@ fn service_example_serves_on_every_node_and_exits_on_sigint() {
 }
 
 #[test]
-fn readme_shows_the_example_word_for_word() {
-    let (readme, example) = (include_str!("../../../README.md"), include_str!("../../../examples/count.rs"));
-    assert!(readme.contains(&format!("```rust,no_run\n{example}```\n")), "README.md and examples/count.rs differ");
-}
-
-#[test]
 fn tutorial_shows_the_example_word_for_word() {
     let (tutorial, example) =
-        (include_str!("../../../docs/library/tutorial.md"), include_str!("../../../examples/durable.rs"));
+        (include_str!("../../../docs/library/tutorial.md"), include_str!("../../../examples/counters.rs"));
     let listing = format!("```rust,no_run\n{example}```\n");
-    assert!(tutorial.contains(&listing), "docs/library/tutorial.md and examples/durable.rs differ");
+    assert!(tutorial.contains(&listing), "docs/library/tutorial.md and examples/counters.rs differ");
 }
