@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Enables one planted bug at a time (tests/sim/src/planted.rs), and checks that it is found. Prints docs/internals/planted-bugs.md.
+# Enables one planted bug at a time (tests/sim/src/planted.rs), and checks that it is found.
+# Prints a table of the bugs, and saves it as target/planted/bugs.md.
 # The simulator must find most bugs. The results of the tests that must find the others go to stderr:
 #   29 to 31                                          the random schedules of one group
 #   2, 60, 64, 71, 120 to 126, 140 to 154, 157, 158   the tests of one leader or a few cores
@@ -31,4 +32,6 @@ only=()
 if [[ -n "$simulated" ]]; then
     only=(--only "$simulated")
 fi
-exec cargo run -p raftyard-sim --release --locked --target-dir target/planted -- bugs --seeds "${2:-0..2000}" "${only[@]}"
+mkdir -p target/planted
+cargo run -p raftyard-sim --release --locked --target-dir target/planted -- bugs --seeds "${2:-0..2000}" "${only[@]}" |
+    tee target/planted/bugs.md
