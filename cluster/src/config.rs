@@ -116,7 +116,7 @@ pub struct ClusterConfig {
     pub split_bytes: u64,
     /// A partition that serves more requests per second than this is split. Default: 20,000.
     pub split_load: u64,
-    /// Two neighbours are merged if together they are smaller than this, and have less than a quarter of `split_load`. It must be
+    /// Two neighbours are merged if together they are smaller than this, and have at most a quarter of `split_load`. It must be
     /// at most half of `split_bytes`. Zero disables automatic merges. Default: 32 MiB.
     pub merge_bytes: u64,
     /// How long a partition stays unchanged before it is merged automatically. Default: 1 h.

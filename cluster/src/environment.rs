@@ -78,8 +78,14 @@ impl<T> Operation<T> {
         Operation(Box::pin(future))
     }
 
-    /// Sends the request now, so that one thread can have many requests in flight. If the request needs another attempt, for example
-    /// because its leader has changed, that attempt is made when you await the result or wait for it.
+    /// Makes the first attempt of a request now, so that one thread can have many requests in flight.
+    ///
+    /// Everything else happens only while you await the result or wait for it: retries, the later steps of a split or a backup, and even
+    /// the first attempt if this node has not learned the partition or the cluster's identity yet. The `request_timeout` runs from this
+    /// call, so start a limited number of requests and wait for them soon.
+    ///
+    /// Until its next blocking wait, the calling thread counts as an async executor's. Dropping a node on such a thread does not wait for
+    /// the node to stop, so call `shutdown` instead.
     pub fn start(mut self) -> Operation<T>
     where
         T: Send + 'static,
