@@ -19,6 +19,7 @@ use clients::Clients;
 use futures_lite::FutureExt;
 use raftyard_node::errors::{ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable};
 use raftyard_node::{Configuration, GroupId, Node, NodeId, ReadMode};
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -37,6 +38,8 @@ pub(crate) struct Router {
     pub(crate) refresh: (flume::Sender<()>, flume::Receiver<()>),
     pub(crate) membership: Mutex<Membership>,
     pub(crate) charter_expected_until: Mutex<Duration>,
+    /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
+    confirmed: Mutex<BTreeSet<NodeId>>,
     clients: Clients,
 }
 
@@ -103,7 +106,22 @@ impl Router {
         let clients = Clients::new(nonce);
         local.exports.start_ids_after(nonce);
         let (refresh, membership, charter_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
-        Router { node, local, environment, config, refresh, membership, charter_expected_until, clients }
+        let confirmed = Mutex::default();
+        Router { node, local, environment, config, refresh, membership, charter_expected_until, confirmed, clients }
+    }
+
+    /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run a foreign store
+    /// whose groups have the same ids. A cluster gets its identity only when all of its nodes have accepted its catalog.
+    pub(crate) fn is_confirmed(&self, node: NodeId) -> bool {
+        node == self.local.own
+            || !self.local.has_catalog
+            || self.local.identity().is_some()
+            || lock(&self.confirmed).contains(&node)
+    }
+
+    /// Notes that nodes belong to this cluster, according to their own catalog or to a node that is already confirmed.
+    pub(crate) fn confirm(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        lock(&self.confirmed).extend(nodes);
     }
 
     pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
@@ -381,8 +399,9 @@ impl Attempts<'_> {
                 });
             }
             let destination = locate(&router.local.routes());
-            let Some((group, node)) = destination.and_then(|to| Some((to.group, self.choose_node(&to)?))) else {
-                self.pause("this node does not know the partition yet", None).await?;
+            let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
+            let Some((group, hint, node)) = chosen else {
+                self.pause("this node does not know the partition or its nodes yet", None).await?;
                 continue;
             };
             // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
@@ -397,9 +416,10 @@ impl Attempts<'_> {
                 Err(miss) => miss,
             };
             self.may_be_applied |= matches!(miss.kind, MissKind::Unknown | MissKind::ResponseTooLarge);
+            router.confirm(miss.leader);
             if miss.retry_after.is_none() {
                 if !election.as_ref().is_some_and(flume::Receiver::is_disconnected) {
-                    router.local.routes().set_leader(group, miss.leader);
+                    router.local.routes().correct_leader(group, hint, miss.leader);
                 }
                 self.turn += 1;
             }
@@ -471,7 +491,8 @@ impl Attempts<'_> {
 
     fn choose_node(&self, to: &Destination) -> Option<NodeId> {
         let first = to.nodes.iter().position(|node| *node == self.router.node.id()).unwrap_or(0);
-        to.leader.or_else(|| to.nodes.get((first + self.turn) % to.nodes.len().max(1)).copied())
+        let in_turn = to.nodes.iter().copied().cycle().skip((first + self.turn) % to.nodes.len().max(1));
+        to.leader.into_iter().chain(in_turn.take(to.nodes.len())).find(|node| self.router.is_confirmed(*node))
     }
 
     pub(crate) async fn pause(&mut self, cause: &str, retry_after: Option<Duration>) -> Result<(), RequestError> {

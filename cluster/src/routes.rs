@@ -64,6 +64,14 @@ impl Routes {
         };
     }
 
+    /// Records the result of an attempt that started with the leader `hint`. A leader that was learned during the attempt stays, unless
+    /// the attempt has found one too.
+    pub(crate) fn correct_leader(&mut self, group: GroupId, hint: Option<NodeId>, found: Option<NodeId>) {
+        if found.is_some() || self.leaders.get(&group).copied() == hint {
+            self.set_leader(group, found);
+        }
+    }
+
     pub(crate) fn descriptor_of(&self, key: &[u8]) -> Option<&Descriptor> {
         self.partitions.floor(key).map(Versioned::descriptor).filter(|descriptor| descriptor.range.contains(key))
     }
@@ -108,5 +116,15 @@ mod tests {
         let mut routes = Routes::default();
         routes.learn(&descriptor, &Members::initial(configuration));
         assert_eq!(*routes.locate_key(b"a").unwrap().nodes, [1, 2, 3].map(NodeId));
+    }
+
+    #[test]
+    fn a_failed_attempt_does_not_erase_a_leader_that_was_learned_meanwhile() {
+        let (mut routes, group, [old, new]) = (Routes::default(), GroupId(1), [1, 2].map(|id| Some(NodeId(id))));
+        routes.set_leader(group, new);
+        routes.correct_leader(group, old, None);
+        assert_eq!(routes.destination(group, [].into()).leader, new);
+        routes.correct_leader(group, new, None);
+        assert_eq!(routes.destination(group, [].into()).leader, None);
     }
 }

@@ -141,7 +141,8 @@ fn a_node_without_an_identity_follows_only_the_catalog_that_it_knows() {
     let foreign = bootstrap(&ClusterConfig::new([stranger.clone()])).head;
     assert!(View::default().can_follow(stranger.id, Some(&foreign)), "the settings have named that node");
     let (mut member, mut greeted) = (View::default(), View::default());
-    (member.head, greeted.introduced) = (Some(own.clone()), Some(own.clone()));
+    member.head = Some(own.clone());
+    assert_eq!([&foreign, &own, &foreign].map(|head| greeted.introduce(NodeId(5), head)), [true, true, false]);
     for view in [member, greeted] {
         assert!(view.can_follow(voter, Some(&own)) && view.can_follow(voter, None));
         assert!(!view.can_follow(stranger.id, Some(&foreign)));

@@ -27,6 +27,8 @@ impl ClusterLink {
         loop {
             let (nodes, version, sent_at) = (self.catalog_nodes(), self.view().version, environment.now());
             let target = leader.take().unwrap_or(nodes[turn % nodes.len()]);
+            // An older version makes this cluster's catalog send its head, which confirms the node.
+            let version = if self.router.is_confirmed(target) { version } else { version.saturating_sub(1) };
             let replicas_missing = self.view().missing.len();
             let poll =
                 encode_extended(&Message::Poll { version, cores: node.cores(), replicas_missing }, self.presence());
@@ -40,6 +42,7 @@ impl ClusterLink {
                 }
                 Some((PollReply::Changes(changes), notes)) => {
                     leader = Some(target);
+                    self.router.confirm(changes.alive.iter().copied().chain(leader));
                     local.routes().set_leader(CATALOG, leader);
                     if notes.as_ref().is_none_or(|notes| notes.nodes.len() < changes.alive.len()) {
                         // A node runs the previous release, so no charter is coming.
@@ -61,7 +64,9 @@ impl ClusterLink {
                     }
                 }
                 Some((PollReply::NotLeader(known), _)) => {
-                    self.addresses.extend(known);
+                    // The sender may follow another cluster's catalog, whose leader has the id of one of this cluster's nodes.
+                    let is_new = |(id, _): &(NodeId, _)| self.view().head.as_ref().is_none_or(|head| !head.knows(*id));
+                    self.addresses.extend(known.filter(is_new));
                     (leader, turn, pause) = (known.map(|(leader, _)| leader), turn + 1, pause / 4);
                 }
                 None => (turn, pause) = (turn + 1, pause / 2),
@@ -86,8 +91,19 @@ impl ClusterLink {
             _ if planted(Bug::ForeignStoreAccepted) => false,
             // The charter is sent together with the head.
             Some(own) if changes.head.is_some() => charter.is_none_or(|charter| charter.identity != own),
+            _ if changes.head.is_none() && !self.router.is_confirmed(sender) => true,
+            _ if changes.head.as_ref().is_some_and(|head| !self.is_expected(head)) => true,
             _ => !self.view().can_follow(sender, changes.head.as_ref()),
         }
+    }
+
+    /// Whether a catalog can be the first one that this node accepts. One node in the settings may have a foreign store, so the catalog
+    /// must know this node, or most of the other nodes in the settings.
+    fn is_expected(&self, head: &Head) -> bool {
+        let own = self.router.local.own;
+        let others = self.config.initial_nodes.iter().map(|node| node.id).filter(|node| *node != own);
+        let (known, unknown): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| head.knows(*node));
+        self.view().head.is_some() || head.knows(own) || unknown.is_empty() || known.len() > unknown.len()
     }
 
     /// Bans the removed nodes that no longer poll. An earlier ban would keep a node from learning that it was removed.

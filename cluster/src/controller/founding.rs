@@ -186,9 +186,10 @@ impl ClusterLink {
                 return Err(text);
             }
         }
-        self.addresses.extend(head.nodes.values().map(|node| (node.spec.id, node.spec.address)));
-        self.view().introduced = Some(head.clone());
-        self.decide(Stage::Following, None);
+        if self.view().introduce(own, head) {
+            self.addresses.extend(head.nodes.values().map(|node| (node.spec.id, node.spec.address)));
+            self.decide(Stage::Following, None);
+        }
         Ok(())
     }
 

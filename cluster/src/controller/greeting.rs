@@ -76,7 +76,10 @@ impl ClusterLink {
             (_, None) => Ok(()),
             (None, Some(head)) => self.consider(node, head, other),
             (Some(_), Some(_)) if other.identity.is_some() && other.identity == self.router.local.identity() => Ok(()),
-            (Some(known), Some(head)) if known.descends_from(head) || head.descends_from(&known) => Ok(()),
+            (Some(known), Some(head)) if known.descends_from(head) || head.descends_from(&known) => {
+                self.router.confirm([node]);
+                Ok(())
+            }
             (Some(_), Some(_)) => Err(different_clusters(own, self.router.local.identity(), node, other.identity)),
         };
         match &result {

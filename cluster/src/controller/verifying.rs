@@ -153,7 +153,7 @@ impl ClusterLink {
             let destination = router.local.routes().locate_group(group);
             let nodes: Vec<NodeId> =
                 destination.iter().flat_map(|to| to.leader.iter().chain(&*to.nodes)).copied().collect();
-            for node in nodes {
+            for node in nodes.into_iter().filter(|node| router.is_confirmed(*node)) {
                 // The leader may need one timeout for its work, and another one to record the result.
                 let reply = router.node.call_within(timeout * 2, node, encode(message)).await;
                 if let Some(result) =

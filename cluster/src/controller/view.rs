@@ -65,7 +65,7 @@ pub(crate) struct View {
     /// `None` until the node has reached the catalog for the first time.
     pub(crate) head: Option<Head>,
     /// The head in the greeting that has made this node follow a catalog. It identifies the cluster until `head` is known.
-    pub(crate) introduced: Option<Head>,
+    pub(super) introduced: Option<Head>,
     pub(crate) entries: RangeMap<Entry>,
     /// The copy has all changes up to this version.
     pub(crate) version: u64,
@@ -108,6 +108,15 @@ impl Placement {
 }
 
 impl View {
+    /// Remembers the head of a greeting, unless an earlier greeting has listed the node `own` and this one does not. Returns whether it did.
+    pub(crate) fn introduce(&mut self, own: NodeId, head: &Head) -> bool {
+        let is_preferred = head.knows(own) || self.introduced.as_ref().is_none_or(|earlier| !earlier.knows(own));
+        if is_preferred {
+            self.introduced = Some(head.clone());
+        }
+        is_preferred
+    }
+
     /// Whether a reply to a poll can come from the catalog of this node's cluster, judged without an identity. The reply has no head if
     /// the sender's catalog has the version of this copy, which another cluster's catalog can have by chance.
     pub(crate) fn can_follow(&self, sender: NodeId, head: Option<&Head>) -> bool {

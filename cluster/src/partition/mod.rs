@@ -166,8 +166,8 @@ impl Members {
         self.configuration.members().iter().map(|member| member.node).collect()
     }
 
-    /// The nodes that may lead the group, and so the only nodes to which its requests may be sent. Any other node may have a foreign
-    /// store, and with it another group that has the same id. A learner may never have joined.
+    /// The nodes that may lead the group, and so the only nodes to which its requests may be sent. A learner may never have joined,
+    /// so its node may have a foreign store, and with it another group that has the same id.
     pub(crate) fn possible_leaders(&self) -> BTreeSet<NodeId> {
         self.configuration.voters().chain(self.configuration.outgoing()).map(|voter| voter.node).collect()
     }

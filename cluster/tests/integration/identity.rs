@@ -6,6 +6,7 @@ use raftyard_cluster::{Cluster, ClusterConfig, ClusterId};
 use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::{eventually, wait_until};
+use std::time::Duration;
 
 /// Runs node `id` as a cluster of its own, whose partitions have high generations.
 fn trial(network: &TestCluster, id: u64) -> (ClusterId, MemoryStore) {
@@ -101,4 +102,24 @@ fn an_emptied_store_is_refilled_from_its_log_or_its_peers() {
         wait_until("the store has the data", || store.pairs().len() == 1);
         assert_eq!(identity(&emptied), before);
     }
+}
+
+#[test]
+fn requests_do_not_reach_an_initial_node_with_a_foreign_store() {
+    let (network, mut config) = (TestCluster::new(3), config(3, ""));
+    let (_, leftover) = trial(&network, 3);
+    // A majority bootstraps without node 3. That node is a voter, and the cluster gets no identity.
+    let (nodes, stores) = open_all(&network, 2, &config);
+    nodes[0].propose_exactly_once("a", "1").wait().unwrap();
+    nodes.into_iter().for_each(|node| node.shutdown().unwrap());
+
+    // Node 3 starts while no node can show that it is misplaced.
+    let _foreign = open(&network, 3, &config, &leftover);
+    config.partitions.request_timeout = Duration::from_secs(5);
+    let first = open(&network, 1, &config, &stores[0]);
+    assert!(first.propose("a", "2").wait().is_err(), "the partition has no majority");
+    assert_eq!(leftover.pairs().len(), 1);
+
+    let _second = open(&network, 2, &config, &stores[1]);
+    assert_eq!(eventually("a read", || first.read("a", "").wait().ok()), "1");
 }

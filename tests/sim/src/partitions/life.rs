@@ -34,6 +34,9 @@ pub(super) enum Story {
     Restored,
     /// The operators replace healthy replicas, so no disk may be lost.
     Replacements,
+    /// A majority has bootstrapped without the last initial node, which then starts with a foreign store. That node is a voter, and
+    /// keeps the cluster from getting its identity.
+    ForeignVoter,
 }
 
 /// What a node is started with. It outlives the node's disk.
@@ -77,7 +80,7 @@ impl World {
     /// Chooses the story, and installs the nodes.
     pub(super) fn prepare_life(&mut self, seed: u64) -> Story {
         let mut rng = Rng::stream(seed, LIFE_STREAM);
-        let (story, class) = match rng.below(100) {
+        let (mut story, class) = match rng.below(100) {
             0..30 => (Story::Plain, None),
             30..45 => (Story::Created, None),
             45..68 => (Story::MixedReleases, Some("releases mixed")),
@@ -109,7 +112,17 @@ impl World {
             node.installation = Some(Installation { config, is_previous_release, is_foreign: false });
         }
         if story != Story::SparesListThemselves && rng.chance(15) {
-            self.install_foreign_store(config, &mut rng);
+            if story == Story::Plain && rng.chance(50) {
+                story = Story::ForeignVoter;
+                for node in &self.nodes[..INITIAL - 1] {
+                    bootstrap_store(node.id, &config, &node.machines.lock().store);
+                }
+            }
+            self.install_foreign_store(
+                if story == Story::ForeignVoter { INITIAL } else { nodes } - 1,
+                config,
+                &mut rng,
+            );
         }
         let backup = (story == Story::Restored).then(|| self.make_backup(&mut rng));
         let mut shared = self.partitions.shared.borrow_mut();
@@ -119,9 +132,9 @@ impl World {
         story
     }
 
-    /// Gives the last node a store from a recovery of another cluster. Its generations are higher than any in this cluster.
-    fn install_foreign_store(&mut self, config: ClusterConfig, rng: &mut Rng) {
-        let node = self.nodes.last_mut().expect("there are spare nodes");
+    /// Gives a node a store from a recovery of another cluster. Its generations are higher than any in this cluster.
+    fn install_foreign_store(&mut self, node: usize, config: ClusterConfig, rng: &mut Rng) {
+        let node = &mut self.nodes[node];
         // With a second node, which never runs, the other cluster has no leader and so never gets an identity.
         let stores = [node.machines.lock().store.clone(), super::StoreDisk::default()];
         let stores = &stores[..1 + rng.index(2)];
