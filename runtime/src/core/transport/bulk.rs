@@ -23,6 +23,8 @@ const FIRST_APPEND_SHARE: usize = 8;
 const PIPELINE_SHARE: usize = 2;
 /// The reserve for first appends is one in this many bytes of the window.
 const RESERVE_SHARE: usize = 4;
+/// A group that [uses a saturated link](super::usage) less than the others may exceed the window by up to one in this many of its bytes.
+const LIGHT_EXCESS_SHARE: usize = 2;
 /// Calls may exceed the window by its own size, so appends cannot displace them. A call may take one in this many of the free bytes.
 const CALL_SHARE: usize = 4;
 /// The kernel accepts about half of this many bytes on a new connection, even if the network drops all of its packets.
@@ -66,6 +68,21 @@ impl OutLink {
         used + needed <= window
     }
 
+    /// Like [`fits_window`](OutLink::fits_window), but also considers the space for light groups.
+    fn fits_window_for(&self, group: GroupId, bytes: usize, in_flight_bytes: usize) -> bool {
+        let (window, used) = (self.window.bytes(), self.window.in_flight(self.position()));
+        let excess = self.usage.part_of(window / LIGHT_EXCESS_SHARE, group);
+        self.fits_window(bytes, in_flight_bytes)
+            || (excess > 0 && used + (bytes + in_flight_bytes) * FIRST_APPEND_SHARE <= window + excess)
+    }
+
+    #[inline(always)]
+    fn note_append(&mut self, group: GroupId, bytes: usize) {
+        if !self.paused.is_empty() {
+            self.usage.note_sent(group, bytes);
+        }
+    }
+
     #[inline]
     pub(super) fn uses_receipts(&self) -> bool {
         self.traffic == Traffic::Messages && self.version >= BULK_VERSION
@@ -93,7 +110,10 @@ impl Links {
             && self.out[index].fits_window(offer.bytes, offer.in_flight_bytes);
         fits.then(
             #[inline(always)]
-            || self.put_inline(index, identity, message),
+            || {
+                self.out[index].note_append(message.group, offer.bytes);
+                self.put_inline(index, identity, message)
+            },
         )
     }
 
@@ -104,8 +124,9 @@ impl Links {
             return Pace::Send(Channel::Express);
         };
         let fits = offer.in_flight_on != Some(Channel::Bulk)
-            && self.out[index].fits_window(offer.bytes, offer.in_flight_bytes);
+            && self.out[index].fits_window_for(group, offer.bytes, offer.in_flight_bytes);
         if fits || planted(Bug::SmallMessagesQueued) {
+            self.out[index].note_append(group, offer.bytes);
             return Pace::Send(Channel::Express);
         }
         self.dial_bulk(index);
@@ -113,7 +134,7 @@ impl Links {
         let changes_connection = match offer.in_flight_on {
             Some(Channel::Express) => route != BulkRoute::Shared,
             // A group that keeps writing would otherwise stay behind the bulk data of other groups after one large append.
-            Some(Channel::Bulk) => !self.out[index].paused.is_empty() && self.out[index].fits_window(offer.bytes, 0),
+            Some(Channel::Bulk) => !self.out[index].paused.is_empty() && self.out[index].fits_window_for(group, offer.bytes, 0),
             _ => false,
         };
         if changes_connection {
@@ -125,6 +146,7 @@ impl Links {
         if !has_turn || !self.has_space_for_appends(index) {
             self.out[index].paused.push(paused, offer.bytes);
         } else if !self.out[index].paused.put_back_if_grown(paused, offer.bytes) {
+            self.out[index].note_append(group, offer.bytes);
             return Pace::Send(if route == BulkRoute::Shared { Channel::Express } else { Channel::Bulk });
         }
         self.has_paused = true;
@@ -268,6 +290,7 @@ impl Links {
     /// Adapts the windows, and sends the receipts that have had no data to travel with. Runs with each heartbeat.
     pub(in crate::core) fn adapt_windows(&mut self) {
         for out in self.out.iter_mut().filter(|out| out.traffic == Traffic::Messages && out.is_up()) {
+            out.usage.end_interval();
             let position = out.position();
             if let Some(receipt) = out.window.end_interval(position).filter(|_| out.uses_receipts()) {
                 out.put_receipt(receipt);

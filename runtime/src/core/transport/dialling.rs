@@ -1,6 +1,7 @@
 //! Dials the cores of other nodes, and dials them again after a back-off when a connection ends.
 
 use super::peers::Peer;
+use super::usage::Usage;
 use super::window::Window;
 use super::{BACKOFF_MAX, BACKOFF_MIN, DialState, HANDSHAKE_TIMEOUT, Links, MessageLayout, OutLink, Traffic};
 use crate::core::fair_queue::FairQueue;
@@ -119,6 +120,7 @@ impl Links {
             sending_bytes: 0,
             call_bytes: 0,
             window: Window::new(self.send_buffer_bytes_max),
+            usage: Usage::default(),
             paused: FairQueue::default(),
         });
         self.out_by_place.insert((node, core, traffic), index);

@@ -19,6 +19,7 @@ mod sending;
 #[cfg(test)]
 mod tests;
 mod unresolved;
+mod usage;
 mod window;
 
 use crate::affiliation::Affiliation;
@@ -45,6 +46,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use unresolved::UnresolvedNodes;
+use usage::Usage;
 use window::Window;
 
 /// Maximum number of accepted connections that have not sent a handshake. Further connections are closed immediately. Identified
@@ -114,8 +116,9 @@ struct OutLink {
     sending_bytes: u64,
     /// The part of `buffer` that consists of large calls and replies.
     call_bytes: usize,
-    /// Only a message connection uses its window and its queue of paused leaders.
+    /// Only a message connection uses its window, its usage and its queue of paused leaders.
     window: Window,
+    usage: Usage,
     /// A leader is queued at most once for each peer and term.
     paused: FairQueue<Paused>,
 }
