@@ -4,15 +4,23 @@
 //! appends, and proposals wait until they expire. A group may have at most `SHARE` times as many proposals in flight as the core
 //! has free capacity (out of `proposals_max`). One greedy group therefore leaves some capacity free, and a thousand greedy groups
 //! share it evenly. This is the dynamic threshold scheme for shared switch memory (Choudhury and Hahne, 1998).
+//!
+//! Hundreds of greedy groups leave only a few proposals free, and often none. After a core has run out of capacity with that many
+//! groups, it therefore reserves some capacity for the groups that have much less in flight than the others.
 
 use super::Admission;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
+use raftyard_raft::Instant;
 
 /// A group may use this many times the remaining capacity. A larger factor leaves less capacity for other groups when one group
 /// is greedy. A smaller factor makes an overloaded core reject more proposals that it has already taken from its mailbox.
 const SHARE: usize = 8;
+/// The reserve is one in this many of `proposals_max`.
+const RESERVE_SHARE: usize = 8;
+/// Fewer groups with proposals in flight leave enough capacity without a reserve.
+const CROWDED_GROUPS_MIN: usize = 32;
 
 impl Admission {
     pub(in crate::core) fn free_capacity(&self, cx: &Context, replicas: &ReplicaTable) -> usize {
@@ -21,10 +29,24 @@ impl Admission {
 
     /// Whether a group may have another proposal in flight.
     #[inline(always)]
-    pub(super) fn has_capacity_for(&self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
+    pub(super) fn has_capacity_for(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let replica = &replicas[slot];
-        replica.proposals() + self.backlog.of(replica.raft.group())
-            < self.free_capacity(cx, replicas).saturating_mul(SHARE)
+        let (own, free) = (replica.proposals() + self.backlog.of(replica.raft.group()), self.free_capacity(cx, replicas));
+        own < free.saturating_sub(cx.config.proposals_max / RESERVE_SHARE).saturating_mul(SHARE)
+            || self.may_use_reserve(cx, replicas, own, free)
+    }
+
+    /// Whether a group with `own` proposals in flight may take one of the last `free` proposals.
+    #[inline(never)]
+    fn may_use_reserve(&mut self, cx: &Context, replicas: &ReplicaTable, own: usize, free: usize) -> bool {
+        let groups = replicas.first_proposals.count;
+        let is_light = own * 2 * groups <= cx.config.proposals_max - free;
+        let is_allowed = own < free.saturating_mul(SHARE) && (is_light || cx.now >= self.crowded_until);
+        if !is_allowed {
+            let is_crowded = groups >= CROWDED_GROUPS_MIN;
+            self.crowded_until = if is_crowded { cx.now.after(cx.config.heartbeat_interval) } else { Instant(0) };
+        }
+        is_allowed
     }
 }
 
@@ -34,12 +56,11 @@ mod tests {
     use crate::core::testing::TestHost;
     use crate::request::Limit;
     use bytes::Bytes;
-    use raftyard_raft::Instant;
 
     #[test]
     fn greedy_group_leaves_capacity_for_other_groups() {
         let mut host = TestHost::with(|config| config.proposals_max = 90);
-        let (admission, slots) = (Admission::default(), [1, 2].map(|group| host.lead_group(group, &[1, 2], &[])));
+        let (mut admission, slots) = (Admission::default(), [1, 2].map(|group| host.lead_group(group, &[1, 2], &[])));
         let mut taken = [0; 2];
         for (slot, taken) in slots.into_iter().zip(&mut taken) {
             while admission.has_capacity_for(&host.parts.cx, &host.parts.replicas, slot) {
@@ -49,6 +70,30 @@ mod tests {
         }
         assert_eq!(taken, [80, 9]);
         assert_eq!(admission.free_capacity(&host.parts.cx, &host.parts.replicas), 1);
+    }
+
+    #[test]
+    fn many_greedy_groups_leave_capacity_for_a_light_group() {
+        let mut host = TestHost::with(|config| config.proposals_max = 1000);
+        let mut admission = Admission::default();
+        let slots: Vec<_> = (1..=101).map(|group| host.lead_group(group, &[1, 2], &[])).collect();
+        let (&light, greedy) = slots.split_first().unwrap();
+        let mut offer = |host: &mut TestHost, slot| {
+            let is_taken = admission.has_capacity_for(&host.parts.cx, &host.parts.replicas, slot);
+            if is_taken {
+                host.append_proposal(Instant(u64::MAX), slot, Bytes::new(), oneshot::channel().0);
+            }
+            is_taken
+        };
+        for &completes in greedy {
+            // One group at a time completes all of its proposals, and the groups then take whatever they can get.
+            let last = host.replicas[completes].raft.last().index;
+            host.receive_message(completes, 2, 1, raftyard_raft::Body::AppendAccepted { matched: last });
+            host.settle(completes);
+            while greedy.iter().filter(|&&slot| offer(&mut host, slot)).count() > 0 {}
+        }
+        assert!(host.replicas.proposals > 850, "{}", host.replicas.proposals);
+        assert_eq!([(); 4].map(|()| offer(&mut host, light)), [true; 4]);
     }
 
     #[test]

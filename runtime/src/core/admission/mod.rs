@@ -30,6 +30,8 @@ pub(super) struct Admission {
     blocked_at: Option<u64>,
     /// Groups that have more to record than their share of the current batch; each once.
     over_share: Vec<Slot>,
+    /// Until this time, the last part of the core's capacity is reserved for light groups.
+    crowded_until: Instant,
     waiting_time: WaitingTime,
     accounts: Accounts,
 }
