@@ -5,6 +5,7 @@ use std::any::Any;
 use std::fmt::Debug;
 
 pub use raftyard_runtime::affiliation::{Affiliation, Conflict, Credentials};
+pub use raftyard_runtime::store::ConcurrentReads;
 pub use raftyard_runtime::wire::Refusal;
 
 /// Background work that lives as long as its node. Dropping it stops the work and waits for it, but saves nothing.

@@ -9,7 +9,6 @@ use crate::consistency::Checksum;
 use crate::core::jobs::Job;
 use crate::group::{Commands, GroupOptions, Responses, SnapshotSource, StateMachine, StateMachineFactory};
 use crate::mailbox::Mailbox;
-use crate::request::Request;
 use crate::store::{SharedStore, Store, StoreEngines};
 use crate::threads::{Task, Threads};
 use bytes::Bytes;
@@ -18,6 +17,10 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::{Wake, Waker};
+
+/// A store with concurrent reads gets this many threads for them per apply thread. A few long scans then do not delay other reads.
+const READERS_PER_THREAD: usize = 4;
 
 /// A state machine whose methods may block and may fail. Typically, it is a storage engine or one partition of a
 /// storage engine.
@@ -329,6 +332,8 @@ pub struct ApplyThreads {
     /// The store that all engines share, if there is one.
     store: Option<Arc<SharedStore>>,
     threads: Threads<Submitted>,
+    /// The threads for the concurrent reads of a store.
+    readers: Threads<Submitted>,
     /// The number of cores that may submit jobs.
     users: AtomicUsize,
     /// The number of completed jobs that opened or destroyed an engine.
@@ -379,7 +384,8 @@ impl ApplyThreads {
         ApplyThreads {
             engines: Arc::new(engines),
             store: None,
-            threads: Threads::new(threads),
+            threads: Threads::new("apply", threads),
+            readers: Threads::new("read", 0),
             users: AtomicUsize::new(0),
             lifecycle_jobs: AtomicU64::new(0),
             #[cfg(feature = "executor")]
@@ -391,7 +397,9 @@ impl ApplyThreads {
     /// for you. With 0 threads, each batch has only one group.
     pub fn with_store(threads: usize, store: Arc<dyn Store>) -> ApplyThreads {
         let store = Arc::new(SharedStore::new(store));
-        ApplyThreads { store: Some(Arc::clone(&store)), ..ApplyThreads::new(threads, StoreEngines(store)) }
+        let readers = store.concurrent_reads.as_ref().map_or(0, |_| threads.saturating_mul(READERS_PER_THREAD));
+        let readers = Threads::new("read", readers);
+        ApplyThreads { store: Some(Arc::clone(&store)), readers, ..ApplyThreads::new(threads, StoreEngines(store)) }
     }
 
     /// Runs each engine on its group's core, using glommio instead of a thread pool. This is intended for
@@ -431,6 +439,12 @@ impl ApplyThreads {
         ThreadsInUse(self)
     }
 
+    /// Whether the engines run on threads other than the cores.
+    #[cfg(feature = "driver")]
+    pub(crate) const fn has_threads(&self) -> bool {
+        self.threads.count() > 0
+    }
+
     pub(crate) fn note_lifecycle_job(&self) {
         self.lifecycle_jobs.fetch_add(1, Ordering::Relaxed);
     }
@@ -447,38 +461,52 @@ impl ApplyThreads {
         self.store.clone()
     }
 
-    /// Runs a core's job, and posts the result to the core's mailbox.
+    /// Takes the jobs of a core's turn, runs them, and passes their results to the core's mailbox.
     #[cfg_attr(not(feature = "driver"), expect(dead_code, reason = "only the driver has jobs done"))]
-    pub(crate) fn run(&self, job: Job, mailbox: &Arc<Mailbox>) {
-        self.threads.run(job.lane(), Submitted { job, mailbox: Arc::clone(mailbox) });
+    pub(crate) fn run(&self, jobs: &mut Vec<Job>, mailbox: &Arc<Mailbox>) {
+        let is_per_core = self.store.as_ref().is_some_and(|store| store.accepts_concurrent_batches());
+        let submitted = |job: Job| {
+            let batch_queue = if is_per_core { job.core().0 } else { 0 };
+            (job.lane(), Submitted { job, batch_queue, mailbox: Arc::clone(mailbox) })
+        };
+        if jobs.iter().any(Job::is_concurrent_read) {
+            self.readers.run_all(jobs.extract_if(.., |job| job.is_concurrent_read()).map(submitted));
+        }
+        if !jobs.is_empty() {
+            self.threads.run_all(jobs.drain(..).map(submitted));
+        }
     }
 
     /// Drops the queued jobs of engines whose core has already stopped, and waits for the jobs that are running.
     pub(crate) fn stop(&self) {
         self.threads.stop();
+        self.readers.stop();
     }
 }
 
 /// A job, and the mailbox of the core that waits for its result. If that core has stopped, the result is dropped.
 struct Submitted {
     job: Job,
+    batch_queue: u16,
     mailbox: Arc<Mailbox>,
 }
 
 impl Task for Submitted {
-    fn run(self) {
-        drop(self.mailbox.post(Request::Done(self.job.run())));
+    fn run(self) -> Option<Waker> {
+        self.mailbox.push_results([self.job.run()]);
+        Some(self.mailbox.into())
     }
 
-    fn batch_bytes(&self) -> Option<usize> {
-        self.job.batch_bytes()
+    fn batch(&self) -> Option<(usize, usize)> {
+        self.job.batch_bytes().map(|bytes| (self.batch_queue.into(), bytes))
     }
 
     fn run_batch(batch: Vec<Submitted>) {
         let (jobs, mailboxes): (Vec<_>, Vec<_>) = batch.into_iter().map(|task| (task.job, task.mailbox)).unzip();
-        let mut results = Job::run_batch(jobs).into_iter().map(Request::Done);
+        let mut results = Job::run_batch(jobs).into_iter();
         for same_core in mailboxes.chunk_by(Arc::ptr_eq) {
-            same_core[0].post_all(results.by_ref().take(same_core.len()));
+            same_core[0].push_results(results.by_ref().take(same_core.len()));
+            same_core[0].wake_by_ref();
         }
     }
 }

@@ -721,6 +721,7 @@ impl Responses {
         self.responses.resize(count, Bytes::new());
     }
 
+    #[cfg(test)]
     pub(crate) const fn len(&self) -> usize {
         self.responses.len()
     }

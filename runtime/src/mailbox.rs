@@ -22,8 +22,9 @@
 //! other requests by a quarter, so that a flood of one kind of request does not make the mailbox reject the rarer kinds.
 //!
 //! Heartbeats from other cores of the node have a separate queue, so that a flood of requests can't delay them and
-//! cause elections.
+//! cause elections. So do the results of jobs. They wake the core, but do not end a hold.
 
+use crate::core::jobs::Done;
 use crate::core::port::Aggregate;
 #[cfg(feature = "executor")]
 use crate::driver::local;
@@ -32,7 +33,8 @@ use crossbeam_queue::ArrayQueue;
 use std::collections::VecDeque;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::Wake;
 use std::time::Duration;
 
 /// Maximum number of heartbeats queued for a core. If the queue is full, the new heartbeat is dropped, and a later
@@ -80,6 +82,9 @@ pub struct Mailbox {
     urgent: Mutex<VecDeque<Request>>,
     /// Whether `urgent` holds anything. Saves the core from taking the lock in every turn.
     is_urgent: AtomicBool,
+    /// The results of the core's jobs, and whether there are any. The core limits the number of its jobs.
+    results: Mutex<VecDeque<Done>>,
+    has_results: AtomicBool,
     /// Wakes the core's thread.
     wake: Box<dyn Fn() + Send + Sync>,
 }
@@ -116,6 +121,8 @@ impl Mailbox {
             closed: AtomicBool::new(false),
             urgent: Mutex::new(VecDeque::new()),
             is_urgent: AtomicBool::new(false),
+            results: Mutex::default(),
+            has_results: AtomicBool::new(false),
             wake: Box::new(wake),
         }
     }
@@ -268,19 +275,36 @@ impl Mailbox {
         if self.closed.load(Ordering::Acquire) {
             return Err(request);
         }
-        self.post_all([request]);
-        Ok(())
-    }
-
-    /// [Posts](Mailbox::post) several requests with one wake-up. They are dropped if the core has stopped.
-    pub(crate) fn post_all(&self, requests: impl IntoIterator<Item = Request>) {
-        self.urgent.lock().unwrap_or_else(PoisonError::into_inner).extend(requests);
+        self.urgent.lock().unwrap_or_else(PoisonError::into_inner).push_back(request);
         self.is_urgent.store(true, Ordering::Relaxed);
         fence(Ordering::SeqCst);
         if self.closed.load(Ordering::Relaxed) {
             self.discard();
         } else {
             self.wake_if_asleep();
+        }
+        Ok(())
+    }
+
+    /// Queues the results of jobs, or drops them if the core has stopped. The caller must [wake](Wake::wake) the core soon.
+    pub(crate) fn push_results(&self, new: impl IntoIterator<Item = Done>) {
+        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        // `close` takes the lock after it has set the flag.
+        if self.closed.load(Ordering::Relaxed) {
+            drop(results);
+            return new.into_iter().for_each(drop);
+        }
+        results.extend(new);
+        self.has_results.store(true, Ordering::Relaxed);
+    }
+
+    /// For the core: exchanges an empty queue for the results of jobs. [`receive`](Mailbox::receive) would return them one by one.
+    #[cfg(any(feature = "driver", test))]
+    pub(crate) fn take_results(&self, empty: &mut VecDeque<Done>) {
+        if self.has_results.load(Ordering::Relaxed) {
+            let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+            self.has_results.store(false, Ordering::Relaxed);
+            std::mem::swap(&mut *results, empty);
         }
     }
 
@@ -294,8 +318,22 @@ impl Mailbox {
     /// For the core: returns the next request.
     #[must_use]
     pub fn receive(&self) -> Option<Request> {
+        self.receive_result().map(Request::Done).or_else(|| self.receive_request())
+    }
+
+    /// Like [`receive`](Mailbox::receive), but leaves the results of jobs in their queue.
+    pub(crate) fn receive_request(&self) -> Option<Request> {
         // Check the posted requests first, so that senders that keep the main queue full cannot prevent a shutdown.
         self.receive_posted().or_else(|| self.pop())
+    }
+
+    fn receive_result(&self) -> Option<Done> {
+        if !self.has_results.load(Ordering::Relaxed) {
+            return None;
+        }
+        let mut results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
+        self.has_results.store(results.len() > 1, Ordering::Relaxed);
+        results.pop_front()
     }
 
     /// For the core: returns the next request that was [posted](Mailbox::post).
@@ -336,6 +374,11 @@ impl Mailbox {
 
     /// For the core: whether input is waiting. If the core `holds` proposals, they do not count.
     pub(crate) fn has_input(&self, holds: bool) -> bool {
+        self.has_requests(holds) || self.has_results.load(Ordering::Relaxed)
+    }
+
+    /// Like [`has_input`](Mailbox::has_input), but the results of jobs do not count.
+    pub(crate) fn has_requests(&self, holds: bool) -> bool {
         let has_requests = if holds { self.ends_hold() } else { !self.queue.is_empty() };
         has_requests || !self.aggregates.is_empty() || self.is_urgent.load(Ordering::Relaxed)
     }
@@ -362,7 +405,21 @@ impl Mailbox {
             drop(request);
         }
         let urgent = std::mem::take(&mut *self.urgent.lock().unwrap_or_else(PoisonError::into_inner));
-        drop(urgent);
+        let results = std::mem::take(&mut *self.results.lock().unwrap_or_else(PoisonError::into_inner));
+        drop((urgent, results));
+    }
+}
+
+/// Wakes the core for the results that were pushed.
+impl Wake for Mailbox {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        // Pairs with the fence in `may_sleep`.
+        fence(Ordering::SeqCst);
+        self.wake_if_asleep();
     }
 }
 

@@ -1,8 +1,11 @@
 //! A thread pool for jobs that may block. The jobs of one lane run in order, one at a time, and lanes are served
 //! round-robin.
 //!
-//! Some jobs can run together with the jobs of other lanes, as one batch. Only one batch runs at a time, so the next batch grows
-//! while the store is busy.
+//! Some jobs can run together with the jobs of other lanes, as one batch. Each batch queue runs one batch at a time, so its next
+//! batch grows while the store is busy.
+//!
+//! A wake-up costs more than a short job. A core therefore submits all jobs of a turn at once and wakes one thread. A thread that
+//! leaves jobs in the queue wakes the next thread, and the cores are woken only once for a run of short jobs.
 
 use crate::core::jobs::Lane;
 use rustc_hash::FxHashMap;
@@ -10,24 +13,29 @@ use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
+use std::time::{Duration, Instant};
 
 /// No further job is added to a batch that has reached this size.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of jobs in a batch. If one batch took all writes in flight, the cores and the clients would be idle while
 /// the store applies it, and the store would be idle while they produce the next batch.
 const BATCH_JOBS_MAX: usize = 256;
+/// While jobs wait for a thread, the cores are woken for results at most this often.
+const WAKE_INTERVAL: Duration = Duration::from_micros(500);
 
 /// A job of the pool. It must not panic.
 pub(crate) trait Task: Send + Sized + 'static {
-    fn run(self);
+    /// Returns the waker of the result's receiver. The pool calls it at the latest before it starts the last job that is ready.
+    fn run(self) -> Option<Waker>;
 
-    /// The size of the job, if it can be part of a batch.
-    fn batch_bytes(&self) -> Option<usize> {
+    /// The number of the job's batch queue and the size of the job, if it can be part of a batch.
+    fn batch(&self) -> Option<(usize, usize)> {
         None
     }
 
     fn run_batch(batch: Vec<Self>) {
-        batch.into_iter().for_each(Task::run);
+        batch.into_iter().filter_map(Task::run).for_each(Waker::wake);
     }
 }
 
@@ -46,14 +54,13 @@ struct Queue<T> {
 }
 
 struct State<T> {
-    /// The lanes whose first job is running, or is in `ready` or `batchable`. Each has the jobs that follow that job.
+    /// The lanes whose first job is running, or is in `ready` or in a batch queue. Each has the jobs that follow that job.
     lanes: FxHashMap<Lane, VecDeque<T>>,
-    /// The jobs that wait for a thread. `None` stands for the next batch.
-    ready: VecDeque<Option<(Lane, T)>>,
-    /// The jobs that wait for the next batch.
-    batchable: VecDeque<(Lane, T)>,
-    /// Whether a batch is running, or is listed in `ready`.
-    has_batch: bool,
+    ready: VecDeque<Ready<T>>,
+    batch_queues: Vec<BatchQueue<T>>,
+    /// The receivers that have results and have not been woken, each once, and when receivers were last woken.
+    wakers: Vec<Waker>,
+    woken_at: Instant,
     /// The number of threads that wait for `news` and have not been notified. A notification is a system call even if no thread
     /// waits. A spurious wake-up makes this number too high, which is harmless.
     sleeping: usize,
@@ -62,40 +69,60 @@ struct State<T> {
     ended: bool,
 }
 
+/// Work that waits for a thread.
+enum Ready<T> {
+    Job(Lane, T),
+    /// The next batch of this batch queue.
+    Batch(usize),
+}
+
+struct BatchQueue<T> {
+    /// The jobs that wait for the next batch.
+    jobs: VecDeque<(Lane, T)>,
+    /// Whether a batch is running, or is listed in `ready`.
+    has_batch: bool,
+}
+
 impl<T: Task> Threads<T> {
     /// Starts the threads. If no thread can be started, jobs run on the caller's thread, as they do when `count` is 0.
-    pub(crate) fn new(count: usize) -> Threads<T> {
-        let (lanes, ready, batchable) = Default::default();
-        let state = State { lanes, ready, batchable, has_batch: false, sleeping: 0, is_stopping: false, ended: false };
+    pub(crate) fn new(purpose: &str, count: usize) -> Threads<T> {
+        let ((lanes, ready, batch_queues, wakers), woken_at) = (Default::default(), Instant::now());
+        let state =
+            State { lanes, ready, batch_queues, wakers, woken_at, sleeping: 0, is_stopping: false, ended: false };
         let queue = Arc::new(Queue { state: Mutex::new(state), news: Condvar::new(), idle: Condvar::new() });
         let started = (0..count).take_while(|number| {
             let queue = Arc::clone(&queue);
-            let thread = std::thread::Builder::new().name(format!("raftyard-apply-{number}"));
+            let thread = std::thread::Builder::new().name(format!("raftyard-{purpose}-{number}"));
             thread.spawn(move || queue.serve()).is_ok()
         });
         let started = started.count();
         if started < count {
-            tracing::warn!(wanted = count, started, "the operating system could not start all apply threads");
+            tracing::warn!(wanted = count, started, "the operating system could not start all {purpose} threads");
         }
         Threads { queue, count: started }
     }
 
-    /// Runs `task` after all earlier jobs of its lane.
-    pub(crate) fn run(&self, lane: Lane, task: T) {
+    #[cfg(feature = "driver")]
+    pub(crate) const fn count(&self) -> usize {
+        self.count
+    }
+
+    /// Runs each task after all earlier jobs of its lane.
+    pub(crate) fn run_all(&self, tasks: impl Iterator<Item = (Lane, T)>) {
         if self.count == 0 {
-            return task.run();
+            return tasks.filter_map(|(_, task)| task.run()).for_each(Waker::wake);
         }
         let mut state = self.queue.lock();
-        match state.lanes.entry(lane) {
-            Entry::Occupied(waiting) => return waiting.into_mut().push_back(task),
-            Entry::Vacant(vacant) => _ = vacant.insert(VecDeque::new()),
+        for (lane, task) in tasks {
+            match state.lanes.entry(lane) {
+                Entry::Occupied(waiting) => waiting.into_mut().push_back(task),
+                Entry::Vacant(vacant) => {
+                    vacant.insert(VecDeque::new());
+                    state.schedule(lane, task);
+                }
+            }
         }
-        let needs_thread = state.schedule(lane, task) && state.sleeping > 0;
-        state.sleeping -= usize::from(needs_thread);
-        drop(state);
-        if needs_thread {
-            self.queue.news.notify_one();
-        }
+        self.queue.unlock(state, Vec::new());
     }
 
     /// Drops the jobs that have not started, and waits for the running jobs to finish.
@@ -130,92 +157,121 @@ impl<T> Queue<T> {
 impl<T: Task> Queue<T> {
     /// The main loop of a worker thread.
     fn serve(&self) {
-        let mut state = self.lock();
+        let (mut state, mut now) = (self.lock(), Instant::now());
         loop {
-            let Some(next) = state.ready.pop_front() else {
-                if state.ended {
-                    return;
+            match state.ready.pop_front() {
+                Some(Ready::Job(lane, task)) => {
+                    let is_due = state.ready.is_empty() || now.duration_since(state.woken_at) >= WAKE_INTERVAL;
+                    let wakers = if is_due { state.take_wakers(now) } else { Vec::new() };
+                    self.unlock(state, wakers);
+                    let waker = task.run();
+                    now = Instant::now();
+                    state = self.lock();
+                    let new = waker.filter(|waker| !state.wakers.iter().any(|known| known.will_wake(waker)));
+                    state.wakers.extend(new);
+                    state.advance(lane);
                 }
-                state.sleeping += 1;
-                state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
-                continue;
-            };
-            let mut scheduled = 0;
-            if let Some((lane, task)) = next {
-                drop(state);
-                task.run();
-                state = self.lock();
-                scheduled += usize::from(state.advance(lane));
-            } else {
-                let (lanes, batch) = state.take_batch();
-                drop(state);
-                T::run_batch(batch);
-                state = self.lock();
-                scheduled += lanes.into_iter().filter(|lane| state.advance(*lane)).count();
-                state.has_batch = false;
-                scheduled += usize::from(state.schedule_batch());
-            }
-            // This thread continues immediately, so one of the scheduled jobs needs no other thread.
-            if scheduled > 1 && std::mem::take(&mut state.sleeping) > 0 {
-                self.news.notify_all();
+                Some(Ready::Batch(number)) => {
+                    let ((lanes, batch), wakers) = (state.batch_queues[number].take_batch(), state.take_wakers(now));
+                    self.unlock(state, wakers);
+                    T::run_batch(batch);
+                    state = self.lock();
+                    lanes.into_iter().for_each(|lane| state.advance(lane));
+                    state.batch_queues[number].has_batch = false;
+                    state.schedule_batch(number);
+                }
+                None if !state.wakers.is_empty() => {
+                    let wakers = state.take_wakers(now);
+                    self.unlock(state, wakers);
+                    state = self.lock();
+                }
+                None if state.ended => return,
+                None => {
+                    state.sleeping += 1;
+                    state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
+                }
             }
             if state.lanes.is_empty() && std::mem::take(&mut state.is_stopping) {
                 self.idle.notify_all();
             }
         }
     }
+
+    /// Releases the lock. Then wakes the receivers of results, and one thread if work is ready.
+    fn unlock(&self, mut state: MutexGuard<'_, State<T>>, wakers: Vec<Waker>) {
+        let needs_thread = !state.ready.is_empty() && state.sleeping > 0;
+        state.sleeping -= usize::from(needs_thread);
+        drop(state);
+        if needs_thread {
+            self.news.notify_one();
+        }
+        wakers.into_iter().for_each(Waker::wake);
+    }
 }
 
 impl<T: Task> State<T> {
-    /// Schedules the next job of a lane whose job has finished, or removes the lane. Returns whether `ready` has grown.
-    fn advance(&mut self, lane: Lane) -> bool {
-        let Entry::Occupied(mut waiting) = self.lanes.entry(lane) else { return false };
-        let Some(task) = waiting.get_mut().pop_front() else {
-            waiting.remove();
-            return false;
-        };
-        self.schedule(lane, task)
-    }
-
-    /// Queues the first job of a lane after the jobs of the other lanes. Returns whether `ready` has grown.
-    fn schedule(&mut self, lane: Lane, task: T) -> bool {
-        if task.batch_bytes().is_none() {
-            self.ready.push_back(Some((lane, task)));
-            return true;
+    /// Schedules the next job of a lane whose job has finished, or removes the lane.
+    fn advance(&mut self, lane: Lane) {
+        let Entry::Occupied(mut waiting) = self.lanes.entry(lane) else { return };
+        match waiting.get_mut().pop_front() {
+            Some(task) => self.schedule(lane, task),
+            None => drop(waiting.remove()),
         }
-        self.batchable.push_back((lane, task));
-        self.schedule_batch()
     }
 
-    fn schedule_batch(&mut self) -> bool {
-        let is_due = !self.has_batch && !self.batchable.is_empty();
-        if is_due {
-            self.has_batch = true;
-            self.ready.push_back(None);
+    /// Queues the first job of a lane after the jobs of the other lanes.
+    fn schedule(&mut self, lane: Lane, task: T) {
+        let Some((number, _)) = task.batch() else { return self.ready.push_back(Ready::Job(lane, task)) };
+        if number >= self.batch_queues.len() {
+            self.batch_queues.resize_with(number + 1, || BatchQueue { jobs: VecDeque::new(), has_batch: false });
         }
-        is_due
+        self.batch_queues[number].jobs.push_back((lane, task));
+        self.schedule_batch(number);
     }
 
-    fn take_batch(&mut self) -> (Vec<Lane>, Vec<T>) {
-        let mut bytes = 0;
-        let fits = |(_, task): &&(Lane, T)| {
-            let has_space = bytes < BATCH_BYTES_MAX;
-            bytes += task.batch_bytes().unwrap_or(0);
-            has_space
-        };
-        let count = self.batchable.iter().take(BATCH_JOBS_MAX).take_while(fits).count();
-        self.batchable.drain(..count).unzip()
+    fn schedule_batch(&mut self, number: usize) {
+        let queue = &mut self.batch_queues[number];
+        if !queue.has_batch && !queue.jobs.is_empty() {
+            queue.has_batch = true;
+            self.ready.push_back(Ready::Batch(number));
+        }
+    }
+
+    fn take_wakers(&mut self, now: Instant) -> Vec<Waker> {
+        if !self.wakers.is_empty() {
+            self.woken_at = now;
+        }
+        std::mem::take(&mut self.wakers)
     }
 
     /// Removes the jobs that have not started. Only the lanes of running jobs remain.
     fn take_queued(&mut self) -> Vec<T> {
+        let mut first: Vec<_> = self.batch_queues.iter_mut().flat_map(|queue| queue.jobs.drain(..)).collect();
+        for ready in self.ready.drain(..) {
+            match ready {
+                Ready::Job(lane, task) => first.push((lane, task)),
+                Ready::Batch(number) => self.batch_queues[number].has_batch = false,
+            }
+        }
         let mut queued: Vec<T> = self.lanes.values_mut().flat_map(std::mem::take).collect();
-        self.has_batch &= self.ready.iter().all(Option::is_some);
-        for (lane, task) in self.ready.drain(..).flatten().chain(self.batchable.drain(..)) {
+        for (lane, task) in first {
             self.lanes.remove(&lane);
             queued.push(task);
         }
         queued
+    }
+}
+
+impl<T: Task> BatchQueue<T> {
+    fn take_batch(&mut self) -> (Vec<Lane>, Vec<T>) {
+        let mut bytes = 0;
+        let fits = |(_, task): &&(Lane, T)| {
+            let has_space = bytes < BATCH_BYTES_MAX;
+            bytes += task.batch().map_or(0, |(_, bytes)| bytes);
+            has_space
+        };
+        let count = self.jobs.iter().take(BATCH_JOBS_MAX).take_while(fits).count();
+        self.jobs.drain(..count).unzip()
     }
 }
 
@@ -234,8 +290,45 @@ mod tests {
     type Work = Box<dyn FnOnce() + Send>;
 
     impl Task for Work {
-        fn run(self) {
+        fn run(self) -> Option<Waker> {
             self();
+            None
+        }
+    }
+
+    impl<T: Task> Threads<T> {
+        fn run(&self, lane: Lane, task: T) {
+            self.run_all([(lane, task)].into_iter());
+        }
+    }
+
+    /// Blocks until its channel is closed, and then has a result.
+    struct Waking(Option<flume::Receiver<()>>, Waker);
+
+    impl Task for Waking {
+        fn run(self) -> Option<Waker> {
+            self.0.into_iter().for_each(|blocks| _ = blocks.recv());
+            Some(self.1)
+        }
+    }
+
+    struct Notifier(flume::Sender<()>);
+
+    impl std::task::Wake for Notifier {
+        fn wake(self: Arc<Self>) {
+            let _ = self.0.send(());
+        }
+    }
+
+    #[test]
+    fn a_result_is_announced_although_later_jobs_of_its_turn_block() {
+        for (threads, blocking) in [(1, 1), (3, 2)] {
+            let (threads, (_release, blocks)) = (Threads::new("apply", threads), flume::unbounded());
+            let (notifier, woken) = flume::unbounded();
+            let waker = Waker::from(Arc::new(Notifier(notifier)));
+            let task = |lane| (Lane::of(GroupId(lane)), Waking((lane > 0).then(|| blocks.clone()), waker.clone()));
+            threads.run_all((0..=blocking).map(task));
+            assert_eq!(woken.recv_timeout(Duration::from_secs(30)), Ok(()));
         }
     }
 
@@ -248,12 +341,12 @@ mod tests {
     }
 
     impl Task for Part {
-        fn run(self) {
+        fn run(self) -> Option<Waker> {
             unreachable!("every part belongs to a batch");
         }
 
-        fn batch_bytes(&self) -> Option<usize> {
-            Some(self.bytes)
+        fn batch(&self) -> Option<(usize, usize)> {
+            Some((0, self.bytes))
         }
 
         fn run_batch(batch: Vec<Part>) {
@@ -264,7 +357,7 @@ mod tests {
 
     #[test]
     fn jobs_that_arrive_during_a_batch_form_bounded_batches_with_one_job_per_lane() {
-        let threads = Threads::new(3);
+        let threads = Threads::new("apply", 3);
         let ((batches, started), (finish, may_finish)) = (mpsc::channel(), flume::unbounded());
         let submit = |lane, number, bytes| {
             let (batches, may_finish) = (batches.clone(), may_finish.clone());
@@ -281,7 +374,7 @@ mod tests {
 
     #[test]
     fn a_batch_has_a_bounded_number_of_jobs() {
-        let threads = Threads::new(2);
+        let threads = Threads::new("apply", 2);
         let ((batches, started), (finish, may_finish)) = (mpsc::channel(), flume::unbounded());
         let submit = |number| {
             let (batches, may_finish) = (batches.clone(), may_finish.clone());
@@ -297,7 +390,7 @@ mod tests {
 
     #[test]
     fn lanes_keep_their_order_and_do_not_block_each_other() {
-        let threads = Threads::<Work>::new(2);
+        let threads = Threads::<Work>::new("apply", 2);
         let (say, hear) = mpsc::channel();
         let (release, blocked) = mpsc::channel::<()>();
         threads.run(Lane::of(GroupId(1)), Box::new(move || blocked.recv().expect("it is released")));
@@ -319,7 +412,7 @@ mod tests {
 
     #[test]
     fn stop_waits_for_running_jobs_and_drops_queued_jobs() {
-        let threads = Threads::<Work>::new(1);
+        let threads = Threads::<Work>::new("apply", 1);
         let (say, hear) = mpsc::channel();
         let (begin, began) = mpsc::channel();
         let (release, blocked) = mpsc::channel::<()>();
@@ -346,7 +439,7 @@ mod tests {
     #[test]
     fn stop_wakes_another_caller_that_waits_for_a_job_that_it_drops() {
         // The test takes the steps of the only worker thread.
-        let mut threads = Threads::<Work>::new(0);
+        let mut threads = Threads::<Work>::new("apply", 0);
         threads.count = 1;
         let (threads, [running, queued]) = (Arc::new(threads), [1, 2].map(|group| Lane::of(GroupId(group))));
         threads.run(running, Box::new(|| ()));
@@ -368,7 +461,7 @@ mod tests {
 
     #[test]
     fn queued_jobs_complete_after_the_pool_is_dropped() {
-        let threads = Threads::<Work>::new(1);
+        let threads = Threads::<Work>::new("apply", 1);
         let (say, hear) = mpsc::channel();
         for number in 0..10 {
             let say = say.clone();

@@ -3,11 +3,12 @@
 
 use super::ids::{CoreId, Slot};
 use super::machine::checksum::Progress;
-use super::machine::engine::{EngineCell, EngineResult, EngineWork};
-use super::machine::store::{StoreWork, apply_together};
+use super::machine::engine::{EngineCell, EngineWork};
+use super::machine::store::apply_together;
 use super::machine::{MachineFailed, OpenedMachine, contain};
-use crate::store::SharedStore;
-use raftyard_raft::{Base, Entry, GroupId, Instant, LogIndex};
+use crate::store::{ConcurrentReads, SharedStore};
+use bytes::Bytes;
+use raftyard_raft::{Base, Entry, GroupId};
 use raftyard_storage::wal::RecoveredGroup;
 use rustc_hash::FxHashMap;
 use std::cell::RefCell;
@@ -15,6 +16,12 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Maximum number of unused [`EngineWork`] values that a core keeps.
+const SPARE_MAX: usize = 2048;
+/// A value that has had more entries than this is not kept.
+const SPARE_ENTRIES_MAX: usize = 64;
 
 /// The queue for all jobs that involve one group's engine, including its snapshots. The jobs of a lane run in order, one at a
 /// time.
@@ -37,12 +44,14 @@ pub struct Job {
 
 enum Work {
     Call(Box<dyn FnOnce() -> Done + Send>),
+    /// A read that runs beside the other jobs of its group.
+    Read(Box<dyn FnOnce() -> Done + Send>),
+    Engine(Box<EngineWork>),
     /// Entries for a store, which may apply them together with the entries of other groups.
     Store {
-        slot: Slot,
         /// The size of the entries. The core computes it while the entries are in its cache.
-        bytes: usize,
-        work: Box<StoreWork>,
+        bytes: u32,
+        work: Box<EngineWork>,
     },
 }
 
@@ -63,7 +72,11 @@ impl Job {
     #[must_use]
     pub fn run(self) -> Done {
         match self.work {
-            Work::Call(call) => call(),
+            Work::Call(call) | Work::Read(call) => call(),
+            Work::Engine(mut work) => {
+                work.finish();
+                Done(Finished::Work(work))
+            }
             Work::Store { .. } => Job::run_batch(vec![self]).pop().expect("each job has a result"),
         }
     }
@@ -72,9 +85,14 @@ impl Job {
     #[must_use]
     pub fn batch_bytes(&self) -> Option<usize> {
         match &self.work {
-            Work::Call(_) => None,
-            Work::Store { bytes, .. } => Some(*bytes),
+            Work::Store { bytes, .. } => Some(*bytes as usize),
+            Work::Call(_) | Work::Read(_) | Work::Engine(_) => None,
         }
+    }
+
+    /// Whether the job is a read that may take long, and should not occupy a thread that applies entries.
+    pub(crate) const fn is_concurrent_read(&self) -> bool {
+        matches!(self.work, Work::Read(_))
     }
 
     /// Runs jobs of different lanes of one node together, and returns their results in the same order.
@@ -83,13 +101,13 @@ impl Job {
     /// Panics if a job has no [`batch_bytes`](Job::batch_bytes).
     #[must_use]
     pub fn run_batch(jobs: Vec<Job>) -> Vec<Done> {
-        let parts = jobs.into_iter().map(|job| match job.work {
-            Work::Store { slot, work, .. } => (slot, *work),
-            Work::Call(_) => panic!("the job cannot be part of a batch"),
-        });
-        let (slots, works): (Vec<_>, Vec<_>) = parts.unzip();
-        let results = slots.into_iter().zip(apply_together(works));
-        results.map(|(slot, (engine, result))| Done(Box::new(Outcome::Applied { slot, engine, result }))).collect()
+        let work_of = |job: Job| match job.work {
+            Work::Store { work, .. } => work,
+            Work::Call(_) | Work::Read(_) | Work::Engine(_) => panic!("the job cannot be part of a batch"),
+        };
+        let mut works: Vec<_> = jobs.into_iter().map(work_of).collect();
+        apply_together(&mut works);
+        works.into_iter().map(|work| Done(Finished::Work(work))).collect()
     }
 }
 
@@ -99,8 +117,15 @@ impl fmt::Debug for Job {
     }
 }
 
-/// The result of a job, for the core that submitted it. It is boxed to keep mailbox entries small.
-pub struct Done(pub(super) Box<Outcome>);
+/// The result of a job, for the core that submitted it.
+pub struct Done(pub(super) Finished);
+
+/// Both kinds of result are boxed to keep mailbox entries small.
+pub(super) enum Finished {
+    /// An engine has processed a batch of work.
+    Work(Box<EngineWork>),
+    Other(Box<Outcome>),
+}
 
 impl fmt::Debug for Done {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -112,13 +137,22 @@ impl Done {
     /// The result for a job that was dropped because the core that should have run it is gone.
     #[cfg_attr(not(feature = "executor"), expect(dead_code, reason = "threads do whatever they are given"))]
     pub(crate) fn lost() -> Done {
-        Done(Box::new(Outcome::Woken))
+        Done::of(Outcome::Woken)
+    }
+
+    #[inline]
+    pub(super) fn work(&self) -> Option<&EngineWork> {
+        if let Finished::Work(work) = &self.0 { Some(work) } else { None }
+    }
+
+    fn of(outcome: Outcome) -> Done {
+        Done(Finished::Other(Box::new(outcome)))
     }
 }
 
 pub(super) enum Outcome {
-    /// An engine has processed a batch of work.
-    Applied { slot: Slot, engine: EngineCell, result: Result<EngineResult, MachineFailed> },
+    /// A concurrent read has ended. It has no response if it has failed or was cancelled.
+    Read { slot: Slot, claim: Claim, response: Option<Bytes> },
     /// An engine has installed a snapshot. On success, `result` is its durable position.
     Installed { slot: Slot, engine: EngineCell, result: Result<Option<Base>, MachineFailed> },
     /// An engine was opened, or failed to open.
@@ -129,6 +163,21 @@ pub(super) enum Outcome {
     Checksum(Progress),
     /// The job has no result. It only wakes the core, whose next turn checks the shared state.
     Woken,
+}
+
+/// Identifies a concurrent read. The read's job takes the claim to start the read, or the core takes it to cancel the read.
+#[derive(Clone, Default)]
+pub(super) struct Claim(Arc<AtomicBool>);
+
+impl Claim {
+    /// Returns false if the claim was already taken.
+    pub(super) fn take(&self) -> bool {
+        !self.0.swap(true, Ordering::Relaxed)
+    }
+
+    pub(super) fn is(&self, other: &Claim) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
 }
 
 /// The jobs that the driver has yet to take from a core, and the number of unfinished jobs.
@@ -143,12 +192,16 @@ struct Queue {
     waiting: VecDeque<Job>,
     /// The number of jobs whose results have not arrived yet.
     count: usize,
+    /// The number of concurrent reads that were submitted, and the number whose results have arrived.
+    reads: (u64, u64),
+    #[expect(clippy::vec_box, reason = "the allocations are reused")]
+    spare: Vec<Box<EngineWork>>,
 }
 
 impl Jobs {
     pub(super) fn new(core: CoreId, store: Option<Arc<SharedStore>>) -> Jobs {
-        let (elsewhere, waiting) = (FxHashMap::default(), VecDeque::new());
-        Jobs(Rc::new(RefCell::new(Queue { core, store, elsewhere, waiting, count: 0 })))
+        let (elsewhere, waiting, reads, spare) = Default::default();
+        Jobs(Rc::new(RefCell::new(Queue { core, store, elsewhere, waiting, count: 0, reads, spare })))
     }
 
     /// The store that serves all groups, if the node has one.
@@ -176,43 +229,72 @@ impl Jobs {
     }
 
     pub(super) fn give(&self, lane: Lane, work: impl FnOnce() -> Outcome + Send + 'static) {
-        self.push(lane, Work::Call(Box::new(move || Done(Box::new(work())))));
+        self.push(lane, Work::Call(Box::new(move || Done::of(work()))));
     }
 
-    /// Submits work to the engine in `cell`.
-    pub(super) fn feed(&self, lane: Lane, slot: Slot, cell: EngineCell, work: EngineWork) {
-        let store = self.0.borrow().store.clone();
-        match store {
-            Some(store) if !work.entries.is_empty() => {
-                let bytes = work.entries.iter().map(Entry::cost).sum();
-                let work = Box::new(StoreWork { store, group: lane.0, cell, work });
-                self.push(lane, Work::Store { slot, bytes, work });
-            }
-            _ => self.give(lane, move || {
-                let result = cell.call(|engine| work.finish(engine, None));
-                Outcome::Applied { slot, engine: cell, result }
-            }),
+    /// Returns a value without entries, results or other work.
+    #[inline]
+    pub(super) fn new_work(&self) -> Box<EngineWork> {
+        let mut queue = self.0.borrow_mut();
+        queue.spare.pop().unwrap_or_else(|| Box::new(EngineWork::new(queue.store.clone())))
+    }
+
+    /// Keeps the value of a successful job for a later job. Its entries and results must have been taken.
+    #[inline]
+    pub(super) fn reuse(&self, mut work: Box<EngineWork>) {
+        let mut queue = self.0.borrow_mut();
+        if queue.spare.len() < SPARE_MAX && work.entries.capacity() <= SPARE_ENTRIES_MAX {
+            work.cell = None;
+            queue.spare.push(work);
         }
     }
 
-    /// Submits a job that syncs the store, and reports the durable position of a group that has applied up to `applied`.
-    pub(super) fn sync(&self, lane: Lane, slot: Slot, cell: EngineCell, applied: LogIndex, now: Instant) {
-        let store = self.0.borrow().store.clone();
-        let work = EngineWork {
-            leader: None,
-            entries: Vec::new(),
-            queries: Vec::new(),
-            applied,
-            makes_snapshot: false,
-            submitted_at: now,
+    /// Submits work to an engine.
+    #[inline]
+    pub(super) fn feed(&self, work: Box<EngineWork>) {
+        let lane = Lane::of(work.group);
+        if work.store.is_none() || work.entries.is_empty() {
+            return self.push(lane, Work::Engine(work));
+        }
+        let bytes = work.entries.iter().map(Entry::cost).sum::<usize>().try_into().unwrap_or(u32::MAX);
+        self.push(lane, Work::Store { bytes, work });
+    }
+
+    /// Submits a [concurrent read](ConcurrentReads) to the store.
+    pub(super) fn read(&self, slot: Slot, group: GroupId, query: Bytes) -> Claim {
+        let (store, claim, mut queue) = (self.store(), Claim::default(), self.0.borrow_mut());
+        queue.reads.0 += 1;
+        // Each read gets a lane that is very unlikely to be in use. If the lane is in use, the read only waits longer.
+        let lane = Lane(GroupId(!(u64::from(queue.core.0) << 48) ^ queue.reads.0));
+        drop(queue);
+        let own = claim.clone();
+        let read = move || {
+            let response =
+                store.filter(|_| own.take()).and_then(|shared| contain(|| shared.store.read(group, &query)).ok());
+            Done::of(Outcome::Read { slot, claim: own, response })
         };
-        self.give(lane, move || {
-            let result = cell.call(|engine| {
-                contain(|| store.map_or(Ok(()), |store| store.sync_for(lane.0)))?;
-                work.finish(engine, None)
-            });
-            Outcome::Applied { slot, engine: cell, result }
-        });
+        self.push(lane, Work::Read(Box::new(read)));
+        claim
+    }
+
+    /// The number of concurrent reads whose results have not arrived, including those that have timed out.
+    pub(super) fn reads(&self) -> usize {
+        let (submitted, done) = self.0.borrow().reads;
+        (submitted - done) as usize
+    }
+
+    pub(super) fn note_read_done(&self) {
+        self.0.borrow_mut().reads.1 += 1;
+    }
+
+    pub(super) fn concurrent_reads(&self) -> Option<ConcurrentReads> {
+        self.0.borrow().store.as_ref()?.concurrent_reads.clone()
+    }
+
+    /// See [`SharedStore::durable_version`]. Returns `None` if the node has no store.
+    #[inline]
+    pub(super) fn durable_version(&self) -> Option<u32> {
+        self.0.borrow().store.as_deref().map(SharedStore::durable_version)
     }
 
     /// Whether the engines are the groups of one store.
@@ -220,6 +302,7 @@ impl Jobs {
         self.0.borrow().store.is_some()
     }
 
+    #[inline]
     fn push(&self, lane: Lane, work: Work) {
         let core = self.core_of(lane);
         let mut queue = self.0.borrow_mut();

@@ -86,7 +86,7 @@ impl Requests<'_> {
 
     fn slot_for_read(&self, group: GroupId) -> Result<Slot, Unavailable> {
         let slot = self.replicas.available(self.cx, group)?;
-        if self.replicas.reads >= self.cx.config.reads_max {
+        if self.replicas.reads.max(self.cx.jobs.reads()) >= self.cx.config.reads_max {
             return Err(Unavailable::Overloaded(self.cx.overload(Limit::Reads)));
         }
         Ok(slot)

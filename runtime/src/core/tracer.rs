@@ -82,8 +82,14 @@ impl Tracer {
     /// `raft` has applied the entries after `before`.
     #[cold]
     pub(super) fn note_applied(&self, raft: &Raft, before: LogIndex) {
+        self.note_applied_up_to(raft, before, raft.applied());
+    }
+
+    /// The engine of `raft` has applied the entries after `before`, up to `last`.
+    #[cold]
+    pub(super) fn note_applied_up_to(&self, raft: &Raft, before: LogIndex, last: LogIndex) {
         if raft.role() == Role::Leader {
-            self.stamp_sampled(raft.group(), before.0 + 1..=raft.applied().0, TracePoint::Applied);
+            self.stamp_sampled(raft.group(), before.0 + 1..=last.0, TracePoint::Applied);
         }
     }
 

@@ -340,7 +340,7 @@ impl Runner {
             Output::Answer(answer) => answer.deliver(),
             Output::Job(job) => {
                 let threads = self.machines.apply_threads().expect("only engines create jobs");
-                threads.run(job, &self.mailbox);
+                threads.run(&mut vec![job], &self.mailbox);
             }
             Output::Notice(notice) => {
                 tracing::error!("{notice}");

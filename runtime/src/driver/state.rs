@@ -8,6 +8,7 @@ use super::ring::Ring;
 use super::yielding::Yielding;
 use super::{CoreLost, Resolver};
 use crate::core::Core;
+use crate::core::jobs::{Done, Job};
 use crate::core::port::CoreId;
 use crate::cores::Cores;
 use crate::group::StateMachineFactory;
@@ -49,6 +50,9 @@ pub(super) struct Driver {
     pub(super) accept_again: Option<Instant>,
     /// Requests taken in this turn; empty between turns.
     pub(super) requests: VecDeque<Request>,
+    /// The jobs that this turn has created, and the results that it has taken; both empty between turns.
+    pub(super) jobs: Vec<Job>,
+    pub(super) results: VecDeque<Done>,
     /// How fast the core processes requests.
     pub(super) pace: Pace,
     /// Application tasks that have not been spawned yet.

@@ -10,7 +10,7 @@ use super::state::Driver;
 use super::turn::SHUTDOWN_MAX;
 use super::watchdog::run_watched;
 use super::{CoreLost, clock, local};
-use crate::core::jobs::{Done, Job};
+use crate::core::jobs::Done;
 use crate::core::port::CoreId;
 use crate::engine::{ApplyThreads, HostingCore};
 use crate::group::StateMachineFactory;
@@ -148,17 +148,19 @@ impl Driver {
         !self.tasks.is_empty() || self.engines.is_some()
     }
 
-    /// Dispatches a job to an apply thread, or to a task on the core that owns the engine.
-    pub(super) fn dispatch_job(&mut self, job: Job) {
+    /// Hands the turn's jobs to the apply threads, or to tasks on the cores that own the engines.
+    pub(super) fn dispatch_jobs(&mut self) {
         let threads = self.machines.apply_threads().expect("only engines create jobs");
         if !threads.are_on_cores() {
-            return threads.run(job, &self.mailbox);
+            return threads.run(&mut self.jobs, &self.mailbox);
         }
-        let (core, task) = (job.core(), fibers::task(job, Arc::clone(&self.mailbox)));
-        if core == self.id {
-            self.tasks.push(task);
-        } else if self.cores.mailbox(core).post(Request::Spawn(task)).is_err() {
-            drop(self.mailbox.post(Request::Done(Done::lost())));
+        for job in self.jobs.drain(..) {
+            let (core, task) = (job.core(), fibers::task(job, Arc::clone(&self.mailbox)));
+            if core == self.id {
+                self.tasks.push(task);
+            } else if self.cores.mailbox(core).post(Request::Spawn(task)).is_err() {
+                drop(self.mailbox.post(Request::Done(Done::lost())));
+            }
         }
     }
 

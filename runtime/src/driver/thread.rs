@@ -232,6 +232,8 @@ fn serve(
         connect_timeout: start.connect_timeout,
         accept_again: None,
         requests: VecDeque::new(),
+        jobs: Vec::new(),
+        results: VecDeque::new(),
         pace: Pace::default(),
         #[cfg(feature = "executor")]
         tasks: Vec::new(),

@@ -6,8 +6,6 @@ use super::ring::{ConnectionIndex, Event};
 use super::state::Driver;
 use super::{CoreLost, clock};
 use crate::core::Core;
-#[cfg(not(feature = "executor"))]
-use crate::core::jobs::Job;
 use crate::core::port::{Input, Notice, Output};
 use crate::mailbox::Mailbox;
 use crate::request::{Answer, Request};
@@ -108,10 +106,10 @@ impl Driver {
         false
     }
 
-    /// Dispatches a job to an apply thread.
+    /// Hands the turn's jobs to the apply threads.
     #[cfg(not(feature = "executor"))]
-    fn dispatch_job(&self, job: Job) {
-        self.machines.apply_threads().expect("only engines create jobs").run(job, &self.mailbox);
+    fn dispatch_jobs(&mut self) {
+        self.machines.apply_threads().expect("only engines create jobs").run(&mut self.jobs, &self.mailbox);
     }
 
     /// Runs one turn, and returns how long the core may pause after it.
@@ -160,7 +158,7 @@ impl Driver {
             self.core.handle(now, Input::IoDone { id, result });
         });
         let holds = self.holds_until(now).is_some();
-        let Driver { id, core, cores, mailbox, requests, pace, .. } = self;
+        let Driver { id, core, cores, mailbox, requests, results, pace, .. } = self;
         if core.next_deadline().is_some_and(|deadline| deadline <= now) {
             core.handle(now, Input::Deadline);
         }
@@ -170,6 +168,11 @@ impl Driver {
         }
         while let Some(aggregate) = mailbox.aggregate() {
             core.handle(now, Input::Aggregate(aggregate));
+        }
+        mailbox.take_results(results);
+        if !results.is_empty() {
+            self.polling.handle_input(now);
+            core.handle_results(now, results);
         }
         let requests_max = requests_max(core);
         take_requests(mailbox, holds, requests, requests_max);
@@ -218,7 +221,7 @@ impl Driver {
                 }
                 Output::Io { id, op } => self.disk_operations.push((id, op)),
                 Output::Answer(answer) => self.answers.push(answer),
-                Output::Job(job) => self.dispatch_job(job),
+                Output::Job(job) => self.jobs.push(job),
                 Output::Aggregate { core, aggregate } => self.cores.mailbox(core).leave(aggregate),
                 Output::Dial { link, node, core } => self.dial(link, node, core),
                 Output::Close(link) => self.close(link),
@@ -239,6 +242,9 @@ impl Driver {
             }
         }
         self.submit(now)?;
+        if !self.jobs.is_empty() {
+            self.dispatch_jobs();
+        }
         for answer in self.answers.drain(..) {
             if let Answer::Shutdown(_) = answer {
                 self.shutdown_answers.push(answer);
@@ -364,7 +370,7 @@ fn requests_max(core: &Core) -> usize {
 ///
 /// The hold covers all queues or none. Otherwise a request in one queue could overtake an earlier proposal in another.
 fn take_requests(mailbox: &Mailbox, holds: bool, requests: &mut VecDeque<Request>, requests_max: usize) {
-    let holds = holds && !mailbox.has_input(true);
+    let holds = holds && !mailbox.has_requests(true);
     #[cfg(feature = "executor")]
     let holds = holds && !super::local::has_input(mailbox, true);
     if holds {
@@ -373,7 +379,7 @@ fn take_requests(mailbox: &Mailbox, holds: bool, requests: &mut VecDeque<Request
     #[cfg(feature = "executor")]
     // Local requests fill at most half of a turn, so that other threads are served too.
     super::local::receive(requests, requests_max / 2);
-    requests.extend(std::iter::from_fn(|| mailbox.receive()).take(requests_max.saturating_sub(requests.len())));
+    requests.extend(std::iter::from_fn(|| mailbox.receive_request()).take(requests_max.saturating_sub(requests.len())));
 }
 
 /// Events that are handled when the ring is no longer borrowed.

@@ -113,7 +113,7 @@ impl Call {
             },
             Call::Apply(entries) => {
                 let mut result = Ok(Responses::default());
-                store.apply(&mut [GroupBatch { group, entries, responses_due: 0, result: &mut result }])?;
+                store.apply(&mut [GroupBatch::new(group, entries, false, &mut result)])?;
                 result.map(drop)
             }
             Call::Install { header, data, base } => {

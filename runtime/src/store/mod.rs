@@ -21,8 +21,9 @@ use std::io;
 /// A store receives the commands of many groups in one call, and writes them without fsync. Raftyard calls
 /// [`sync`](Store::sync) when it needs durability, and tracks which positions each sync has covered.
 ///
-/// All methods may block. The calls for one group never overlap, and neither do two calls of [`apply`](Store::apply) or two
-/// calls of `sync`. Any other calls may run concurrently. An error or a panic stops the replicas that the call was made for.
+/// All methods may block. The calls for one group never overlap, and neither do two calls of `sync`. Two calls of
+/// [`apply`](Store::apply) overlap only if the store [accepts that](Store::accepts_concurrent_batches). Any other calls may run
+/// concurrently. An error or a panic stops the replicas that the call was made for.
 ///
 /// After a crash, a store may have lost its latest unsynced writes. It must never keep part of an atomic write, or keep a write
 /// although it has lost an earlier one.
@@ -54,6 +55,13 @@ pub trait Store: Send + Sync + 'static {
     /// Return an error if the storage has failed. This stops **every** replica in the batch, unlike [`GroupBatch::fail`]. Report an invalid command in its
     /// response instead.
     fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()>;
+
+    /// Returns whether several calls of [`apply`](Store::apply) may run at once. Each core then has its own batches, which never
+    /// wait for those of another core. Concurrent batches contain different groups, and a crash may lose any of them independently.
+    /// Raftyard calls this only when the node starts. The default returns false.
+    fn accepts_concurrent_batches(&self) -> bool {
+        false
+    }
 
     /// Fsyncs everything that was written before this call started.
     ///
@@ -115,6 +123,23 @@ pub trait Store: Send + Sync + 'static {
     fn affiliation(&self) -> Option<std::sync::Arc<crate::affiliation::Affiliation>> {
         None
     }
+
+    /// The queries that run beside all other calls. This is not part of the supported API.
+    #[doc(hidden)]
+    fn concurrent_reads(&self) -> Option<ConcurrentReads> {
+        None
+    }
+}
+
+/// Selects the queries for which [`Store::read`] runs outside of the group's lane. Such a call starts when the group has applied the
+/// read index, and may overlap with any later call. If it fails, the read fails, and the replica keeps running.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct ConcurrentReads {
+    /// Runs on a core, so it must not block or panic.
+    pub selects: fn(&[u8]) -> bool,
+    /// The response to a query that the store is still running at its deadline. Unlike an error, it does not invite a retry.
+    pub timed_out: Bytes,
 }
 
 /// One group's part of a batch: some commands, which may be followed by one membership change.
@@ -125,10 +150,20 @@ pub struct GroupBatch<'a> {
     entries: &'a [Entry],
     /// The number of responses that `result` must have after this batch.
     responses_due: usize,
+    needs_responses: bool,
     result: &'a mut io::Result<Responses>,
 }
 
 impl<'a> GroupBatch<'a> {
+    pub(crate) const fn new(
+        group: GroupId,
+        entries: &'a [Entry],
+        needs_responses: bool,
+        result: &'a mut io::Result<Responses>,
+    ) -> GroupBatch<'a> {
+        GroupBatch { group, entries, responses_due: 0, needs_responses, result }
+    }
+
     /// Returns the group.
     #[must_use]
     pub const fn group(&self) -> GroupId {
@@ -148,10 +183,18 @@ impl<'a> GroupBatch<'a> {
     }
 
     /// Adds the response to the next command. A command without a response gets an empty response.
+    #[inline]
     pub fn respond(&mut self, response: Bytes) {
-        if let Ok(responses) = self.result {
+        if let (true, Ok(responses)) = (self.needs_responses, &mut self.result) {
             responses.push(response);
         }
+    }
+
+    /// Returns whether a caller may be waiting for these commands. If not, as on a follower, the responses are discarded, and the
+    /// store need not compute them. The data that the store writes must not depend on this.
+    #[must_use]
+    pub const fn needs_responses(&self) -> bool {
+        self.needs_responses
     }
 
     /// Stops only this group's replica, for an error that does not affect the other groups. The store must leave the group's data

@@ -1,26 +1,32 @@
 //! Runs a [`Store`] as the engines of a node, and tracks which positions have been fsynced.
 
 use super::snapshot::{OfferedSink, WithHeader};
-use super::{GroupBatch, Store};
+use super::{ConcurrentReads, GroupBatch, Store};
 use crate::consistency::Checksum;
 use crate::core::machine::contain;
 use crate::engine::{Engine, EngineFactory, EngineSink};
 use crate::group::{Commands, Responses, SnapshotSource};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Base, Configuration, Entry, EntryKind, GroupId, LogIndex, LogPosition, NodeId, Term};
+use raftyard_raft::{Base, Configuration, EntryKind, GroupId, LogIndex, LogPosition, NodeId, Term};
 use rustc_hash::FxHashMap;
 use std::io;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of apply threads that compactions may occupy: one that syncs, and one that waits for the next sync.
 const COMPACTIONS_MAX: usize = 2;
+/// Maximum length of [`Progress::applied`].
+const APPLIED_MAX: usize = 16 << 10;
 
 /// A store, and the progress of its fsyncs.
 pub(crate) struct SharedStore {
     pub(crate) store: Arc<dyn Store>,
-    /// Held during a call of `Store::apply`.
-    applying: Mutex<()>,
+    pub(crate) concurrent_reads: Option<ConcurrentReads>,
+    /// Held during a call of `Store::apply`, unless the store accepts concurrent batches.
+    applying: Option<Mutex<()>>,
+    /// Changes after the durable positions have advanced.
+    durable_version: AtomicU32,
     /// Held during a call of `Store::sync`. Contains the error of the sync that failed.
     syncing: Mutex<Option<String>>,
     progress: Mutex<Progress>,
@@ -31,8 +37,10 @@ pub(crate) struct SharedStore {
 #[derive(Default)]
 struct Progress {
     durable: FxHashMap<GroupId, LogPosition>,
-    /// The positions that were applied since the last sync started.
+    /// The positions that were applied since the last sync started, apart from those in `applied`.
     unsynced: FxHashMap<GroupId, LogPosition>,
+    /// The latest of those positions, oldest first. Adding many of them to the map at once causes fewer cache misses.
+    applied: Vec<(GroupId, LogPosition)>,
     /// Whether no write has finished since the last sync started. This is false at first, because a killed process may have left
     /// unsynced writes behind.
     is_clean: bool,
@@ -40,6 +48,13 @@ struct Progress {
     writes: usize,
     /// The number of threads that sync for a compaction, or wait to do so.
     compactions: usize,
+}
+
+impl Progress {
+    fn unsynced(&mut self) -> &mut FxHashMap<GroupId, LogPosition> {
+        self.applied.drain(..).for_each(|(group, position)| _ = self.unsynced.insert(group, position));
+        &mut self.unsynced
+    }
 }
 
 /// Marks a write as in progress. A write that fails or panics may still have taken effect.
@@ -60,30 +75,40 @@ impl SharedStore {
     pub(crate) fn new(store: Arc<dyn Store>) -> SharedStore {
         let no_members = Arc::new(Configuration::joining());
         SharedStore {
+            concurrent_reads: store.concurrent_reads(),
+            applying: (!store.accepts_concurrent_batches()).then(Mutex::default),
             store,
-            applying: Mutex::default(),
+            durable_version: AtomicU32::new(0),
             syncing: Mutex::default(),
             progress: Mutex::default(),
             no_members,
         }
     }
 
-    /// Applies the entries of several groups, and returns the responses of each. A membership change ends a group's part of a
-    /// batch, so the entries after it go into another batch.
-    pub(crate) fn apply(&self, mut remaining: Vec<(GroupId, &[Entry])>) -> Vec<io::Result<Responses>> {
-        let mut results: Vec<io::Result<Responses>> = remaining.iter().map(|_| Ok(Responses::default())).collect();
-        let _applying = lock(&self.applying);
-        while remaining.iter().any(|(_, entries)| !entries.is_empty()) {
+    pub(crate) const fn accepts_concurrent_batches(&self) -> bool {
+        self.applying.is_none()
+    }
+
+    /// Returns a number that changes after any group's durable position has advanced.
+    #[inline]
+    pub(crate) fn durable_version(&self) -> u32 {
+        self.durable_version.load(Ordering::Acquire)
+    }
+
+    /// Applies the entries of several groups. A membership change ends a group's part of a batch, so the entries after it go into
+    /// another batch.
+    pub(crate) fn apply(&self, remaining: &mut [GroupBatch<'_>]) {
+        let _applying = self.applying.as_ref().map(lock);
+        while remaining.iter().any(|rest| !rest.entries.is_empty()) {
             let mut batch = Vec::with_capacity(remaining.len());
-            for ((group, rest), result) in remaining.iter_mut().zip(&mut results) {
-                let change = rest.iter().position(|entry| entry.kind == EntryKind::Configuration);
+            for rest in &mut *remaining {
+                let change = rest.entries.iter().position(|entry| entry.kind == EntryKind::Configuration);
                 let entries;
-                (entries, *rest) = rest.split_at(change.map_or(rest.len(), |index| index + 1));
+                (entries, rest.entries) = rest.entries.split_at(change.map_or(rest.entries.len(), |index| index + 1));
                 let commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command).count();
-                if let Some(responded) =
-                    result.as_ref().ok().map(Responses::len).filter(|_| commands > 0 || change.is_some())
-                {
-                    batch.push(GroupBatch { group: *group, entries, responses_due: responded + commands, result });
+                if rest.result.is_ok() && (commands > 0 || change.is_some()) {
+                    rest.responses_due += if rest.needs_responses { commands } else { 0 };
+                    batch.push(GroupBatch { entries, result: &mut *rest.result, ..*rest });
                 }
             }
             if !batch.is_empty()
@@ -95,15 +120,22 @@ impl SharedStore {
                 part.result.iter_mut().for_each(|responses| responses.fill_up(part.responses_due));
             }
         }
-        results
     }
 
     fn apply_batch(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
         let _writing = self.begin_write();
         self.store.apply(batch)?;
-        let Progress { durable, unsynced, .. } = &mut *lock(&self.progress);
-        let positions = if planted(Bug::UnsyncedCompacted) { durable } else { unsynced };
-        positions.extend(batch.iter().filter(|part| part.result.is_ok()).map(|part| (part.group, part.position())));
+        let positions = batch.iter().filter(|part| part.result.is_ok()).map(|part| (part.group, part.position()));
+        let mut progress = lock(&self.progress);
+        if planted(Bug::UnsyncedCompacted) {
+            progress.durable.extend(positions);
+            self.durable_version.fetch_add(1, Ordering::Release);
+            return Ok(());
+        }
+        progress.applied.extend(positions);
+        if progress.applied.len() >= APPLIED_MAX {
+            progress.unsynced();
+        }
         Ok(())
     }
 
@@ -122,7 +154,7 @@ impl SharedStore {
         progress.compactions += 1;
         drop(progress);
         let failure = lock(&self.syncing);
-        let is_needed = failure.is_some() || lock(&self.progress).unsynced.contains_key(&group);
+        let is_needed = failure.is_some() || lock(&self.progress).unsynced().contains_key(&group);
         let result = if is_needed { self.sync_with(failure) } else { Ok(()) };
         lock(&self.progress).compactions -= 1;
         result
@@ -141,13 +173,14 @@ impl SharedStore {
         if std::mem::replace(&mut progress.is_clean, true) && progress.writes == 0 {
             return Ok(());
         }
-        let covered = std::mem::take(&mut progress.unsynced);
+        let covered = std::mem::take(progress.unsynced());
         drop(progress);
         *failure = Some("the store panicked".to_owned());
         let result = self.store.sync();
         *failure = result.as_ref().err().map(io::Error::to_string);
         result?;
         lock(&self.progress).durable.extend(covered);
+        self.durable_version.fetch_add(1, Ordering::Release);
         Ok(())
     }
 
@@ -155,7 +188,7 @@ impl SharedStore {
     pub(crate) fn destroy(&self, group: GroupId) -> io::Result<()> {
         let writing = self.begin_write();
         // The group may be created again, and must not inherit a position.
-        lock(&self.progress).unsynced.remove(&group);
+        lock(&self.progress).unsynced().remove(&group);
         let destroyed = self.store.destroy(group);
         drop(writing);
         let synced = self.sync();
@@ -244,6 +277,7 @@ impl Engine for StoreEngine {
 mod tests {
     use super::*;
     use crate::store::{Offer, Snapshot};
+    use raftyard_raft::Entry;
 
     /// Sorts its batch by group, and responds to each command with its data.
     struct Sorting;
@@ -290,7 +324,10 @@ mod tests {
             |index, kind, data: &'static str| Entry { term: Term(1), index: LogIndex(index), kind, data: data.into() };
         let (short, long) =
             ([entry(1, EntryKind::Command, "")], [entry(1, first, ""), entry(2, EntryKind::Command, second)]);
-        let results = SharedStore::new(Arc::new(Sorting)).apply(vec![(GroupId(2), &short), (GroupId(1), &long)]);
+        let mut results = [(); 2].map(|()| Ok(Responses::default()));
+        let [two, one] = &mut results;
+        let mut parts = [GroupBatch::new(GroupId(2), &short, true, two), GroupBatch::new(GroupId(1), &long, true, one)];
+        SharedStore::new(Arc::new(Sorting)).apply(&mut parts);
         results.iter().map(|result| result.as_ref().ok().map(Responses::len)).collect()
     }
 

@@ -31,7 +31,8 @@ impl Admission {
     #[inline(always)]
     pub(super) fn has_capacity_for(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let replica = &replicas[slot];
-        let (own, free) = (replica.proposals() + self.backlog.of(replica.raft.group()), self.free_capacity(cx, replicas));
+        let (own, free) =
+            (replica.proposals() + self.backlog.of(replica.raft.group()), self.free_capacity(cx, replicas));
         own < free.saturating_sub(cx.config.proposals_max / RESERVE_SHARE).saturating_mul(SHARE)
             || self.may_use_reserve(cx, replicas, own, free)
     }

@@ -15,6 +15,7 @@ use crate::apply::ApplyState;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::lagging::LaggingFollowers;
+use crate::core::group::replica::Replica;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::handles::FrameSender;
@@ -93,7 +94,13 @@ impl ApplyTracker {
     /// Samples a replica with each heartbeat from now on, until nothing about it needs attention.
     #[inline]
     pub(super) fn watch_replica(&mut self, replicas: &mut ReplicaTable, slot: Slot) {
-        if !std::mem::replace(&mut replicas[slot].watched, true) {
+        self.watch(&mut replicas[slot], slot);
+    }
+
+    /// Like [`watch_replica`](Self::watch_replica), for a caller that has borrowed the replica.
+    #[inline]
+    pub(super) fn watch(&mut self, replica: &mut Replica, slot: Slot) {
+        if !std::mem::replace(&mut replica.watched, true) {
             self.list.push_back(slot);
         }
     }

@@ -74,7 +74,11 @@ impl Outgoing {
             }
         };
         let OutgoingCall { operation, data, timeout, caller } = call;
-        let timeout = timeout.unwrap_or(view.cx.config.proposal_timeout);
+        let mut timeout = timeout.unwrap_or(view.cx.config.proposal_timeout);
+        if matches!(operation, Operation::Read(..)) && view.cx.jobs.concurrent_reads().is_some() {
+            // The peer's response at its own deadline tells whether the read is worth repeating.
+            timeout += timeout / 4;
+        }
         // A forwarded request may also have to wait at the leader, which does not know how long it has waited here.
         let wait_max = if operation.group().is_some() { timeout / 5 } else { timeout / 2 };
         let (expires, send_by) = (view.cx.now.after(timeout), view.cx.now.after(wait_max));

@@ -84,7 +84,7 @@ impl Core {
             return;
         }
         // The replica keeps running while its engine finishes, because the group may need it for a majority.
-        if let Some(engine) = self.host.replicas[slot].engine.as_mut().filter(|engine| !engine.is_idle()) {
+        if let Some(engine) = self.host.replicas[slot].engine.as_mut().filter(|engine| !engine.may_leave_core()) {
             if engine.quiesce(now) >= stall_timeout {
                 self.lifecycle.abort_move(
                     &mut self.host.cx,

@@ -165,7 +165,11 @@ impl Core {
         let group = &mut self.host.replicas[slot];
         if group.runs() {
             evict_applied(group, |entry| self.host.links.reader.recycle(entry.data));
-            if group.needs_log_maintenance(&self.host.cx.config, turn.is_disk_full) {
+            let needs_maintenance = group.needs_log_maintenance(&self.host.cx.config, turn.is_disk_full);
+            if group.engine.is_some() {
+                group.update_quietness(needs_maintenance);
+            }
+            if needs_maintenance {
                 self.maintain_log(slot);
             }
         }

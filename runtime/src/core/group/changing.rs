@@ -95,8 +95,8 @@ impl Changing<'_> {
         is_waiting
     }
 
-    /// Like [`end_poll`](Changing::end_poll), for a [steady](Replica::is_steady) replica without an engine. Its only requests are
-    /// proposals.
+    /// Like [`end_poll`](Changing::end_poll), for a [steady](Replica::is_steady) replica without an engine, or with a
+    /// quiet one. Its only requests are proposals.
     #[must_use]
     #[inline(always)]
     pub(in crate::core) fn end_steady_poll(&mut self) -> bool {

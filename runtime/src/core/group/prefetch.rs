@@ -84,6 +84,14 @@ impl ReplicaTable {
         }
     }
 
+    /// Prefetches the replicas whose engines have completed jobs.
+    pub(in crate::core) fn prefetch_for_results(&self, slots: impl Iterator<Item = Slot> + Clone) {
+        if self.prefetches() {
+            slots.clone().for_each(|slot| prefetch(&self[slot]));
+            slots.for_each(|slot| self[slot].prefetch_for_result());
+        }
+    }
+
     /// Prefetches in three rounds. Each round follows pointers that the previous one has brought into the cache.
     #[inline(never)]
     fn prefetch_cold(&self, cold: &ColdReplicas) {
@@ -97,7 +105,7 @@ impl ReplicaTable {
         }
         let groups = || found[..cold.count].iter().copied();
         groups().for_each(Replica::prefetch_parts);
-        groups().for_each(|group| group.raft.visit_peers(&Prefetcher));
+        groups().for_each(Replica::prefetch_indirect_parts);
     }
 }
 

@@ -126,16 +126,18 @@ impl Reads {
         }
     }
 
-    /// Removes and returns the reads that the engine can serve once it has applied the submitted entries, each as its query,
-    /// deadline and reply. Fails the reads that can no longer be confirmed.
+    /// Removes and returns the reads that an engine can serve now, each as its query,
+    /// deadline and reply. `is_ready` decides that from a confirmed read's index and query. Fails the reads that can no longer be
+    /// confirmed.
     pub(super) fn take_ready(
         &mut self,
         raft: &Raft,
+        is_ready: impl Fn(LogIndex, &Bytes) -> bool,
         answers: &mut impl Extend<Answer>,
     ) -> Vec<(Bytes, Instant, ReadReply)> {
         let ended = self.waiting.extract_if(.., |read| match state(raft, &mut read.wait) {
             ReadState::Waiting => false,
-            ReadState::Ready(index) => index <= raft.applied() && read.query.is_some(),
+            ReadState::Ready(index) => read.query.as_ref().is_some_and(|query| is_ready(index, query)),
             ReadState::Lost => true,
         });
         let mut ready = Vec::new();

@@ -2,6 +2,7 @@
 
 mod apply;
 pub(in crate::core) mod coalescing;
+mod concurrent_reads;
 mod engine;
 pub(in crate::core) mod members;
 pub(in crate::core) mod proposals;
@@ -162,10 +163,29 @@ impl Replica {
     #[inline]
     pub(in crate::core) fn prefetch_parts(&self) {
         self.raft.visit_allocations(&Prefetcher);
-        prefetch_start(&*self.machine);
+        match &self.engine {
+            None => prefetch_start(&*self.machine),
+            Some(engine) => prefetch_start(&**engine),
+        }
         if self.pending.capacity() > 0 {
             prefetch_start(self.pending.as_slices().0);
         }
+    }
+
+    /// Prefetches the allocations that are reached through those of [`prefetch_parts`](Replica::prefetch_parts).
+    #[inline]
+    pub(in crate::core) fn prefetch_indirect_parts(&self) {
+        self.raft.visit_peers(&Prefetcher);
+        if let Some(engine) = &self.engine {
+            engine.cell.prefetch();
+        }
+    }
+
+    /// Prefetches the allocations that the result of an engine's job needs.
+    #[inline]
+    pub(in crate::core) fn prefetch_for_result(&self) {
+        self.engine.iter().for_each(|engine| prefetch_start(&**engine));
+        self.pending.front().into_iter().for_each(prefetch_start);
     }
 
     /// Whether all of the replica's state is durable. `released` is the newest durable batch of the log.
@@ -351,7 +371,7 @@ impl Replica {
     pub(in crate::core) fn note_snapshot_installed(&mut self, base: &Base, answers: &mut impl Extend<Answer>) {
         self.notified_leader = (None, Term(0));
         if let Some(engine) = &mut self.engine {
-            engine.leader = self.notified_leader;
+            engine.forget_leader();
         }
         while let Some(lost) = self.pending.pop_front_if(|front| front.position.index <= base.position.index) {
             let result = Err(ProposeError::Unknown(Unknown::LeaderChanged));

@@ -3,27 +3,40 @@
 use super::Host;
 use crate::core::context::Phase;
 use crate::core::ids::Slot;
-use crate::core::machine::engine::EngineResult;
+use crate::core::machine::engine::EngineWork;
 use crate::core::operations::events::{report_changes, report_members};
 
 impl Host {
-    pub(in crate::core) fn handle_engine_result(&mut self, slot: Slot, result: EngineResult) {
-        let (now, applied) = (self.cx.now, self.replicas[slot].applied_index());
-        if !result.entries.is_empty() {
-            self.cx.latencies.applies.record(now.since(result.submitted_at));
+    /// Handles the result of a successful job.
+    #[inline]
+    pub(in crate::core) fn handle_engine_result(&mut self, mut work: Box<EngineWork>) {
+        let (now, slot) = (self.cx.now, work.slot);
+        let replica = &mut self.replicas[slot];
+        let (applied, is_quiet) =
+            (replica.applied_index(), replica.engine.as_ref().is_some_and(|engine| engine.is_quiet()));
+        if !work.entries.is_empty() {
+            self.cx.latencies.applies.record(now.since(work.submitted_at));
         }
-        let answered = if self.replicas[slot].runs() && self.cx.phase != Phase::Failed {
+        let needs_poll = (!is_quiet || self.watch.has_takeovers()) && replica.runs() && self.cx.phase != Phase::Failed;
+        let answered = if needs_poll {
             self.replicas
                 .update(&mut self.cx, &self.links, slot, |replica, cx| {
-                    Ok::<_, ()>(replica.handle_engine_result(now, result, &mut cx.outputs))
+                    Ok::<_, ()>(replica.handle_engine_result(now, &mut work, &mut cx.outputs))
                 })
                 .unwrap_or_default()
         } else {
-            // The replica is paused for a move, and the move is waiting for this result.
-            let answered = self.replicas[slot].handle_engine_result(now, result, &mut self.cx.outputs);
+            // Either nothing else waits for this result, or the replica is paused for a move that waits for it.
+            let answered = replica.handle_engine_result(now, &mut work, &mut self.cx.outputs);
             self.replicas.count_waiting(slot);
             answered
         };
+        if let Some(tracer) = &self.cx.tracer {
+            tracer.note_applied_up_to(&self.replicas[slot].raft, applied, work.applied);
+        }
+        // A follower's entries came from the reader's pool.
+        let is_recycled = !work.needs_responses;
+        work.entries.drain(..).filter(|_| is_recycled).for_each(|entry| self.links.reader.recycle(entry.data));
+        self.cx.jobs.reuse(work);
         if let Some(completed) = answered {
             self.replicas[slot].note_completed(&mut self.cx, completed);
         }

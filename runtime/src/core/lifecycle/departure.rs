@@ -575,7 +575,7 @@ pub(in crate::core) fn send_to_core_of_node(cx: &mut Context, core: CoreId, id: 
 fn is_drained(replicas: &ReplicaTable, log: &Log, slot: Slot) -> bool {
     let replica = &replicas[slot];
     replica.last_batch <= log.wal.released()
-        && replica.engine.as_ref().is_none_or(|engine| engine.is_idle())
+        && replica.engine.as_ref().is_none_or(|engine| engine.may_leave_core())
         && !log.durable.holds(slot)
 }
 

@@ -4,8 +4,11 @@ use super::feed::feed;
 use super::{Contained, MachineFailed, contain};
 use crate::engine::Engine;
 use crate::group::{Responses, SnapshotSource};
+use crate::store::SharedStore;
 use bytes::Bytes;
-use raftyard_raft::{Base, Entry, Instant, LogIndex, NodeId, Term};
+use raftyard_raft::{Base, Entry, GroupId, Instant, LogIndex, NodeId, Term};
+use raftyard_storage::prefetch::prefetch_start;
+use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 
@@ -33,6 +36,12 @@ impl EngineCell {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
+    /// Prefetches the reference count, which precedes the mutex.
+    #[inline]
+    pub(in crate::core) fn prefetch(&self) {
+        prefetch_start(&*self.0);
+    }
+
     /// Calls the engine. If the call fails, the engine is notified and closed immediately, because its state is unknown.
     pub(in crate::core) fn call<T>(
         &self,
@@ -52,55 +61,106 @@ impl EngineCell {
     }
 }
 
-/// The input of one engine job.
+/// The input and the results of one engine job. A core reuses these values, so that a job that only applies entries
+/// needs no allocation.
 pub(in crate::core) struct EngineWork {
-    pub(in crate::core) leader: Option<(Option<NodeId>, Term)>,
+    pub(in crate::core) slot: u32,
+    pub(in crate::core) group: GroupId,
+    /// `None` only while the value is unused.
+    pub(in crate::core) cell: Option<EngineCell>,
+    /// The store that applies the entries, if the node has one.
+    pub(in crate::core) store: Option<Arc<SharedStore>>,
     pub(in crate::core) entries: Vec<Entry>,
-    pub(in crate::core) queries: Vec<Bytes>,
     /// The applied index after these entries.
     pub(in crate::core) applied: LogIndex,
-    pub(in crate::core) makes_snapshot: bool,
     pub(in crate::core) submitted_at: Instant,
+    /// Whether a proposal may wait for one of the entries.
+    pub(in crate::core) needs_responses: bool,
+    /// Whether the job must call the engine. A job of a store need not do that if it only has entries, if no earlier job can have
+    /// closed the engine, and if the core knows the durable position.
+    pub(in crate::core) calls_engine: bool,
+    /// An error is that of a store, and moves to `failure` before the job ends.
+    pub(in crate::core) responses: io::Result<Responses>,
+    /// The engine's durable position, if the job has called the engine.
+    pub(in crate::core) durable: Option<Base>,
+    pub(in crate::core) other: Option<Box<OtherWork>>,
+    pub(in crate::core) failure: Option<Box<MachineFailed>>,
+}
+
+/// The rarer kinds of work in a job, and their results.
+#[derive(Default)]
+pub(in crate::core) struct OtherWork {
+    /// Whether the store syncs first, so that the group's log can be compacted.
+    pub(in crate::core) syncs: bool,
+    pub(in crate::core) leader: Option<(Option<NodeId>, Term)>,
+    /// The job replaces each query with its response.
+    pub(in crate::core) queries: Vec<Bytes>,
+    pub(in crate::core) makes_snapshot: bool,
+    pub(in crate::core) snapshot: Option<Contained<dyn SnapshotSource + Send>>,
 }
 
 impl EngineWork {
-    /// Does the work. `responses` is set if a store has already applied the entries.
-    pub(in crate::core) fn finish(
-        self,
-        engine: &mut Contained<dyn Engine>,
-        responses: Option<Responses>,
-    ) -> Result<EngineResult, MachineFailed> {
-        let EngineWork { leader, entries, queries, applied, makes_snapshot, submitted_at } = self;
-        let (is_applied, mut responses) = (responses.is_some(), responses.unwrap_or_default());
-        let taken = AtomicU64::new(entries.first().map_or(0, |entry| entry.index.0));
-        let called = contain(|| {
-            if let Some((leader, term)) = leader {
-                engine.on_leader_change(leader, term);
-            }
-            if !entries.is_empty() && !is_applied {
-                feed(&mut **engine, (&entries[..], &[][..]), &mut responses, &taken)?;
-            }
-            let answers = queries.iter().map(|query| engine.read(query)).collect::<Result<_, _>>()?;
-            let snapshot = if makes_snapshot { Some(engine.snapshot()?.map(Contained::new)) } else { None };
-            Ok((answers, snapshot, engine.durable()?))
-        });
-        match called {
-            Ok((answers, snapshot, durable)) => {
-                Ok(EngineResult { entries, responses, answers, applied, durable, snapshot, submitted_at })
-            }
-            Err(failed) if entries.is_empty() => Err(failed),
-            Err(failed) => Err(MachineFailed { at: Some(LogIndex(taken.into_inner())), ..failed }),
+    pub(in crate::core) fn new(store: Option<Arc<SharedStore>>) -> EngineWork {
+        EngineWork {
+            slot: 0,
+            group: GroupId(0),
+            cell: None,
+            store,
+            entries: Vec::new(),
+            applied: LogIndex(0),
+            submitted_at: Instant(0),
+            needs_responses: false,
+            calls_engine: true,
+            responses: Ok(Responses::default()),
+            durable: None,
+            other: None,
+            failure: None,
         }
     }
-}
 
-/// The result of one engine job.
-pub(in crate::core) struct EngineResult {
-    pub(in crate::core) entries: Vec<Entry>,
-    pub(in crate::core) responses: Responses,
-    pub(in crate::core) answers: Vec<Bytes>,
-    pub(in crate::core) applied: LogIndex,
-    pub(in crate::core) durable: Option<Base>,
-    pub(in crate::core) submitted_at: Instant,
-    pub(in crate::core) snapshot: Option<Option<Contained<dyn SnapshotSource + Send>>>,
+    /// Does the work. A store must already have applied the entries.
+    pub(in crate::core) fn finish(&mut self) {
+        if !self.calls_engine && self.responses.is_ok() {
+            return;
+        }
+        let Some(cell) = self.cell.take() else { return };
+        self.failure = cell.call(|engine| self.call(&mut **engine)).err().map(Box::new);
+        self.cell = Some(cell);
+    }
+
+    fn call(&mut self, engine: &mut dyn Engine) -> Result<(), MachineFailed> {
+        let EngineWork { group, store, entries, needs_responses, responses, durable, other, .. } = self;
+        let first = entries.first().map(|entry| entry.index);
+        let responses = responses.as_mut().map_err(|error| MachineFailed { reason: error.to_string(), at: first })?;
+        let taken = AtomicU64::new(first.unwrap_or_default().0);
+        let called = contain(|| {
+            if let Some(store) = store.as_ref().filter(|_| other.as_ref().is_some_and(|other| other.syncs)) {
+                store.sync_for(*group)?;
+            }
+            if let Some((leader, term)) = other.as_ref().and_then(|other| other.leader) {
+                engine.on_leader_change(leader, term);
+            }
+            if !entries.is_empty() && store.is_none() {
+                feed(engine, (&entries[..], &[][..]), responses, &taken)?;
+                if !*needs_responses {
+                    responses.clear();
+                }
+            }
+            if let Some(other) = other {
+                for query in &mut other.queries {
+                    *query = engine.read(query)?;
+                }
+                if other.makes_snapshot {
+                    other.snapshot = engine.snapshot()?.map(Contained::new);
+                }
+            }
+            *durable = engine.durable()?;
+            Ok(())
+        });
+        if called.is_err() {
+            // The snapshot must not outlive the failed engine.
+            *other = None;
+        }
+        called.map_err(|failed| MachineFailed { at: first.map(|_| LogIndex(taken.into_inner())), ..failed })
+    }
 }

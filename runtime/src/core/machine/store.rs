@@ -1,34 +1,18 @@
 //! Applies the entries of several groups to their shared store in one call.
 
-use super::MachineFailed;
-use super::engine::{EngineCell, EngineResult, EngineWork};
-use crate::store::SharedStore;
-use raftyard_raft::GroupId;
-use std::io;
+use super::engine::EngineWork;
+use crate::store::GroupBatch;
 use std::sync::Arc;
 
-/// The input of a job that has entries for a store.
-pub(in crate::core) struct StoreWork {
-    pub(in crate::core) store: Arc<SharedStore>,
-    pub(in crate::core) group: GroupId,
-    pub(in crate::core) cell: EngineCell,
-    pub(in crate::core) work: EngineWork,
-}
-
 /// Applies all entries, and then does the rest of each group's work.
-pub(in crate::core) fn apply_together(parts: Vec<StoreWork>) -> Vec<(EngineCell, Result<EngineResult, MachineFailed>)> {
-    let Some(first) = parts.first() else { return Vec::new() };
-    // An engine is closed after an earlier job has failed. That job's entries may be missing, so later entries must be skipped.
-    let entries = parts.iter().map(|part| {
-        let is_open = part.cell.open().is_some();
-        (part.group, if is_open { &part.work.entries[..] } else { &[] })
+pub(in crate::core) fn apply_together(works: &mut [Box<EngineWork>]) {
+    let Some(store) = works.first().and_then(|work| work.store.as_ref()).map(Arc::clone) else { return };
+    let parts = works.iter_mut().filter_map(|work| {
+        let EngineWork { group, cell, entries, needs_responses, calls_engine, responses, .. } = &mut **work;
+        // An engine is closed after an earlier job has failed. That job's entries may be missing, so later entries must be skipped.
+        let is_closed = *calls_engine && cell.as_ref()?.open().is_none();
+        (!is_closed).then(|| GroupBatch::new(*group, entries, *needs_responses, responses))
     });
-    let applied = first.store.apply(entries.collect());
-    let finish = |(StoreWork { cell, work, .. }, responses): (_, io::Result<_>)| {
-        let at = work.entries.first().map(|entry| entry.index);
-        let responses = responses.map_err(|error| MachineFailed { reason: error.to_string(), at });
-        let result = cell.call(|engine| work.finish(engine, Some(responses?)));
-        (cell, result)
-    };
-    parts.into_iter().zip(applied).map(finish).collect()
+    store.apply(&mut parts.collect::<Vec<_>>());
+    works.iter_mut().for_each(|work| work.finish());
 }

@@ -134,7 +134,9 @@ impl Links {
         let changes_connection = match offer.in_flight_on {
             Some(Channel::Express) => route != BulkRoute::Shared,
             // A group that keeps writing would otherwise stay behind the bulk data of other groups after one large append.
-            Some(Channel::Bulk) => !self.out[index].paused.is_empty() && self.out[index].fits_window_for(group, offer.bytes, 0),
+            Some(Channel::Bulk) => {
+                !self.out[index].paused.is_empty() && self.out[index].fits_window_for(group, offer.bytes, 0)
+            }
             _ => false,
         };
         if changes_connection {

@@ -2,48 +2,61 @@
 //!
 //! The engine itself lives in a cell that only jobs on the group's lane may lock, so all calls to it run in order. A read or a
 //! snapshot therefore includes the entries submitted before it, and the next engine opens only after this engine is closed. The
-//! core submits each entry once. From the protocol's point of view, the entry is applied at that moment.
+//! only exceptions are the [concurrent reads](super::concurrent_reads) of a store. The core submits each entry once. From the protocol's point of view, the entry is applied at that moment.
 
 use super::Replica;
 use super::apply::complete;
+use super::concurrent_reads::{SubmittedRead, SubmittedReads};
 use super::proposals::Completed;
 use crate::core::group::reads::ReadReply;
 use crate::core::ids::{CoreId, Slot};
-use crate::core::jobs::{Jobs, Lane, Outcome};
-use crate::core::machine::engine::{EngineCell, EngineResult, EngineWork};
+use crate::core::jobs::{Claim, Jobs, Lane, Outcome};
+use crate::core::machine::engine::{EngineCell, EngineWork, OtherWork};
 use crate::core::machine::{Contained, MachineFailed, contain};
+use crate::core::throughput::Tick;
 use crate::group::SnapshotSource;
 use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
+use crate::store::ConcurrentReads;
+use bytes::Bytes;
 use raftyard_raft::{Base, Instant, LogIndex, NodeId, Role, Term};
 use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Maximum number of jobs in flight per engine: one running and one queued, so that the engine never waits for its core.
-const JOBS_IN_FLIGHT_MAX: u32 = 2;
+const JOBS_IN_FLIGHT_MAX: u8 = 2;
 
-/// A core's side of an engine.
+/// A core's side of an engine. The fields that a write needs come first, so that they share a cache line.
+#[repr(C)]
 pub(in crate::core) struct HostedEngine {
     pub(in crate::core) cell: EngineCell,
+    /// The highest index that the engine has applied.
+    pub(in crate::core) applied: LogIndex,
+    /// The number of jobs that the engine has completed.
+    completed: u64,
+    /// The store's [version](Jobs::durable_version) when the engine was last asked for its durable position.
+    durable_version: u32,
+    /// The ticks from the submission of the last job to its result.
+    pub(super) job_ticks: u32,
+    /// The number of jobs in flight.
+    busy: u8,
+    /// Whether the replica had nothing to do but to apply commands when it was last polled, and nothing has been asked of the engine
+    /// since. The result of a job then needs no further poll.
+    is_quiet: bool,
+    /// Whether the engine is installing a snapshot. No consequence of the installation may be recorded until it finishes.
+    pub(in crate::core) installing: bool,
     /// The core on which the engine was opened.
     pub(in crate::core) core: CoreId,
     /// The durable position that the engine last reported, or `None` for an in-memory engine.
     pub(in crate::core) durable: Option<Base>,
-    /// The highest index that the engine has applied.
-    pub(in crate::core) applied: LogIndex,
-    /// Whether the engine is installing a snapshot. No consequence of the installation may be recorded until it finishes.
-    pub(in crate::core) installing: bool,
-    /// The number of jobs in flight.
-    busy: u32,
-    /// The number of jobs that the engine has completed.
-    completed: u64,
     /// When the engine stopped receiving new work, so that its group can move to another core.
     quiesced: Option<Instant>,
     /// The leader and term of which the engine was last notified.
-    pub(in crate::core) leader: (Option<NodeId>, Term),
+    leader: (Option<NodeId>, Term),
     /// Submitted reads with their deadlines, oldest first. The reply is `None` if the caller already has a response.
     reads: VecDeque<(Instant, Option<ReadReply>)>,
     /// The number of entries in `reads` whose callers are still waiting.
     awaited: usize,
+    concurrent_reads: SubmittedReads,
     snapshot: EngineSnapshot,
     /// How long the engine took to produce its last snapshot.
     snapshot_took: Duration,
@@ -77,10 +90,15 @@ impl HostedEngine {
             installing: false,
             busy: 0,
             completed: 0,
+            // The first job asks for the position, unless the store has synced exactly this many times.
+            durable_version: u32::MAX,
+            job_ticks: 0,
+            is_quiet: false,
             quiesced: None,
             leader: (None, Term(0)),
             reads: VecDeque::new(),
             awaited: 0,
+            concurrent_reads: SubmittedReads::default(),
             snapshot: EngineSnapshot::Unwanted,
             snapshot_took: Duration::ZERO,
             takeover: None,
@@ -93,6 +111,21 @@ impl HostedEngine {
     /// Whether the engine has completed all submitted work.
     pub(in crate::core) const fn is_idle(&self) -> bool {
         self.busy == 0 && !self.installing
+    }
+
+    /// Whether no result is outstanding that only this core could handle.
+    pub(in crate::core) fn may_leave_core(&self) -> bool {
+        self.is_idle() && self.concurrent_reads.len() == 0
+    }
+
+    #[inline(always)]
+    pub(in crate::core) const fn is_quiet(&self) -> bool {
+        self.is_quiet
+    }
+
+    /// Notes that a snapshot replaces the engine. The new engine has not been notified of a leader.
+    pub(super) const fn forget_leader(&mut self) {
+        (self.leader, self.is_quiet) = ((None, Term(0)), false);
     }
 
     pub(in crate::core) const fn jobs_completed(&self) -> u64 {
@@ -112,29 +145,31 @@ impl HostedEngine {
 
     /// Stops submitting new work until [`resume`](Self::resume). Returns how long the engine has been quiesced.
     pub(in crate::core) fn quiesce(&mut self, now: Instant) -> Duration {
+        self.is_quiet = false;
         now.since(*self.quiesced.get_or_insert(now))
     }
 
     /// Allows new work again. Returns whether work was held back, in which case the caller must poll the replica.
     pub(in crate::core) const fn resume(&mut self) -> bool {
+        self.is_quiet = false;
         self.quiesced.take().is_some()
     }
 
-    fn give(&mut self, slot: Slot, lane: Lane, jobs: &Jobs, work: EngineWork) {
-        self.busy += 1;
-        jobs.feed(lane, slot, self.cell.clone(), work);
-    }
-
-    pub(super) const fn reads(&self) -> usize {
-        self.awaited
+    pub(super) fn reads(&self) -> usize {
+        if self.is_quiet { 0 } else { self.awaited + self.concurrent_reads.len() }
     }
 
     pub(in crate::core::group) fn next_expiry(&self) -> Option<Instant> {
-        self.reads.iter().find(|(_, reply)| reply.is_some()).map(|(expires, _)| *expires)
+        if self.is_quiet {
+            return None;
+        }
+        let in_lane = self.reads.iter().find(|(_, reply)| reply.is_some()).map(|(expires, _)| *expires);
+        in_lane.into_iter().chain(self.concurrent_reads.next_expiry()).min()
     }
 
     /// Fails the reads that have timed out. The engine may still be executing them.
     pub(in crate::core::group) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
+        self.concurrent_reads.expire(now, answers);
         let late = self.reads.iter_mut().take_while(|(expires, _)| *expires <= now);
         for reply in late.filter_map(|(_, reply)| reply.take()) {
             self.awaited -= 1;
@@ -143,6 +178,7 @@ impl HostedEngine {
     }
 
     pub(super) fn fail_pending(&mut self, why: Unavailable, answers: &mut impl Extend<Answer>) {
+        self.concurrent_reads.fail_pending(why, answers);
         let waiting = self.reads.iter_mut().filter_map(|(_, reply)| reply.take());
         answers.extend(waiting.map(|reply| Answer::Read(reply, Err(why.into()))));
         self.awaited = 0;
@@ -150,12 +186,12 @@ impl HostedEngine {
 
     /// Requests a fresh report of the engine's durable position.
     pub(in crate::core) const fn ask(&mut self) {
-        self.asks = true;
+        (self.asks, self.is_quiet) = (true, false);
     }
 
     /// Like [`ask`](Self::ask), but a store syncs first. The report is the result of the next job.
     pub(in crate::core) const fn ask_to_sync(&mut self) {
-        (self.asks, self.needs_sync) = (true, true);
+        (self.asks, self.needs_sync, self.is_quiet) = (true, true, false);
     }
 
     /// Cancels the snapshot request, and returns the snapshot if it was already produced.
@@ -181,7 +217,7 @@ impl HostedEngine {
         match std::mem::replace(&mut self.snapshot, EngineSnapshot::Unwanted) {
             EngineSnapshot::Made(_, base, source) => Ok((base, source)),
             EngineSnapshot::Unwanted => {
-                self.snapshot = EngineSnapshot::Wanted;
+                (self.snapshot, self.is_quiet) = (EngineSnapshot::Wanted, false);
                 Err(true)
             }
             in_progress => {
@@ -209,23 +245,39 @@ impl Replica {
             control.take_if(|control| control.is_empty());
         }
         reads.note_age(raft);
+        engine.is_quiet = false;
+        let concurrent = if reads.len() > 0 { jobs.concurrent_reads() } else { None };
+        let is_concurrent = |query: &Bytes| concurrent.as_ref().is_some_and(|reads| (reads.selects)(query));
         if reads.len() > 0 {
             reads.pass_barriers(raft, engine.applied, answers);
+        }
+        if let Some(ConcurrentReads { timed_out, .. }) = concurrent.as_ref().filter(|_| engine.quiesced.is_none()) {
+            let is_ready = |index, query: &Bytes| index <= engine.applied && is_concurrent(query);
+            for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
+                let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
+                let claim = jobs.read(slot, raft.group(), query);
+                engine.concurrent_reads.push(SubmittedRead { claim, expires, reply, timed_out });
+            }
         }
         if engine.busy >= JOBS_IN_FLIGHT_MAX || engine.quiesced.is_some() {
             // A leader change that was not submitted is detected again by the next call.
             return;
         }
         if std::mem::take(&mut engine.needs_sync) && jobs.has_store() {
-            (engine.busy, engine.asks) = (engine.busy + 1, false);
-            jobs.sync(Lane::of(raft.group()), slot, engine.cell.clone(), raft.applied(), now);
+            engine.asks = false;
+            self.submit(now, slot, jobs, jobs.new_work(), Some(OtherWork { syncs: true, ..OtherWork::default() }));
         }
+        let Replica { raft, reads, engine: Some(engine), .. } = self else { return };
         let mut leader = (engine.leader != self.notified_leader).then_some(self.notified_leader);
-        let (left, right) = raft.poll_committed(bytes_max).unwrap_or_default();
-        let mut entries = [left, right].concat();
+        let entries = raft.poll_committed(bytes_max).map(|(left, right)| {
+            let mut work = jobs.new_work();
+            work.entries.extend(left.iter().chain(right).cloned());
+            work
+        });
         let mut queries = Vec::new();
         if reads.len() > 0 {
-            for (query, expires, reply) in reads.take_ready(raft, answers) {
+            let is_ready = |index, query: &Bytes| index <= raft.applied() && !is_concurrent(query);
+            for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
                 queries.push(query);
                 engine.reads.push_back((expires, Some(reply)));
                 engine.awaited += 1;
@@ -239,30 +291,75 @@ impl Replica {
             makes_snapshot = true;
         }
         let asks = std::mem::take(&mut engine.asks);
-        if leader.is_none() && entries.is_empty() && queries.is_empty() && !makes_snapshot && !asks {
-            return;
-        }
         engine.leader = self.notified_leader;
         if leader.is_some() && raft.role() == Role::Leader {
             engine.takeover = Some((engine.jobs_given() + 1, now));
         }
-        let (lane, applied) = (Lane::of(raft.group()), raft.applied());
-        if !entries.is_empty() && (makes_snapshot || !queries.is_empty()) {
-            // The entries get a separate job, so that their results do not wait for a slow read or snapshot.
-            let (leader, entries) = (leader.take(), std::mem::take(&mut entries));
-            engine.give(
-                slot,
-                lane,
-                jobs,
-                EngineWork { leader, entries, queries: Vec::new(), applied, makes_snapshot: false, submitted_at: now },
-            );
+        let has_other_work = makes_snapshot || !queries.is_empty() || (entries.is_none() && (asks || leader.is_some()));
+        // The entries get a separate job, so that their results do not wait for a slow read or snapshot.
+        if let Some(work) = entries {
+            let other = (asks || leader.is_some()).then(|| OtherWork { leader: leader.take(), ..OtherWork::default() });
+            self.submit(now, slot, jobs, work, other);
         }
-        engine.give(
-            slot,
-            lane,
-            jobs,
-            EngineWork { leader, entries, queries, applied, makes_snapshot, submitted_at: now },
-        );
+        if has_other_work {
+            let other = OtherWork { leader, queries, makes_snapshot, ..OtherWork::default() };
+            self.submit(now, slot, jobs, jobs.new_work(), Some(other));
+        }
+    }
+
+    /// Like [`feed_engine`](Replica::feed_engine), for a [steady](Replica::is_steady) replica whose engine is quiet. Returns whether
+    /// a job was submitted.
+    #[inline]
+    pub(in crate::core) fn feed_commands(&mut self, now: Instant, slot: Slot, bytes_max: usize, jobs: &Jobs) -> bool {
+        let Replica { raft, engine: Some(engine), .. } = self else { return false };
+        if engine.busy >= JOBS_IN_FLIGHT_MAX {
+            return false;
+        }
+        // A follower would evict the entries at the end of this poll, so they can move into the job.
+        let moves = raft.role() != Role::Leader && raft.first_in_memory() == raft.applied().next();
+        let Some((left, right)) = raft.poll_committed(bytes_max) else { return false };
+        let mut work = jobs.new_work();
+        if moves {
+            let applied = raft.applied();
+            raft.evict_into(applied, |entry| work.entries.push(entry));
+            raft.shrink_to_fit();
+        } else {
+            work.entries.extend(left.iter().chain(right).cloned());
+        }
+        self.submit(now, slot, jobs, work, None);
+        true
+    }
+
+    /// Submits a job that leaves the engine at the applied index of the protocol.
+    #[inline]
+    fn submit(&mut self, now: Instant, slot: Slot, jobs: &Jobs, mut work: Box<EngineWork>, other: Option<OtherWork>) {
+        let Replica { raft, pending, engine: Some(engine), .. } = self else { return };
+        let knows_durable = jobs
+            .durable_version()
+            .is_some_and(|version| std::mem::replace(&mut engine.durable_version, version) == version);
+        (work.slot, work.group, work.cell) = (slot, raft.group(), Some(engine.cell.clone()));
+        (work.applied, work.submitted_at, work.needs_responses) = (raft.applied(), now, !pending.is_empty());
+        work.calls_engine = !knows_durable || !engine.is_idle() || other.is_some();
+        work.other = other.map(Box::new);
+        engine.busy += 1;
+        jobs.feed(work);
+    }
+
+    /// Decides whether the engine is quiet, at the end of a poll. `needs_maintenance` is whether the replica's log needs any.
+    pub(in crate::core) fn update_quietness(&mut self, needs_maintenance: bool) {
+        let is_steady = self.is_steady() && !self.has_entries_to_apply() && !self.is_former_member();
+        let Some(engine) = &mut self.engine else { return };
+        engine.is_quiet = is_steady
+            && !needs_maintenance
+            && self.raft.configuration_index() <= engine.applied
+            && engine.leader == self.notified_leader
+            && engine.takeover.is_none()
+            && engine.quiesced.is_none()
+            && engine.reads.is_empty()
+            && engine.concurrent_reads.len() == 0
+            && matches!(engine.snapshot, EngineSnapshot::Unwanted)
+            && !engine.asks
+            && !engine.needs_sync;
     }
 
     /// Notifies the state machine or the engine that its group has failed.
@@ -289,37 +386,59 @@ impl Replica {
         }
     }
 
-    /// Responds to the requests that an engine job has completed. Returns the proposals that were answered.
+    /// Responds to the requests that a successful job has completed, and takes its results. Returns the proposals that were answered.
+    #[inline]
     pub(in crate::core) fn handle_engine_result(
         &mut self,
         now: Instant,
-        result: EngineResult,
+        work: &mut EngineWork,
         answers: &mut impl Extend<Answer>,
     ) -> Option<Completed> {
-        let EngineResult { entries, mut responses, answers: read, applied, durable, snapshot, .. } = result;
-        let completed =
-            complete(&mut self.pending, &mut self.control, (&entries[..], &[][..]), &mut responses, answers);
+        let (entries, responses) = ((&work.entries[..], &[][..]), work.responses.as_mut().ok()?);
+        let completed = complete(&mut self.pending, &mut self.control, entries, responses, answers);
         let engine = self.engine.as_mut()?;
-        engine.busy -= 1;
-        engine.completed += 1;
-        if let Some((_, given)) = engine.takeover.take_if(|(job, _)| *job == engine.completed) {
-            engine.takeover_took = now.since(given);
+        (engine.busy, engine.completed, engine.applied) = (engine.busy - 1, engine.completed + 1, work.applied);
+        engine.job_ticks = Tick::of(now).since(Tick::of(work.submitted_at));
+        if work.calls_engine {
+            engine.durable = work.durable.take();
         }
-        (engine.applied, engine.durable) = (applied, durable);
-        for response in read {
-            let (_, reply) = engine.reads.pop_front().expect("each response belongs to a submitted read");
-            if let Some(reply) = reply {
-                engine.awaited -= 1;
-                answers.extend([Answer::Read(reply, Ok(ReadAnswer { index: applied, response }))]);
-            }
-        }
-        if let Some(source) = snapshot
-            && let EngineSnapshot::Begun(began, base) =
-                std::mem::replace(&mut engine.snapshot, EngineSnapshot::Unwanted)
-        {
-            engine.snapshot_took = now.since(began);
-            engine.snapshot = EngineSnapshot::Made(now, base, source);
+        if let Some(other) = work.other.take() {
+            engine.handle_other_results(now, *other, answers);
         }
         completed
+    }
+
+    /// Responds to a concurrent read.
+    pub(in crate::core) fn handle_read_result(
+        &mut self,
+        claim: &Claim,
+        response: Option<Bytes>,
+        answers: &mut impl Extend<Answer>,
+    ) {
+        if let Some(engine) = &mut self.engine {
+            engine.concurrent_reads.complete(claim, response, answers);
+        }
+    }
+}
+
+impl HostedEngine {
+    #[inline(never)]
+    fn handle_other_results(&mut self, now: Instant, other: OtherWork, answers: &mut impl Extend<Answer>) {
+        if let Some((_, given)) = self.takeover.take_if(|(job, _)| *job == self.completed) {
+            self.takeover_took = now.since(given);
+        }
+        for response in other.queries {
+            let (_, reply) = self.reads.pop_front().expect("each response belongs to a submitted read");
+            if let Some(reply) = reply {
+                self.awaited -= 1;
+                answers.extend([Answer::Read(reply, Ok(ReadAnswer { index: self.applied, response }))]);
+            }
+        }
+        if other.makes_snapshot
+            && let EngineSnapshot::Begun(began, base) = std::mem::replace(&mut self.snapshot, EngineSnapshot::Unwanted)
+        {
+            self.snapshot_took = now.since(began);
+            self.snapshot = EngineSnapshot::Made(now, base, other.snapshot);
+        }
     }
 }

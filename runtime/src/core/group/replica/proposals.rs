@@ -132,9 +132,11 @@ impl Replica {
     #[inline(never)]
     fn adjust_window(&mut self, cx: &Context, now: Tick, sample: Sample) {
         let uncommitted = || self.raft.last().index.0 - self.raft.commit().0;
-        // A slow link often acknowledges all of a group's proposals at once, so an empty queue is no sign of a slow engine.
-        let waiting = self.pending.len() as u64;
-        let waits_for_engine = self.engine.is_some() && waiting > 0 && uncommitted() * 2 <= waiting;
+        let waits_for_engine = self.engine.as_ref().is_some_and(|engine| match self.pending.len() as u64 {
+            // A slow link and a slow engine both tend to complete all of a group's proposals at once.
+            0 => engine.job_ticks >= sample.latency / 2,
+            waiting => uncommitted() * 2 <= waiting,
+        });
         let (average, base_max) = (cx.throughput.average_window(), cx.throughput.base_max());
         let bounds = Bounds { initial: self.initial_window(), average, waits_for_engine, base_max };
         self.throughput.note(now, &cx.targets, sample, bounds);
