@@ -5,3 +5,4 @@ mod async_io;
 mod blocking;
 mod hangs;
 mod stalls;
+mod threads;

@@ -1,0 +1,104 @@
+//! The threads on which engines and stores run.
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+use raftyard::entries::LogPosition;
+use raftyard::store::{GroupBatch, Offer, Snapshot, Store};
+use raftyard::testing::TestCluster;
+use raftyard::{Commands, Engine, GroupId, Node, NodeId, Responses};
+use raftyard_testkit::{TIMEOUT, free_address, free_port_ranges, wait_until};
+use rustix::thread::sched_getaffinity;
+use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, RwLock, mpsc};
+
+struct Nothing;
+
+impl Engine for Nothing {
+    fn apply(&mut self, _: Commands<'_>, _: &mut Responses) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn an_engine_can_use_all_cpus_after_a_restart_of_a_pinned_node() {
+    let (directory, all) =
+        (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), sched_getaffinity(None).unwrap());
+    for is_restart in [false, true] {
+        let (sender, opened) = mpsc::channel();
+        let builder = Node::builder(NodeId(1), directory.path().join("node")).pin(true);
+        let open = move |_| {
+            sender.send(sched_getaffinity(None).unwrap()).unwrap();
+            Ok(Nothing)
+        };
+        let node = builder.listen(free_address()).open_engines(open).unwrap();
+        if !is_restart {
+            node.create_group(TestCluster::new(1).group_of_all(GroupId(1))).wait().unwrap();
+        }
+        assert_eq!(opened.recv_timeout(TIMEOUT).unwrap().count(), all.count(), "restart: {is_restart}");
+        node.shutdown().unwrap();
+    }
+}
+
+/// Its batches wait while a test holds the write lock of `gate`.
+#[derive(Default)]
+struct Gated {
+    is_concurrent: bool,
+    gate: RwLock<()>,
+    running: AtomicUsize,
+    running_max: AtomicUsize,
+}
+
+impl Store for Gated {
+    fn open(&self, _: GroupId) -> io::Result<LogPosition> {
+        Ok(LogPosition::default())
+    }
+
+    fn apply(&self, _: &mut [GroupBatch<'_>]) -> io::Result<()> {
+        self.running_max.fetch_max(self.running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+        drop(self.gate.read());
+        self.running.fetch_sub(1, Ordering::SeqCst);
+        Ok(())
+    }
+
+    fn accepts_concurrent_batches(&self) -> bool {
+        self.is_concurrent
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn snapshot(&self, _: GroupId) -> io::Result<Option<Snapshot>> {
+        Ok(None)
+    }
+
+    fn offer(&self, _: GroupId, _: &[u8]) -> io::Result<Offer> {
+        Ok(Offer::Later)
+    }
+
+    fn destroy(&self, _: GroupId) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn each_core_has_its_own_batches_only_if_the_store_accepts_that() {
+    for (is_concurrent, batches) in [(true, 6), (false, 1)] {
+        let (cluster, store) = (TestCluster::new(1), Arc::new(Gated { is_concurrent, ..Gated::default() }));
+        let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let builder = Node::builder(NodeId(1), directory.path().join("node")).listen(free_port_ranges(1, 6)[0]);
+        let builder = builder.cores(6).pin(false).segment_bytes(4 << 20).proposal_timeout(TIMEOUT);
+        let node = builder.open_store(Arc::clone(&store)).unwrap();
+        let groups: Vec<_> = (1..=60).map(|group| node.group(GroupId(group))).collect();
+        node.create_groups(groups.iter().map(|group| cluster.group_of_all(group.id())).collect()).wait().unwrap();
+        groups.iter().for_each(|group| _ = group.wait_for_leader(TIMEOUT).unwrap());
+        let gate = store.gate.write().unwrap();
+        let writes: Vec<_> = groups.iter().map(|group| group.propose("x")).collect();
+        wait_until("all commits", || groups.iter().all(|group| group.status().wait().unwrap().commit_index.0 > 1));
+        wait_until("the batches", || store.running.load(Ordering::SeqCst) == batches);
+        drop(gate);
+        writes.into_iter().for_each(|write| drop(write.wait().unwrap()));
+        assert_eq!(store.running_max.load(Ordering::SeqCst), batches);
+        node.shutdown().unwrap();
+    }
+}
