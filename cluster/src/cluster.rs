@@ -55,6 +55,7 @@ impl Cluster {
     /// Returns [`OpenError::Mismatch`] if the store or the log directory belongs to another cluster, or if the node is too old for it.
     pub fn open(builder: NodeBuilder, config: ClusterConfig, store: impl PartitionStore) -> Result<Cluster, OpenError> {
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
+        config.partitions.check_node(builder.config()).map_err(OpenError::Config)?;
         let setup = NodeSetup {
             id: builder.config().node,
             entry_bytes_max: builder.config().entry_bytes_max,
@@ -147,6 +148,13 @@ impl Cluster {
     #[must_use]
     pub fn route(&self, key: &[u8]) -> Option<Descriptor> {
         self.node.route(key)
+    }
+
+    /// Returns the node that leads the partition of `key`, as far as this node knows. A client that sends its requests to that node
+    /// saves a hop. The result is only a hint, because every node accepts every request.
+    #[must_use]
+    pub fn leader_of(&self, key: &[u8]) -> Option<NodeId> {
+        self.link.router.local.routes().locate_key(key)?.leader
     }
 
     /// Returns the partitions whose data is on this node, in the order of their keys.

@@ -12,12 +12,12 @@ use std::io;
 const VERSION: u8 = 1;
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    // Most values are positions, record keys and short replies. An exact copy of those needs only one small allocation.
-    let mut small = [VERSION; 32];
+    // Most values are positions, record keys, short commands and replies. An exact copy of those needs only one allocation.
+    let mut small = [VERSION; 384];
     if let Ok(length) = postcard::to_slice(value, &mut small[1..]).map(|written| written.len()) {
         return Bytes::copy_from_slice(&small[..=length]);
     }
-    let mut bytes = Vec::with_capacity(256);
+    let mut bytes = Vec::with_capacity(2 * small.len());
     bytes.push(VERSION);
     postcard::to_extend(value, bytes).expect("all values have a known length").into()
 }
@@ -41,6 +41,11 @@ fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
         Some((&VERSION, rest)) => postcard::take_from_bytes(rest).map_err(|error| corrupt(&error.to_string())),
         _ => Err(corrupt("the format version is unknown")),
     }
+}
+
+/// Whether the bytes start like an enum's variant with this number, which must be below 128.
+pub(crate) fn starts_with_variant(bytes: &[u8], number: u8) -> bool {
+    bytes.starts_with(&[VERSION, number])
 }
 
 /// Whether no release can have encoded these bytes, because they do not start with a version.

@@ -5,7 +5,7 @@ use crate::controller::FRESH_FOR;
 use crate::partition::KEY_BYTES_MAX;
 use crate::settings::SharedSettings;
 use bytes::Bytes;
-use raftyard_node::{Configuration, NodeId, ReadMode};
+use raftyard_node::{Configuration, NodeConfig, NodeId, ReadMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -52,7 +52,8 @@ impl NodeSpec {
 pub struct PartitionConfig {
     /// How long a request is retried. An attempt that has started may take the node's `proposal_timeout` longer. Default: 30 s.
     pub request_timeout: Duration,
-    /// How reads are confirmed. Default: Index.
+    /// How reads are confirmed. With `Follower`, a node that has a replica of the partition serves the read itself. `Lease` needs the
+    /// node's setting `leases`. Default: Index.
     pub read_mode: ReadMode,
     /// How long a merge waits for its replicas before it is aborted. The right partition does not serve during part of this time.
     /// A split waits at most this long for its members to sync their stores, and then proceeds. Default: 2 s.
@@ -87,6 +88,14 @@ impl Default for PartitionConfig {
 }
 
 impl PartitionConfig {
+    /// Checks the settings that depend on those of the node.
+    pub(crate) fn check_node(&self, node: &NodeConfig) -> Result<(), String> {
+        require(
+            self.read_mode != ReadMode::Lease || node.leases,
+            "read_mode is Lease, but the node's leases are disabled; enable leases on all nodes, or use another read_mode",
+        )
+    }
+
     pub(crate) fn validate(&self) -> Result<(), String> {
         check_duration("request_timeout", self.request_timeout)?;
         check_duration("merge_timeout", self.merge_timeout)?;

@@ -87,7 +87,8 @@ pub trait PartitionedNode: sealed::Sealed {
     /// Performs a linearizable read on the partition that has `key`, and returns the response of [`PartitionStore::read`].
     ///
     /// # Errors
-    /// Returns an error if no leader responds in time. It is always safe to repeat a read.
+    /// Returns an error if no leader responds in time. Returns [`RequestError::Failed`] without a retry if the store fails on the query,
+    /// or takes longer than the node's `proposal_timeout`. It is always safe to repeat a read.
     fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>>;
 
     /// Returns the newest descriptor that this node knows of the partition that has `key`. It may be outdated, and is `None` while
@@ -136,7 +137,7 @@ impl PartitionedNode for Node {
         first: &GroupConfig,
         store: impl PartitionStore,
     ) -> Result<Node, OpenError> {
-        config.validate().map_err(OpenError::Config)?;
+        config.validate().and(config.check_node(builder.config())).map_err(OpenError::Config)?;
         builder.validate().map_err(|error| OpenError::Config(error.to_string()))?;
         if first.group <= CATALOG || first.configuration.is_joint() {
             return Err(OpenError::Config(

@@ -75,6 +75,8 @@ pub(crate) struct Attempts<'a> {
     /// Whether an overloaded group is tried again sooner than it suggests. The rare steps of splits and merges would otherwise
     /// get only a few attempts against the load.
     is_urgent: bool,
+    /// If this is false, any replica can serve the request, and the first attempt goes to this node's replica.
+    needs_leader: bool,
     /// Selects the node to try if no leader is known.
     turn: usize,
 }
@@ -131,6 +133,7 @@ impl Router {
             is_repeatable,
             may_be_applied: false,
             is_urgent: false,
+            needs_leader: true,
             turn: 0,
         }
     }
@@ -223,6 +226,7 @@ impl Router {
     pub(crate) async fn read(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
         let query = encode(&Query::Read { key: key.clone(), data });
         let mut attempts = self.attempts(self.config.request_timeout, true);
+        attempts.needs_leader = self.config.read_mode != ReadMode::Follower;
         response(attempts.send_request(&key, || Payload::Read(self.config.read_mode, query.clone())).await?)
     }
 
@@ -408,7 +412,7 @@ impl Attempts<'_> {
             let election = (self.turn > 0).then(|| router.local.activities().watch_election(group)).flatten();
             let miss = match router.attempt(group, node, payload(node)).await {
                 Ok(response) => {
-                    if self.turn > 0 {
+                    if self.turn > 0 && self.needs_leader {
                         router.local.routes().set_leader(group, Some(node));
                     }
                     return Ok(response);
@@ -418,7 +422,9 @@ impl Attempts<'_> {
             self.may_be_applied |= matches!(miss.kind, MissKind::Unknown | MissKind::ResponseTooLarge);
             router.confirm(miss.leader);
             if miss.retry_after.is_none() {
-                if !election.as_ref().is_some_and(flume::Receiver::is_disconnected) {
+                // A follower's failure to serve a read says nothing about the leader.
+                let was_leader_tried = self.needs_leader || hint.is_none_or(|leader| leader == node);
+                if was_leader_tried && !election.as_ref().is_some_and(flume::Receiver::is_disconnected) {
                     router.local.routes().correct_leader(group, hint, miss.leader);
                 }
                 self.turn += 1;
@@ -490,7 +496,11 @@ impl Attempts<'_> {
     }
 
     fn choose_node(&self, to: &Destination) -> Option<NodeId> {
-        let first = to.nodes.iter().position(|node| *node == self.router.node.id()).unwrap_or(0);
+        let own = to.nodes.iter().position(|node| *node == self.router.node.id());
+        if own.is_some() && !self.needs_leader && self.turn == 0 {
+            return Some(self.router.node.id());
+        }
+        let first = own.unwrap_or(0);
         let in_turn = to.nodes.iter().copied().cycle().skip((first + self.turn) % to.nodes.len().max(1));
         to.leader.into_iter().chain(in_turn.take(to.nodes.len())).find(|node| self.router.is_confirmed(*node))
     }

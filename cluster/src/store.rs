@@ -1,7 +1,10 @@
 //! The traits that a storage engine implements.
 
-use crate::range::KeyRange;
+use crate::events::PartitionEvent;
+use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
+use raftyard_node::GroupId;
+use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::io;
 
@@ -11,12 +14,14 @@ use std::io;
 /// opaque key with an opaque value. Store the records so that they cannot collide with your keys, for example in a separate
 /// keyspace, and write them atomically with your data.
 ///
-/// All methods may block. Only one batch or snapshot is being written at a time, but the other methods may run concurrently with
-/// it. After a crash, the store may have lost its latest unsynced writes. It must never keep part of a batch, or keep a batch
+/// All methods may block. Only one batch or snapshot is being written at a time, unless the store
+/// [accepts concurrent batches](PartitionStore::accepts_concurrent_batches). The other methods may run concurrently with a write.
+/// After a crash, the store may have lost its latest unsynced writes. It must never keep part of a batch, or keep a batch
 /// although it has lost an earlier one.
 ///
 /// # Errors
-/// Every method returns an error only if the storage has failed. Raftyard then stops the affected replicas. Report an invalid
+/// Every method returns an error only if the storage has failed. Raftyard then stops the affected replicas, except that
+/// a failed [`read`](PartitionStore::read) fails only its request. Report an invalid
 /// request in its response instead, because every replica would fail on it.
 pub trait PartitionStore: Send + Sync + 'static {
     /// Returns all records, in any order.
@@ -29,7 +34,32 @@ pub trait PartitionStore: Send + Sync + 'static {
     fn sync(&self) -> io::Result<()>;
 
     /// Serves a query. It must read only keys in the request's range.
+    ///
+    /// Queries run concurrently with each other and with the writes of their partition. A query that reads several keys must therefore
+    /// read them from one snapshot or transaction of your database.
     fn read(&self, query: Request<'_>) -> io::Result<Bytes>;
+
+    /// Returns whether a query may run while its partition is written to. Return false if your database has no consistent view for
+    /// a query. The queries of a partition then run one at a time, and delay its writes. The default returns true.
+    fn accepts_concurrent_reads(&self) -> bool {
+        true
+    }
+
+    /// Returns whether several batches may be open at once. Each core of the node then writes its own batches. Concurrent batches have
+    /// different partitions and different records, and a crash may lose any of them independently. A batch then has one record for each of
+    /// its partitions, so this pays only if your database's commits overlap. The default returns false.
+    fn accepts_concurrent_batches(&self) -> bool {
+        false
+    }
+
+    /// Called after a partition has changed on this node. An event that changes data follows the write, and precedes the partition's next
+    /// command. Writes wait for this call, so it must not wait for a request to the cluster.
+    ///
+    /// Events are not stored. After a crash, an event may be repeated together with its write, or may be missing, so read
+    /// `local_partitions` when the node starts. The default does nothing.
+    fn on_event(&self, event: &PartitionEvent) {
+        let _ = event;
+    }
 
     /// Captures your data in `range` at this moment. Later writes must not affect the snapshot.
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>>;
@@ -117,13 +147,33 @@ pub struct Request<'a> {
     pub data: &'a Bytes,
     /// The partition's keys. The request must not read or write any other key.
     pub range: &'a KeyRange,
+    /// The partition's group.
+    pub partition: GroupId,
+    /// The partition's [generation](Descriptor::generation). The commands for one key are ordered by their generation and then by
+    /// their index, even across splits and merges. That pair can serve as a version, but a recovery or the restore of a backup
+    /// starts a new order.
+    pub generation: u64,
+    /// The position of a command in the partition's log, which is the same on all replicas. A query sees at least the commands up to
+    /// its position.
+    pub position: LogPosition,
 }
 
 impl<'a> Request<'a> {
-    /// Creates a request, for the tests of a store.
+    /// Creates a request, for the tests of a store. Its partition, generation and position are zero, and can be assigned.
     #[must_use]
     pub const fn new(key: &'a Bytes, data: &'a Bytes, range: &'a KeyRange) -> Request<'a> {
-        Request { key, data, range }
+        let position = LogPosition { index: LogIndex(0), term: Term(0) };
+        Request { key, data, range, partition: GroupId(0), generation: 0, position }
+    }
+
+    pub(crate) const fn of(
+        key: &'a Bytes,
+        data: &'a Bytes,
+        partition: &'a Descriptor,
+        position: LogPosition,
+    ) -> Request<'a> {
+        let Descriptor { group, range, generation, .. } = partition;
+        Request { key, data, range, partition: *group, generation: *generation, position }
     }
 }
 

@@ -1,14 +1,15 @@
 //! Applies committed commands to partitions and to the catalog.
 
-use super::{Hosted, Transaction, invalid_request, no_record};
+use super::{Hosted, Local, Transaction, invalid_request, no_record};
 use crate::catalog::{self, CATALOG};
 use crate::codec::{decode, encode, is_stray};
 use crate::error::Rejection;
+use crate::events::PartitionEvent;
 use crate::partition::{Attempt, ClientId, Command, LastCommand, Members, Phase, Record, Reply, Ticket, Verdict};
 use crate::store::Request;
 use bytes::Bytes;
 use raftyard_node::GroupId;
-use raftyard_node::entries::{LogIndex, LogPosition};
+use raftyard_node::entries::LogPosition;
 use raftyard_node::store::GroupBatch;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, EntryKind};
@@ -16,7 +17,46 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>) -> io::Result<()> {
+/// The encoded reply to a command whose response is empty.
+const EMPTY_RESPONSE: Bytes = Bytes::from_static(&[1, 0, 0]);
+
+/// The number and the size of the application's commands in one part of a batch.
+type Load = (GroupId, u64, u64);
+
+pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+    let has_only_writes = batch.iter().all(|part| {
+        part.group() != CATALOG
+            && part.commands().all(|command| Command::is_write(command.data))
+            && part.membership().is_none()
+    });
+    let mut transaction = if has_only_writes { Transaction::begin_writes(local) } else { Transaction::begin(local) }?;
+    let mut loads = Vec::with_capacity(batch.len());
+    if has_only_writes {
+        // No part can change another part's record, so one visit to the table is enough.
+        let table = local.table();
+        let all: Vec<_> = batch.iter().map(|part| table.get(part.group()).cloned()).collect();
+        drop(table);
+        for (part, hosted) in batch.iter_mut().zip(all) {
+            apply_part(&mut transaction, part, hosted, &mut loads)?;
+        }
+    } else {
+        for part in batch {
+            let hosted = transaction.get(part.group());
+            apply_part(&mut transaction, part, hosted, &mut loads)?;
+        }
+    }
+    let mut activities = local.activities();
+    loads.into_iter().for_each(|(group, requests, bytes)| activities.count(group, requests, bytes));
+    drop(activities);
+    transaction.end()
+}
+
+fn apply_part(
+    transaction: &mut Transaction<'_>,
+    part: &mut GroupBatch<'_>,
+    hosted: Option<Hosted>,
+    loads: &mut Vec<Load>,
+) -> io::Result<()> {
     let group = part.group();
     let members = part
         .membership()
@@ -24,22 +64,22 @@ pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>
     if group == CATALOG {
         return apply_to_catalog(transaction, part, members);
     }
-    let Some(hosted) = transaction.get(group) else {
+    let Some(hosted) = hosted else {
         part.fail(no_record(group));
         return Ok(());
     };
-    let mut partition = Applying { transaction, stored: Arc::clone(&hosted.record), hosted };
+    let mut partition = Applying { transaction, hosted, has_new_record: false };
     let (mut requests, mut bytes) = (0, 0);
     for command in part.commands() {
         let position = LogPosition { index: command.index, term: command.term };
         let reply = match decode(command.data) {
             Ok(Command::Write { key, data, session }) => {
                 (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
-                partition.write(&key, &data, session)?
+                partition.write(&key, &data, session, position)?
             }
             Ok(Command::WriteOnce { key, data, ticket }) => {
                 (requests, bytes) = (requests + 1, bytes + command.data.len() as u64);
-                partition.write_once(&key, &data, &ticket, position.index)?
+                partition.write_once(&key, &data, &ticket, position)?
             }
             Ok(Command::Expire { epoch }) => partition.expire(epoch),
             Ok(command) => {
@@ -60,14 +100,18 @@ pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>
             }
         };
         partition.hosted.position = position;
-        part.respond(encode(&reply));
+        match reply {
+            _ if !part.needs_responses() => {}
+            Reply::Response(response) if response.is_empty() => part.respond(EMPTY_RESPONSE),
+            reply => part.respond(encode(&reply)),
+        }
     }
     if let Some(members) = members {
-        partition.hosted.record = Arc::new(partition.hosted.record.with_members(members));
+        partition.set_record(partition.hosted.record.with_members(members));
     }
     partition.hosted.position = part.position();
     partition.save();
-    transaction.local.activities().count(group, requests, bytes);
+    loads.push((group, requests, bytes));
     Ok(())
 }
 
@@ -75,12 +119,14 @@ pub(super) fn apply(transaction: &mut Transaction<'_>, part: &mut GroupBatch<'_>
 pub(super) fn replay(transaction: &mut Transaction<'_>, group: GroupId, entries: &[Entry]) -> io::Result<()> {
     transaction.mark_replayed();
     let hosted = transaction.get(group).ok_or_else(|| no_record(group))?;
-    let mut partition = Applying { transaction, stored: Arc::clone(&hosted.record), hosted };
+    let mut partition = Applying { transaction, hosted, has_new_record: false };
     for entry in entries {
         match decode(&entry.data).ok().filter(|_| entry.kind == EntryKind::Command) {
-            Some(Command::Write { key, data, session }) => drop(partition.write(&key, &data, session)?),
+            Some(Command::Write { key, data, session }) => {
+                drop(partition.write(&key, &data, session, entry.position())?)
+            }
             Some(Command::WriteOnce { key, data, ticket }) => {
-                drop(partition.write_once(&key, &data, &ticket, entry.index)?)
+                drop(partition.write_once(&key, &data, &ticket, entry.position())?)
             }
             Some(Command::Expire { epoch }) => drop(partition.expire(epoch)),
             _ => {}
@@ -103,25 +149,35 @@ fn unknown_command(group: GroupId, position: LogPosition) -> io::Error {
 struct Applying<'a, 'b> {
     transaction: &'a mut Transaction<'b>,
     hosted: Hosted,
-    /// The record that the transaction already has.
-    stored: Arc<Record>,
+    /// Whether the record has changed since it was saved.
+    has_new_record: bool,
 }
 
 impl Applying<'_, '_> {
+    /// Adds the partition to the transaction's next commit. It must not be saved twice for one commit.
     fn save(&mut self) {
-        if Arc::ptr_eq(&self.stored, &self.hosted.record) {
-            self.transaction.advance(self.hosted.clone());
-        } else {
-            self.stored = Arc::clone(&self.hosted.record);
+        if std::mem::take(&mut self.has_new_record) {
             self.transaction.put(self.hosted.clone());
+        } else {
+            self.transaction.set_position(self.hosted.record.group(), self.hosted.position);
         }
     }
 
-    fn write(&mut self, key: &Bytes, data: &Bytes, session: Option<(ClientId, u64)>) -> io::Result<Reply> {
-        let Some((client, stamp)) = session else { return self.write_if_new(key, data, Verdict::New) };
+    fn set_record(&mut self, record: Record) {
+        (self.hosted.record, self.has_new_record) = (Arc::new(record), true);
+    }
+
+    fn write(
+        &mut self,
+        key: &Bytes,
+        data: &Bytes,
+        session: Option<(ClientId, u64)>,
+        position: LogPosition,
+    ) -> io::Result<Reply> {
+        let Some((client, stamp)) = session else { return self.write_if_new(key, data, Verdict::New, position) };
         let (group, &Record { horizon, sessions_max, .. }) = (self.hosted.record.group(), &*self.hosted.record);
         let verdict = self.transaction.with_annex(group, |annex, _| annex.legacy.check(client, stamp, horizon));
-        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict)?);
+        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict, position)?);
         if let (true, Reply::Response(response)) = (is_new, &reply) {
             let session = vec![(client, LastCommand { stamp, response: response.clone() })];
             self.transaction.with_annex(group, |annex, records| annex.add_legacy(group, session, records));
@@ -130,24 +186,36 @@ impl Applying<'_, '_> {
         Ok(reply)
     }
 
-    fn write_once(&mut self, key: &Bytes, data: &Bytes, ticket: &Ticket, index: LogIndex) -> io::Result<Reply> {
+    fn write_once(&mut self, key: &Bytes, data: &Bytes, ticket: &Ticket, position: LogPosition) -> io::Result<Reply> {
         let group = self.hosted.record.group();
         let verdict = self.transaction.with_annex(group, |annex, _| annex.sessions.check(ticket));
-        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict)?);
+        let (is_new, reply) = (verdict == Verdict::New, self.write_if_new(key, data, verdict, position)?);
         if let (true, Reply::Response(response)) = (is_new, &reply) {
-            self.transaction.with_annex(group, |annex, _| annex.sessions.record(ticket, key, response.clone(), index));
+            self.transaction
+                .with_annex(group, |annex, _| annex.sessions.record(ticket, key, response.clone(), position.index));
         }
         Ok(reply)
     }
 
     #[inline]
-    fn write_if_new(&mut self, key: &Bytes, data: &Bytes, verdict: Verdict) -> io::Result<Reply> {
+    fn write_if_new(
+        &mut self,
+        key: &Bytes,
+        data: &Bytes,
+        verdict: Verdict,
+        position: LogPosition,
+    ) -> io::Result<Reply> {
         let (record, range) = (&self.hosted.record, &self.hosted.record.descriptor.range);
         if !record.is_serving() || !range.contains(key) && !planted(Bug::WriteRangeNotChecked) {
             return Ok(Reply::Elsewhere(Arc::clone(record)));
         }
         Ok(match verdict {
-            Verdict::New => Reply::Response(self.transaction.batch()?.apply(Request { key, data, range })?),
+            Verdict::New => Reply::Response(self.transaction.batch()?.apply(Request::of(
+                key,
+                data,
+                &record.descriptor,
+                position,
+            ))?),
             Verdict::Duplicate(response) => Reply::Response(response),
             Verdict::Expired(horizon) => Reply::Expired(horizon),
             Verdict::Full => Reply::SessionsFull,
@@ -169,6 +237,7 @@ impl Applying<'_, '_> {
             self.transaction.with_annex(group, |annex, records| annex.evict_legacy(group, sessions_max, records))
         {
             Arc::make_mut(record).horizon = record.horizon.max(stamp);
+            self.has_new_record = true;
         }
     }
 
@@ -202,7 +271,11 @@ impl Applying<'_, '_> {
         let (group, phase) = (record.group(), record.phase);
         let changed = match command {
             Command::Split { generation, key, child, leader } => match record.split(generation, &key, child, leader) {
-                Ok([parent, child]) => self.create_child(child).map(|()| Ok(parent))?,
+                Ok([parent, child]) => {
+                    let (left, right) = (parent.descriptor.clone(), child.descriptor.clone());
+                    self.transaction.notify(PartitionEvent::Split { left, right, position });
+                    self.create_child(child).map(|()| Ok(parent))?
+                }
                 Err(rejection) => Err(rejection),
             },
             Command::BeginMerge { generation, source, source_generation } => {
@@ -211,9 +284,7 @@ impl Applying<'_, '_> {
             }
             Command::Freeze(attempt) => record.freeze(attempt),
             Command::Unfreeze(attempt) => Ok(record.unfreeze(attempt)),
-            Command::CommitMerge(attempt) if phase == Phase::Merging(attempt) => {
-                Ok(self.absorb(attempt, position.index))
-            }
+            Command::CommitMerge(attempt) if phase == Phase::Merging(attempt) => Ok(self.absorb(attempt, position)),
             Command::AbortMerge(attempt) if phase == Phase::Merging(attempt) => {
                 Ok(record.with_phase(Phase::Aborting(attempt)))
             }
@@ -237,7 +308,8 @@ impl Applying<'_, '_> {
             Ok(changed) => changed,
             Err(rejection) => return Ok(Reply::Rejected(rejection)),
         };
-        (self.hosted.record, self.hosted.position) = (Arc::new(changed), position);
+        self.set_record(changed);
+        self.hosted.position = position;
         self.limit_legacy_sessions(self.hosted.record.sessions_max);
         self.save();
         self.transaction.commit()?;
@@ -256,7 +328,9 @@ impl Applying<'_, '_> {
         staged.into_iter().take(chunks as usize).try_for_each(|chunk| sink.write(&chunk))?;
         let mut record = Record::clone(&self.hosted.record);
         record.descriptor.generation += 1;
-        (self.hosted.record, self.hosted.position) = (Arc::new(record), position);
+        self.transaction.notify(PartitionEvent::Replaced { partition: record.descriptor.clone(), position });
+        self.set_record(record);
+        self.hosted.position = position;
         self.save();
         self.transaction.commit_with(|records| sink.finish(&range, records))?;
         self.transaction.local.activities().note_outdated_report(group);
@@ -289,11 +363,13 @@ impl Applying<'_, '_> {
         Ok(())
     }
 
-    fn absorb(&mut self, attempt: Attempt, index: LogIndex) -> Record {
+    fn absorb(&mut self, attempt: Attempt, position: LogPosition) -> Record {
         let source = self.transaction.get(attempt.source).expect("check_local_state has found the source");
-        self.transaction.merge_sessions(attempt.target, attempt.source, index);
+        self.transaction.merge_sessions(attempt.target, attempt.source, position.index);
         let merged = self.hosted.record.absorb(&source.record);
         self.transaction.mark_merged(source);
+        let (partition, absorbed) = (merged.descriptor.clone(), attempt.source);
+        self.transaction.notify(PartitionEvent::Merged { partition, absorbed, position });
         merged
     }
 }

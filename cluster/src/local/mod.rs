@@ -10,6 +10,7 @@ mod apply;
 mod children;
 mod exports;
 mod positions;
+mod reads;
 mod records;
 mod snapshots;
 mod standing;
@@ -24,22 +25,21 @@ pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;
 
 use crate::catalog::{CATALOG, Catalog, Charter, ClusterId, Head};
-use crate::codec::{decode, encode};
+use crate::codec::encode;
 use crate::error::Rejection;
+use crate::events::PartitionEvent;
 use crate::lock;
-use crate::partition::{Members, Phase, Query, Reply};
-use crate::range::KeyRange;
+use crate::partition::{Members, Phase, Reply};
 use crate::routes::Routes;
-use crate::store::{PartitionStore, Request, finds_data};
+use crate::store::PartitionStore;
 use bytes::Bytes;
 use exports::Exports;
 use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::Checksum;
-use raftyard_node::service::{Affiliation, Credentials};
+use raftyard_node::service::{Affiliation, ConcurrentReads, Credentials};
 use raftyard_node::store::{GroupBatch, Offer, Snapshot, Store};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::Entry;
-use raftyard_raft::planted::{Bug, planted};
 use snapshots::Reservations;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -55,8 +55,7 @@ pub(crate) struct Local {
     pub(crate) store: Box<dyn PartitionStore>,
     /// Whether the routes eventually include every partition.
     pub(crate) has_catalog: bool,
-    /// Held for a whole transaction. It is locked before any of the other mutexes, which are held only briefly.
-    writer: Mutex<Writer>,
+    writer: Writer,
     table: Mutex<Table>,
     catalog: Mutex<Option<Catalog>>,
     reservations: Mutex<Reservations>,
@@ -121,9 +120,9 @@ impl Local {
         loaded.table.values().for_each(|hosted| routes.learn_record(&hosted.record));
         let local = Arc::new_cyclic(|this| Local {
             own,
+            writer: Writer::new(loaded.annexes, loaded.owner.is_some(), store.accepts_concurrent_batches()),
             store,
             has_catalog,
-            writer: Mutex::new(Writer::new(loaded.annexes, loaded.owner.is_some())),
             table: Mutex::new(loaded.table),
             catalog: Mutex::new(loaded.catalog),
             reservations: Mutex::default(),
@@ -181,7 +180,7 @@ impl Local {
     }
 
     pub(crate) fn is_store_new(&self) -> bool {
-        !lock(&self.writer).has_owner
+        self.writer.is_store_new()
     }
 
     pub(crate) fn has_unsynced(&self) -> bool {
@@ -220,7 +219,7 @@ impl Local {
             bootstrap(transaction);
             Ok(())
         })?;
-        lock(&self.writer).invalidate();
+        self.writer.invalidate();
         self.sync()
     }
 
@@ -234,10 +233,8 @@ impl Local {
     /// Returns the partitions that have sessions, each with its current epoch.
     pub(crate) fn session_epochs(&self) -> io::Result<Vec<(GroupId, u64)>> {
         self.write(|transaction| {
-            let used = transaction
-                .annexes()
-                .iter()
-                .filter(|(_, annex)| !annex.sessions.is_empty() || !annex.legacy.is_empty());
+            let annexes = transaction.annexes();
+            let used = annexes.iter().filter(|(_, annex)| !annex.sessions.is_empty() || !annex.legacy.is_empty());
             Ok(used.map(|(group, annex)| (*group, annex.sessions.horizons().epoch)).collect())
         })
     }
@@ -257,36 +254,6 @@ impl Local {
     pub(crate) fn differing_nodes(&self, group: GroupId, members: &Configuration) -> Vec<NodeId> {
         self.charter().map(|charter| charter.differing_nodes(group, members)).unwrap_or_default()
     }
-
-    fn query(&self, group: GroupId, query: &Query) -> io::Result<Reply> {
-        let record = self.hosted(group).ok_or_else(|| no_record(group))?.record;
-        let (Query::Read { key, .. } | Query::Export { start: key } | Query::Inspect { key }) = query else {
-            return Ok(Reply::Record(record));
-        };
-        // The read index is confirmed, and this group applies nothing during the read. No other group can change these keys.
-        let range = &record.descriptor.range;
-        if !record.is_serving() || !range.contains(key) && !planted(Bug::RangeNotChecked) {
-            return Ok(Reply::Elsewhere(record));
-        }
-        match query {
-            Query::Read { data, .. } => {
-                self.activities().count(group, 1, 0);
-                self.store.read(Request { key, data, range }).map(Reply::Response)
-            }
-            Query::Export { .. } if self.differing_nodes(group, &record.members.configuration).contains(&self.own) => {
-                Ok(Reply::Rejected(Rejection::Conflict(group)))
-            }
-            Query::Export { .. } => {
-                let range = KeyRange { start: key.clone(), end: range.end.clone() };
-                let export = self.exports.open(self.write(|_| self.store.snapshot(&range))?);
-                Ok(Reply::Export { node: self.own, export, range })
-            }
-            Query::Inspect { .. } | Query::Describe => {
-                // A restore replaces the range, so it must not rely on an estimate.
-                Ok(Reply::Inspected(Arc::clone(&record), finds_data(&*self.store, range)?))
-            }
-        }
-    }
 }
 
 impl Store for Local {
@@ -304,7 +271,11 @@ impl Store for Local {
     }
 
     fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
-        self.write(|transaction| batch.iter_mut().try_for_each(|part| apply::apply(transaction, part)))
+        apply::apply(self, batch)
+    }
+
+    fn accepts_concurrent_batches(&self) -> bool {
+        self.writer.accepts_concurrent_batches()
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -321,10 +292,11 @@ impl Store for Local {
     }
 
     fn read(&self, group: GroupId, query: &Bytes) -> io::Result<Bytes> {
-        Ok(encode(&match decode(query) {
-            Ok(query) if group != CATALOG => self.query(group, &query)?,
-            _ => invalid_request(),
-        }))
+        reads::read(self, group, query).map(|reply| encode(&reply))
+    }
+
+    fn concurrent_reads(&self) -> Option<ConcurrentReads> {
+        self.store.accepts_concurrent_reads().then(reads::concurrent_reads)
     }
 
     fn snapshot(&self, group: GroupId) -> io::Result<Option<Snapshot>> {
@@ -359,6 +331,9 @@ impl Store for Local {
     fn on_leader_change(&self, group: GroupId, leader: Option<NodeId>) {
         self.routes().set_leader(group, leader);
         self.activities().note_leader(group, leader.is_some(), leader == Some(self.own));
+        if group != CATALOG {
+            self.store.on_event(&PartitionEvent::LeaderChanged { partition: group, leader });
+        }
     }
 
     fn affiliation(&self) -> Option<Arc<Affiliation>> {

@@ -5,10 +5,11 @@
 //! record with the positions of that whole block.
 //!
 //! A partition's position is the higher of the positions in its own record and in its block's record. Neither may ever be above the
-//! true position, so both are rewritten when a partition is deleted or its position decreases.
+//! true position, so both are rewritten when a partition is deleted or its position decreases. A write that runs concurrently with
+//! others stores no block, because it could overwrite their positions with older ones.
 
+use super::Table;
 use super::records::Key;
-use super::{Hosted, Table};
 use crate::codec::{corrupt, decode, encode};
 use bytes::Bytes;
 use raftyard_node::GroupId;
@@ -17,31 +18,32 @@ use std::collections::BTreeMap;
 use std::io;
 
 /// The number of group ids in a block. It is part of the stored format.
-const BLOCK_GROUPS: u64 = 32;
+pub(super) const BLOCK_GROUPS: u64 = 32;
 /// A write that changes at least this many positions in a block stores the block's record instead.
 const PACKED_MIN: usize = 3;
 
 /// The positions in a block, each with the offset of its group id.
 type Block = Vec<(u8, LogIndex, Term)>;
 
-/// Adds the records that store the positions in `changes`, where `None` is a deletion. `table` has the state before the changes.
+/// Adds the records that store the positions in `changes`, where `None` is a deletion. The changes are sorted, and `table` has the
+/// state before them. `may_pack` is false for a concurrent write, in which no position decreases.
 pub(super) fn store(
     table: &Table,
-    changes: &BTreeMap<GroupId, Option<Hosted>>,
+    changes: &[(GroupId, Option<LogPosition>)],
+    may_pack: bool,
     records: &mut BTreeMap<Key, Option<Bytes>>,
 ) {
-    let position_of = |hosted: &Option<Hosted>| hosted.as_ref().map(|hosted| hosted.position);
-    let changes: Vec<_> = changes.iter().map(|(group, hosted)| (*group, position_of(hosted))).collect();
     let order = |position: LogPosition| (position.index, position.term);
     let decreases = |&(group, new): &(GroupId, Option<LogPosition>)| {
         new.is_none_or(|new| table.get(group).is_some_and(|old| order(new) < order(old.position)))
     };
     for changes in changes.chunk_by(|(left, _), (right, _)| block_of(*left) == block_of(*right)) {
         let has_decrease = changes.iter().any(decreases);
-        if has_decrease || changes.len() < PACKED_MIN {
+        let packs = may_pack && changes.len() >= PACKED_MIN;
+        if has_decrease || !packs {
             records.extend(changes.iter().map(|(group, new)| (Key::Position(*group), new.map(encode_position))));
         }
-        if has_decrease || changes.len() >= PACKED_MIN {
+        if has_decrease || packs {
             let number = block_of(changes[0].0);
             let block = pack(table, number, changes);
             records.insert(Key::Positions(number), (!block.is_empty()).then(|| encode(&block)));
@@ -53,22 +55,28 @@ pub(super) fn encode_position(position: LogPosition) -> Bytes {
     encode(&(position.index, position.term))
 }
 
-const fn block_of(group: GroupId) -> u64 {
+pub(super) const fn block_of(group: GroupId) -> u64 {
     group.0 / BLOCK_GROUPS
+}
+
+pub(super) const fn offset_of(group: GroupId) -> usize {
+    (group.0 % BLOCK_GROUPS) as usize
 }
 
 /// Returns the positions of a block after `changes`, which are sorted and belong to that block.
 fn pack(table: &Table, number: u64, changes: &[(GroupId, Option<LogPosition>)]) -> Block {
-    let mut changes = changes.iter().peekable();
+    let (mut changes, stored) = (changes.iter().peekable(), table.block(number));
     let entry = |offset: u64| {
         let group = GroupId(number * BLOCK_GROUPS + offset);
         let position = match changes.next_if(|(changed, _)| *changed == group) {
             Some((_, new)) => (*new)?,
-            None => table.get(group)?.position,
+            None => stored?[offset as usize].as_ref()?.position,
         };
         Some((offset as u8, position.index, position.term))
     };
-    (0..BLOCK_GROUPS).filter_map(entry).collect()
+    let mut block = Vec::with_capacity(BLOCK_GROUPS as usize);
+    block.extend((0..BLOCK_GROUPS).filter_map(entry));
+    block
 }
 
 /// Collects the positions from the records of a store, in any order.

@@ -7,6 +7,7 @@
 use super::{Hosted, Local, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode, decode_extended, encode, encode_extended};
+use crate::events::PartitionEvent;
 use crate::lock;
 use crate::partition::{Phase, Record};
 use crate::range::KeyRange;
@@ -223,6 +224,7 @@ fn install(
         }
     }
     transaction.with_annex(group, |own, records| own.install(group, annex, records))?;
+    transaction.notify(PartitionEvent::Replaced { partition: record.descriptor.clone(), position: base.position });
     transaction.put(Hosted { record: Arc::new(record), position: base.position, is_detached: false });
     transaction.local.activities().note_opened(group, true);
     transaction.commit_with(|records| data.finish(&replaced, records))

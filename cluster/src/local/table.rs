@@ -1,5 +1,6 @@
 //! The records of the local partitions, as they were last committed to the store.
 
+use super::positions::{BLOCK_GROUPS, block_of, offset_of};
 use crate::partition::{Phase, Record};
 use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
@@ -19,26 +20,46 @@ pub(crate) struct Hosted {
     pub(crate) is_detached: bool,
 }
 
+impl Hosted {
+    fn serves(&self, partition: &Descriptor) -> bool {
+        self.record.is_serving() && self.record.descriptor.generation == partition.generation
+    }
+}
+
+/// The partitions with the group ids of one [block](super::positions).
+pub(super) type Block = [Option<Hosted>; BLOCK_GROUPS as usize];
+
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    partitions: FxHashMap<GroupId, Hosted>,
+    /// No block is empty.
+    blocks: FxHashMap<u64, Box<Block>>,
+    /// The partitions that a write is taking out of service or is giving another generation. They stay here if the write fails.
+    changing: Vec<GroupId>,
     /// The partitions that own keys, by their first key.
     owners: BTreeMap<Bytes, GroupId>,
 }
 
 impl Table {
     pub(crate) fn get(&self, group: GroupId) -> Option<&Hosted> {
-        self.partitions.get(&group)
+        self.block(block_of(group))?[offset_of(group)].as_ref()
+    }
+
+    pub(super) fn block(&self, number: u64) -> Option<&Block> {
+        self.blocks.get(&number).map(|block| &**block)
+    }
+
+    fn get_mut(&mut self, group: GroupId) -> Option<&mut Hosted> {
+        self.blocks.get_mut(&block_of(group))?[offset_of(group)].as_mut()
     }
 
     /// All partitions, in no particular order.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Hosted> {
-        self.partitions.values()
+        self.blocks.values().flat_map(|block| block.iter().flatten())
     }
 
     /// The partitions that own keys, in the order of their keys.
     pub(crate) fn owners(&self) -> impl Iterator<Item = &Hosted> {
-        self.owners.values().map(|group| &self.partitions[group])
+        self.owners.values().filter_map(|group| self.get(*group))
     }
 
     /// The partitions that own a key in `range`.
@@ -46,7 +67,7 @@ impl Table {
         let before = self.owners.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(&range.start[..]))).next_back();
         let candidates =
             before.into_iter().chain(self.owners.range::<[u8], _>(range.bounds())).map(|(_, group)| *group);
-        candidates.filter(|group| self.partitions[group].record.descriptor.range.overlaps(range))
+        candidates.filter(|group| self.get(*group).is_some_and(|hosted| hosted.record.descriptor.range.overlaps(range)))
     }
 
     /// Whether a partition is a frozen source that the local replica of its target may still absorb.
@@ -61,9 +82,26 @@ impl Table {
         self.get(attempt.source).map(|source| &source.record.descriptor)
     }
 
+    /// Whether this version of a partition serves, and no write can have changed that yet.
+    pub(super) fn still_serves(&self, partition: &Descriptor) -> bool {
+        !self.changing.contains(&partition.group) && self.get(partition.group).is_some_and(|now| now.serves(partition))
+    }
+
+    /// Announces a call of [`set`](Table::set), before the change is written to the store.
+    pub(super) fn prepare(&mut self, group: GroupId, new: Option<&Hosted>) {
+        if self.get(group).is_some_and(|old| !new.is_some_and(|new| new.serves(&old.record.descriptor))) {
+            self.changing.push(group);
+        }
+    }
+
+    pub(super) fn set_position(&mut self, group: GroupId, position: LogPosition) {
+        self.get_mut(group).into_iter().for_each(|hosted| hosted.position = position);
+    }
+
     /// Replaces or removes a partition. Returns whether anything but its position and its horizon has changed.
     pub(super) fn set(&mut self, group: GroupId, hosted: Option<Hosted>) -> bool {
-        if let (Some(old), Some(new)) = (self.partitions.get_mut(&group), &hosted)
+        self.changing.retain(|other| *other != group);
+        if let (Some(old), Some(new)) = (self.get_mut(group), &hosted)
             && old.is_detached == new.is_detached
             && (Arc::ptr_eq(&old.record, &new.record)
                 || (&old.record.descriptor, &old.record.members, old.record.phase)
@@ -72,7 +110,8 @@ impl Table {
             old.clone_from(new);
             return false;
         }
-        if let Some(old) = self.partitions.remove(&group)
+        let block = self.blocks.entry(block_of(group)).or_default();
+        if let Some(old) = block[offset_of(group)].take()
             && self.owners.get(&old.record.descriptor.range.start) == Some(&group)
         {
             self.owners.remove(&old.record.descriptor.range.start);
@@ -81,7 +120,9 @@ impl Table {
             if hosted.record.phase != Phase::Merged {
                 self.owners.insert(hosted.record.descriptor.range.start.clone(), group);
             }
-            self.partitions.insert(group, hosted);
+            block[offset_of(group)] = Some(hosted);
+        } else if block.iter().all(Option::is_none) {
+            self.blocks.remove(&block_of(group));
         }
         true
     }

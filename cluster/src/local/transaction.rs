@@ -1,10 +1,14 @@
 //! Atomic writes to the store. Changes to partitions become visible to other threads only when the store has committed them.
+//!
+//! A transaction normally excludes all others. If the store accepts concurrent batches, the transactions that only apply the application's
+//! commands run concurrently. Each of those changes only its own partitions' data, sessions and positions.
 
 use super::annex::{Annex, Changes};
 use super::records::{self, Key};
 use super::{Hosted, Local, Standing, positions};
 use crate::catalog::{CATALOG, CHARTER_FORMAT, Catalog, Head};
 use crate::codec::encode;
+use crate::events::PartitionEvent;
 use crate::lock;
 use crate::partition::{INITIAL_POSITION, Phase, Record};
 use crate::range::KeyRange;
@@ -14,68 +18,118 @@ use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, MutexGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// The state that only transactions use.
 pub(super) struct Writer {
-    annexes: BTreeMap<GroupId, Annex>,
+    /// Held for a whole transaction. It is locked before any of the mutexes, which are held only briefly.
+    gate: RwLock<()>,
+    accepts_concurrent_batches: bool,
+    annexes: Mutex<BTreeMap<GroupId, Annex>>,
     /// Whether the store has been written to.
-    pub(super) has_owner: bool,
-    /// Set while a transaction runs. If it is still set afterwards, memory may differ from the store.
-    is_dirty: bool,
+    has_owner: AtomicBool,
+    /// Whether memory may differ from the store, because a transaction has not ended normally.
+    is_dirty: AtomicBool,
 }
 
 impl Writer {
-    pub(super) const fn new(annexes: BTreeMap<GroupId, Annex>, has_owner: bool) -> Writer {
-        Writer { annexes, has_owner, is_dirty: false }
+    pub(super) fn new(annexes: BTreeMap<GroupId, Annex>, has_owner: bool, accepts_concurrent_batches: bool) -> Writer {
+        let (gate, is_dirty) = Default::default();
+        Writer { gate, accepts_concurrent_batches, annexes: annexes.into(), has_owner: has_owner.into(), is_dirty }
+    }
+
+    pub(super) const fn accepts_concurrent_batches(&self) -> bool {
+        self.accepts_concurrent_batches
+    }
+
+    pub(super) fn is_store_new(&self) -> bool {
+        !self.has_owner.load(Ordering::Relaxed)
     }
 
     /// Makes the next transaction read the records from the store.
-    pub(super) const fn invalidate(&mut self) {
-        self.is_dirty = true;
+    pub(super) fn invalidate(&self) {
+        self.is_dirty.store(true, Ordering::Relaxed);
     }
+}
+
+enum Access<'a> {
+    Exclusive { _guard: RwLockWriteGuard<'a, ()> },
+    Concurrent { _guard: RwLockReadGuard<'a, ()> },
 }
 
 pub(crate) struct Transaction<'a> {
     pub(super) local: &'a Local,
     batch: Option<Box<dyn WriteBatch + 'a>>,
     partitions: BTreeMap<GroupId, Option<Hosted>>,
+    /// The new positions of other partitions, which this transaction does not use again before it commits.
+    positions: Vec<(GroupId, Option<LogPosition>)>,
     records: Changes,
+    /// The events that follow the next commit.
+    events: Vec<PartitionEvent>,
+    has_ended: bool,
     /// This field is last, so that an unfinished batch is dropped before the next transaction starts.
-    writer: MutexGuard<'a, Writer>,
+    access: Access<'a>,
+}
+
+impl Drop for Transaction<'_> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.local.writer.invalidate();
+        }
+    }
 }
 
 impl<'a> Transaction<'a> {
     pub(super) fn begin(local: &'a Local) -> io::Result<Transaction<'a>> {
-        let mut writer = lock(&local.writer);
-        if std::mem::replace(&mut writer.is_dirty, true) {
+        let writer = &local.writer;
+        let guard = writer.gate.write().unwrap_or_else(PoisonError::into_inner);
+        if writer.is_dirty.load(Ordering::Relaxed) {
             let loaded = records::load(local.store.records()?)?;
-            (writer.annexes, writer.has_owner) = (loaded.annexes, loaded.owner.is_some());
+            *lock(&writer.annexes) = loaded.annexes;
+            writer.has_owner.store(loaded.owner.is_some(), Ordering::Relaxed);
             // A write that has reported an error may have been committed.
             let groups: Vec<GroupId> = loaded.table.values().map(|hosted| hosted.record.group()).collect();
             loaded.table.values().for_each(|hosted| local.routes().learn_record(&hosted.record));
             *local.table() = loaded.table;
             *local.catalog() = loaded.catalog;
             groups.into_iter().for_each(|group| local.activities().wake(group));
+            writer.is_dirty.store(false, Ordering::Relaxed);
         }
-        Ok(Transaction { local, batch: None, partitions: BTreeMap::new(), records: BTreeMap::new(), writer })
+        Ok(Transaction::with_access(local, Access::Exclusive { _guard: guard }))
+    }
+
+    /// Begins a transaction that only applies the application's commands.
+    pub(super) fn begin_writes(local: &'a Local) -> io::Result<Transaction<'a>> {
+        let writer = &local.writer;
+        if writer.accepts_concurrent_batches {
+            let guard = writer.gate.read().unwrap_or_else(PoisonError::into_inner);
+            if !writer.is_dirty.load(Ordering::Relaxed) && !writer.is_store_new() {
+                return Ok(Transaction::with_access(local, Access::Concurrent { _guard: guard }));
+            }
+        }
+        Transaction::begin(local)
+    }
+
+    fn with_access(local: &'a Local, access: Access<'a>) -> Transaction<'a> {
+        let (batch, partitions, positions, records, events) = Default::default();
+        Transaction { local, batch, partitions, positions, records, events, has_ended: false, access }
     }
 
     pub(super) fn end(mut self) -> io::Result<()> {
         self.commit()?;
-        self.writer.is_dirty = false;
+        self.has_ended = true;
         Ok(())
     }
 
     /// Whether nothing was ever written to the store.
     pub(crate) fn is_store_new(&self) -> bool {
-        !self.writer.has_owner
+        self.local.writer.is_store_new()
     }
 
     /// Writes the changes so far, and starts a new batch.
     pub(super) fn commit(&mut self) -> io::Result<()> {
-        if self.batch.is_none() && self.records.is_empty() && self.partitions.is_empty() {
+        if self.batch.is_none() && self.records.is_empty() && self.partitions.is_empty() && self.positions.is_empty() {
             return Ok(());
         }
         let batch = self.batch.take().map_or_else(|| self.local.store.begin(), Ok)?;
@@ -84,15 +138,19 @@ impl<'a> Transaction<'a> {
 
     /// Lets `write` store the changed records, and then publishes the changes.
     pub(super) fn commit_with(&mut self, write: impl FnOnce(&[RecordChange]) -> io::Result<()>) -> io::Result<()> {
-        if !std::mem::replace(&mut self.writer.has_owner, true) {
+        if self.is_store_new() {
+            self.local.writer.has_owner.store(true, Ordering::Relaxed);
             self.records.insert(Key::Owner, Some(encode(&self.local.own)));
         }
-        positions::store(&self.local.table(), &self.partitions, &mut self.records);
+        self.prepare_table();
         let records = std::mem::take(&mut self.records).into_iter();
         let written = write(&records.map(|(key, value)| RecordChange { key: encode(&key), value }).collect::<Vec<_>>());
         self.local.has_unsynced.store(true, Ordering::SeqCst);
         written?;
         let (mut table, mut changed) = (self.local.table(), Vec::new());
+        for (group, position) in self.positions.drain(..) {
+            position.into_iter().for_each(|position| table.set_position(group, position));
+        }
         for (group, hosted) in std::mem::take(&mut self.partitions) {
             if table.set(group, hosted.clone()) {
                 changed.push((group, hosted));
@@ -103,7 +161,30 @@ impl<'a> Transaction<'a> {
             hosted.iter().for_each(|hosted| self.local.routes().learn_record(&hosted.record));
             self.local.activities().wake(group);
         }
+        self.events.drain(..).for_each(|event| self.local.store.on_event(&event));
         Ok(())
+    }
+
+    /// Adds the records of all changed positions, and announces the changes to concurrent reads.
+    fn prepare_table(&mut self) {
+        let position_of = |hosted: &Option<Hosted>| hosted.as_ref().map(|hosted| hosted.position);
+        self.positions.extend(self.partitions.iter().map(|(group, hosted)| (*group, position_of(hosted))));
+        self.positions.sort_unstable_by_key(|(group, _)| *group);
+        assert!(self.positions.is_sorted_by(|left, right| left.0 < right.0), "a write has one position per partition");
+        let mut table = self.local.table();
+        self.partitions.iter().for_each(|(group, hosted)| table.prepare(*group, hosted.as_ref()));
+        let may_pack = matches!(self.access, Access::Exclusive { .. });
+        positions::store(&table, &self.positions, may_pack, &mut self.records);
+    }
+
+    /// Notifies the store after the next commit.
+    pub(super) fn notify(&mut self, event: PartitionEvent) {
+        self.events.push(event);
+    }
+
+    /// Stores the position of a partition that has no other change, and that is not used again before the next commit.
+    pub(super) fn set_position(&mut self, group: GroupId, position: LogPosition) {
+        self.positions.push((group, Some(position)));
     }
 
     pub(super) fn batch(&mut self) -> io::Result<&mut (dyn WriteBatch + 'a)> {
@@ -177,7 +258,11 @@ impl<'a> Transaction<'a> {
             if record.phase != Phase::Merged || planted(Bug::SourceNotPinned) {
                 self.clear(&record.descriptor.range)?;
             }
-            self.writer.annexes.remove(&group).into_iter().for_each(|mut annex| annex.clear(group, &mut self.records));
+            if record.phase != Phase::Merged {
+                self.notify(PartitionEvent::Removed { partition: record.descriptor.clone() });
+            }
+            let annex = self.annexes().remove(&group);
+            annex.into_iter().for_each(|mut annex| annex.clear(group, &mut self.records));
             self.records.insert(Key::Partition(group), None);
             self.partitions.insert(group, None);
         }
@@ -187,25 +272,26 @@ impl<'a> Transaction<'a> {
 
     /// Gives access to a partition's annex, and stores the changes of its sessions.
     pub(super) fn with_annex<T>(&mut self, group: GroupId, change: impl FnOnce(&mut Annex, &mut Changes) -> T) -> T {
-        let annex = self.writer.annexes.entry(group).or_default();
+        let mut annexes = self.annexes();
+        let annex = annexes.entry(group).or_default();
         let result = change(annex, &mut self.records);
         annex.store_sessions(group, &mut self.records);
         result
     }
 
-    pub(super) fn annexes(&self) -> &BTreeMap<GroupId, Annex> {
-        &self.writer.annexes
+    pub(super) fn annexes(&self) -> MutexGuard<'a, BTreeMap<GroupId, Annex>> {
+        lock(&self.local.writer.annexes)
     }
 
     /// Adds the sessions of a merge's source to its target.
     pub(super) fn merge_sessions(&mut self, target: GroupId, source: GroupId, index: LogIndex) {
-        let absorbed = self.writer.annexes.remove(&source).unwrap_or_default();
+        let absorbed = self.annexes().remove(&source).unwrap_or_default();
         self.with_annex(target, |annex, records| {
             annex.add_legacy(target, absorbed.legacy.to_vec(), records);
             annex.sessions.absorb(&absorbed.sessions, index);
         });
         // The source's records are deleted with the source.
-        self.writer.annexes.insert(source, absorbed);
+        self.annexes().insert(source, absorbed);
     }
 
     pub(crate) fn replace_catalog(&mut self, new: Option<Catalog>) {

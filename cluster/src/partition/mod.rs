@@ -6,6 +6,7 @@ mod sessions;
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub(crate) use sessions::{Horizons, Session, SessionId, Sessions, Ticket, Verdict};
 
+use crate::codec::starts_with_variant;
 use crate::error::Rejection;
 use crate::range::{Descriptor, KeyRange};
 use bytes::Bytes;
@@ -155,6 +156,13 @@ pub(crate) enum Reply {
     },
     /// The record, and whether the partition has data.
     Inspected(Arc<Record>, bool),
+}
+
+impl Command {
+    /// Whether these bytes encode `Write`, `WriteOnce` or `Expire`, which affect no other partition.
+    pub(crate) fn is_write(bytes: &[u8]) -> bool {
+        [0, 8, 9].into_iter().any(|number| starts_with_variant(bytes, number))
+    }
 }
 
 impl Members {

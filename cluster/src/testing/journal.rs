@@ -1,7 +1,10 @@
 //! Drops the unsynced writes of any store, by replaying its synced writes into an empty store.
 
-use crate::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, lock};
+use crate::{
+    Descriptor, KeyRange, PartitionEvent, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, lock,
+};
 use bytes::Bytes;
+use raftyard_node::entries::LogPosition;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -42,7 +45,7 @@ struct Writes {
 
 #[derive(Debug)]
 enum Action {
-    Apply(Bytes, Bytes, KeyRange),
+    Apply(Bytes, Bytes, Descriptor, LogPosition),
     Clear(KeyRange),
     /// The range of a snapshot, the range that it replaces, and its data. It is the only action of its write.
     Install(KeyRange, KeyRange, Vec<u8>),
@@ -68,7 +71,9 @@ impl Journal {
             let mut batch = empty.begin()?;
             for action in actions {
                 match action {
-                    Action::Apply(key, data, range) => drop(batch.apply(Request { key, data, range })?),
+                    Action::Apply(key, data, partition, position) => {
+                        drop(batch.apply(Request::of(key, data, partition, *position))?)
+                    }
                     Action::Clear(range) => batch.clear(range)?,
                     Action::Install(..) => unreachable!("a snapshot is a separate write"),
                 }
@@ -108,7 +113,7 @@ impl Journal {
     }
 }
 
-/// A store whose writes are recorded in a [`Journal`].
+/// A store whose writes are recorded in a [`Journal`]. Its batches run one at a time.
 #[derive(Debug)]
 pub struct Journaled<S> {
     store: S,
@@ -135,6 +140,14 @@ impl<S: PartitionStore> PartitionStore for Journaled<S> {
 
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
         self.store.read(query)
+    }
+
+    fn accepts_concurrent_reads(&self) -> bool {
+        self.store.accepts_concurrent_reads()
+    }
+
+    fn on_event(&self, event: &PartitionEvent) {
+        self.store.on_event(event);
     }
 
     fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
@@ -167,7 +180,9 @@ struct Batch<'a> {
 
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
-        self.actions.push(Action::Apply(command.key.clone(), command.data.clone(), command.range.clone()));
+        let Request { key, data, range, partition: group, generation, position } = command;
+        let partition = Descriptor { group, range: range.clone(), generation, next: None };
+        self.actions.push(Action::Apply(key.clone(), data.clone(), partition, position));
         self.batch.apply(command)
     }
 

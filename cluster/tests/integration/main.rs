@@ -1,12 +1,15 @@
 //! Clusters of in-memory nodes with real threads. The simulator tests the same code under faults.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
+mod applying;
 mod backups;
 mod creation;
 mod identity;
 mod nodes;
+mod observed;
 mod operations;
 mod partitioned_node;
+mod reads;
 mod recovery;
 mod replicas;
 mod sessions;

@@ -34,7 +34,7 @@ impl Replica {
         local.write(create).unwrap();
         let replica = Replica { local, store };
         for key in ["a", "z"] {
-            replica.with(LEFT, |partition| partition.write(&key.into(), &"value".into(), None));
+            replica.with(LEFT, |partition| partition.write(&key.into(), &"value".into(), None, LogPosition::default()));
         }
         replica
     }
@@ -42,7 +42,7 @@ impl Replica {
     fn with(&self, group: GroupId, apply: impl FnOnce(&mut Applying<'_, '_>) -> io::Result<Reply>) -> Reply {
         let change = |transaction: &mut Transaction<'_>| {
             let hosted = transaction.get(group).unwrap();
-            apply(&mut Applying { transaction, stored: Arc::clone(&hosted.record), hosted })
+            apply(&mut Applying { transaction, hosted, has_new_record: false })
         };
         self.local.write(change).unwrap()
     }

@@ -1,5 +1,5 @@
 use super::*;
-use crate::local::{Local, Transaction, load_records};
+use crate::local::{Hosted, Local, Transaction, load_records};
 use crate::partition::{Members, Record};
 use crate::range::{Descriptor, KeyRange};
 use crate::store::PartitionStore;

@@ -177,6 +177,15 @@ impl PartitionStore for StoreDisk {
         self.current().read(query)
     }
 
+    /// A node asks when it starts, so the same data is used in both modes.
+    fn accepts_concurrent_reads(&self) -> bool {
+        self.lock().writes % 5 != 4
+    }
+
+    fn accepts_concurrent_batches(&self) -> bool {
+        self.lock().writes % 2 == 1
+    }
+
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
         self.fail_if_due(Call::Snapshot)?;
         self.current().snapshot(range)

@@ -1,0 +1,121 @@
+//! A store whose queries and commits a test can block, and which records what it is told.
+
+use raftyard_cluster::testing::MemoryStore;
+use raftyard_cluster::{
+    Cluster, ClusterConfig, KeyRange, PartitionEvent, PartitionSink, PartitionStore, RecordChange, Request, Size,
+    WriteBatch,
+};
+use raftyard_node::machine::SnapshotSource;
+use raftyard_node::testing::TestCluster;
+use raftyard_node::{Bytes, GroupId, NodeId};
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+
+/// The queries "scan" and the commits of the command "slow" wait while a test holds the write lock of `gate`. The queries "error" and
+/// "panic" fail.
+#[derive(Clone, Default)]
+pub(crate) struct ObservedStore {
+    pub(crate) inner: MemoryStore,
+    pub(crate) gate: Arc<RwLock<()>>,
+    pub(crate) has_serial_reads: bool,
+    pub(crate) has_concurrent_batches: bool,
+    pub(crate) calls: Arc<Mutex<Calls>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Calls {
+    /// The data of each query that has started.
+    pub(crate) queries: Vec<Bytes>,
+    /// The key, the partition, the generation and the index of each command.
+    pub(crate) commands: Vec<(Bytes, GroupId, u64, u64)>,
+    /// The number of commits of the command "slow" that have started.
+    pub(crate) slow_commits: usize,
+    pub(crate) events: Vec<PartitionEvent>,
+}
+
+impl ObservedStore {
+    pub(crate) fn calls(&self) -> MutexGuard<'_, Calls> {
+        self.calls.lock().unwrap()
+    }
+
+    pub(crate) fn open(&self, network: &TestCluster, id: u64, config: &ClusterConfig) -> Cluster {
+        Cluster::open(network.builder(NodeId(id)), config.clone(), self.clone()).expect("the node starts")
+    }
+}
+
+impl PartitionStore for ObservedStore {
+    fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
+        self.inner.records()
+    }
+
+    fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
+        Ok(Box::new(Batch { store: self, inner: self.inner.begin()?, is_slow: false }))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.inner.sync()
+    }
+
+    fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        self.calls().queries.push(query.data.clone());
+        match &query.data[..] {
+            b"scan" => drop(self.gate.read()),
+            b"error" => return Err(io::Error::other("a block is corrupt")),
+            b"panic" => panic!("the store has a bug"),
+            _ => {}
+        }
+        let pairs = self.inner.pairs().into_iter().filter(|(key, _)| query.range.contains(key));
+        Ok(pairs.flat_map(|(_, value)| value).collect())
+    }
+
+    fn accepts_concurrent_reads(&self) -> bool {
+        !self.has_serial_reads
+    }
+
+    fn accepts_concurrent_batches(&self) -> bool {
+        self.has_concurrent_batches
+    }
+
+    fn on_event(&self, event: &PartitionEvent) {
+        self.calls().events.push(event.clone());
+    }
+
+    fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        self.inner.snapshot(range)
+    }
+
+    fn restore(&self, range: &KeyRange) -> io::Result<Box<dyn PartitionSink>> {
+        self.inner.restore(range)
+    }
+
+    fn measure(&self, range: &KeyRange) -> io::Result<Size> {
+        self.inner.measure(range)
+    }
+}
+
+struct Batch<'a> {
+    store: &'a ObservedStore,
+    inner: Box<dyn WriteBatch + 'a>,
+    is_slow: bool,
+}
+
+impl WriteBatch for Batch<'_> {
+    fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        let Request { key, data, partition, generation, position, .. } = command;
+        self.store.calls().commands.push((key.clone(), partition, generation, position.index.0));
+        self.is_slow |= data == "slow";
+        self.inner.apply(command)
+    }
+
+    fn clear(&mut self, range: &KeyRange) -> io::Result<()> {
+        self.inner.clear(range)
+    }
+
+    fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
+        if self.is_slow {
+            self.store.calls().slow_commits += 1;
+            drop(self.store.gate.read());
+        }
+        self.inner.commit(records)
+    }
+}
