@@ -134,10 +134,10 @@ impl BatchWriter {
 
     /// Adds a message in its compact form, which is `head`.
     #[inline(always)]
-    pub(crate) fn push_compact(
+    pub(crate) fn push_compact<const WIDE: bool>(
         &mut self,
         out: &mut Vec<u8>,
-        head: Head,
+        head: Head<WIDE>,
         message: &Message<'_>,
         checksums: &mut ChecksumCache,
     ) {

@@ -1,5 +1,7 @@
 //! The 32-byte heads of wire version 9. A head encodes a whole acknowledgement, or a whole append of a few small commands apart
 //! from their data. These are nearly all messages of a busy node. Any other message has a head that refers to its rkyv form.
+//!
+//! From version 10 on, a *wide* head has space for the large replica ids of partitions, and less space for the term.
 
 use super::frame::FrameError;
 use crate::identity::GroupIdentity;
@@ -18,9 +20,18 @@ const ARCHIVED: u8 = u8::MAX;
 const INDEX_BITS: u32 = 48;
 const TERM_BITS: u32 = 24;
 
+/// This is added to the count of a wide head.
+const WIDE_COUNT: u8 = 128;
+const WIDE_TERM_BITS: u32 = 18;
+const WIDE_SENDER_BITS: u32 = 28;
+/// A wide head has the receiver's id minus the sender's id, plus half of the field's range.
+const WIDE_RECEIVER_BITS: u32 = 10;
+const WIDE_RECEIVER_BIAS: u64 = 1 << (WIDE_RECEIVER_BITS - 1);
+const COUNT_SHIFT: u32 = 56;
+
 /// One head. docs/internals/wire.md specifies its layout.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Head {
+pub(crate) struct Head<const WIDE: bool = false> {
     group: GroupId,
     identity: GroupIdentity,
     /// The index, and its distance from the commit index.
@@ -37,9 +48,21 @@ pub(crate) struct CommandData<'a> {
 }
 
 impl Head {
-    /// Returns the head that encodes `message`, if the message has a compact form.
+    /// Returns the head of a message that has no compact form.
+    pub(super) const fn archived(group: GroupId, identity: GroupIdentity) -> Head {
+        Head { group, identity, indexes: 0, rest: (ARCHIVED as u64) << COUNT_SHIFT }
+    }
+
+    /// Whether the message is in rkyv's list.
+    pub(super) const fn is_archived(&self) -> bool {
+        self.count() == ARCHIVED
+    }
+}
+
+impl<const WIDE: bool> Head<WIDE> {
+    /// Returns the head that encodes `message`, if the message fits this layout.
     #[inline(always)]
-    pub(crate) fn of(identity: GroupIdentity, message: &Message<'_>) -> Option<Head> {
+    pub(crate) fn of(identity: GroupIdentity, message: &Message<'_>) -> Option<Self> {
         let (index, lag, count) = match message.body {
             Body::AppendAccepted { matched } => (matched.0, 0, 0),
             Body::Append { previous, commit, entries: (left, right) } => {
@@ -58,21 +81,25 @@ impl Head {
             _ => return None,
         };
         let (term, from, to) = (message.term.0, message.from.0, message.to.0);
-        (index >> INDEX_BITS | term >> TERM_BITS | (lag | from | to) >> u16::BITS == 0).then_some(Head {
-            group: message.group,
-            identity,
-            indexes: index | lag << INDEX_BITS,
-            rest: term | from << TERM_BITS | to << (TERM_BITS + 16) | count << (TERM_BITS + 32),
-        })
-    }
-
-    /// Returns the head of a message that has no compact form.
-    pub(super) const fn archived(group: GroupId, identity: GroupIdentity) -> Head {
-        Head { group, identity, indexes: 0, rest: (ARCHIVED as u64) << (TERM_BITS + 32) }
+        let (excess, rest) = if WIDE {
+            let to = to.wrapping_sub(from).wrapping_add(WIDE_RECEIVER_BIAS);
+            let ids = from | to << WIDE_SENDER_BITS;
+            (
+                term >> WIDE_TERM_BITS | from >> WIDE_SENDER_BITS | to >> WIDE_RECEIVER_BITS | lag >> u16::BITS,
+                term | ids << WIDE_TERM_BITS | (count + u64::from(WIDE_COUNT)) << COUNT_SHIFT,
+            )
+        } else {
+            (
+                term >> TERM_BITS | (lag | from | to) >> u16::BITS,
+                term | from << TERM_BITS | to << (TERM_BITS + 16) | count << COUNT_SHIFT,
+            )
+        };
+        let indexes = index | lag << INDEX_BITS;
+        (index >> INDEX_BITS | excess == 0).then_some(Head { group: message.group, identity, indexes, rest })
     }
 
     #[inline(always)]
-    pub(super) fn read(bytes: &[u8; HEAD_BYTES]) -> Head {
+    pub(super) fn read(bytes: &[u8; HEAD_BYTES]) -> Self {
         let words = bytes.as_chunks::<8>().0;
         let word = |at: usize| u64::from_le_bytes(words[at]);
         Head { group: GroupId(word(0)), identity: GroupIdentity::read(&words[1]), indexes: word(2), rest: word(3) }
@@ -95,9 +122,10 @@ impl Head {
         self.identity
     }
 
-    /// Whether the message is in rkyv's list.
-    pub(super) const fn is_archived(&self) -> bool {
-        self.count() == ARCHIVED
+    /// Whether the bytes are those of a compact message in this layout.
+    #[inline(always)]
+    pub(super) const fn is_compact(&self) -> bool {
+        self.count() < ARCHIVED - WIDE_COUNT
     }
 
     /// Whether the message is a compact acknowledgement.
@@ -133,8 +161,19 @@ impl Head {
 
     #[inline(always)]
     const fn message(&self, body: Body<'static>) -> Message<'static> {
-        let (from, to) = ((self.rest >> TERM_BITS) as u16, (self.rest >> (TERM_BITS + 16)) as u16);
-        Message { group: self.group, from: ReplicaId(from as u64), to: ReplicaId(to as u64), term: self.term(), body }
+        let (from, to) = if WIDE {
+            let from = self.field(WIDE_TERM_BITS, WIDE_SENDER_BITS);
+            let to = self.field(WIDE_TERM_BITS + WIDE_SENDER_BITS, WIDE_RECEIVER_BITS);
+            (from, (from + to).wrapping_sub(WIDE_RECEIVER_BIAS))
+        } else {
+            (self.field(TERM_BITS, 16), self.field(TERM_BITS + 16, 16))
+        };
+        Message { group: self.group, from: ReplicaId(from), to: ReplicaId(to), term: self.term(), body }
+    }
+
+    #[inline(always)]
+    const fn field(&self, shift: u32, bits: u32) -> u64 {
+        (self.rest >> shift) & ((1 << bits) - 1)
     }
 
     pub(super) const fn index(&self) -> LogIndex {
@@ -142,11 +181,11 @@ impl Head {
     }
 
     pub(super) const fn term(&self) -> Term {
-        Term(self.rest & ((1 << TERM_BITS) - 1))
+        Term(self.field(0, if WIDE { WIDE_TERM_BITS } else { TERM_BITS }))
     }
 
     const fn count(&self) -> u8 {
-        (self.rest >> (TERM_BITS + 32)) as u8
+        ((self.rest >> COUNT_SHIFT) as u8).wrapping_sub(if WIDE { WIDE_COUNT } else { 0 })
     }
 }
 
@@ -207,9 +246,13 @@ mod tests {
 
     /// Returns a frame with the messages, and whether each of them is compact.
     fn write(messages: &[Message<'_>]) -> (Vec<u8>, Vec<bool>) {
+        write_as::<false>(messages)
+    }
+
+    fn write_as<const WIDE: bool>(messages: &[Message<'_>]) -> (Vec<u8>, Vec<bool>) {
         let (mut writer, mut out, identity) = (BatchWriter::default(), Vec::new(), GroupIdentity::read(&IDENTITY));
         let mut push = |message: &Message<'_>| {
-            let head = Head::of(identity, message);
+            let head = Head::<WIDE>::of(identity, message);
             if let Some(head) = head {
                 writer.push_compact(&mut out, head, message, &mut raftyard_storage::checksum::ChecksumCache::new(1));
             } else {
@@ -270,6 +313,34 @@ mod tests {
             let sent = messages.iter().map(|message| format!("{:?} {message:?}", GroupIdentity::read(&IDENTITY)));
             assert_eq!(read(&Frame::parse(&bytes, usize::MAX).unwrap().unwrap().0), Ok(sent.collect()));
         }
+    }
+
+    #[test]
+    fn wide_heads_carry_large_replica_ids_up_to_each_limit() {
+        let (entries, highest) = (commands(5, 4, &[3; 8]), (1 << 28) - 1);
+        let accepted = |from, to, term| Message {
+            from: ReplicaId(from),
+            to: ReplicaId(to),
+            term: Term(term),
+            ..message(Body::AppendAccepted { matched: LogIndex(7) })
+        };
+        let cases = [
+            (Message { from: ReplicaId(99_999_901), to: ReplicaId(99_999_903), ..append(5, 2, &entries) }, true),
+            (accepted(highest, highest + 511, (1 << 18) - 1), true),
+            (accepted(highest, highest - 512, 1), true),
+            (accepted(highest, highest + 512, 1), false),
+            (accepted(highest, highest - 513, 1), false),
+            (accepted(highest + 1, highest, 1), false),
+            (accepted(highest, highest, 1 << 18), false),
+        ];
+        let (messages, expected): (Vec<_>, Vec<_>) = cases.into_iter().unzip();
+        let (bytes, compact) = write_as::<true>(&messages);
+        assert_eq!(compact, expected);
+        let (frame, _) = Frame::parse(&bytes, usize::MAX).unwrap().unwrap();
+        let sent = messages.iter().map(|message| format!("{:?} {message:?}", GroupIdentity::read(&IDENTITY)));
+        assert_eq!(read(&frame), Ok(sent.collect()));
+        let rest = 4 | 99_999_901 << 18 | 514 << 46 | 136 << 56;
+        assert_eq!(frame.body[24..HEAD_BYTES], u64::to_le_bytes(rest), "the layout must be stable");
     }
 
     #[test]

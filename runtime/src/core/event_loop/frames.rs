@@ -174,11 +174,11 @@ impl Core {
         loop {
             let count = self.host.replicas.find_and_prefetch(batch.receivers(), &mut slots);
             for &slot in &slots[..count] {
-                let is_handled = batch.offer_compact(
+                let is_handled = batch.offer_compact::<false>(
                     #[inline(always)]
                     |message| self.handle_steady_message(now, remote, slot, message, allows_shortcuts),
                 );
-                if !is_handled {
+                if !is_handled && !self.handle_wide_message(now, remote, slot, &mut batch, allows_shortcuts) {
                     self.handle_next_message(now, remote, &mut batch)?;
                     allows_shortcuts = is_recorded && self.allows_shortcuts();
                 }
@@ -188,6 +188,19 @@ impl Core {
                 return self.handle_next_message(now, remote, &mut batch);
             }
         }
+    }
+
+    /// Tries the shortcut for a message with a wide head. A separate function keeps the loop short for the other heads.
+    #[inline(never)]
+    fn handle_wide_message(
+        &mut self,
+        now: Instant,
+        remote: RemoteCore,
+        slot: Slot,
+        batch: &mut Batch<'_>,
+        allows_shortcuts: bool,
+    ) -> bool {
+        batch.offer_compact::<true>(|message| self.handle_steady_message(now, remote, slot, message, allows_shortcuts))
     }
 
     #[inline(never)]

@@ -31,12 +31,12 @@ impl Core {
     /// Handles a compact message. `slot` was the slot of its group shortly before, and is verified. Returns false if
     /// the general code must handle the message.
     #[inline(always)]
-    pub(super) fn handle_steady_message(
+    pub(super) fn handle_steady_message<const WIDE: bool>(
         &mut self,
         now: Instant,
         remote: RemoteCore,
         slot: Slot,
-        message: CompactMessage<'_, '_>,
+        message: CompactMessage<'_, '_, WIDE>,
         allows_shortcuts: bool,
     ) -> bool {
         let Host { cx, replicas, links, .. } = &mut self.host;

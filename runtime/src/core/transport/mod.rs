@@ -131,7 +131,7 @@ impl OutLink {
 }
 
 /// How a frame encodes its messages. This depends on the wire version that both ends of the connection support.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum MessageLayout {
     /// Only rkyv's list of messages.
     Plain,
@@ -139,6 +139,8 @@ enum MessageLayout {
     Identities,
     /// Each message has a [`Head`](crate::wire::Head). Since version 9.
     Heads,
+    /// A head may be wide. Since version 10.
+    WideHeads,
 }
 
 impl MessageLayout {
@@ -146,7 +148,8 @@ impl MessageLayout {
         match wire_version {
             ..7 => MessageLayout::Plain,
             7 | 8 => MessageLayout::Identities,
-            9.. => MessageLayout::Heads,
+            9 => MessageLayout::Heads,
+            10.. => MessageLayout::WideHeads,
         }
     }
 }

@@ -75,10 +75,10 @@ impl Links {
         if open > 0 && open + bytes > self.frame_bytes_max {
             out.writer.finish(&mut out.buffer);
         }
-        match Head::of(identity, message).filter(|_| out.layout == MessageLayout::Heads) {
+        match <Head>::of(identity, message).filter(|_| out.layout >= MessageLayout::Heads) {
             Some(head) => out.writer.push_compact(&mut out.buffer, head, message, &mut self.checksums),
             // The copy lets the compiler keep the fields of a compact message in registers.
-            None => out.put_archived(identity, &{ *message }, bytes, &mut self.checksums),
+            None => out.put_large(identity, &{ *message }, bytes, &mut self.checksums),
         }
         true
     }
@@ -222,20 +222,23 @@ impl Links {
 }
 
 impl OutLink {
-    /// Adds a message of about `bytes` bytes in its rkyv form.
+    /// Adds a message of about `bytes` bytes with a wide head, or else in its rkyv form.
     #[inline(never)]
-    fn put_archived(
+    fn put_large(
         &mut self,
         identity: GroupIdentity,
         message: &Message<'_>,
         bytes: usize,
         checksums: &mut ChecksumCache,
     ) {
+        if let Some(head) = Head::<true>::of(identity, message).filter(|_| self.layout == MessageLayout::WideHeads) {
+            return self.writer.push_compact(&mut self.buffer, head, message, checksums);
+        }
         self.writer.push_archived(&mut self.buffer, message, checksums);
         match self.layout {
             MessageLayout::Plain => {}
             MessageLayout::Identities => self.writer.push_identity(identity),
-            MessageLayout::Heads => self.writer.push_head(message.group, identity),
+            MessageLayout::Heads | MessageLayout::WideHeads => self.writer.push_head(message.group, identity),
         }
         self.writer.finish_if_large(&mut self.buffer, bytes);
     }

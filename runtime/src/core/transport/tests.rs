@@ -214,7 +214,7 @@ fn message_layout_follows_the_welcome_of_its_own_connection() {
     let index = parts.links.out_link(NodeId(2), CoreId(0), Traffic::Messages);
     let old = Introduction::read(&[]).unwrap();
     let new = Introduction::new(1, raftyard_storage::incarnations::BootIds::UNKNOWN, BatchSeq(0));
-    for (welcome, late_hello, layout) in [(old, new, MessageLayout::Plain), (new, old, MessageLayout::Heads)] {
+    for (welcome, late_hello, layout) in [(old, new, MessageLayout::Plain), (new, old, MessageLayout::WideHeads)] {
         parts.links.dial(index, Instant(0), &mut VecDeque::new());
         let link = parts.links.out[index].link;
         parts.links.check_peer(&mut parts.cx, &mut parts.log, (NodeId(2), StoreId(5), 2), welcome, link);

@@ -75,9 +75,9 @@ pub struct Batch<'a> {
 }
 
 /// A message in its compact form. The commands are copied out of the frame only when they are taken from the iterator.
-pub(crate) enum CompactMessage<'a, 'p> {
-    Acceptance(Head),
-    Append(Head, CopiedCommands<'a, 'p>),
+pub(crate) enum CompactMessage<'a, 'p, const WIDE: bool> {
+    Acceptance(Head<WIDE>),
+    Append(Head<WIDE>, CopiedCommands<'a, 'p>),
 }
 
 /// The commands of a [`CompactMessage`].
@@ -114,21 +114,24 @@ impl<'a> Batch<'a> {
     #[inline(always)]
     pub(crate) fn receivers(&self) -> impl Iterator<Item = (GroupId, bool)> {
         let archived = if self.has_heads { &[] } else { self.messages };
-        let heads = self.heads.iter().map(Head::read).map(|head| (head.group(), head.is_acceptance()));
+        let heads = self.heads.iter().map(<Head>::read).map(|head| (head.group(), head.is_acceptance()));
         heads.chain(archived.iter().map(|message| (GroupId(message.group.to_native()), false)))
     }
 
-    /// Offers the next message to `handle` if the message is compact. Skips the message and returns true if `handle` does.
+    /// Offers the next message to `handle` if it has this compact layout. Skips the message and returns true if `handle` does.
     #[inline(always)]
-    pub(crate) fn offer_compact(&mut self, handle: impl FnOnce(CompactMessage<'a, '_>) -> bool) -> bool {
+    pub(crate) fn offer_compact<const WIDE: bool>(
+        &mut self,
+        handle: impl FnOnce(CompactMessage<'a, '_, WIDE>) -> bool,
+    ) -> bool {
         let Some((head, later)) = self.heads.split_first() else { return false };
-        let head = Head::read(head);
+        let head = Head::<WIDE>::read(head);
         if head.is_acceptance() {
             if !handle(CompactMessage::Acceptance(head)) {
                 return false;
             }
         } else {
-            let Some(Ok((data, rest))) = (!head.is_archived()).then(|| head.split_commands(self.payload)) else {
+            let Some(Ok((data, rest))) = head.is_compact().then(|| head.split_commands(self.payload)) else {
                 return false;
             };
             if !handle(CompactMessage::Append(head, CopiedCommands(data, self.pool))) {
@@ -144,7 +147,7 @@ impl<'a> Batch<'a> {
     #[must_use]
     pub fn identity(&self) -> GroupIdentity {
         match self.heads.first() {
-            Some(head) => Head::read(head).identity(),
+            Some(head) => <Head>::read(head).identity(),
             None => self.identities.first().map_or(GroupIdentity::UNKNOWN, |bytes| GroupIdentity::read(bytes)),
         }
     }
@@ -167,16 +170,17 @@ impl<'a> Batch<'a> {
     /// caller can move their data.
     pub(crate) fn read_without_entries(&mut self) -> Result<Option<Message<'static>>, FrameError> {
         self.entries.clear();
-        match self.heads.split_off_first().map(Head::read) {
-            Some(head) if head.is_archived() => self.read_archived().map(Some),
-            Some(head) => self.read_compact(head).map(Some),
+        match self.heads.split_off_first().map(|bytes| (<Head>::read(bytes), Head::<true>::read(bytes))) {
+            Some((head, _)) if head.is_archived() => self.read_archived().map(Some),
+            Some((_, wide)) if wide.is_compact() => self.read_compact(wide).map(Some),
+            Some((head, _)) => self.read_compact(head).map(Some),
             None if !self.has_heads && !self.messages.is_empty() => self.read_archived().map(Some),
             None if self.messages.is_empty() && self.unclaimed.is_empty() && self.payload.is_empty() => Ok(None),
             None => Err(FrameError::Body("a message batch has data that belongs to no message")),
         }
     }
 
-    fn read_compact(&mut self, head: Head) -> Result<Message<'static>, FrameError> {
+    fn read_compact<const WIDE: bool>(&mut self, head: Head<WIDE>) -> Result<Message<'static>, FrameError> {
         let (commands, rest) = head.split_commands(self.payload)?;
         self.payload = rest;
         for (index, data) in (head.index().0 + 1..).zip(commands) {
