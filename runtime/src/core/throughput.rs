@@ -214,6 +214,9 @@ impl GroupThroughput {
         // The increase can double the latency, so it is not applied if even a single proposal is slow.
         let increase = if is_fast || self.base_ticks() * 2 > targets.latency { 0 } else { sample.increase(average) };
         let measured = u64::from(sample.queued) * u64::from(target) / u64::from(sample.latency.max(1)) + increase;
+        // A call of an engine may take as long for one command as for many, so a single command says little about its rate.
+        let is_single_call = waits_for_engine && sample.was_first && sample.latency < target;
+        let measured = measured.max(if is_single_call { self.window.min(initial).into() } else { 0 });
         let grown = self.window.max(sample.queued.saturating_mul(2)).max(if is_fast { 0 } else { initial });
         (self.window, self.measured_at) = (grown.min(u32::try_from(measured).unwrap_or(u32::MAX)).max(1), now);
         self.speed = match sample.latency {

@@ -66,6 +66,26 @@ fn a_leader_whose_engine_hangs_rejects_proposals_and_accepts_them_again_afterwar
 }
 
 #[test]
+fn an_engine_with_slow_calls_keeps_its_batches_beside_a_fast_engine() {
+    let mut sim = with_groups(CoreConfig::default());
+    sim.hold_jobs = true;
+    let mut proposals = Vec::new();
+    // Each call of the first engine takes 1.2 s.
+    for _ in 0..40 {
+        for _ in 0..12 {
+            proposals.push(sim.propose(1, b"slow"));
+            drop(sim.propose(2, b"fast"));
+            sim.settle();
+            sim.run_next_job_of(2);
+            sim.advance(Duration::from_millis(100));
+        }
+        sim.run_next_job_of(1);
+    }
+    let applied = proposals.iter().filter(|proposal| matches!(try_response(proposal), Some(Ok(_)))).count();
+    assert!(applied > 400, "{applied} of 480 in 40 calls");
+}
+
+#[test]
 fn a_removed_group_can_be_recreated_only_after_its_engine_has_closed() {
     let mut sim = with_groups(config());
     sim.machines.lock_files();

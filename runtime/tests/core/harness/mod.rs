@@ -37,3 +37,9 @@ pub(crate) use scripted_peer::{DialResponse, ScriptedLeader};
 pub(crate) use single_core::SingleCore;
 pub(crate) use spec::{CoreSetup, Spec, config, set_timing};
 pub(crate) use two_cores::TwoCores;
+
+/// A lane shows its group only in its debug output.
+pub(crate) fn group_of_job(job: &raftyard_runtime::core::jobs::Job) -> u64 {
+    let digits: String = format!("{:?}", job.lane()).chars().filter(char::is_ascii_digit).collect();
+    digits.parse().expect("a group id")
+}

@@ -167,6 +167,12 @@ impl SingleCore {
         self.cluster.run_next_job();
     }
 
+    /// Runs the oldest pending job of a group, if it has one.
+    pub(crate) fn run_next_job_of(&mut self, group: u64) {
+        let mut is_first = true;
+        self.cluster.run_jobs(|_, job| super::group_of_job(job) == group && std::mem::take(&mut is_first));
+    }
+
     /// Moves the oldest job back in the queue, up to the next job of the same lane.
     pub(crate) fn delay_next_job(&mut self) {
         let jobs = &mut self.cluster.jobs;

@@ -13,7 +13,7 @@ use crate::core::ids::{CoreId, Slot};
 use crate::core::jobs::{Claim, Jobs, Lane, Outcome};
 use crate::core::machine::engine::{EngineCell, EngineWork, OtherWork};
 use crate::core::machine::{Contained, MachineFailed, contain};
-use crate::core::throughput::Tick;
+use crate::core::throughput::{Tick, duration_of};
 use crate::group::SnapshotSource;
 use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
 use crate::store::ConcurrentReads;
@@ -24,6 +24,9 @@ use std::time::Duration;
 
 /// Maximum number of jobs in flight per engine: one running and one queued, so that the engine never waits for its core.
 const JOBS_IN_FLIGHT_MAX: u8 = 2;
+/// An engine whose last job took longer than this gets one job at a time. A queued job would add a whole call to the latency of every
+/// proposal, and would save only a round trip to the core.
+const SLOW_JOB: Duration = Duration::from_millis(250);
 
 /// A core's side of an engine. The fields that a write needs come first, so that they share a cache line.
 #[repr(C)]
@@ -111,6 +114,11 @@ impl HostedEngine {
     /// Whether the engine has completed all submitted work.
     pub(in crate::core) const fn is_idle(&self) -> bool {
         self.busy == 0 && !self.installing
+    }
+
+    #[inline]
+    fn takes_job(&self) -> bool {
+        self.busy == 0 || (self.busy < JOBS_IN_FLIGHT_MAX && duration_of(self.job_ticks) <= SLOW_JOB)
     }
 
     /// Whether no result is outstanding that only this core could handle.
@@ -259,7 +267,7 @@ impl Replica {
                 engine.concurrent_reads.push(SubmittedRead { claim, expires, reply, timed_out });
             }
         }
-        if engine.busy >= JOBS_IN_FLIGHT_MAX || engine.quiesced.is_some() {
+        if !engine.takes_job() || engine.quiesced.is_some() {
             // A leader change that was not submitted is detected again by the next call.
             return;
         }
@@ -312,7 +320,7 @@ impl Replica {
     #[inline]
     pub(in crate::core) fn feed_commands(&mut self, now: Instant, slot: Slot, bytes_max: usize, jobs: &Jobs) -> bool {
         let Replica { raft, engine: Some(engine), .. } = self else { return false };
-        if engine.busy >= JOBS_IN_FLIGHT_MAX {
+        if !engine.takes_job() {
             return false;
         }
         // A follower would evict the entries at the end of this poll, so they can move into the job.

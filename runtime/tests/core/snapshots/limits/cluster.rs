@@ -1,9 +1,8 @@
 //! Single-core nodes whose engines count their calls, and can hang at a chosen call.
 
-use crate::harness::{CoreAddr, CoreSetup, SimCluster, Spec, config, member};
+use crate::harness::{CoreAddr, CoreSetup, SimCluster, Spec, config, group_of_job, member};
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogPosition, NodeId, Raft, Role};
-use raftyard_runtime::core::jobs::Job;
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::engine::{ApplyThreads, Engine, EngineSink};
 use raftyard_runtime::group::{Commands, GroupConfig, GroupOptions, Responses, SnapshotSource, StateMachineFactory};
@@ -282,10 +281,4 @@ impl SnapshotCluster {
 
 fn addr(node: u64) -> CoreAddr {
     (NodeId(node), CoreId(0))
-}
-
-/// A lane shows its group only in its debug output.
-fn group_of_job(job: &Job) -> u64 {
-    let digits: String = format!("{:?}", job.lane()).chars().filter(char::is_ascii_digit).collect();
-    digits.parse().expect("a group id")
 }
