@@ -57,6 +57,22 @@ fn a_short_run_is_verified_reported_and_cleaned_up() {
 }
 
 #[test]
+fn engines_and_stores_are_verified_and_traced_while_their_logs_are_compacted() {
+    for (path, description) in [("engine", "applied by Engine"), ("store", "applied by Store")] {
+        let scratch = scratch_dir();
+        let flags = ["--path", path, "--stages", "--reads", "20", "--retain-bytes", "2000", "--json", "report.json"];
+        let output = run(scratch.path(), &[&SHORT[..], &flags].concat());
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains(description), "{output:?}");
+        let report: Value =
+            serde_json::from_slice(&std::fs::read(scratch.path().join("report.json")).unwrap()).unwrap();
+        assert_eq!(report["verified"]["replicas_equal"], true);
+        assert_eq!(report["verified"]["acknowledged_applied_once"], true);
+        assert_eq!(number(&report, "/verified/stale_reads"), 0.0);
+        assert!(number(&report, "/stages/apply/count") > 0.0, "{report:#}");
+    }
+}
+
+#[test]
 fn closed_stdout_does_not_fail_the_run() {
     let scratch = scratch_dir();
     let flags = [&SHORT[..], &["--json", "report.json", "--data-dir", "a/b/c"]].concat();
@@ -162,7 +178,7 @@ fn open_loop_reports_stages_that_add_up_and_hardware_baselines() {
     assert_eq!((number(&report, "/paced_floor/offered_per_s"), number(&report, "/paced_floor/writers")), (350.0, 3.0));
     assert!(number(&report, "/paced_floor/achieved_per_s") < 380.0, "the baseline's writers keep to the pace");
     for percentile in ["p50", "p99"] {
-        let base = number(&report, &format!("/paced_floor/durable_write_us/{percentile}"));
+        let base = number(&report, &format!("/paced_floor/latency_us/{percentile}"));
         let expected = number(&report, &format!("/write_latency_us/{percentile}")) / base;
         assert!((number(&report, &format!("/{percentile}_over_paced_floor")) / expected - 1.0).abs() < 1e-9);
     }

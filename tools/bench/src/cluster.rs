@@ -3,8 +3,9 @@
 use super::cpus::NodeCpus;
 use super::data_dir::DataDir;
 use super::ledger::Ledger;
-use super::options::{BenchArgs, DurabilityArg, ReadModeArg};
+use super::options::{BenchArgs, DurabilityArg, PathArg, ReadModeArg};
 use super::ports;
+use super::storage::{RecordingEngine, RecordingStore};
 use raftyard_node::errors::{CoreLost, CreateGroupError, OpenError};
 use raftyard_node::settings::{Durability, NodeConfig, NodeOptions};
 use raftyard_node::status::{GroupStatus, Trace};
@@ -130,7 +131,7 @@ impl Cluster {
             };
             let cpus = pin.then(|| NodeCpus::of(args, nodes.len()));
             nodes.push(
-                open_node(config, cpus, options.clone(), Arc::clone(ledger))
+                open_node(config, cpus, options.clone(), args.path, Arc::clone(ledger))
                     .map_err(|source| ClusterError::Open { node, source })?,
             );
         }
@@ -287,12 +288,18 @@ fn open_node(
     config: NodeConfig,
     cpus: Option<NodeCpus>,
     options: NodeOptions,
+    path: PathArg,
     ledger: Arc<Ledger>,
 ) -> Result<Node, OpenError> {
     let node = config.node;
     let open = || {
         cpus.iter().for_each(NodeCpus::pin_this_thread);
-        NodeBuilder::from_settings(config, options).open(move |group| ledger.machine(node, group))
+        let builder = NodeBuilder::from_settings(config, options);
+        match path {
+            PathArg::Machine => builder.open(move |group| ledger.machine(node, group)),
+            PathArg::Engine => builder.open_engines(move |group| Ok(RecordingEngine(ledger.machine(node, group)))),
+            PathArg::Store => builder.open_store(Arc::new(RecordingStore { ledger, node })),
+        }
     };
     std::thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

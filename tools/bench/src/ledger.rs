@@ -3,8 +3,10 @@
 
 use super::bounded::{Folded, SharedOutcomes};
 use super::verify::{AppliedSequence, GroupReplicas};
+use raftyard_node::entries::LogPosition;
 use raftyard_node::machine::{Base, SnapshotSink, SnapshotSource};
-use raftyard_node::{Bytes, Commands, GroupId, NodeId, Responses, StateMachine};
+use raftyard_node::store::GroupBatch;
+use raftyard_node::{Bytes, Command, Commands, GroupId, NodeId, Responses, StateMachine};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,6 +29,19 @@ struct Record {
     /// Stays empty unless the ledger uses bounded memory.
     folded: Folded,
     sequence: AppliedSequence,
+    /// Only a store keeps its position.
+    stored: LogPosition,
+}
+
+impl Record {
+    fn apply<'a>(&mut self, commands: impl Iterator<Item = Command<'a>>, settled: Option<&SharedOutcomes>) {
+        if let Some(settled) = settled {
+            self.folded.fold(&mut self.sequence, settled);
+        }
+        for command in commands {
+            self.sequence.push(command.index, command.data);
+        }
+    }
 }
 
 impl Ledger {
@@ -41,9 +56,24 @@ impl Ledger {
     /// Creates the state machine of one replica. A reopened state machine replays its whole log, so it starts with an
     /// empty sequence.
     pub(super) fn machine(self: &Arc<Ledger>, node: NodeId, group: GroupId) -> RecordingMachine {
-        let position = self.position(node, group);
-        *self.record(position) = Record::default();
-        RecordingMachine { ledger: Arc::clone(self), position }
+        *self.record(self.position(node, group)) = Record::default();
+        self.replica(node, group)
+    }
+
+    /// Like [`machine`](Self::machine), but keeps the replica's sequence.
+    pub(super) fn replica(self: &Arc<Ledger>, node: NodeId, group: GroupId) -> RecordingMachine {
+        RecordingMachine { ledger: Arc::clone(self), position: self.position(node, group) }
+    }
+
+    /// Records one group's part of a store's batch.
+    pub(super) fn apply_part(&self, node: NodeId, part: &GroupBatch<'_>) {
+        let mut record = self.record(self.position(node, part.group()));
+        record.apply(part.commands(), self.settled.as_deref());
+        record.stored = part.position();
+    }
+
+    pub(super) fn stored_position(&self, node: NodeId, group: GroupId) -> LogPosition {
+        self.record(self.position(node, group)).stored
     }
 
     /// Removes and returns all sequences, ordered by node and then by group.
@@ -94,31 +124,35 @@ pub(super) struct RecordingMachine {
 
 impl StateMachine for RecordingMachine {
     fn apply(&mut self, commands: Commands<'_>, _responses: &mut Responses) {
-        let Record { folded, sequence } = &mut *self.ledger.record(self.position);
-        if let Some(settled) = &self.ledger.settled {
-            folded.fold(sequence, settled);
-        }
-        for command in commands {
-            sequence.push(command.index, command.data);
-        }
+        self.ledger.record(self.position).apply(commands, self.ledger.settled.as_deref());
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
+        Some(Box::new(self.capture()))
+    }
+
+    fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
+        Some(Box::new(self.stage()))
+    }
+}
+
+impl RecordingMachine {
+    pub(super) fn capture(&self) -> SequenceSnapshot {
         self.ledger.snapshots.fetch_add(1, Ordering::Relaxed);
         let record = self.ledger.record(self.position);
         let mut bytes = record.folded.encode();
         bytes.append(&mut record.sequence.encode());
-        Some(Box::new(SequenceSnapshot(bytes.into())))
+        SequenceSnapshot(bytes.into())
     }
 
-    fn restore(&mut self) -> Option<Box<dyn SnapshotSink>> {
+    pub(super) fn stage(&self) -> Staging {
         let (ledger, position) = (Arc::clone(&self.ledger), self.position);
-        Some(Box::new(Staging { machine: RecordingMachine { ledger, position }, bytes: Vec::new() }))
+        Staging { machine: RecordingMachine { ledger, position }, bytes: Vec::new() }
     }
 }
 
 /// A snapshot of a replica's sequence.
-struct SequenceSnapshot(Bytes);
+pub(super) struct SequenceSnapshot(Bytes);
 
 impl SnapshotSource for SequenceSnapshot {
     fn next(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
@@ -128,7 +162,7 @@ impl SnapshotSource for SequenceSnapshot {
 }
 
 /// Buffers another replica's sequence while its snapshot is received.
-struct Staging {
+pub(super) struct Staging {
     machine: RecordingMachine,
     bytes: Vec<u8>,
 }
@@ -139,11 +173,17 @@ impl SnapshotSink for Staging {
         Ok(())
     }
 
-    fn finish(self: Box<Self>, _: &Base) -> io::Result<Box<dyn StateMachine>> {
+    fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn StateMachine>> {
+        Ok(Box::new(self.install(base)?))
+    }
+}
+
+impl Staging {
+    pub(super) fn install(self, base: &Base) -> io::Result<RecordingMachine> {
         let (folded, rest) = Folded::decode(&self.bytes).ok_or(io::ErrorKind::InvalidData)?;
         let sequence = AppliedSequence::decode(rest).ok_or(io::ErrorKind::InvalidData)?;
-        *self.machine.ledger.record(self.machine.position) = Record { folded, sequence };
-        Ok(Box::new(self.machine))
+        *self.machine.ledger.record(self.machine.position) = Record { folded, sequence, stored: base.position };
+        Ok(self.machine)
     }
 }
 

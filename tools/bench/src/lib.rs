@@ -29,6 +29,7 @@ mod report;
 mod run;
 mod slots;
 mod stages;
+mod storage;
 mod sweep;
 mod target;
 mod usage;

@@ -71,6 +71,10 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = integer_in::<u32>(1..=1_000_000))]
     pub(super) groups: u32,
 
+    /// The trait through which commands are applied
+    #[arg(long, value_enum, default_value_t = PathArg::Machine, conflicts_with = "target")]
+    pub(super) path: PathArg,
+
     /// Size of each value. The first 8 bytes identify the operation
     #[arg(long, value_name = "BYTES", default_value_t = 128,
           value_parser = integer_in::<u32>(VALUE_BYTES_MIN as u32..=8 << 20))]
@@ -224,6 +228,18 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "BYTES", conflicts_with = "target",
           value_parser = integer_in::<u64>(1..=NodeConfig::RETAIN_MAX))]
     pub(super) retain_bytes: Option<u64>,
+}
+
+/// `--path`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum PathArg {
+    /// A `StateMachine` for each group, which runs on the core and must not block
+    Machine,
+    /// An `Engine` for each group, which runs on the apply threads
+    Engine,
+    /// One `Store` for all groups of a node, which runs on the apply threads
+    Store,
 }
 
 /// `--arrivals`.

@@ -1,6 +1,6 @@
 //! The configuration of a run, as data and as text.
 
-use crate::options::{Arrivals, BenchArgs};
+use crate::options::{Arrivals, BenchArgs, PathArg};
 use raftyard_terminal::numbers::thousands;
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +35,7 @@ impl Config {
         let arrivals = if args.arrivals == Arrivals::Fixed { "fixed" } else { "Poisson" };
         let parts = [
             Some(format!("{nodes}, {}", counted(args.groups, "group"))),
+            (args.path != PathArg::Machine).then(|| format!("applied by {:?}", args.path)),
             args.tls.then(|| "TLS".to_owned()),
             (args.busy_poll_us > 0).then(|| format!("busy-polling for {} us", args.busy_poll_us)),
             args.skew().map(|exponent| format!("zipfian {exponent}")),

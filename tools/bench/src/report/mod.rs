@@ -172,7 +172,7 @@ impl Report {
         let floor = &self.floor.pooled;
         self.p50_over_floor = ratio(self.latency_us.p50, floor.own.p50());
         self.p99_over_contended_floor = ratio(self.latency_us.p99, floor.contended.map_or(0.0, Pair::p99));
-        let (writes, paced) = (self.write_latency(), self.paced_floor.map(|paced| paced.durable_write_us));
+        let (writes, paced) = (self.write_latency(), self.paced_floor.map(|paced| paced.latency()));
         (self.p50_over_paced_floor, self.p99_over_paced_floor) =
             paced.map_or((None, None), |paced| (ratio(writes.p50, paced.p50), ratio(writes.p99, paced.p99)));
     }

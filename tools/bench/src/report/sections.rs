@@ -105,7 +105,7 @@ impl Report {
             row("p50 / (write + RTT)", [self.p50_over_floor, Some(latency.p50), Some(floor.own.p50())].map(cell)),
             row(&format!("p99 / (same, {})", self.writers()), p99.map(cell)),
         ];
-        if let Some(paced) = self.paced_floor.map(|paced| paced.durable_write_us) {
+        if let Some(paced) = self.paced_floor.map(|paced| paced.latency()) {
             let writes = self.write_latency();
             rows.push(row(
                 "p50 / paced write",
@@ -211,7 +211,7 @@ impl Report {
             ),
             (
                 self.paced_floor.is_some_and(|it| it.has_missed_its_pace()),
-                "the paced writes did not reach the rate of the load, so the ratios to them are not reliable",
+                "the paced writes did not reach the rate of the load, so each of them stands for several operations",
             ),
             (
                 self.paced_floor.is_some_and(|it| it.has_few_samples()),
