@@ -497,6 +497,10 @@ impl Task for Submitted {
         Some(self.mailbox.into())
     }
 
+    fn is_short(&self) -> bool {
+        self.job.only_applies()
+    }
+
     fn batch(&self) -> Option<(usize, usize)> {
         self.job.batch_bytes().map(|bytes| (self.batch_queue.into(), bytes))
     }

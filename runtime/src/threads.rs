@@ -21,13 +21,18 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of jobs in a batch. If one batch took all writes in flight, the cores and the clients would be idle while
 /// the store applies it, and the store would be idle while they produce the next batch.
 const BATCH_JOBS_MAX: usize = 256;
-/// While jobs wait for a thread, the cores are woken for results at most this often.
+/// During a run of short jobs, the cores are woken for their results at this interval.
 const WAKE_INTERVAL: Duration = Duration::from_micros(500);
 
 /// A job of the pool. It must not panic.
 pub(crate) trait Task: Send + Sized + 'static {
     /// Returns the waker of the result's receiver. The pool calls it at the latest before it starts the last job that is ready.
     fn run(self) -> Option<Waker>;
+
+    /// Whether the job is usually so short that the receivers of earlier results may wait for it.
+    fn is_short(&self) -> bool {
+        false
+    }
 
     /// The number of the job's batch queue and the size of the job, if it can be part of a batch.
     fn batch(&self) -> Option<(usize, usize)> {
@@ -58,8 +63,9 @@ struct State<T> {
     lanes: FxHashMap<Lane, VecDeque<T>>,
     ready: VecDeque<Ready<T>>,
     batch_queues: Vec<BatchQueue<T>>,
-    /// The receivers that have results and have not been woken, each once, and when receivers were last woken.
+    /// One waker for each receiver that has a result and has not been woken.
     wakers: Vec<Waker>,
+    /// When receivers were last woken.
     woken_at: Instant,
     /// The number of threads that wait for `news` and have not been notified. A notification is a system call even if no thread
     /// waits. A spurious wake-up makes this number too high, which is harmless.
@@ -161,7 +167,9 @@ impl<T: Task> Queue<T> {
         loop {
             match state.ready.pop_front() {
                 Some(Ready::Job(lane, task)) => {
-                    let is_due = state.ready.is_empty() || now.duration_since(state.woken_at) >= WAKE_INTERVAL;
+                    let is_due = state.ready.is_empty()
+                        || !task.is_short()
+                        || now.duration_since(state.woken_at) >= WAKE_INTERVAL;
                     let wakers = if is_due { state.take_wakers(now) } else { Vec::new() };
                     self.unlock(state, wakers);
                     let waker = task.run();
@@ -175,6 +183,7 @@ impl<T: Task> Queue<T> {
                     let ((lanes, batch), wakers) = (state.batch_queues[number].take_batch(), state.take_wakers(now));
                     self.unlock(state, wakers);
                     T::run_batch(batch);
+                    now = Instant::now();
                     state = self.lock();
                     lanes.into_iter().for_each(|lane| state.advance(lane));
                     state.batch_queues[number].has_batch = false;
@@ -189,6 +198,7 @@ impl<T: Task> Queue<T> {
                 None => {
                     state.sleeping += 1;
                     state = self.news.wait(state).unwrap_or_else(PoisonError::into_inner);
+                    now = Instant::now();
                 }
             }
             if state.lanes.is_empty() && std::mem::take(&mut state.is_stopping) {
@@ -302,10 +312,14 @@ mod tests {
         }
     }
 
-    /// Blocks until its channel is closed, and then has a result.
-    struct Waking(Option<flume::Receiver<()>>, Waker);
+    /// Blocks until its channel is closed, and then has a result. The flag is whether it claims to be short.
+    struct Waking(Option<flume::Receiver<()>>, Waker, bool);
 
     impl Task for Waking {
+        fn is_short(&self) -> bool {
+            self.2
+        }
+
         fn run(self) -> Option<Waker> {
             self.0.into_iter().for_each(|blocks| _ = blocks.recv());
             Some(self.1)
@@ -322,11 +336,13 @@ mod tests {
 
     #[test]
     fn a_result_is_announced_although_later_jobs_of_its_turn_block() {
-        for (threads, blocking) in [(1, 1), (3, 2)] {
+        for (threads, blocking, is_short) in [(1, 1, true), (3, 2, true), (1, 2, false)] {
             let (threads, (_release, blocks)) = (Threads::new("apply", threads), flume::unbounded());
+            threads.queue.lock().woken_at += Duration::from_secs(3600);
             let (notifier, woken) = flume::unbounded();
             let waker = Waker::from(Arc::new(Notifier(notifier)));
-            let task = |lane| (Lane::of(GroupId(lane)), Waking((lane > 0).then(|| blocks.clone()), waker.clone()));
+            let task =
+                |lane| (Lane::of(GroupId(lane)), Waking((lane > 0).then(|| blocks.clone()), waker.clone(), is_short));
             threads.run_all((0..=blocking).map(task));
             assert_eq!(woken.recv_timeout(Duration::from_secs(30)), Ok(()));
         }

@@ -129,9 +129,9 @@ impl NodeBuilder {
     /// # Errors
     /// Returns the same errors as [`open_engines`](NodeBuilder::open_engines).
     pub fn open_store(self, store: Arc<impl Store>) -> Result<Node, OpenError> {
-        // Each core's batches can occupy a thread, and the other calls keep as many threads as they have with one batch at a time.
-        let has_lanes = self.apply_threads > 0 && store.accepts_concurrent_batches();
-        let added = if has_lanes { self.config.cores.saturating_sub(1) } else { 0 };
+        // With concurrent batches, each further core gets a further thread, so that batches cannot occupy all threads.
+        let is_concurrent = self.apply_threads > 0 && store.accepts_concurrent_batches();
+        let added = if is_concurrent { self.config.cores.saturating_sub(1) } else { 0 };
         let threads = ApplyThreads::with_store(self.apply_threads.saturating_add(added.into()), store);
         self.open(threads)
     }

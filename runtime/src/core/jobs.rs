@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Maximum number of unused [`EngineWork`] values that a core keeps.
 const SPARE_MAX: usize = 2048;
-/// A value that has had more entries than this is not kept.
+/// An [`EngineWork`] that has had more entries than this is not kept.
 const SPARE_ENTRIES_MAX: usize = 64;
 
 /// The queue for all jobs that involve one group's engine, including its snapshots. The jobs of a lane run in order, one at a
@@ -44,7 +44,7 @@ pub struct Job {
 
 enum Work {
     Call(Box<dyn FnOnce() -> Done + Send>),
-    /// A read that runs beside the other jobs of its group.
+    /// A read that runs concurrently with the other jobs of its group.
     Read(Box<dyn FnOnce() -> Done + Send>),
     Engine(Box<EngineWork>),
     /// Entries for a store, which may apply them together with the entries of other groups.
@@ -88,6 +88,11 @@ impl Job {
             Work::Store { bytes, .. } => Some(*bytes as usize),
             Work::Call(_) | Work::Read(_) | Work::Engine(_) => None,
         }
+    }
+
+    /// Whether the job only passes entries to an engine.
+    pub(crate) fn only_applies(&self) -> bool {
+        matches!(&self.work, Work::Engine(work) if work.other.is_none())
     }
 
     /// Whether the job is a read that may take long, and should not occupy a thread that applies entries.
@@ -151,7 +156,7 @@ impl Done {
 }
 
 pub(super) enum Outcome {
-    /// A concurrent read has ended. It has no response if it has failed or was cancelled.
+    /// A concurrent read has completed. It has no response if it has failed or was cancelled.
     Read { slot: Slot, claim: Claim, response: Option<Bytes> },
     /// An engine has installed a snapshot. On success, `result` is its durable position.
     Installed { slot: Slot, engine: EngineCell, result: Result<Option<Base>, MachineFailed> },
@@ -232,14 +237,14 @@ impl Jobs {
         self.push(lane, Work::Call(Box::new(move || Done::of(work()))));
     }
 
-    /// Returns a value without entries, results or other work.
+    /// Returns an [`EngineWork`] without entries, results or other work.
     #[inline]
     pub(super) fn new_work(&self) -> Box<EngineWork> {
         let mut queue = self.0.borrow_mut();
         queue.spare.pop().unwrap_or_else(|| Box::new(EngineWork::new(queue.store.clone())))
     }
 
-    /// Keeps the value of a successful job for a later job. Its entries and results must have been taken.
+    /// Keeps the allocations of a successful job for a later job. Its entries and results must have been taken.
     #[inline]
     pub(super) fn reuse(&self, mut work: Box<EngineWork>) {
         let mut queue = self.0.borrow_mut();

@@ -26,7 +26,7 @@ use std::io;
 /// concurrently. An error or a panic stops the replicas that the call was made for.
 ///
 /// After a crash, a store may have lost its latest unsynced writes. It must never keep part of an atomic write, or keep a write
-/// although it has lost an earlier one.
+/// although it has lost a write that had completed before.
 pub trait Store: Send + Sync + 'static {
     /// Called when a group's replica opens. Returns the position that is stored with the group's data, or the default position
     /// if the group has no data. Raftyard replays every entry after this position.
@@ -57,7 +57,8 @@ pub trait Store: Send + Sync + 'static {
     fn apply(&self, batch: &mut [GroupBatch<'_>]) -> io::Result<()>;
 
     /// Returns whether several calls of [`apply`](Store::apply) may run at once. Each core then has its own batches, which never
-    /// wait for those of another core. Concurrent batches contain different groups, and a crash may lose any of them independently.
+    /// wait for those of another core. Concurrent batches contain different groups. Only batches that overlap in time may be lost
+    /// in either order in a crash, so a journal per core is not enough.
     /// Raftyard calls this only when the node starts. The default returns false.
     fn accepts_concurrent_batches(&self) -> bool {
         false
@@ -124,7 +125,7 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// The queries that run beside all other calls. This is not part of the supported API.
+    /// The queries that run concurrently with all other calls. This is not part of the supported API.
     #[doc(hidden)]
     fn concurrent_reads(&self) -> Option<ConcurrentReads> {
         None

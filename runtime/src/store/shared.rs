@@ -39,7 +39,7 @@ struct Progress {
     durable: FxHashMap<GroupId, LogPosition>,
     /// The positions that were applied since the last sync started, apart from those in `applied`.
     unsynced: FxHashMap<GroupId, LogPosition>,
-    /// The latest of those positions, oldest first. Adding many of them to the map at once causes fewer cache misses.
+    /// The positions that have not been added to `unsynced` yet, oldest first. Adding many at once causes fewer cache misses.
     applied: Vec<(GroupId, LogPosition)>,
     /// Whether no write has finished since the last sync started. This is false at first, because a killed process may have left
     /// unsynced writes behind.

@@ -76,7 +76,7 @@ impl Outgoing {
         let OutgoingCall { operation, data, timeout, caller } = call;
         let mut timeout = timeout.unwrap_or(view.cx.config.proposal_timeout);
         if matches!(operation, Operation::Read(..)) && view.cx.jobs.concurrent_reads().is_some() {
-            // The peer's response at its own deadline tells whether the read is worth repeating.
+            // Wait beyond the peer's own deadline, because its response then shows whether the query was too slow to be repeated.
             timeout += timeout / 4;
         }
         // A forwarded request may also have to wait at the leader, which does not know how long it has waited here.

@@ -229,7 +229,6 @@ impl Core {
         }
     }
 
-    /// Handles the result of a job.
     /// Handles the results of several jobs, in order. This is faster than passing each of them as a [`Request::Done`].
     pub fn handle_results(&mut self, now: Instant, results: &mut VecDeque<Done>) {
         self.host.cx.now = now;

@@ -126,9 +126,8 @@ impl Reads {
         }
     }
 
-    /// Removes and returns the reads that an engine can serve now, each as its query,
-    /// deadline and reply. `is_ready` decides that from a confirmed read's index and query. Fails the reads that can no longer be
-    /// confirmed.
+    /// Removes and returns the reads that an engine can serve now, each as its query, deadline and reply. `is_ready` decides that
+    /// from a confirmed read's index and query. Fails the reads that can no longer be confirmed.
     pub(super) fn take_ready(
         &mut self,
         raft: &Raft,

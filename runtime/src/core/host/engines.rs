@@ -47,8 +47,7 @@ impl Host {
     /// Submits a replica's pending work to its engine.
     pub(in crate::core) fn feed_engine(&mut self, slot: Slot) {
         let notified = self.replicas[slot].notified();
-        let (now, bytes_max) = (self.cx.now, self.cx.config.apply_bytes_max);
-        self.replicas[slot].feed_engine(now, slot, bytes_max, &self.cx.jobs, &mut self.cx.outputs);
+        self.replicas[slot].feed_engine(self.cx.now, slot, &self.cx.config, &self.cx.jobs, &mut self.cx.outputs);
         if self.replicas[slot].engine.as_ref().is_some_and(|engine| !engine.is_idle()) {
             self.watch.watch_replica(&mut self.replicas, slot);
         }

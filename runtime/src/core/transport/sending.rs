@@ -78,7 +78,7 @@ impl Links {
         match <Head>::of(identity, message).filter(|_| out.layout >= MessageLayout::Heads) {
             Some(head) => out.writer.push_compact(&mut out.buffer, head, message, &mut self.checksums),
             // The copy lets the compiler keep the fields of a compact message in registers.
-            None => out.put_large(identity, &{ *message }, bytes, &mut self.checksums),
+            None => out.put_wide_or_archived(identity, &{ *message }, bytes, &mut self.checksums),
         }
         true
     }
@@ -224,7 +224,7 @@ impl Links {
 impl OutLink {
     /// Adds a message of about `bytes` bytes with a wide head, or else in its rkyv form.
     #[inline(never)]
-    fn put_large(
+    fn put_wide_or_archived(
         &mut self,
         identity: GroupIdentity,
         message: &Message<'_>,

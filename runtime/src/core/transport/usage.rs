@@ -1,6 +1,6 @@
-//! Tells the groups that fill a link from the groups that hardly use it.
+//! Distinguishes the groups that fill a link from the groups that hardly use it.
 //!
-//! The size of an append does not tell them apart, because a busy group with small values also sends appends of a single entry. While
+//! The size of an append does not distinguish them, because a busy group with small values also sends appends of a single entry. While
 //! groups wait for a link, this module therefore counts the bytes that each group sends over it. It never affects correctness.
 
 use raftyard_raft::GroupId;

@@ -110,7 +110,7 @@ impl<'a> Batch<'a> {
         self.receivers().map(|(group, _)| group)
     }
 
-    /// Like [`groups`](Batch::groups), and also whether each message is a compact acknowledgement.
+    /// Like [`groups`](Batch::groups), and also whether each message is an acknowledgement with a narrow head.
     #[inline(always)]
     pub(crate) fn receivers(&self) -> impl Iterator<Item = (GroupId, bool)> {
         let archived = if self.has_heads { &[] } else { self.messages };

@@ -1,7 +1,6 @@
 //! The reads of one group that its store serves [outside of the group's lane](crate::store::ConcurrentReads).
 //!
-//! A read is removed from here when its replica stops. The late result of a read that has seen deleted or replaced data therefore finds
-//! no caller.
+//! A read is removed from here when its replica stops. The late result of a read that has seen deleted data therefore finds no caller.
 
 use crate::core::group::reads::ReadReply;
 use crate::core::jobs::Claim;
@@ -10,16 +9,34 @@ use bytes::Bytes;
 use raftyard_raft::Instant;
 use std::collections::VecDeque;
 
-/// The submitted reads, oldest first.
+/// The submitted reads, in the order of their [deadlines](SubmittedRead::deadline).
 #[derive(Default)]
 pub(super) struct SubmittedReads(VecDeque<SubmittedRead>);
 
 pub(super) struct SubmittedRead {
     pub(super) claim: Claim,
+    pub(super) stage: Stage,
     pub(super) expires: Instant,
     pub(super) reply: ReadReply,
     /// The index that was applied when the read was submitted, and the response if the store takes too long.
     pub(super) timed_out: ReadAnswer,
+}
+
+/// A read is blamed for its timeout only if the store has had half of that time for it. Any other read is worth repeating.
+#[derive(Clone, Copy)]
+pub(super) enum Stage {
+    /// The read is cancelled unless it has started by this time. An overloaded store would otherwise get only reads that are about
+    /// to expire.
+    StartsBy(Instant),
+    StartedInTime,
+    /// The read has waited for its confirmation or its entries for more than half of its time.
+    SubmittedLate,
+}
+
+impl SubmittedRead {
+    const fn deadline(&self) -> Instant {
+        if let Stage::StartsBy(at) = self.stage { at } else { self.expires }
+    }
 }
 
 impl SubmittedReads {
@@ -28,11 +45,11 @@ impl SubmittedReads {
     }
 
     pub(super) fn push(&mut self, read: SubmittedRead) {
-        self.0.push_back(read);
+        self.0.insert(self.0.partition_point(|other| other.deadline() <= read.deadline()), read);
     }
 
     pub(super) fn next_expiry(&self) -> Option<Instant> {
-        self.0.front().map(|read| read.expires)
+        self.0.front().map(SubmittedRead::deadline)
     }
 
     /// Responds to a read, unless it has expired or failed meanwhile.
@@ -43,11 +60,15 @@ impl SubmittedReads {
         answers.extend([Answer::Read(read.reply, result)]);
     }
 
-    /// Ends the reads that have timed out. A read that has not started never will, so only such a read is worth repeating.
+    /// Responds to the reads that have timed out, and cancels those that have not started.
     pub(super) fn expire(&mut self, now: Instant, answers: &mut impl Extend<Answer>) {
-        while let Some(read) = self.0.pop_front_if(|read| read.expires <= now) {
-            let result = if read.claim.take() { Err(ReadError::TimedOut) } else { Ok(read.timed_out) };
-            answers.extend([Answer::Read(read.reply, result)]);
+        while let Some(read) = self.0.pop_front_if(|read| read.deadline() <= now) {
+            let has_started = !read.claim.take();
+            match read.stage {
+                Stage::StartsBy(_) if has_started => self.push(SubmittedRead { stage: Stage::StartedInTime, ..read }),
+                Stage::StartedInTime => answers.extend([Answer::Read(read.reply, Ok(read.timed_out))]),
+                _ => answers.extend([Answer::Read(read.reply, Err(ReadError::TimedOut))]),
+            }
         }
     }
 
@@ -56,5 +77,38 @@ impl SubmittedReads {
             read.claim.take();
             answers.extend([Answer::Read(read.reply, Err(why.into()))]);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use raftyard_raft::LogIndex;
+
+    #[test]
+    fn only_a_read_that_has_started_in_time_is_blamed_for_its_timeout() {
+        let (mut reads, mut answers) = (SubmittedReads::default(), Vec::new());
+        let timed_out = ReadAnswer { index: LogIndex(1), response: "too slow".into() };
+        let [late, running, queued] = [Stage::SubmittedLate, Stage::StartsBy(Instant(5)), Stage::StartsBy(Instant(5))]
+            .map(|stage| {
+                let (claim, (reply, answer)) = (Claim::default(), oneshot::channel());
+                reads.push(SubmittedRead {
+                    claim: claim.clone(),
+                    stage,
+                    expires: Instant(10),
+                    reply,
+                    timed_out: timed_out.clone(),
+                });
+                (claim, answer)
+            });
+        assert!(late.0.take() && running.0.take());
+        assert_eq!(reads.next_expiry(), Some(Instant(5)));
+        reads.expire(Instant(5), &mut answers);
+        assert!(!queued.0.take(), "the read must not start any more");
+        assert_eq!((reads.len(), reads.next_expiry()), (2, Some(Instant(10))));
+        reads.expire(Instant(10), &mut answers);
+        answers.drain(..).for_each(Answer::deliver);
+        let results = [late, running, queued].map(|(_, answer)| answer.try_recv().unwrap());
+        assert_eq!(results, [Err(ReadError::TimedOut), Ok(timed_out), Err(ReadError::TimedOut)]);
     }
 }

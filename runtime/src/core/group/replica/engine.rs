@@ -2,12 +2,14 @@
 //!
 //! The engine itself lives in a cell that only jobs on the group's lane may lock, so all calls to it run in order. A read or a
 //! snapshot therefore includes the entries submitted before it, and the next engine opens only after this engine is closed. The
-//! only exceptions are the [concurrent reads](super::concurrent_reads) of a store. The core submits each entry once. From the protocol's point of view, the entry is applied at that moment.
+//! only exceptions are the [concurrent reads](super::concurrent_reads) of a store. The core submits each entry once.
+//! From the protocol's point of view, the entry is applied at that moment.
 
 use super::Replica;
 use super::apply::complete;
-use super::concurrent_reads::{SubmittedRead, SubmittedReads};
+use super::concurrent_reads::{Stage, SubmittedRead, SubmittedReads};
 use super::proposals::Completed;
+use crate::core::config::CoreConfig;
 use crate::core::group::reads::ReadReply;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::jobs::{Claim, Jobs, Lane, Outcome};
@@ -93,7 +95,7 @@ impl HostedEngine {
             installing: false,
             busy: 0,
             completed: 0,
-            // The first job asks for the position, unless the store has synced exactly this many times.
+            // This differs from the store's version, so the first job asks for the durable position.
             durable_version: u32::MAX,
             job_ticks: 0,
             is_quiet: false,
@@ -242,7 +244,7 @@ impl Replica {
         &mut self,
         now: Instant,
         slot: Slot,
-        bytes_max: usize,
+        config: &CoreConfig,
         jobs: &Jobs,
         answers: &mut impl Extend<Answer>,
     ) {
@@ -264,7 +266,9 @@ impl Replica {
             for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
                 let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
                 let claim = jobs.read(slot, raft.group(), query);
-                engine.concurrent_reads.push(SubmittedRead { claim, expires, reply, timed_out });
+                let spare = expires.since(now).saturating_sub(config.proposal_timeout / 2);
+                let stage = if spare.is_zero() { Stage::SubmittedLate } else { Stage::StartsBy(now.after(spare)) };
+                engine.concurrent_reads.push(SubmittedRead { claim, stage, expires, reply, timed_out });
             }
         }
         if !engine.takes_job() || engine.quiesced.is_some() {
@@ -277,7 +281,7 @@ impl Replica {
         }
         let Replica { raft, reads, engine: Some(engine), .. } = self else { return };
         let mut leader = (engine.leader != self.notified_leader).then_some(self.notified_leader);
-        let entries = raft.poll_committed(bytes_max).map(|(left, right)| {
+        let entries = raft.poll_committed(config.apply_bytes_max).map(|(left, right)| {
             let mut work = jobs.new_work();
             work.entries.extend(left.iter().chain(right).cloned());
             work
