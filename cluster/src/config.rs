@@ -50,9 +50,10 @@ impl NodeSpec {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PartitionConfig {
-    /// How long a request is retried. An attempt that has started may take the node's `proposal_timeout` longer. Default: 30 s.
+    /// How long a request is retried. An attempt that has started may take up to 1.25 times the node's `proposal_timeout` longer.
+    /// Default: 30 s.
     pub request_timeout: Duration,
-    /// How reads are confirmed. With `Follower`, a node that has a replica of the partition serves the read itself. `Lease` needs the
+    /// How reads are confirmed. With `Follower`, a voter of the partition serves the read itself. `Lease` needs the
     /// node's setting `leases`. Default: Index.
     pub read_mode: ReadMode,
     /// How long a merge waits for its replicas before it is aborted. The right partition does not serve during part of this time.

@@ -25,11 +25,11 @@ pub enum PartitionEvent {
         partition: Descriptor,
         /// The partition that no longer exists.
         absorbed: GroupId,
-        /// The position of the merge in the log of `partition`.
+        /// The position of the merge in the log of `partition`, or of the snapshot that contains the merge.
         position: LogPosition,
     },
     /// A snapshot or a backup has replaced a partition's data. This node has not applied the commands, splits and merges that the
-    /// snapshot contains.
+    /// snapshot contains. This event also follows a write that has taken effect although the store has returned an error.
     #[non_exhaustive]
     Replaced {
         /// The partition after the replacement.
@@ -43,8 +43,8 @@ pub enum PartitionEvent {
         /// The partition as this node has last stored it.
         partition: Descriptor,
     },
-    /// This node's replica has learned of another leader, or has lost its leader. Use the leader only as a hint, because it may have
-    /// changed again.
+    /// This node's replica has learned of a leader, or has lost its leader. The event may repeat the previous leader, and is not sent
+    /// when the replica stops. Use the leader only as a hint, because it may have changed again.
     #[non_exhaustive]
     LeaderChanged {
         /// The partition's group.

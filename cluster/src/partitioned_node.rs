@@ -88,7 +88,8 @@ pub trait PartitionedNode: sealed::Sealed {
     ///
     /// # Errors
     /// Returns an error if no leader responds in time. Returns [`RequestError::Failed`] without a retry if the store fails on the query,
-    /// or takes longer than the node's `proposal_timeout`. It is always safe to repeat a read.
+    /// or if a [concurrent](PartitionStore::accepts_concurrent_reads) query still runs after the node's `proposal_timeout`.
+    /// It is always safe to repeat a read.
     fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>>;
 
     /// Returns the newest descriptor that this node knows of the partition that has `key`. It may be outdated, and is `None` while

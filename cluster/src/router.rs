@@ -226,8 +226,16 @@ impl Router {
     pub(crate) async fn read(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
         let query = encode(&Query::Read { key: key.clone(), data });
         let mut attempts = self.attempts(self.config.request_timeout, true);
-        attempts.needs_leader = self.config.read_mode != ReadMode::Follower;
-        response(attempts.send_request(&key, || Payload::Read(self.config.read_mode, query.clone())).await?)
+        let mode = self.config.read_mode;
+        attempts.needs_leader = mode != ReadMode::Follower;
+        match attempts.send_request(&key, || Payload::Read(mode, query.clone())).await? {
+            // The follower is known to differ from the other replicas.
+            Reply::Rejected(Rejection::Conflict(_)) => {
+                attempts.needs_leader = true;
+                response(attempts.send_request(&key, || Payload::Read(ReadMode::Index, query.clone())).await?)
+            }
+            reply => response(reply),
+        }
     }
 
     /// Reads a partition's current record from its leader.
@@ -412,7 +420,8 @@ impl Attempts<'_> {
             let election = (self.turn > 0).then(|| router.local.activities().watch_election(group)).flatten();
             let miss = match router.attempt(group, node, payload(node)).await {
                 Ok(response) => {
-                    if self.turn > 0 && self.needs_leader {
+                    // A follower that has served a read is a better guess than none, because the other voters may be down.
+                    if self.turn > 0 && (self.needs_leader || hint.is_none() && node != router.node.id()) {
                         router.local.routes().set_leader(group, Some(node));
                     }
                     return Ok(response);
@@ -497,7 +506,11 @@ impl Attempts<'_> {
 
     fn choose_node(&self, to: &Destination) -> Option<NodeId> {
         let own = to.nodes.iter().position(|node| *node == self.router.node.id());
-        if own.is_some() && !self.needs_leader && self.turn == 0 {
+        if own.is_some()
+            && !self.needs_leader
+            && self.turn == 0
+            && self.router.local.activities().get(to.group).has_data
+        {
             return Some(self.router.node.id());
         }
         let first = own.unwrap_or(0);

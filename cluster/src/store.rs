@@ -17,7 +17,7 @@ use std::io;
 /// All methods may block. Only one batch or snapshot is being written at a time, unless the store
 /// [accepts concurrent batches](PartitionStore::accepts_concurrent_batches). The other methods may run concurrently with a write.
 /// After a crash, the store may have lost its latest unsynced writes. It must never keep part of a batch, or keep a batch
-/// although it has lost an earlier one.
+/// although it has lost a batch that was committed before.
 ///
 /// # Errors
 /// Every method returns an error only if the storage has failed. Raftyard then stops the affected replicas, except that
@@ -46,14 +46,16 @@ pub trait PartitionStore: Send + Sync + 'static {
     }
 
     /// Returns whether several batches may be open at once. Each core of the node then writes its own batches. Concurrent batches have
-    /// different partitions and different records, and a crash may lose any of them independently. A batch then has one record for each of
-    /// its partitions, so this pays only if your database's commits overlap. The default returns false.
+    /// different partitions and different records. Only batches that overlap in time may be lost in either order in a crash, so a
+    /// journal per core is not enough. A concurrent batch has one record for each of its partitions,
+    /// so this pays only if your database's commits overlap. The default returns false.
     fn accepts_concurrent_batches(&self) -> bool {
         false
     }
 
     /// Called after a partition has changed on this node. An event that changes data follows the write, and precedes the partition's next
-    /// command. Writes wait for this call, so it must not wait for a request to the cluster.
+    /// command. Writes wait for this call, so it must not wait for a request to the cluster. A query may see the change before this
+    /// call, and a change of a leader may be reported concurrently with any other call.
     ///
     /// Events are not stored. After a crash, an event may be repeated together with its write, or may be missing, so read
     /// `local_partitions` when the node starts. The default does nothing.

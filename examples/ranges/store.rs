@@ -8,8 +8,8 @@ use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, RwLock};
 
 /// The first byte of a stored key separates the application's pairs from Raftyard's records.
 const DATA: u8 = 0;
@@ -41,6 +41,9 @@ pub struct Lsm {
     path: Arc<Path>,
     /// The approximate growth of the journal since the last sync.
     unsynced_bytes: Arc<AtomicU64>,
+    /// Held for writing during a commit, and for reading while a snapshot is opened. A flush that ends during a commit would otherwise
+    /// make the first part of the batch visible to a scan.
+    committing: Arc<RwLock<()>>,
 }
 
 impl Lsm {
@@ -62,12 +65,13 @@ impl Lsm {
             io::Error::other(format!("cannot open the database in {}: {cause}", path.display()))
         })?;
         let keyspace = database.keyspace("ranges", KeyspaceCreateOptions::default).map_err(io::Error::other)?;
-        Ok(Lsm { database, keyspace, path: path.into(), unsynced_bytes: Arc::default() })
+        Ok(Lsm { database, keyspace, path: path.into(), unsynced_bytes: Arc::default(), committing: Arc::default() })
     }
 
     /// The pairs from `start` to the end of `range`, as they are at this moment.
     fn pairs(&self, start: &[u8], range: &KeyRange) -> Pairs {
         let end = range.end.as_ref().map_or(vec![DATA + 1], |end| stored(DATA, end));
+        let _no_commit = self.committing.read();
         Pairs(self.database.snapshot().range(&self.keyspace, stored(DATA, start)..end))
     }
 
@@ -193,6 +197,7 @@ impl WriteBatch for Batch<'_> {
             }
         }
         self.store.unsynced_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        let _committing = self.store.committing.write();
         batch.commit().map_err(io::Error::other)
     }
 }

@@ -345,6 +345,7 @@ impl Applying<'_, '_> {
         // A new member of the parent may replay a split that happened before it was added.
         let is_member = child.members.configuration.member_on(local.own).is_some();
         if self.transaction.get(group).is_some() || !is_member {
+            self.transaction.notify(PartitionEvent::Removed { partition: child.descriptor.clone() });
             return if planted(Bug::ForeignChildKept) {
                 Ok(())
             } else {
@@ -367,9 +368,7 @@ impl Applying<'_, '_> {
         let source = self.transaction.get(attempt.source).expect("check_local_state has found the source");
         self.transaction.merge_sessions(attempt.target, attempt.source, position.index);
         let merged = self.hosted.record.absorb(&source.record);
-        self.transaction.mark_merged(source);
-        let (partition, absorbed) = (merged.descriptor.clone(), attempt.source);
-        self.transaction.notify(PartitionEvent::Merged { partition, absorbed, position });
+        self.transaction.mark_merged(source, &merged.descriptor, position);
         merged
     }
 }

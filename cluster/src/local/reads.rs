@@ -1,7 +1,7 @@
 //! Serves the queries of partitions.
 //!
-//! The application's queries run beside the partition's writes and beside each other. Each starts when the partition has applied its read
-//! index, and sees one state of the store, which consists of committed entries. That is linearizable as long as the partition owns
+//! The application's queries run concurrently with the partition's writes and with each other. Each starts when the partition has applied
+//! its read index, and sees one state of the store, which consists of committed entries. That is linearizable as long as the partition owns
 //! the range. A read is therefore discarded if a write may have changed the range meanwhile.
 
 use super::{Local, invalid_request, no_record};
@@ -41,6 +41,11 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
     }
     match &query {
         Query::Read { data, .. } => {
+            let differs = local.differing_nodes(group, &record.members.configuration).contains(&local.own);
+            if differs && !local.activities().get(group).leads {
+                // The router then asks the leader.
+                return Ok(Reply::Rejected(Rejection::Conflict(group)));
+            }
             local.activities().count(group, 1, 0);
             let request = Request::of(key, data, &record.descriptor, hosted.position);
             let result = local.catch_panic(|local| local.store.read(request));

@@ -220,7 +220,7 @@ fn install(
         let range = &source.record.descriptor.range;
         if range.overlaps(&replaced) || replaced.end.as_ref() == Some(&range.start) {
             extend(&mut replaced, range);
-            transaction.mark_merged(source);
+            transaction.mark_merged(source, &record.descriptor, base.position);
         }
     }
     transaction.with_annex(group, |own, records| own.install(group, annex, records))?;

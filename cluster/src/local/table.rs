@@ -127,3 +127,31 @@ impl Table {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::partition::Members;
+    use raftyard_node::testing::TestCluster;
+
+    #[test]
+    fn a_read_is_invalid_as_soon_as_a_write_may_have_changed_the_range() {
+        let (mut table, group) = (Table::default(), GroupId(2));
+        let [old, new] = [1, 2].map(|generation| {
+            let members = Members::initial(TestCluster::new(1).group_of_all(group).configuration);
+            let record =
+                Record::new(Descriptor { group, range: KeyRange::default(), generation, next: None }, members, 1);
+            Hosted { record: Arc::new(record), position: LogPosition::default(), is_detached: false }
+        });
+        let serving = |table: &Table| [&old, &new].map(|hosted| table.still_serves(&hosted.record.descriptor));
+        table.set(group, Some(old.clone()));
+        table.prepare(group, Some(&old));
+        assert_eq!(serving(&table), [true, false]);
+        table.prepare(group, Some(&new));
+        assert_eq!(serving(&table), [false, false]);
+        table.set(group, Some(new.clone()));
+        assert_eq!(serving(&table), [false, true]);
+        table.prepare(group, None);
+        assert_eq!(serving(&table), [false, false]);
+    }
+}

@@ -5,13 +5,13 @@
 
 use super::annex::{Annex, Changes};
 use super::records::{self, Key};
-use super::{Hosted, Local, Standing, positions};
+use super::{Hosted, Local, Standing, Table, positions};
 use crate::catalog::{CATALOG, CHARTER_FORMAT, Catalog, Head};
 use crate::codec::encode;
 use crate::events::PartitionEvent;
 use crate::lock;
 use crate::partition::{INITIAL_POSITION, Phase, Record};
-use crate::range::KeyRange;
+use crate::range::{Descriptor, KeyRange};
 use crate::store::{RecordChange, WriteBatch};
 use raftyard_node::GroupId;
 use raftyard_node::entries::{LogIndex, LogPosition};
@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Rw
 
 /// The state that only transactions use.
 pub(super) struct Writer {
-    /// Held for a whole transaction. It is locked before any of the mutexes, which are held only briefly.
+    /// Held for a whole transaction. It is locked before any of the mutexes.
     gate: RwLock<()>,
     accepts_concurrent_batches: bool,
     annexes: Mutex<BTreeMap<GroupId, Annex>>,
@@ -91,10 +91,12 @@ impl<'a> Transaction<'a> {
             // A write that has reported an error may have been committed.
             let groups: Vec<GroupId> = loaded.table.values().map(|hosted| hosted.record.group()).collect();
             loaded.table.values().for_each(|hosted| local.routes().learn_record(&hosted.record));
+            let events = missed_events(&local.table(), &loaded.table);
             *local.table() = loaded.table;
             *local.catalog() = loaded.catalog;
             groups.into_iter().for_each(|group| local.activities().wake(group));
             writer.is_dirty.store(false, Ordering::Relaxed);
+            events.iter().for_each(|event| local.store.on_event(event));
         }
         Ok(Transaction::with_access(local, Access::Exclusive { _guard: guard }))
     }
@@ -242,7 +244,9 @@ impl<'a> Transaction<'a> {
     }
 
     /// Marks a source as absorbed, so that its removal leaves its keys alone.
-    pub(super) fn mark_merged(&mut self, source: Hosted) {
+    pub(super) fn mark_merged(&mut self, source: Hosted, target: &Descriptor, position: LogPosition) {
+        let absorbed = source.record.group();
+        self.notify(PartitionEvent::Merged { partition: target.clone(), absorbed, position });
         self.put(Hosted { record: Arc::new(source.record.with_phase(Phase::Merged)), ..source });
     }
 
@@ -335,4 +339,19 @@ impl<'a> Transaction<'a> {
     pub(crate) fn store_seen_head(&mut self, head: &Head) {
         self.records.insert(Key::SeenHead, Some(encode(head)));
     }
+}
+
+/// Returns the events for a write that has taken effect although it has failed.
+fn missed_events(before: &Table, after: &Table) -> Vec<PartitionEvent> {
+    let state_in = |table: &Table, hosted: &Hosted| {
+        let found = table.get(hosted.record.group()).filter(|found| found.record.phase != Phase::Merged);
+        found.map(|found| (found.record.descriptor.generation, found.position))
+    };
+    let partition = |hosted: &Hosted| hosted.record.descriptor.clone();
+    let removed = before.owners().filter(|old| state_in(after, old).is_none());
+    let replaced = after.owners().filter(|new| state_in(before, new) != state_in(after, new));
+    let removed = removed.map(|old| PartitionEvent::Removed { partition: partition(old) });
+    removed
+        .chain(replaced.map(|new| PartitionEvent::Replaced { partition: partition(new), position: new.position }))
+        .collect()
 }

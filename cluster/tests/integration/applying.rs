@@ -57,6 +57,15 @@ fn stores_are_notified_when_a_partition_moves() {
 }
 
 #[test]
+fn a_store_is_notified_of_a_failed_write_that_has_taken_effect() {
+    let (network, store) = (TestCluster::new(1), ObservedStore::default());
+    let cluster = store.open(&network, 1, &config(1, ""));
+    store.calls().fails_late = true;
+    assert_eq!(cluster.propose_exactly_once("a", "slow").wait().unwrap(), "slow");
+    assert!(store.calls().events.iter().any(|event| matches!(event, PartitionEvent::Replaced { .. })));
+}
+
+#[test]
 fn each_core_commits_its_own_batches_and_a_restart_finds_all_their_positions() {
     let (directory, address) = (tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap(), free_port_ranges(1, 2)[0]);
     let (store, keys) =

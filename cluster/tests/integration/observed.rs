@@ -31,6 +31,8 @@ pub(crate) struct Calls {
     /// The number of commits of the command "slow" that have started.
     pub(crate) slow_commits: usize,
     pub(crate) events: Vec<PartitionEvent>,
+    /// Whether the next commit of the command "slow" fails after it has taken effect.
+    pub(crate) fails_late: bool,
 }
 
 impl ObservedStore {
@@ -116,6 +118,8 @@ impl WriteBatch for Batch<'_> {
             self.store.calls().slow_commits += 1;
             drop(self.store.gate.read());
         }
-        self.inner.commit(records)
+        self.inner.commit(records)?;
+        let fails = self.is_slow && std::mem::take(&mut self.store.calls().fails_late);
+        if fails { Err(io::Error::other("the disk has failed")) } else { Ok(()) }
     }
 }

@@ -1,7 +1,7 @@
-//! Reads run beside writes, are not repeated after the store has failed on them, and can be served by followers.
+//! Reads run concurrently with writes, are not repeated after the store has failed on them, and can be served by followers.
 
 use crate::observed::ObservedStore;
-use crate::{config, route, settled};
+use crate::{config, route, settled, spec};
 use raftyard_cluster::{Cluster, OpenError, RequestError};
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{NodeId, ReadMode};
@@ -74,7 +74,7 @@ fn a_query_on_which_the_store_fails_runs_once_and_stops_no_replica() {
 
 #[test]
 fn a_forwarded_query_that_takes_too_long_is_not_repeated() {
-    let network = TestCluster::with_settings(3, |builder| builder.proposal_timeout(Duration::from_secs(4)));
+    let network = TestCluster::with_settings(3, |builder| builder.proposal_timeout(Duration::from_secs(8)));
     let store = ObservedStore::default();
     let share = || ObservedStore { inner: Default::default(), ..store.clone() };
     let nodes: Vec<_> = (1..=3).map(|id| share().open(&network, id, &config(3, ""))).collect();
@@ -104,6 +104,19 @@ fn follower_reads_are_served_by_the_node_that_receives_them() {
             store.calls().queries.len() == 1
         });
     }
+}
+
+#[test]
+fn a_node_without_a_replica_remembers_the_voter_that_has_served_its_follower_read() {
+    let (network, mut config) = (TestCluster::new(4), config(3, ""));
+    config.partitions.read_mode = ReadMode::Follower;
+    let nodes: Vec<_> = (1..=4).map(|id| ObservedStore::default().open(&network, id, &config)).collect();
+    nodes[0].add_node(spec(4)).wait().unwrap();
+    nodes[0].drain_node(NodeId(4)).wait().unwrap();
+    settled(&nodes[3], "a node without replicas", |status| crate::replicas_on(status, 4) == 0);
+    network.cut_link(NodeId(1), NodeId(4), true);
+    nodes[3].read("a", "").wait().unwrap();
+    assert!(matches!(nodes[3].leader_of(b"a"), Some(NodeId(2 | 3))));
 }
 
 #[test]

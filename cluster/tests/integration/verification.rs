@@ -4,8 +4,8 @@ use crate::{config, identity, open, open_all, replicas_on, route, settled, spec}
 use raftyard_cluster::recovery::{RecoveryPlan, Survivor};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, KeyRange, PartitionStore, Rejection, Request};
-use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
+use raftyard_node::{NodeId, ReadMode};
 use raftyard_testkit::wait_until;
 use std::time::Duration;
 
@@ -66,6 +66,19 @@ fn the_background_comparison_reports_a_differing_replica() {
         raftyard_node::metrics::encode(status.metrics())
             .contains("raftyard_partition_replicas_differing{node=\"1\"} 1")
     );
+}
+
+#[test]
+fn a_follower_that_is_known_to_differ_serves_no_reads() {
+    let mut config = config(3, "");
+    config.partitions.read_mode = ReadMode::Follower;
+    let (nodes, stores) = open_all(&TestCluster::new(3), 3, &config);
+    nodes.iter().for_each(|node| _ = identity(node));
+    nodes[0].propose_exactly_once("a", "x").wait().unwrap();
+    settled(&nodes[0], "all replicas are in place", |_| true);
+    corrupt(&stores[2], "z");
+    assert_eq!(nodes[0].verify(&route(&nodes[0], "a")).wait().unwrap().differing, [NodeId(3)]);
+    wait_until("a read from another replica", || nodes[2].read("z", "").wait().is_ok_and(|value| value.is_empty()));
 }
 
 #[test]

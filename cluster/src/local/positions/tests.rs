@@ -95,3 +95,13 @@ fn a_block_with_an_invalid_group_id_is_corrupt() {
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     }
 }
+
+#[test]
+fn a_concurrent_write_stores_only_the_positions_of_its_own_partitions() {
+    let partitions = Partitions::new();
+    partitions.write((2..8).map(|group| (group, Some(1))));
+    let changes = [2, 3, 4].map(|group| (GroupId(group), Some(LogPosition { index: LogIndex(2), term: Term(1) })));
+    let mut records = BTreeMap::new();
+    store(&partitions.local.table(), &changes, false, &mut records);
+    assert!(records.keys().eq(&changes.map(|(group, _)| Key::Position(group))));
+}
