@@ -51,7 +51,7 @@ impl Controller {
                     .node
                     .call_within(backoff.remaining().max(Duration::from_millis(1)), *node, message.clone())
                     .await;
-                if reply.is_ok_and(|reply| decode(&reply).unwrap_or(false)) {
+                if reply.is_ok_and(|reply| decode(&reply).unwrap_or(false)) && self.router.is_confirmed(*node) {
                     return true;
                 }
                 // Followers learn of a commit with their leader's next message, and a linearizable read sends one now.

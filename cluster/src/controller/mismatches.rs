@@ -13,15 +13,23 @@ use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, Member, NodeId};
 
 impl Controller {
-    /// Sends a mismatch to all voters, because a node that is not a member does not know the leader. The caller repeats this until
+    /// Sends a mismatch to all confirmed voters, because a node that is not a member does not know the leader. The caller repeats this until
     /// the catalog shows the result.
     pub(super) async fn report_mismatch(&self, group: GroupId, members: &Members, mismatch: Mismatch) {
         let (router, message) = (&self.router, encode(&Message::Mismatch(group, mismatch)));
         let send = |voter: Member| router.node.call_within(router.config.poll_interval, voter.node, message.clone());
-        join_all(members.configuration.voters().map(send)).await;
+        join_all(members.configuration.voters().filter(|voter| router.is_confirmed(voter.node)).map(send)).await;
     }
 
     pub(super) async fn handle_mismatch(&self, group: GroupId, sender: NodeId, mismatch: Mismatch) {
+        // A node of another cluster would become a learner, and would receive this cluster's data.
+        if !self
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.view().head.as_ref().is_some_and(|head| head.knows(sender)))
+        {
+            return;
+        }
         let handle = self.router.node.group(group);
         let Ok(status) = handle.status().await else { return };
         let (configuration, index) = (&status.configuration, status.configuration_index);

@@ -3,8 +3,8 @@
 use crate::{config, identity, open, open_all, open_error, route, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, ClusterId};
-use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
+use raftyard_node::{NodeId, ReplicaId};
 use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
 
@@ -122,4 +122,32 @@ fn requests_do_not_reach_an_initial_node_with_a_foreign_store() {
 
     let _second = open(&network, 2, &config, &stores[1]);
     assert_eq!(eventually("a read", || first.read("a", "").wait().ok()), "1");
+}
+
+#[test]
+fn a_stray_replica_is_not_reported_to_an_initial_node_with_a_foreign_store() {
+    let (network, config) = (TestCluster::new(4), config(3, ""));
+    let (_, leftover) = trial(&network, 3);
+    let (nodes, _) = open_all(&network, 2, &config);
+    nodes[0].propose_exactly_once("a", "1").wait().unwrap();
+    // No node can show node 3 that it is misplaced. Its own cluster has a node 4 too.
+    [1, 2].into_iter().for_each(|id| network.cut_link(NodeId(id), NodeId(3), true));
+    let foreign = open(&network, 3, &config, &leftover);
+    foreign.add_node(spec(4)).wait().unwrap();
+    foreign.drain_node(NodeId(4)).wait().unwrap();
+    network.cut_link(NodeId(3), NodeId(4), true);
+    nodes[0].add_node(spec(4)).wait().unwrap();
+    nodes[0].drain_node(NodeId(4)).wait().unwrap();
+    let fourth = open(&network, 4, &config, &MemoryStore::default());
+    let group = route(&fourth, "a").group();
+    fourth.read("a", "").wait().unwrap();
+
+    let (stray, highest) = (ReplicaId(200_000_000), |node: &Cluster| {
+        node.node().group(group).status().wait().unwrap().configuration.highest_replica()
+    });
+    network.cut_link(NodeId(3), NodeId(4), false);
+    fourth.node().join_group(group, stray).wait().unwrap();
+    wait_until("the leader to resolve the mismatch", || highest(&nodes[0]) == stray);
+    wait_until("the stray replica to be removed", || fourth.node().group(group).status().wait().is_err());
+    assert!(highest(&foreign) < stray);
 }
