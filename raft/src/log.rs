@@ -206,7 +206,12 @@ impl Log {
     #[inline(never)]
     fn prefix_of_many(&self, first: LogIndex, last: LogIndex, bytes_max: usize) -> (LogIndex, usize) {
         let (left, right) = self.slice_of_many(first, last);
-        prefix(left.iter().chain(right), first, bytes_max)
+        let cost = |run: &[Entry]| run.iter().map(Entry::cost).sum::<usize>();
+        match right.last().or(left.last()) {
+            // Usually all entries in memory fit, so no entry needs a check.
+            Some(end) if self.bytes <= bytes_max => (end.index, cost(left) + cost(right)),
+            _ => prefix(left.iter().chain(right), first, bytes_max),
+        }
     }
 
     /// Bytes of the entries after `after`, up to and including `last`, as far as they are in memory.

@@ -224,8 +224,12 @@ impl WriteLatency {
 
     #[inline]
     pub(crate) fn record(&mut self, duration: Duration) {
-        let nanos = duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos().into());
+        self.record_nanos(duration.as_nanos().try_into().unwrap_or(u64::MAX));
+    }
+
+    #[inline]
+    pub(crate) fn record_nanos(&mut self, nanos: u64) {
         self.counts[Self::BOUNDS_MICROS.partition_point(|&bound| bound * 1000 < nanos)] += 1;
-        self.sum += duration;
+        self.sum += Duration::from_nanos(nanos);
     }
 }

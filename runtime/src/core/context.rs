@@ -60,6 +60,8 @@ pub(super) struct Context {
     pub(super) response_time: Smoothed,
     pub(super) throughput: CoreThroughput,
     pub(super) targets: Targets,
+    /// `proposal_timeout` in nanoseconds, which every proposal needs twice.
+    proposal_nanos: u64,
     pub(super) latencies: Box<Latencies>,
     pub(super) counters: Counters,
     /// Recent reasons for closing connections, used to suppress repeated log messages.
@@ -80,6 +82,7 @@ impl Context {
             jobs: Jobs::new(config.core, machines.apply_threads().and_then(|threads| threads.store())),
             throughput: CoreThroughput::default(),
             targets: Targets::new(&config),
+            proposal_nanos: Instant(0).after(config.proposal_timeout).0,
             config,
             machines,
             seed,
@@ -131,12 +134,17 @@ impl Context {
         Overload { limit, retry_after: retry_after(self.response_time.mean()) }
     }
 
+    /// The deadline of a proposal that arrives at `now`.
+    #[inline(always)]
+    pub(super) const fn proposal_deadline(&self, now: Instant) -> Instant {
+        Instant(now.0.saturating_add(self.proposal_nanos))
+    }
+
     /// Records the latency of completed proposals. `expires` is the deadline of the oldest of them.
     pub(super) fn note_response_time(&mut self, expires: Instant) {
-        let taken = Instant(expires.0.saturating_sub(self.config.proposal_timeout.as_nanos() as u64));
-        let nanos = self.now.0.saturating_sub(taken.0);
+        let nanos = self.now.0.saturating_sub(expires.0.saturating_sub(self.proposal_nanos));
         self.response_time.add_nanos(nanos);
-        self.latencies.proposals.record(Duration::from_nanos(nanos));
+        self.latencies.proposals.record_nanos(nanos);
     }
 
     pub(super) fn is_multiplexer(&self) -> bool {

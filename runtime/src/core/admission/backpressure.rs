@@ -31,16 +31,15 @@ impl Admission {
     #[inline(always)]
     pub(super) fn has_capacity_for(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let replica = &replicas[slot];
-        let (own, free) =
-            (replica.proposals() + self.backlog.of(replica.raft.group()), self.free_capacity(cx, replicas));
-        own < free.saturating_sub(cx.config.proposals_max / RESERVE_SHARE).saturating_mul(SHARE)
-            || self.may_use_reserve(cx, replicas, own, free)
+        let (own, max) = (replica.proposals() + self.backlog.of(replica.raft.group()), cx.config.proposals_max);
+        replicas.proposals + self.backlog.len() + own / SHARE + max / RESERVE_SHARE < max
+            || self.may_use_reserve(cx, replicas, own)
     }
 
-    /// Whether a group with `own` proposals in flight may take one of the last `free` proposals.
+    /// Whether a group with `own` proposals in flight may use the last part of the capacity.
     #[inline(never)]
-    fn may_use_reserve(&mut self, cx: &Context, replicas: &ReplicaTable, own: usize, free: usize) -> bool {
-        let groups = replicas.first_proposals.count;
+    fn may_use_reserve(&mut self, cx: &Context, replicas: &ReplicaTable, own: usize) -> bool {
+        let (groups, free) = (replicas.first_proposals.count, self.free_capacity(cx, replicas));
         let is_light = own * 2 * groups <= cx.config.proposals_max - free;
         let is_allowed = own < free.saturating_mul(SHARE) && (is_light || cx.now >= self.crowded_until);
         if !is_allowed {

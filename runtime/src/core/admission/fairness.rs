@@ -43,7 +43,7 @@ impl Admission {
         data: Bytes,
         reply: ProposeReply,
     ) {
-        let expires = now.after(view.cx.config.proposal_timeout);
+        let expires = view.cx.proposal_deadline(now);
         let admitted = slot_for_proposal(view.cx, view.replicas, view.wal, group, data.len());
         match admitted
             .and_then(|slot| Ok((slot, self.has_to_wait(view.cx, view.replicas, view.wal, slot, group, data.len())?)))

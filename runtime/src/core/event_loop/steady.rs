@@ -92,7 +92,7 @@ impl Core {
     /// Takes a replica off the list of changed groups, and polls it. Returns false if the general poll must follow.
     #[inline(always)]
     pub(super) fn poll_steady_group(&mut self, slot: Slot, turn: &mut Turn) -> bool {
-        let Host { cx, replicas, log, links, readers, watch } = &mut self.host;
+        let Host { cx, replicas, log, links, readers, .. } = &mut self.host;
         let mut changing = replicas.change(slot);
         changing.replica.dirty = false;
         let may_start = turn.allows_shortcuts && !turn.budget.is_zero();
@@ -100,22 +100,11 @@ impl Core {
             return false;
         }
         let replica = &mut *changing.replica;
-        if let Some(engine) = &replica.engine {
-            if !engine.is_quiet() {
-                self.host.feed_engine(slot);
-                self.end_poll(slot, turn);
-                return true;
-            }
-            if replica.has_entries_to_apply() {
-                if replica.feed_commands(cx.now, slot, cx.config.apply_bytes_max, &cx.jobs) {
-                    watch.watch(replica, slot);
-                }
-                if replica.has_entries_to_apply() {
-                    self.end_poll(slot, turn);
-                    return true;
-                }
-            }
-        } else if replica.has_entries_to_apply() {
+        if replica.engine.is_some() {
+            self.end_steady_engine_poll(slot, turn);
+            return true;
+        }
+        if replica.has_entries_to_apply() {
             let (group, before) = (replica.raft.group(), replica.raft.applied());
             let began = self.admission.start_timing(group);
             let applied =
@@ -156,6 +145,27 @@ impl Core {
             replicas.queue_waiting_follower(cx, slot);
         }
         true
+    }
+
+    /// The rest of [`poll_steady_group`](Core::poll_steady_group) for a replica with an engine.
+    #[inline(never)]
+    fn end_steady_engine_poll(&mut self, slot: Slot, turn: &Turn) {
+        let Host { cx, replicas, links, watch, .. } = &mut self.host;
+        let mut changing = replicas.change(slot);
+        let replica = &mut *changing.replica;
+        if !replica.engine.as_ref().is_some_and(|engine| engine.is_quiet()) {
+            self.host.feed_engine(slot);
+            return self.end_poll(slot, turn);
+        }
+        if replica.has_entries_to_apply() && replica.feed_commands(cx.now, slot, cx.config.apply_bytes_max, &cx.jobs) {
+            watch.watch(replica, slot);
+        }
+        evict_applied(replica, |entry| links.reader.recycle(entry.data));
+        if replica.has_entries_to_apply() || replica.needs_log_maintenance(&cx.config, false) {
+            self.end_poll(slot, turn);
+        } else if changing.end_steady_poll() {
+            replicas.queue_waiting_follower(cx, slot);
+        }
     }
 }
 

@@ -105,7 +105,13 @@ impl ReplicaTable {
         }
         let groups = || found[..cold.count].iter().copied();
         groups().for_each(Replica::prefetch_parts);
-        groups().for_each(Replica::prefetch_indirect_parts);
+        if found[0].engine.is_none() {
+            return groups().for_each(|group| group.raft.visit_peers(&Prefetcher));
+        }
+        let engines = || groups().filter_map(|group| group.engine.as_deref());
+        engines().for_each(prefetch_start);
+        groups().for_each(|group| group.raft.visit_peers(&Prefetcher));
+        engines().for_each(|engine| engine.cell.prefetch());
     }
 }
 

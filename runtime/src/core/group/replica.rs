@@ -163,21 +163,9 @@ impl Replica {
     #[inline]
     pub(in crate::core) fn prefetch_parts(&self) {
         self.raft.visit_allocations(&Prefetcher);
-        match &self.engine {
-            None => prefetch_start(&*self.machine),
-            Some(engine) => prefetch_start(&**engine),
-        }
+        prefetch_start(&*self.machine);
         if self.pending.capacity() > 0 {
             prefetch_start(self.pending.as_slices().0);
-        }
-    }
-
-    /// Prefetches the allocations that are reached through those of [`prefetch_parts`](Replica::prefetch_parts).
-    #[inline]
-    pub(in crate::core) fn prefetch_indirect_parts(&self) {
-        self.raft.visit_peers(&Prefetcher);
-        if let Some(engine) = &self.engine {
-            engine.cell.prefetch();
         }
     }
 

@@ -76,7 +76,6 @@ impl OutLink {
             || (excess > 0 && used + (bytes + in_flight_bytes) * FIRST_APPEND_SHARE <= window + excess)
     }
 
-    #[inline(always)]
     fn note_append(&mut self, group: GroupId, bytes: usize) {
         if !self.paused.is_empty() {
             self.usage.note_sent(group, bytes);
@@ -106,14 +105,13 @@ impl Links {
         message: &Message<'_>,
     ) -> Option<bool> {
         let Some(index) = self.message_route(offer.to.node, message.group) else { return Some(false) };
+        // On a saturated link, `pace` counts what each group sends.
         let fits = offer.in_flight_on != Some(Channel::Bulk)
+            && self.out[index].paused.is_empty()
             && self.out[index].fits_window(offer.bytes, offer.in_flight_bytes);
         fits.then(
             #[inline(always)]
-            || {
-                self.out[index].note_append(message.group, offer.bytes);
-                self.put_inline(index, identity, message)
-            },
+            || self.put_inline(index, identity, message),
         )
     }
 
