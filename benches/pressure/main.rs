@@ -4,6 +4,7 @@
 
 mod cluster;
 mod comeback;
+mod cores;
 mod engine;
 mod fairness;
 mod forwarding;
@@ -55,6 +56,8 @@ enum Benchmark {
     Snapshot(neighbours::Snapshot),
     /// Throughput of the example's storage engine, with and without replication
     Engine(engine::Options),
+    /// Throughput of one node whose store sleeps, with one core and with several
+    Cores(cores::Options),
     /// Latency of a write that a follower forwards, compared with a write on the leader
     Forwarding(forwarding::Options),
 }
@@ -67,6 +70,7 @@ fn main() -> ExitCode {
         Benchmark::Blocking(blocking) => neighbours::blocking(&options, blocking),
         Benchmark::Snapshot(snapshot) => neighbours::snapshot(&options, snapshot),
         Benchmark::Engine(engine) => engine::run(&options, engine),
+        Benchmark::Cores(cores) => cores::run(&options, cores),
         Benchmark::Forwarding(forwarding) => forwarding::run(&options, forwarding),
         Benchmark::Comeback(comeback) => comeback::run(&options, comeback),
     };
