@@ -6,7 +6,7 @@ use raftyard_node::NodeId;
 use raftyard_ranges_example::protocol::Client;
 use raftyard_ranges_example::store::Lsm;
 use raftyard_testkit::processes::ProcessCluster;
-use raftyard_testkit::{Rng, eventually, free_addresses};
+use raftyard_testkit::{Rng, eventually, free_addresses, wait_until};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -193,12 +193,64 @@ fn no_write_is_lost_or_repeated_while_partitions_split_and_merge_and_nodes_are_k
         writers.into_iter().map(|writer| writer.join().unwrap()).collect()
     });
 
-    let pairs = eventually("a scan succeeds", || Client::connect(clients[0]).ok()?.call("scan key 1000").ok());
+    let acknowledged = check(clients[0], &outcomes);
+    eprintln!(
+        "{splits:?} splits, {merges:?} merges, {kills} kills, {acknowledged} acknowledged writes, none lost or repeated"
+    );
+}
+
+#[test]
+#[ignore = "needs the previous release; run scripts/upgrade_partitions.sh"]
+fn a_rolling_upgrade_from_the_previous_release_loses_no_write() {
+    let old = std::env::var("RANGES_OLD").expect("RANGES_OLD names the program of the previous release");
+    let (mut processes, addresses) = (ProcessCluster::new_in(env!("CARGO_TARGET_TMPDIR")), free_addresses(6));
+    let (peers, clients) = addresses.split_at(3);
+    let start = |processes: &mut ProcessCluster, index: usize, program: &str| {
+        let mut command = Command::new(program);
+        command.args(node(index + 1, peers[index], clients[index], peers).get_args());
+        processes.spawn(index, command);
+    };
+    (0..3).for_each(|index| start(&mut processes, index, &old));
+    let (stop, splits, merges) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let outcomes: Vec<Outcomes> = std::thread::scope(|scope| {
+        let (stop, splits, merges, guard) = (&stop, &splits, &merges, Stop(&stop));
+        let writers: Vec<_> = (0..WRITERS)
+            .map(|writer| scope.spawn(move || write(Rng::stream(1, writer), writer, clients, stop)))
+            .collect();
+        scope.spawn(move || restructure(Rng::new(1), clients, stop, [splits, merges]));
+        let done = || splits.load(Ordering::Relaxed) + merges.load(Ordering::Relaxed);
+        let wait_for_progress = || {
+            let before = done();
+            wait_until("ten splits and merges", || done() >= before + 10);
+        };
+        // A node can return to the previous release until all nodes have been upgraded.
+        for (index, program) in [(0, PROGRAM), (1, PROGRAM), (0, &old), (0, PROGRAM), (2, PROGRAM)] {
+            wait_for_progress();
+            processes.kill(index);
+            start(&mut processes, index, program);
+            eventually("the node serves", || Client::connect(clients[index]).ok()?.call("scan key 1").ok());
+        }
+        wait_until("the cluster's identity", || processes.dir().join("3/log/cluster-identity").exists());
+        processes.kill(2);
+        start(&mut processes, 2, &old);
+        assert!(!processes.wait_for_exit(2).success(), "the previous release must not open the upgraded store");
+        start(&mut processes, 2, PROGRAM);
+        wait_for_progress();
+        drop(guard);
+        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+    });
+    let acknowledged = check(clients[2], &outcomes);
+    eprintln!("{splits:?} splits, {merges:?} merges, {acknowledged} acknowledged writes, none lost or repeated");
+}
+
+/// Checks that the database has exactly the effects that the outcomes allow. Returns the number of acknowledged writes.
+fn check(client: SocketAddr, outcomes: &[Outcomes]) -> usize {
+    let pairs = eventually("a scan succeeds", || Client::connect(client).ok()?.call("scan key 1000").ok());
     let tokens: Vec<&str> =
         pairs.split('\t').flat_map(|pair| pair.split_once('=').unwrap().1.split_terminator(',')).collect();
     let stored: BTreeSet<&str> = tokens.iter().copied().collect();
     assert_eq!(stored.len(), tokens.len(), "a write was applied twice");
-    for Outcomes { acknowledged, rejected } in &outcomes {
+    for Outcomes { acknowledged, rejected } in outcomes {
         assert!(!acknowledged.is_empty());
         assert_eq!(
             acknowledged.iter().find(|token| !stored.contains(token.as_str())),
@@ -207,10 +259,7 @@ fn no_write_is_lost_or_repeated_while_partitions_split_and_merge_and_nodes_are_k
         );
         assert_eq!(rejected.iter().find(|token| stored.contains(token.as_str())), None, "a rejected write is applied");
     }
-    let acknowledged: usize = outcomes.iter().map(|outcomes| outcomes.acknowledged.len()).sum();
-    eprintln!(
-        "{splits:?} splits, {merges:?} merges, {kills} kills, {acknowledged} acknowledged writes, none lost or repeated"
-    );
+    outcomes.iter().map(|outcomes| outcomes.acknowledged.len()).sum()
 }
 
 /// Calls `step` with connections to random nodes, until the test stops. `step` returns `None` if its connection fails.
