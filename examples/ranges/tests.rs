@@ -246,8 +246,10 @@ fn a_rolling_upgrade_from_the_previous_release_loses_no_write() {
 /// Checks that the database has exactly the effects that the outcomes allow. Returns the number of acknowledged writes.
 fn check(client: SocketAddr, outcomes: &[Outcomes]) -> usize {
     let pairs = eventually("a scan succeeds", || Client::connect(client).ok()?.call("scan key 1000").ok());
-    let tokens: Vec<&str> =
-        pairs.split('\t').flat_map(|pair| pair.split_once('=').unwrap().1.split_terminator(',')).collect();
+    let tokens: Vec<&str> = pairs
+        .split('\t')
+        .flat_map(|pair| pair.split_once('=').expect("a pair has a key and a value").1.split_terminator(','))
+        .collect();
     let stored: BTreeSet<&str> = tokens.iter().copied().collect();
     assert_eq!(stored.len(), tokens.len(), "a write was applied twice");
     for Outcomes { acknowledged, rejected } in outcomes {
