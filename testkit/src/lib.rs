@@ -6,6 +6,7 @@
 //! | Waiting for another thread or process | [`wait_until`], [`eventually`], [`holds_within`], [`poll_within`] |
 //! | Free loopback ports | [`free_address`], [`free_addresses`], [`free_port_ranges`] |
 //! | Checking a history of reads and writes | [`linearizability`] |
+//! | Checking which modules import each other | [`layers`] |
 //! | Counting allocations | [`allocations`] |
 //! | A cluster of real nodes in the test's process | `cluster` (feature `cluster`) |
 //! | Setup code for documentation examples | `doc_examples` (feature `cluster`) |
@@ -28,6 +29,7 @@ pub mod beacons;
 pub mod cluster;
 #[cfg(feature = "cluster")]
 pub mod doc_examples;
+pub mod layers;
 pub mod linearizability;
 // The published benchmark needs the same allocator and cannot depend on this crate, so it owns the source file.
 #[path = "../../tools/bench/src/ports.rs"]

@@ -2,6 +2,7 @@
 //!
 //! A *part* is a folder or a file directly under `core/`. Test code is exempt from all rules.
 
+use raftyard_testkit::layers::{Source, first_word, is_in_word, read_sources};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
@@ -127,92 +128,29 @@ const IMPURE: &[&str] = &[
 /// Maximum number of methods of `Host`, apart from those that lend views. A new operation usually belongs to a component.
 const HOST_METHODS_MAX: usize = 20;
 
-/// A source file without its comments and tests.
-struct Source {
-    /// The module's path below `core`.
-    module: Vec<String>,
-    code: String,
+/// The types to which the file adds methods. Implementations of traits do not count.
+fn extended_types(source: &Source) -> impl Iterator<Item = &str> {
+    let headers = source.code.lines().filter(|line| first_word(line) == "impl" && !line.contains(" for "));
+    headers.map(|header| {
+        let after_generics = if header.starts_with("impl<") { header.split_once("> ") } else { header.split_once(' ') };
+        first_word(after_generics.map_or("", |(_, name)| name))
+    })
 }
 
-impl Source {
-    fn part(&self) -> &str {
-        &self.module[0]
-    }
-
-    fn name(&self) -> String {
-        self.module.join("::")
-    }
-
-    fn words(&self) -> impl Iterator<Item = &str> {
-        self.code.split(|c| !is_in_word(c)).filter(|word| !word.is_empty())
-    }
-
-    /// The other parts to which the file refers, in imports or in qualified paths.
-    fn imports(&self) -> BTreeSet<&str> {
-        let to_core = "super::".repeat(self.module.len());
-        let paths = ["crate::core::", &to_core].map(|prefix| self.code.split(prefix).skip(1).collect::<Vec<_>>());
-        paths.into_iter().flatten().map(first_word).filter(|part| *part != self.part()).collect()
-    }
-
-    /// The types to which the file adds methods. Implementations of traits do not count.
-    fn extended_types(&self) -> impl Iterator<Item = &str> {
-        let headers = self.code.lines().filter(|line| first_word(line) == "impl" && !line.contains(" for "));
-        headers.map(|header| {
-            let after_generics =
-                if header.starts_with("impl<") { header.split_once("> ") } else { header.split_once(' ') };
-            first_word(after_generics.map_or("", |(_, name)| name))
-        })
-    }
-
-    /// Whether the file belongs to [`TOP`], to one of `modules`, or to one of their submodules.
-    fn is_top_or_in(&self, modules: &[&str]) -> bool {
-        let path = self.name() + "::";
-        TOP.iter().chain(modules).any(|module| path.starts_with(&format!("{module}::")))
-    }
-
-    /// Whether the file contains `&mut Name`, with or without a lifetime or a path before the name.
-    fn borrows_mutably(&self, name: &str) -> bool {
-        let paths =
-            self.code.split("mut ").skip(1).filter_map(|rest| rest.split(|c| !is_in_word(c) && c != ':').next());
-        paths.filter_map(|path| path.rsplit("::").next()).any(|last| last == name)
-    }
-
-    fn defines(&self, name: &str) -> bool {
-        self.words().zip(self.words().skip(1)).any(|(kind, word)| matches!(kind, "struct" | "enum") && word == name)
-    }
+/// Whether the file belongs to [`TOP`], to one of `modules`, or to one of their submodules.
+fn is_top_or_in(source: &Source, modules: &[&str]) -> bool {
+    let path = source.name() + "::";
+    TOP.iter().chain(modules).any(|module| path.starts_with(&format!("{module}::")))
 }
 
-fn is_in_word(c: char) -> bool {
-    c.is_alphanumeric() || c == '_'
-}
-
-fn first_word(text: &str) -> &str {
-    text.split(|c| !is_in_word(c)).next().unwrap_or_default()
+/// Whether the file contains `&mut Name`, with or without a lifetime or a path before the name.
+fn borrows_mutably(source: &Source, name: &str) -> bool {
+    let paths = source.code.split("mut ").skip(1).filter_map(|rest| rest.split(|c| !is_in_word(c) && c != ':').next());
+    paths.filter_map(|path| path.rsplit("::").next()).any(|last| last == name)
 }
 
 fn sources() -> Vec<Source> {
-    let mut sources = Vec::new();
-    collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/core"), &[], &mut sources);
-    sources
-}
-
-fn collect(folder: &Path, parent: &[String], sources: &mut Vec<Source>) {
-    for entry in fs::read_dir(folder).expect("the sources are readable") {
-        let path = entry.expect("the sources are readable").path();
-        let name = path.file_stem().and_then(|name| name.to_str()).expect("file names are UTF-8");
-        let module: Vec<String> = parent.iter().cloned().chain((name != "mod").then(|| name.to_owned())).collect();
-        if module.is_empty() || matches!(name, "tests" | "testing" | "layering") {
-            continue;
-        }
-        if path.is_dir() {
-            collect(&path, &module, sources);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = fs::read_to_string(&path).expect("the sources are readable");
-            let lines = text.lines().take_while(|line| *line != "mod tests {");
-            let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
-            sources.push(Source { module, code: code.join("\n") });
-        }
-    }
+    read_sources(env!("CARGO_MANIFEST_DIR"), "crate::core")
 }
 
 /// Every part with all parts that it may import, from the lowest part to the highest.
@@ -277,10 +215,10 @@ fn restricted_names_are_used_only_by_their_parts() {
 fn only_listed_modules_borrow_the_links_or_the_log_mutably() {
     let sources = sources();
     for (name, modules) in MUTABLE_BORROWS {
-        let borrowers: Vec<_> = sources.iter().filter(|source| source.borrows_mutably(name)).collect();
+        let borrowers: Vec<_> = sources.iter().filter(|source| borrows_mutably(source, name)).collect();
         assert!(!borrowers.is_empty(), "no module borrows `{name}` mutably; update the table");
         for source in borrowers {
-            assert!(source.is_top_or_in(modules), "{} must take a handle instead of `&mut {name}`", source.name());
+            assert!(is_top_or_in(source, modules), "{} must take a handle instead of `&mut {name}`", source.name());
         }
     }
 }
@@ -290,7 +228,7 @@ fn only_listed_modules_name_a_handle() {
     let sources = sources();
     for (name, modules) in HANDLES {
         assert!(sources.iter().any(|source| source.defines(name)), "`{name}` no longer exists; update the table");
-        for source in sources.iter().filter(|source| !source.is_top_or_in(modules)) {
+        for source in sources.iter().filter(|source| !is_top_or_in(source, modules)) {
             assert!(source.words().all(|word| word != *name), "{} must not use `{name}`", source.name());
         }
     }
@@ -312,7 +250,7 @@ fn core_names_no_driver_io_thread_or_clock() {
 fn methods_are_in_the_module_of_their_type() {
     let sources = sources();
     for source in &sources {
-        for name in source.extended_types() {
+        for name in extended_types(source) {
             let is_owner = |owner: &Source| source.module.starts_with(&owner.module) && owner.defines(name);
             assert!(
                 sources.iter().any(is_owner),
