@@ -25,7 +25,8 @@ fn rows(section: &str) -> BTreeMap<&'static str, Row> {
     let text = PAGE.split("\n## ").find(|text| text.lines().next() == Some(section)).expect("the section exists");
     let row = |line: &'static str| {
         let cells: Vec<_> = line.trim_matches('|').split('|').map(|cell| cell.trim().trim_matches('`')).collect();
-        assert!(cells.len() == 7 && !cells.contains(&""), "a row needs seven values: {line}");
+        let columns = if matches!(section, "ClusterConfig" | "PartitionConfig") { 7 } else { 5 };
+        assert!(cells.len() == columns && !cells.contains(&""), "a row needs {columns} values: {line}");
         (cells[0], Row { kind: cells[1], default: cells[2], range: cells[3] })
     };
     text.lines().filter(|line| line.starts_with("| `")).map(row).collect()
