@@ -8,6 +8,7 @@ pub mod call;
 pub mod consistency;
 pub mod core;
 pub mod cores;
+mod diagnosis;
 #[cfg(feature = "driver")]
 pub mod driver;
 pub mod engine;
@@ -20,7 +21,6 @@ pub mod mailbox;
 mod outcome;
 mod pace;
 pub mod request;
-mod retry;
 pub mod session;
 pub mod store;
 pub mod subscription;

@@ -9,6 +9,7 @@ mod addresses;
 pub mod baseline;
 mod batching;
 pub mod clock;
+mod error;
 #[cfg(feature = "executor")]
 pub(crate) mod fibers;
 mod incoming;
@@ -34,17 +35,18 @@ mod turn;
 mod watchdog;
 mod yielding;
 
+pub use error::{CoreLost, StartError};
+
+use crate::core::CoreConfig;
 use crate::core::port::CoreId;
-use crate::core::{CoreConfig, OpenError};
 use crate::cores::Cores;
 use crate::group::StateMachineFactory;
 use crate::mailbox::Mailbox;
 use crate::trace::Trace;
 use opening::Opening;
 use raftyard_raft::NodeId;
-use raftyard_storage::wal::{Places, Settled, WalConfig, WalError};
+use raftyard_storage::wal::{Places, Settled, WalConfig};
 use std::collections::BTreeMap;
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
@@ -194,112 +196,6 @@ enum StartupCommand {
 struct Ready {
     mailbox: Arc<Mailbox>,
     address: SocketAddr,
-}
-
-const CONSECUTIVE_PORTS: &str =
-    "each core uses one consecutive replication port, so the ports of nodes on one host must be far enough apart";
-
-/// The reason why a core could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Another process uses the port.
-    #[error("{address} is in use by another process (check the setting `listen`); {CONSECUTIVE_PORTS}")]
-    PortInUse {
-        /// The address.
-        address: SocketAddr,
-    },
-    /// The core can't bind to the address.
-    #[error("can't listen at {address} (check the setting `listen`): {error}")]
-    Bind {
-        /// The address.
-        address: SocketAddr,
-        /// The operating system's error.
-        error: io::Error,
-    },
-    /// The core has bound its port, but can't listen on it.
-    #[error("core {} can't listen on its port: {error}; {CONSECUTIVE_PORTS}", core.0)]
-    Listen {
-        /// The core.
-        core: CoreId,
-        /// The operating system's error.
-        error: io::Error,
-    },
-    /// The core's thread cannot be pinned to its CPU.
-    #[error("core {} can't be pinned to CPU {cpu}", core.0)]
-    Pin {
-        /// The core.
-        core: CoreId,
-        /// The CPU.
-        cpu: usize,
-    },
-    /// The thread can't be started.
-    #[error("can't start a thread: {0}")]
-    Thread(io::Error),
-    /// The eventfd that wakes the core can't be created.
-    #[error("can't create an eventfd: {0}")]
-    Bell(io::Error),
-    /// An io_uring instance cannot be created, either for the write-ahead log or for the core's event loop.
-    #[error("can't set up io_uring: {0}")]
-    Ring(io::Error),
-    /// The executor for engines that run on cores cannot be created.
-    #[error("can't set up the executor: {0}")]
-    Executor(io::Error),
-    /// The write-ahead log cannot be opened.
-    #[error(transparent)]
-    Wal(WalError),
-    /// The core's groups cannot be recovered.
-    #[error(transparent)]
-    Core(OpenError),
-    /// The thread panicked while starting.
-    #[error("the core's thread panicked while starting")]
-    Panicked,
-}
-
-/// The reason why a core stopped without a shutdown request.
-#[derive(Debug, thiserror::Error)]
-pub enum CoreLost {
-    /// One of the core's tasks panicked. This is a bug in Raftyard.
-    #[error("core {} has stopped because one of its tasks panicked", core.0)]
-    Panicked {
-        /// The core.
-        core: CoreId,
-    },
-    /// The core's thread panicked outside any task. Either Raftyard has a bug, or the kernel did not allow the use of
-    /// io_uring.
-    #[error("a core's thread panicked")]
-    ThreadPanicked,
-    /// The data directory is an older copy, for example from a restored VM snapshot. A peer remembers a startup of this
-    /// node, but the directory has no record of that startup. Restart this node by opening it again. The
-    /// other nodes then re-replicate this node's groups.
-    #[error("core {}: data_dir is an older copy of this node's data; restart this node so that the other nodes \
-         re-replicate its groups", core.0)]
-    Outdated {
-        /// The core that received the peer's report.
-        core: CoreId,
-    },
-    /// The kernel no longer accepts io_uring operations for the core's log or connections.
-    ///
-    /// A shutdown also returns this variant if it times out while waiting for an engine. In that case, the
-    /// kind of `error` is [`TimedOut`](io::ErrorKind::TimedOut).
-    #[error("core {} {}: {error}", core.0, match error.kind() {
-        io::ErrorKind::TimedOut => "has not stopped",
-        _ => "has stopped because io_uring failed",
-    })]
-    Ring {
-        /// The core.
-        core: CoreId,
-        /// The operating system's error.
-        error: io::Error,
-    },
-}
-
-impl StartError {
-    fn listen(address: SocketAddr, error: io::Error) -> StartError {
-        match error.kind() {
-            io::ErrorKind::AddrInUse => StartError::PortInUse { address },
-            _ => StartError::Bind { address, error },
-        }
-    }
 }
 
 /// Opens a core on a dedicated thread. The core does not serve yet. Some data, such as the manifest of a new node, must be

@@ -1,0 +1,67 @@
+//! The reasons why a group cannot process a request of any kind.
+
+use std::time::Duration;
+
+/// The reason why a group cannot process a request on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Unavailable {
+    /// A queue is full. Try again after the suggested delay.
+    #[error(transparent)]
+    Overloaded(Overload),
+    /// The group is not on this node. `GroupHandle::locate` may be able to tell you which nodes host the group.
+    #[error("no such group on this node")]
+    NoSuchGroup,
+    /// This node's replica has failed. The group's status contains the reason.
+    #[error("the group failed on this node; see the group's status")]
+    GroupFailed,
+    /// The core's write-ahead log has failed, so the core no longer serves requests.
+    #[error("this core's write-ahead log failed; see the node's log messages")]
+    WalFailed,
+    /// The node is shutting down, or the group's core has stopped.
+    #[error("the node stopped")]
+    Stopped,
+}
+
+/// A limit was reached, so the request was rejected and had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("overloaded: {limit} is full; try again in {retry_after:?}")]
+pub struct Overload {
+    /// The limit that was reached.
+    pub limit: Limit,
+    /// The suggested delay before a retry, estimated from the core's current throughput. An earlier retry will probably
+    /// be rejected again.
+    pub retry_after: Duration,
+}
+
+/// A limit that can cause a request to be rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Limit {
+    /// `mailbox_max`: requests in the core's mailbox.
+    #[error("the core's mailbox (mailbox_max)")]
+    Mailbox,
+    /// `mailbox_bytes_max`: bytes of the requests in the core's mailbox.
+    #[error("the core's mailbox (mailbox_bytes_max)")]
+    MailboxBytes,
+    /// `proposals_max`: proposals in flight on the core. A leader also reports this limit if the proposals in flight would keep
+    /// another proposal from completing within `proposal_timeout`.
+    #[error("the core's queue of proposals (proposals_max, or as many as can complete within proposal_timeout)")]
+    Proposals,
+    /// `log_bytes_max`: bytes of entries in the core's memory.
+    #[error("the core's log memory (log_bytes_max)")]
+    LogMemory,
+    /// `reads_max`: reads that wait for confirmation.
+    #[error("the core's queue of reads (reads_max)")]
+    Reads,
+    /// The core's queue of pending compaction requests.
+    #[error("the core's queue of compaction requests")]
+    Compactions,
+    /// The number of groups that are moving to another core.
+    #[error("the core's queue of group moves")]
+    Moves,
+    /// The core's queue of status queries that cover all groups.
+    #[error("the core's queue of status queries")]
+    Surveys,
+    /// `uncommitted_bytes_max`: bytes of a group's uncommitted entries.
+    #[error("the group's uncommitted entries (uncommitted_bytes_max)")]
+    Uncommitted,
+}

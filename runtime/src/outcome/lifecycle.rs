@@ -1,0 +1,202 @@
+//! The results of requests that create, find, move, restart or remove this node's replica of a group.
+
+use super::Unavailable;
+use crate::core::port::CoreId;
+use raftyard_raft::{GroupId, NodeId, ReplicaId, RestoreError};
+
+/// The reason why a group was not created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CreateGroupError {
+    /// The group already exists on this node. If the group is being removed, it still counts as existing until the
+    /// removal is durable.
+    #[error("group {0} exists on this node")]
+    Exists(GroupId),
+    /// The initial configuration is a joint configuration. A group must start with a single set of voters.
+    #[error("a group cannot start with a joint configuration")]
+    Joint,
+    /// A replica id is 0. Replica ids start at 1.
+    #[error("replica ids start at 1")]
+    ZeroReplica,
+    /// This node is not a member of the configuration.
+    #[error("group {group} has no member on node {node}")]
+    NotMember {
+        /// The group.
+        group: GroupId,
+        /// This node.
+        node: NodeId,
+    },
+    /// A member is on a node whose address this node does not know. Add that node to `NodeConfig::peers` and restart
+    /// this node. To add nodes without a restart, open the node with a resolver (`NodeBuilder::resolver`).
+    #[error(
+        "group {group} has a member on node {node}, which is not among this node's peers; add the missing node to the \
+         setting `peers` and restart this node, or make the resolver return the missing node's address"
+    )]
+    UnknownNode {
+        /// The group.
+        group: GroupId,
+        /// The node.
+        node: NodeId,
+    },
+    /// The group id is 0. Group ids start at 1.
+    #[error("group ids start at 1")]
+    ZeroId,
+    /// The stored state of the group's state machine is inconsistent with the group's log.
+    #[error("group {group} can't be opened: {error}")]
+    Machine {
+        /// The group.
+        group: GroupId,
+        /// The cause.
+        error: RestoreError,
+    },
+    /// The state machine or its factory returned an error or panicked. The node logs the reason, and sends it to
+    /// subscribers as [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated).
+    #[error(
+        "the state machine of group {group} cannot be opened: the state machine or its factory returned an error or \
+         panicked; the node's log messages have the reason"
+    )]
+    MachinePanicked {
+        /// The group.
+        group: GroupId,
+    },
+    /// The core's mailbox is full, too many groups are being created on this core, or the group's engine did not open in
+    /// time. The group was not created. Try again later.
+    #[error(
+        "overloaded: the core's mailbox (mailbox_max) is full, too many groups are being created on this core, or the \
+         engine did not open in time; try again later"
+    )]
+    Overloaded,
+    /// The disk that holds the core's write-ahead log is full.
+    #[error("the disk of this core's write-ahead log is full; free some space, then try again")]
+    DiskFull,
+    /// The replica id is too low. It must be higher than the id of any replica of this group that was removed from this
+    /// node.
+    #[error("replica {replica} of group {group} was removed from this node, and replica ids cannot be reused")]
+    Removed {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// This node has lost data, and may previously have had a voting replica of this group. If the replica were created
+    /// again, it could vote twice in the same term.
+    ///
+    /// There are two possible causes. One is that a write-ahead log lost records, and the node cannot tell which groups
+    /// they belonged to. The other is that a peer remembers this node with a different data directory. Instead of
+    /// creating the group, ask the group's leader to add this node, as a learner or with
+    /// [`AddVoterWhenCaughtUp`](raftyard_raft::MemberChange::AddVoterWhenCaughtUp). This node then joins the group
+    /// automatically, with a new replica id.
+    #[error(
+        "this node lost records that may belong to group {group}, so it cannot create the group. Instead, add this \
+         node as a member by calling change_membership on the group's leader. This node then joins automatically"
+    )]
+    Forgetful {
+        /// The group.
+        group: GroupId,
+    },
+    /// The core's write-ahead log has failed. The group may exist after a restart.
+    #[error("this core's write-ahead log failed; the group may exist after a restart")]
+    WalFailed,
+    /// The node is shutting down, or the group's core has stopped. The group may exist after a restart.
+    #[error("the node stopped; the group may exist after a restart")]
+    Stopped,
+}
+
+/// A group that a bulk request failed to create.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotCreated {
+    /// The group.
+    pub group: GroupId,
+    /// The reason why the group was not created.
+    pub error: CreateGroupError,
+}
+
+/// The location of a group, as far as this node knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GroupLocation {
+    /// This node has a replica of the group.
+    #[non_exhaustive]
+    Here {
+        /// The core that hosts it.
+        core: CoreId,
+    },
+    /// This node had a replica of the group, but the replica was removed.
+    #[non_exhaustive]
+    Removed {
+        /// The removed replica. A future replica of the group on this node must have a higher id.
+        replica: ReplicaId,
+        /// The nodes of the other members at the time of the removal. The group may have moved since then, but those
+        /// nodes may know its new location.
+        ///
+        /// The list is empty if this node no longer remembers the group's members. Each core remembers the members of
+        /// several thousand removed groups, but only in memory. This information is therefore lost when the node stops.
+        nodes: Vec<NodeId>,
+    },
+    /// This node has no record of the group. It never had a replica, or has lost all records of its replica.
+    Unknown,
+}
+
+/// The reason why a group was not moved to another core. The group stays on its current core.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MoveError {
+    /// The node has no such core.
+    #[error("no core {}: this node has cores 0 to {}", core.0, cores - 1)]
+    NoSuchCore {
+        /// The requested core.
+        core: CoreId,
+        /// The number of cores.
+        cores: u16,
+    },
+    /// The group is already being moved.
+    #[error("the group is already being moved")]
+    InProgress,
+    /// The group was too busy to move. Either its log was compacted or replaced too many times while the log was being
+    /// copied to the target core, or its engine did not finish its current work within `engine_stall_timeout`.
+    #[error(
+        "the group was not moved: its log was compacted or replaced too often while the log was being copied to the \
+         target core, or the group's engine is stalled; try again"
+    )]
+    Restless,
+    /// The group or the target core cannot process requests.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
+
+/// The reason why a group was not restarted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestartError {
+    /// The group has not failed on this node, or is running again.
+    #[error("the group has not failed on this node")]
+    NotFailed,
+    /// Another restart of the group is in progress.
+    #[error("the group is already being restarted")]
+    InProgress,
+    /// The state machine cannot be opened, or cannot be recovered from the data on disk. The group's status contains
+    /// the reason. If the engine is merely slow to open, the restart continues in the background.
+    #[error("the group can't be opened again on this node; see the group's status")]
+    NotOpened,
+    /// The group cannot process requests on this node.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}
+
+/// The reason why a group was not removed from this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RemoveError {
+    /// As far as this node knows, its replica is still a member of the group. First remove the replica from the
+    /// membership with `GroupHandle::change_membership`. `Node::remove_group_anyway` skips this check. If you skip the
+    /// check, the other members behave as if this node's disk had lost the replica.
+    #[error(
+        "replica {replica} is a member of group {group}; first remove the replica from the group by calling \
+         change_membership, or use remove_group_anyway"
+    )]
+    Member {
+        /// The group.
+        group: GroupId,
+        /// The replica.
+        replica: ReplicaId,
+    },
+    /// The group cannot process requests on this node.
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+}

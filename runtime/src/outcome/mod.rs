@@ -1,0 +1,24 @@
+//! The results of requests to a core, and the errors that explain why a request failed.
+
+mod availability;
+mod lifecycle;
+mod log;
+mod membership;
+mod proposals;
+mod reads;
+
+pub use availability::{Limit, Overload, Unavailable};
+pub use lifecycle::{CreateGroupError, GroupLocation, MoveError, NotCreated, RemoveError, RestartError};
+pub use log::{CompactError, EntriesError, SnapshotError};
+pub use membership::{CampaignError, ChangeError, ChangeIfError, Changed, ForceError, NotChanged, TransferError};
+pub use proposals::{Applied, NotProposed, ProposeError, Unknown};
+pub use reads::{ReadAnswer, ReadError, ReadMode};
+
+use raftyard_raft::NodeId;
+
+fn leader_hint(leader: &Option<NodeId>) -> String {
+    match leader {
+        Some(node) => format!("; node {node} leads"),
+        None => "; no leader is known".to_owned(),
+    }
+}
