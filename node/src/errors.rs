@@ -3,9 +3,9 @@
 //! Each operation has its own error type, such as [`OpenError`], [`ProposeError`] or [`ReadError`]. The other types
 //! appear inside those errors, for programs that need to inspect the cause.
 //!
-//! Most callers need only three methods, which the errors of all requests to a group have, except for backups:
-//! [`is_retryable`](ProposeError::is_retryable), [`retry_after`](ProposeError::retry_after) and
-//! [`leader`](ProposeError::leader).
+//! Most callers need only the methods that the errors of requests share: [`is_retryable`](ProposeError::is_retryable),
+//! [`retry_after`](ProposeError::retry_after), [`leader`](ProposeError::leader) and [`cause`](ProposeError::cause). The errors of
+//! startup and shutdown also have a [`Cause`].
 
 pub use crate::backup::{BackupError, BackupGroupsError};
 pub use crate::config::ConfigError;
@@ -17,6 +17,7 @@ pub use crate::startup::OpenError;
 pub use crate::tasks::TaskLost;
 pub use raftyard_raft::{ConfigurationError, DecodeError, RestoreError};
 pub use raftyard_runtime::call::{CallError, ForwardError, NoReply, NotHandled};
+pub use raftyard_runtime::cause::Cause;
 pub use raftyard_runtime::consistency::VerifyError;
 #[cfg(feature = "tls")]
 pub use raftyard_runtime::driver::tls::CertificateError;

@@ -262,11 +262,13 @@ impl Node {
     /// membership change has committed. If the replica missed the change, the other members inform it a few election
     /// timeouts after its last contact with the leader.
     ///
-    /// If the group's engine hangs (see [`NodeOptions::engine_stall_timeout`]), the call fails with
-    /// [`Unavailable::GroupFailed`](crate::Unavailable::GroupFailed). Despite the error, the replica has stopped, and
-    /// the removal completes when the engine responds. If the node stops before the engine responds, repeat the removal
-    /// after the restart. The call also fails with that error while the node is replacing a lost replica of the group.
-    /// Nothing is removed in that case, so repeat the call even though `is_retryable` returns false.
+    /// # Errors
+    /// The call fails with a retryable error whose cause is [`RemovalDelayed`](crate::errors::Cause::RemovalDelayed) in two cases:
+    ///
+    /// - The node is replacing a lost replica of the group. Nothing has been removed.
+    /// - The group's engine hangs (see [`NodeOptions::engine_stall_timeout`]). The replica has stopped, so a repeated call reports
+    ///   that the group does not exist. The removal completes when the engine responds. If the node stops before that, repeat the
+    ///   removal after the restart.
     ///
     /// # Examples
     ///
@@ -528,8 +530,8 @@ impl Node {
     /// # Errors
     /// Returns an error if a core failed before or during the shutdown. The other cores have still been shut down.
     ///
-    /// Also returns an error if the engines have not closed within [`NodeOptions::engine_close_timeout`]. The shutdown
-    /// then continues in the background, and the data directory stays locked until it completes. It is safe to exit the
+    /// Also returns an error if the engines have not closed within [`NodeOptions::engine_close_timeout`]. Its cause is
+    /// [`EngineTimedOut`](crate::errors::Cause::EngineTimedOut). The shutdown then continues in the background, and the data directory stays locked until it completes. It is safe to exit the
     /// process.
     ///
     /// # Examples

@@ -99,7 +99,8 @@ pub struct NodeOptions {
     /// A queue that receives timestamps for the stages of sampled proposals. Default: None.
     pub trace: Option<Trace>,
     /// Certificates for TLS between nodes. Without TLS, traffic is unencrypted and the node trusts anyone who can reach
-    /// its ports. If the certificate belongs to another node, startup fails with [`StartError::Bind`]. Default: None.
+    /// its ports. If the certificate belongs to another node, startup fails with the cause
+    /// [`Certificate`](crate::errors::Cause::Certificate). Default: None.
     #[cfg(feature = "tls")]
     pub tls: Option<crate::NodeTls>,
 }

@@ -3,6 +3,7 @@
 
 use crate::files::create_dir_durably;
 use crate::wal_dirs;
+use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_storage::device::{self, DirectoryError, ProbeError, probe};
 use rustix::fs::{FlockOperation, Mode, OFlags};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -53,7 +54,8 @@ pub enum PreflightError {
         /// The number of available CPUs.
         cpus: usize,
     },
-    /// The data directory cannot be created or used.
+    /// The data directory, or a directory in `wal_dirs`, cannot be created or used. The error's
+    /// [`cause`](PreflightError::cause) distinguishes the reasons.
     #[error("data_dir = {}: {error}", path.display())]
     DataDir {
         /// The directory.
@@ -81,6 +83,20 @@ pub enum PreflightError {
         /// The directory.
         path: PathBuf,
     },
+}
+
+impl PreflightError {
+    /// Returns the cause of the error.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Uring(_) | Self::Memlock { .. } | Self::Descriptors { .. } | Self::Cores { .. } => Cause::Host,
+            Self::InMemory { .. } | Self::NoDirectIo { .. } => Cause::Host,
+            Self::DataDir { error, .. } if error.kind() == io::ErrorKind::Unsupported => Cause::Host,
+            Self::DataDir { error, .. } => io_cause(error, Cause::Storage),
+            Self::InUse { .. } => Cause::InUse,
+        }
+    }
 }
 
 /// The executor of a core requires this limit, however little memory it locks.

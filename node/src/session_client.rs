@@ -1,6 +1,6 @@
 //! A client that proposes the commands of a session and retries them safely.
 
-use crate::errors::{ForwardError, Limit, NoReply, NotHandled, Overload};
+use crate::errors::{Cause, ForwardError, Limit, NoReply, NotHandled, Overload};
 use crate::pending::block_on_polled;
 use crate::shutdown::record_blocking_wait;
 use crate::{
@@ -85,7 +85,13 @@ pub struct SessionClient {
 pub enum SessionProposeError {
     /// Every attempt was rejected, so the command will never be applied. This variant holds the reason for the last
     /// rejection.
-    #[error("not proposed: {0}")]
+    ///
+    /// [`NotProposed::NotLeader`] means here that the client did not reach a leader.
+    #[error("not proposed: {}", match _0 {
+        NotProposed::NotLeader { leader: Some(node) } => format!("node {node} leads, and this client cannot reach it"),
+        NotProposed::NotLeader { leader: None } => "no leader is known or reachable".to_owned(),
+        other => other.to_string(),
+    })]
     NotProposed(NotProposed),
     /// The client could not open a session before the deadline. The command will never be applied.
     #[error("not proposed: no session could be opened")]
@@ -101,6 +107,8 @@ pub enum SessionProposeError {
         leader: Option<NodeId>,
         /// The error of the last attempt. It describes only that attempt, and not the outcome of the command.
         last_attempt: ProposeError,
+        /// The cause of the last attempt's failure. For a forwarded attempt, `last_attempt` is only the closest local error.
+        cause: Cause,
     },
     /// The session expired while the outcome was unknown. The command may have been applied, but it will not be applied
     /// in the future. To find out whether it was applied, read the application's state.
@@ -125,6 +133,20 @@ pub enum SessionProposeError {
 }
 
 impl SessionProposeError {
+    /// Returns the cause of the error.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::NotProposed(NotProposed::NotLeader { leader: None }) => Cause::NoLeader,
+            Self::NotProposed(reason) => reason.cause(),
+            Self::NotOpened => Cause::TimedOut,
+            Self::Unknown { cause, .. } => *cause,
+            Self::Expired => Cause::SessionExpired,
+            Self::NoSession => Cause::Unsupported,
+            Self::ResponseTooLarge { .. } => Cause::TooLarge,
+        }
+    }
+
     /// Returns whether it is both safe and useful to pass the same data to [`SessionClient::propose`] again.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
@@ -163,7 +185,7 @@ pub struct SessionPropose<'a>(Pin<Box<dyn Future<Output = Result<Applied, Sessio
 
 /// The result of all attempts to propose one command.
 struct Attempts {
-    last: Result<Applied, ProposeError>,
+    last: Result<Applied, FailedAttempt>,
     /// Whether any attempt had an unknown outcome.
     in_doubt: bool,
 }
@@ -258,8 +280,8 @@ impl SessionClient {
                 SessionError::Expired => SessionProposeError::NotOpened,
                 SessionError::NoSession => SessionProposeError::NoSession,
             }),
-            Err(ProposeError::NotProposed(reason)) => Err(SessionProposeError::NotProposed(reason)),
-            Err(ProposeError::Unknown(_)) => Err(SessionProposeError::NotOpened),
+            Err((ProposeError::NotProposed(reason), _)) => Err(SessionProposeError::NotProposed(reason)),
+            Err((ProposeError::Unknown(_), _)) => Err(SessionProposeError::NotOpened),
         }
     }
 
@@ -271,12 +293,12 @@ impl SessionClient {
         let (mut in_doubt, mut pause, mut round) = (false, PAUSE_MIN, Vec::new());
         loop {
             let timeout = attempt_timeout.min(remaining());
-            let error = match self.attempt(timeout, command.clone()).await? {
+            let (error, cause) = match self.attempt(timeout, command.clone()).await? {
                 Ok(applied) => return Ok(Attempts { last: Ok(applied), in_doubt }),
-                Err(error) => error,
+                Err(failed) => failed,
             };
             in_doubt |= matches!(error, ProposeError::Unknown(_));
-            let failed = Ok(Attempts { last: Err(error), in_doubt });
+            let failed = Ok(Attempts { last: Err((error, cause)), in_doubt });
             match error {
                 ProposeError::NotProposed(NotProposed::TooLarge { .. }) => return failed,
                 ProposeError::Unknown(Unknown::TimedOut) => attempt_timeout = attempt_timeout.saturating_mul(2),
@@ -303,10 +325,10 @@ impl SessionClient {
         &self,
         timeout: Duration,
         command: Bytes,
-    ) -> Result<Result<Applied, ProposeError>, SessionProposeError> {
+    ) -> Result<Result<Applied, FailedAttempt>, SessionProposeError> {
         let replica = &self.replicas[self.next];
         if !self.forwards {
-            return Ok(replica.propose_within(timeout, command).await);
+            return Ok(replica.propose_within(timeout, command).await.map_err(|error| (error, error.cause())));
         }
         let (mut reply, mut timer) = (replica.propose_on_leader(command), Delay::new(timeout));
         let reply_or_timeout = poll_fn(|context| match Pin::new(&mut reply).poll(context) {
@@ -314,14 +336,17 @@ impl SessionClient {
             Poll::Pending => Pin::new(&mut timer).poll(context).map(|()| None),
         });
         match reply_or_timeout.await {
-            None => Ok(Err(ProposeError::Unknown(Unknown::TimedOut))),
+            None => Ok(Err((ProposeError::Unknown(Unknown::TimedOut), Cause::TimedOut))),
             Some(Err(ForwardError::NoReply(NoReply::TooLarge { bytes, bytes_max, .. }))) => {
                 Err(SessionProposeError::ResponseTooLarge { bytes, bytes_max })
             }
-            Some(result) => Ok(result.map_err(as_local_error)),
+            Some(result) => Ok(result.map_err(|error| (as_local_error(error), error.cause()))),
         }
     }
 }
+
+/// The error of an attempt, in the form of a local proposal's error, and its cause.
+type FailedAttempt = (ProposeError, Cause);
 
 /// The closest error of a local proposal. It names a leader only if forwarding cannot reach that leader, which ends the retries.
 fn as_local_error(error: ForwardError<ProposeError>) -> ProposeError {
@@ -370,9 +395,11 @@ impl Attempts {
                 Err(SessionError::Expired) => Err(SessionProposeError::Expired),
                 Err(SessionError::NoSession) => Err(SessionProposeError::NoSession),
             },
-            Err(ProposeError::NotProposed(reason)) if !self.in_doubt => Err(SessionProposeError::NotProposed(reason)),
-            Err(last_attempt) => {
-                Err(SessionProposeError::Unknown { command, leader: last_attempt.leader(), last_attempt })
+            Err((ProposeError::NotProposed(reason), _)) if !self.in_doubt => {
+                Err(SessionProposeError::NotProposed(reason))
+            }
+            Err((last_attempt, cause)) => {
+                Err(SessionProposeError::Unknown { command, leader: last_attempt.leader(), last_attempt, cause })
             }
         }
     }

@@ -3,6 +3,7 @@
 
 use crate::preflight::DataDirLock;
 use crate::service::Service;
+use raftyard_runtime::cause::{Cause, io_error};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::driver::{CoreLost, CoreRunning, CoreStarting};
@@ -46,11 +47,11 @@ impl StoppingNode {
                  close, or until the process exits"
             );
             let core = CoreId(current.load(Ordering::Relaxed));
-            Err(CoreLost::Ring { core, error: io::Error::new(io::ErrorKind::TimedOut, reason) })
+            Err(CoreLost::Ring { core, error: io_error(io::ErrorKind::TimedOut, Cause::EngineTimedOut, reason) })
         })
     }
 
-    /// Waits on a new thread. If no thread can be started, the calling thread waits and `on_stopped` is dropped.
+    /// Waits on a new thread. If no thread can be started, the calling thread waits.
     pub(crate) fn wait_in_background(
         self,
         on_stopped: impl FnOnce(Result<(), CoreLost>) + Send + 'static,
@@ -90,7 +91,18 @@ pub(crate) fn abandon(cores: Vec<CoreStarting>, lock: DataDirLock) {
 }
 
 fn spawn(work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
-    thread::Builder::new().name("raftyard-end".to_owned()).spawn(work).ok()
+    spawn_or_run(thread::Builder::new().name("raftyard-end".to_owned()), work)
+}
+
+/// Runs `work` on a new thread, or on this thread if no thread can be started. Dropping `work` would block just as long, and the
+/// caller would mistake the missing result for a panic.
+fn spawn_or_run(thread: thread::Builder, work: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
+    let work = Arc::new(Mutex::new(Some(work)));
+    let run = move || {
+        let work = work.lock().unwrap_or_else(PoisonError::into_inner).take();
+        work.into_iter().for_each(|work| work());
+    };
+    thread.spawn(run.clone()).map_err(|_| run()).ok()
 }
 
 thread_local! {
@@ -135,4 +147,17 @@ pub(crate) fn wait_for_background_shutdowns() {
     let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
     let threads = std::mem::take(&mut *BACKGROUND_SHUTDOWNS.lock().unwrap_or_else(PoisonError::into_inner));
     threads.into_iter().for_each(|thread| drop(thread.join()));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shutdown_reports_its_result_if_no_thread_can_be_started() {
+        let (sender, receiver) = mpsc::channel();
+        let too_large = thread::Builder::new().stack_size(1 << 60);
+        assert!(spawn_or_run(too_large, move || sender.send(()).expect("the test is listening")).is_none());
+        assert_eq!(receiver.try_recv(), Ok(()));
+    }
 }

@@ -6,6 +6,7 @@ use crate::preflight::{self, DataDirLock, PreflightError};
 use crate::shutdown;
 use crate::wal_dirs::WalDirs;
 use raftyard_raft::NodeId;
+use raftyard_runtime::cause::{Cause, io_cause};
 use raftyard_runtime::core::port::CoreId;
 use raftyard_runtime::core::{CoreConfig, Directory, core_of};
 use raftyard_runtime::cores::Cores;
@@ -68,8 +69,9 @@ pub enum OpenError {
         /// The configured cluster id.
         expected: u64,
     },
-    /// The number of cores has changed, and the groups could not be redistributed.
-    #[error("data_dir = {}: the groups cannot be redistributed to {cores} cores: {error}", path.display())]
+    /// The logs could not be rewritten. A node rewrites its logs when the number of cores has changed, and when it discards the
+    /// replicas of a data directory that is an older copy.
+    #[error("data_dir = {}: the logs cannot be prepared for {cores} cores: {error}", path.display())]
     Redistribute {
         /// The directory.
         path: PathBuf,
@@ -92,6 +94,23 @@ pub enum OpenError {
     /// A core could not start.
     #[error(transparent)]
     Core(#[from] StartError),
+}
+
+impl OpenError {
+    /// Returns the cause of the error.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Config(_) => Cause::InvalidSettings,
+            Self::Preflight(error) => error.cause(),
+            Self::Disk { error, .. } => io_cause(error, Cause::Storage),
+            Self::Redistribute { error: RedistributeError::NoRoom { .. }, .. } => Cause::DiskFull,
+            Self::Manifest { .. } | Self::Redistribute { .. } | Self::Starts { .. } => Cause::Storage,
+            Self::OtherNode { .. } | Self::OtherCluster { .. } => Cause::WrongData,
+            Self::Random(_) => Cause::Host,
+            Self::Core(error) => error.cause(),
+        }
+    }
 }
 
 /// The parts of a node that is serving.

@@ -11,6 +11,7 @@
 use crate::files::{create_dir_durably, sync_parent};
 use crate::preflight::{DataDirLock, PreflightError};
 use crate::wal_stamps;
+use raftyard_runtime::cause::{Cause, io_error};
 use raftyard_storage::device;
 use raftyard_storage::io::{Directory, WalId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,17 +41,17 @@ impl<'a> WalDirs<'a> {
         let own = own.map_err(|error| PreflightError::DataDir { path: data_dir.to_owned(), error })?;
         for dir in dirs {
             if !dir.is_dir() {
-                let cause = "there is no such directory; mount its drive, or create the directory if the drive is new";
-                return Err(this.error(dir, ErrorKind::NotFound, cause));
+                let reason = "there is no such directory; mount its drive, or create the directory if the drive is new";
+                return Err(this.error(dir, ErrorKind::NotFound, reason));
             }
             if let Some(log) = foreign_log(dir, &own).map_err(|error| this.error(dir, error.kind(), error))? {
-                let cause = format!(
+                let reason = format!(
                     "it contains the log {}, which does not belong to this data directory; make sure that `data_dir` \
                      and `wal_dirs` belong to the same node, or delete that log if the node that wrote it is \
                      permanently gone",
                     log.display()
                 );
-                return Err(this.error(dir, ErrorKind::AlreadyExists, cause));
+                return Err(this.rejection(dir, ErrorKind::AlreadyExists, Cause::WrongData, reason));
             }
         }
         Ok(this)
@@ -101,9 +102,9 @@ impl<'a> WalDirs<'a> {
             let failed = |error: io::Error| self.error(dir, error.kind(), error);
             let metadata = fs::metadata(dir).map_err(failed)?;
             if locked.insert((metadata.dev(), metadata.ino())) && !lock.extend_to(dir).map_err(failed)? {
-                let cause = "it is in use by another node; give each node separate directories, or stop the other node if \
+                let reason = "it is in use by another node; give each node separate directories, or stop the other node if \
                              its data directory is a copy of this node's data directory";
-                return Err(self.error(dir, ErrorKind::ResourceBusy, cause));
+                return Err(self.rejection(dir, ErrorKind::ResourceBusy, Cause::InUse, reason));
             }
         }
         Ok(())
@@ -113,9 +114,9 @@ impl<'a> WalDirs<'a> {
     pub(crate) fn lock(&self, lock: &mut DataDirLock) -> Result<(), PreflightError> {
         for (_, link, target) in self.links()? {
             if !lock.extend_to(&link).map_err(|error| self.error(&target, error.kind(), error))? {
-                let cause = "this log is in use by a node whose data directory is a copy of this node's data \
+                let reason = "this log is in use by a node whose data directory is a copy of this node's data \
                              directory; stop that node";
-                return Err(self.error(&target, ErrorKind::ResourceBusy, cause));
+                return Err(self.rejection(&target, ErrorKind::ResourceBusy, Cause::InUse, reason));
             }
         }
         Ok(())
@@ -141,9 +142,9 @@ impl<'a> WalDirs<'a> {
         for (_, link, target) in &links {
             let stamp = wal_stamps::read(link).map_err(|error| self.error(target, error.kind(), error))?;
             if stamp.is_some_and(|stamp| stamp < expected) {
-                let cause = "this log is an older copy than the data directory, so it may lack acknowledged writes; \
+                let reason = "this log is an older copy than the data directory, so it may lack acknowledged writes; \
                              mount the drive that holds the current log, or replace the node";
-                return Err(self.error(target, ErrorKind::InvalidData, cause));
+                return Err(self.rejection(target, ErrorKind::InvalidData, Cause::DataLost, reason));
             }
             highest = highest.max(stamp.unwrap_or(0));
         }
@@ -188,8 +189,14 @@ impl<'a> WalDirs<'a> {
         device::check_log_directory(dir).map_err(|error| self.error(dir, ErrorKind::Unsupported, error))
     }
 
-    fn error(&self, dir: &Path, kind: ErrorKind, cause: impl Display) -> PreflightError {
-        let error = io::Error::new(kind, format!("wal_dirs: {}: {cause}", dir.display()));
+    /// Like [`error`](Self::error), for a directory that is accessible but must not be used.
+    fn rejection(&self, dir: &Path, kind: ErrorKind, cause: Cause, reason: impl Display) -> PreflightError {
+        let error = io_error(kind, cause, format!("wal_dirs: {}: {reason}", dir.display()));
+        PreflightError::DataDir { path: self.data_dir.to_owned(), error }
+    }
+
+    fn error(&self, dir: &Path, kind: ErrorKind, reason: impl Display) -> PreflightError {
+        let error = io::Error::new(kind, format!("wal_dirs: {}: {reason}", dir.display()));
         PreflightError::DataDir { path: self.data_dir.to_owned(), error }
     }
 }
@@ -208,13 +215,13 @@ pub(crate) fn logs(data_dir: &Path) -> io::Result<BTreeMap<WalId, PathBuf>> {
     }
     for (wal, log) in &found {
         if let (Ok(target), Ok(false)) = (fs::read_link(log), log.try_exists()) {
-            let cause = format!(
+            let reason = format!(
                 "{} links to {}, which does not exist; its drive is not mounted, or another drive is mounted in its \
                  place; mount the drive that holds this log, or replace the node if that drive is lost",
                 Directory::Wal(*wal),
                 target.display()
             );
-            return Err(io::Error::new(ErrorKind::NotFound, cause));
+            return Err(io::Error::new(ErrorKind::NotFound, reason));
         }
     }
     Ok(found)

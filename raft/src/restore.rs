@@ -151,11 +151,11 @@ pub enum RestoreError {
          `export_state`, empty the state machine, and pass the exported file to `Node::import_group`"
     )]
     NotEmpty,
-    /// The node already has a replica with this group id, but that replica was created with different members or a
+    /// The node already has a replica or a state machine's data for this group id, but with different members or a
     /// different initial state.
     #[error(
-        "this node already has a replica of the group, but that replica was created with different members or a \
-         different initial state; remove that replica first"
+        "this node's replica or state machine already has data for this group id, but with different members or a \
+         different initial state; pass the same members, or remove that data first"
     )]
     OtherHistory,
     /// The replica lost data earlier, and stored a record of the loss. The log position in that record is impossible:

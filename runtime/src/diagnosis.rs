@@ -1,175 +1,256 @@
-//! The methods `is_retryable`, `retry_after` and `leader`, which the errors of all requests have.
+//! The methods `cause`, `is_retryable`, `retry_after` and `leader`, which the errors of all requests have.
 
 use crate::call::{CallError, ForwardError, NoReply, NotHandled};
+use crate::cause::Cause;
 use crate::consistency::VerifyError;
 use crate::request::{
     CampaignError, ChangeError, ChangeIfError, CompactError, CreateGroupError, EntriesError, ForceError, MoveError,
     NotChanged, NotProposed, ProposeError, ReadError, RemoveError, RestartError, SnapshotError, TransferError,
-    Unavailable,
+    Unavailable, Unknown,
 };
-use raftyard_raft::NodeId;
+use Remedy::{GiveUp, Redirect, Retry, RetryAfter};
+use raftyard_raft::{CampaignError as NoCampaign, ForceError as NotForced, NodeId};
 use std::time::Duration;
 
 /// What a caller can do about an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Remedy {
     /// Repeating the request is unsafe, or would fail again.
-    None,
+    GiveUp,
     Retry,
     RetryAfter(Duration),
     /// Repeat the request on the leader.
     Redirect(Option<NodeId>),
 }
 
-/// Defines an error's remedy with the arms of a `match`, and derives the public methods from it.
-macro_rules! remedies {
-    ($($error:ty { $($pattern:pat => $remedy:expr,)+ })+) => {$(
+/// Defines an error's cause and remedy with the arms of a `match`, and derives the public methods from them.
+macro_rules! diagnoses {
+    ($($error:ty { $($pattern:pat => $diagnosis:expr,)+ })+) => {$(
         impl $error {
-            /// Returns whether it is both safe and useful to repeat the request.
-            ///
-            /// This is true if the request changed nothing and the cause is temporary, such as an election or a full queue.
-            /// If [`leader`](Self::leader) names a node, repeat the request there. This is false if the request may have
-            /// taken effect, or if it would fail in the same way until the program or an operator intervenes.
+            /// Returns the cause of the error.
             #[must_use]
-            pub fn is_retryable(&self) -> bool {
-                self.remedy() != Remedy::None
+            pub fn cause(&self) -> Cause {
+                self.diagnosis().0
             }
 
-            /// Returns the suggested delay before a retry, if the request was rejected because of overload.
+            /// Returns whether it is both safe and useful to repeat the request.
+            ///
+            /// This is true if a repeated request cannot take effect twice and the cause is temporary, such as an election or a
+            /// full queue. If [`leader`](Self::leader) names a node, repeat the request there. This is false if the request
+            /// could take effect twice, or if it would fail in the same way until the program or an operator intervenes.
+            #[must_use]
+            pub fn is_retryable(&self) -> bool {
+                self.diagnosis().1 != GiveUp
+            }
+
+            /// Returns the suggested delay before a retry, if the request was rejected because of overload and the error has an
+            /// estimate.
             #[must_use]
             pub fn retry_after(&self) -> Option<Duration> {
-                if let Remedy::RetryAfter(delay) = self.remedy() { Some(delay) } else { None }
+                if let RetryAfter(delay) = self.diagnosis().1 { Some(delay) } else { None }
             }
 
             /// Returns the leader's node, if the request must go to the leader and the error names it.
             #[must_use]
             pub fn leader(&self) -> Option<NodeId> {
-                if let Remedy::Redirect(leader) = self.remedy() { leader } else { None }
+                if let Redirect(leader) = self.diagnosis().1 { leader } else { None }
             }
 
-            fn remedy(&self) -> Remedy {
+            fn diagnosis(&self) -> (Cause, Remedy) {
                 match *self {
-                    $($pattern => $remedy,)+
+                    $($pattern => $diagnosis,)+
                 }
             }
         }
     )+};
 }
 
-remedies! {
+diagnoses! {
     Unavailable {
-        Self::Overloaded(overload) => Remedy::RetryAfter(overload.retry_after),
-        Self::NoSuchGroup | Self::GroupFailed | Self::WalFailed | Self::Stopped => Remedy::None,
+        Self::Overloaded(overload) => (Cause::Overloaded, RetryAfter(overload.retry_after)),
+        Self::NoSuchGroup => (Cause::NoSuchGroup, GiveUp),
+        Self::GroupFailed => (Cause::ReplicaStopped, GiveUp),
+        Self::WalFailed => (Cause::WalFailed, GiveUp),
+        Self::Stopped => (Cause::Stopped, GiveUp),
     }
     NotProposed {
-        Self::NotLeader { leader } => Remedy::Redirect(leader),
-        Self::Overloaded(overload) => Remedy::RetryAfter(overload.retry_after),
-        Self::Transferring | Self::Superseded | Self::DiskFull => Remedy::Retry,
-        Self::TooLarge { .. } | Self::NoSuchGroup | Self::WalFailed | Self::GroupFailed | Self::ShuttingDown => Remedy::None,
+        Self::NotLeader { leader } => (Cause::NotLeader, Redirect(leader)),
+        Self::Overloaded(overload) => (Cause::Overloaded, RetryAfter(overload.retry_after)),
+        Self::Transferring => (Cause::InProgress, Retry),
+        Self::Superseded => (Cause::LeaderChanged, Retry),
+        Self::DiskFull => (Cause::DiskFull, Retry),
+        Self::TooLarge { .. } => (Cause::TooLarge, GiveUp),
+        Self::NoSuchGroup => (Cause::NoSuchGroup, GiveUp),
+        Self::WalFailed => (Cause::WalFailed, GiveUp),
+        Self::GroupFailed => (Cause::ReplicaStopped, GiveUp),
+        Self::ShuttingDown => (Cause::Stopped, GiveUp),
     }
     ProposeError {
-        Self::NotProposed(reason) => reason.remedy(),
-        Self::Unknown(_) => Remedy::None,
+        Self::NotProposed(reason) => reason.diagnosis(),
+        Self::Unknown(reason) => (unknown_outcome(reason), GiveUp),
     }
     ReadError {
-        Self::NotLeader { leader } => Remedy::Redirect(leader),
-        Self::NoCommitYet | Self::NoLease | Self::LeaderChanged | Self::TimedOut => Remedy::Retry,
-        Self::LeasesOff => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::NotLeader { leader } => (Cause::NotLeader, Redirect(leader)),
+        Self::NoCommitYet | Self::NoLease => (Cause::NotReady, Retry),
+        Self::LeaderChanged => (Cause::LeaderChanged, Retry),
+        Self::TimedOut => (Cause::TimedOut, Retry),
+        Self::LeasesOff => (Cause::InvalidSettings, GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     NotHandled {
-        Self::NoLeader | Self::LeaderUnavailable { .. } | Self::Unreachable(_) => Remedy::Retry,
+        Self::NoLeader | Self::LeaderUnavailable { .. } => (Cause::NoLeader, Retry),
+        Self::Unreachable(_) => (Cause::Unreachable, Retry),
         // The target may be starting or restarting.
-        Self::NoReceiver(_) | Self::ShuttingDown(_) => Remedy::Retry,
-        Self::QueueFull { retry_after, .. } => Remedy::RetryAfter(retry_after),
-        Self::Removed | Self::UnknownNode(_) | Self::OlderRelease(_) | Self::TooLarge { .. } => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::NoReceiver(_) => (Cause::Unsupported, Retry),
+        Self::ShuttingDown(_) => (Cause::Unreachable, Retry),
+        Self::QueueFull { retry_after, .. } => (Cause::Overloaded, RetryAfter(retry_after)),
+        Self::Removed => (Cause::NoSuchGroup, GiveUp),
+        Self::UnknownNode(_) => (Cause::UnknownNode, GiveUp),
+        Self::OlderRelease(_) => (Cause::Unsupported, GiveUp),
+        Self::TooLarge { .. } => (Cause::TooLarge, GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     CallError {
-        Self::NotHandled(reason) => reason.remedy(),
-        Self::NoReply(_) => Remedy::None,
+        Self::NotHandled(reason) => reason.diagnosis(),
+        Self::NoReply(reason) => (missing_reply(reason).0, GiveUp),
     }
     ForwardError<ProposeError> {
-        Self::NotHandled(reason) => reason.remedy(),
-        Self::NoReply(_) => Remedy::None,
-        Self::Failed { error, .. } => error.remedy(),
+        Self::NotHandled(reason) => reason.diagnosis(),
+        Self::NoReply(reason) => (missing_reply(reason).0, GiveUp),
+        Self::Failed { error, .. } => error.diagnosis(),
     }
     ForwardError<ReadError> {
-        Self::NotHandled(reason) => reason.remedy(),
-        Self::NoReply(NoReply::TimedOut(_) | NoReply::ConnectionLost(_) | NoReply::Discarded(_)) => Remedy::Retry,
-        Self::NoReply(_) => Remedy::None,
-        Self::Failed { error, .. } => error.remedy(),
+        Self::NotHandled(reason) => reason.diagnosis(),
+        Self::NoReply(reason) => missing_reply(reason),
+        Self::Failed { error, .. } => error.diagnosis(),
     }
     NotChanged {
-        Self::NotProposed(reason) => reason.remedy(),
-        Self::Pending { .. } | Self::NoCommitYet => Remedy::Retry,
-        Self::Configuration(_) | Self::UnknownNode(_) => Remedy::None,
+        Self::NotProposed(reason) => reason.diagnosis(),
+        Self::Pending { .. } => (Cause::InProgress, Retry),
+        Self::NoCommitYet => (Cause::NotReady, Retry),
+        Self::Configuration(_) => (Cause::InvalidRequest, GiveUp),
+        Self::UnknownNode(_) => (Cause::UnknownNode, GiveUp),
     }
     ChangeError {
-        Self::NotChanged(reason) => reason.remedy(),
-        Self::Unknown(_) => Remedy::None,
+        Self::NotChanged(reason) => reason.diagnosis(),
+        Self::Unknown(reason) => (unknown_outcome(reason), GiveUp),
     }
     ChangeIfError {
-        Self::Changed { .. } => Remedy::None,
-        Self::Change(error) => error.remedy(),
+        Self::Changed { .. } => (Cause::Conflict, GiveUp),
+        Self::Change(error) => error.diagnosis(),
     }
     TransferError {
-        Self::NotLeader { leader } | Self::LeaderChanged { leader } => Remedy::Redirect(leader),
-        Self::InProgress { .. } | Self::TimedOut => Remedy::Retry,
-        Self::AlreadyLeads | Self::NotVoter(_) => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::NotLeader { leader } => (Cause::NotLeader, Redirect(leader)),
+        Self::LeaderChanged { leader } => (Cause::LeaderChanged, Redirect(leader)),
+        Self::InProgress { .. } => (Cause::InProgress, Retry),
+        Self::TimedOut => (Cause::TimedOut, Retry),
+        Self::AlreadyLeads | Self::NotVoter(_) => (Cause::Conflict, GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     VerifyError {
-        Self::NotLeader { leader } => Remedy::Redirect(leader),
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::NotLeader { leader } => (Cause::NotLeader, Redirect(leader)),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     CampaignError {
-        Self::Refused(raftyard_raft::CampaignError::Promised { .. }) => Remedy::Retry,
-        Self::Refused(_) => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::Refused(reason) => no_campaign(reason),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     ForceError {
-        Self::Refused(_) | Self::Unknown(_) => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::Refused(NotForced::Campaign(reason)) => no_campaign(reason),
+        Self::Refused(NotForced::Configuration(_)) => (Cause::InvalidRequest, GiveUp),
+        Self::Refused(_) => (Cause::Conflict, GiveUp),
+        Self::Unknown(reason) => (unknown_outcome(reason), GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     CompactError {
-        Self::NotApplied { .. } | Self::NotDurable { .. } | Self::Overtaken => Remedy::Retry,
-        Self::Compacted { .. } | Self::MembersUnknown { .. } | Self::NoSnapshot => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::NotApplied { .. } | Self::NotDurable { .. } => (Cause::NotReady, Retry),
+        Self::Overtaken => (Cause::InProgress, Retry),
+        Self::Compacted { .. } => (Cause::Compacted, GiveUp),
+        Self::MembersUnknown { .. } => (Cause::InvalidRequest, GiveUp),
+        Self::NoSnapshot => (Cause::Unsupported, GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     SnapshotError {
-        Self::Busy | Self::Interrupted => Remedy::Retry,
-        Self::None | Self::HasState | Self::Refused => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::Busy => (Cause::Overloaded, Retry),
+        Self::Interrupted => (Cause::Interrupted, Retry),
+        Self::None => (Cause::Unsupported, GiveUp),
+        Self::HasState => (Cause::Conflict, GiveUp),
+        Self::Refused => (Cause::MachineFailed, GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     EntriesError {
-        Self::Unreadable => Remedy::Retry,
-        Self::Compacted { .. } => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::Unreadable => (Cause::Storage, Retry),
+        Self::Compacted { .. } => (Cause::Compacted, GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     CreateGroupError {
-        Self::Overloaded | Self::DiskFull => Remedy::Retry,
-        _ => Remedy::None,
+        Self::Overloaded => (Cause::Overloaded, Retry),
+        Self::DiskFull => (Cause::DiskFull, Retry),
+        Self::Exists(_) | Self::Removed { .. } => (Cause::Conflict, GiveUp),
+        Self::Joint | Self::ZeroReplica | Self::ZeroId | Self::NotMember { .. } => (Cause::InvalidRequest, GiveUp),
+        Self::UnknownNode { .. } => (Cause::UnknownNode, GiveUp),
+        Self::Machine { .. } => (Cause::MachineMismatch, GiveUp),
+        Self::MachinePanicked { .. } => (Cause::MachineFailed, GiveUp),
+        Self::Forgetful { .. } => (Cause::DataLost, GiveUp),
+        Self::WalFailed => (Cause::WalFailed, GiveUp),
+        Self::Stopped => (Cause::Stopped, GiveUp),
     }
     RemoveError {
-        Self::Member { .. } => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::Member { .. } => (Cause::Conflict, GiveUp),
+        // A failed replica can be removed, so this value has no other meaning here.
+        Self::Unavailable(Unavailable::GroupFailed) => (Cause::RemovalDelayed, Retry),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     RestartError {
-        Self::NotFailed | Self::InProgress | Self::NotOpened => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::InProgress => (Cause::InProgress, Retry),
+        Self::NotFailed => (Cause::Conflict, GiveUp),
+        Self::NotOpened => (Cause::NotReopened, GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
     }
     MoveError {
-        Self::InProgress | Self::Restless => Remedy::Retry,
-        Self::NoSuchCore { .. } => Remedy::None,
-        Self::Unavailable(reason) => reason.remedy(),
+        Self::InProgress => (Cause::InProgress, Retry),
+        Self::Restless => (Cause::Interrupted, Retry),
+        Self::NoSuchCore { .. } => (Cause::InvalidRequest, GiveUp),
+        Self::Unavailable(reason) => reason.diagnosis(),
+    }
+}
+
+fn unknown_outcome(reason: Unknown) -> Cause {
+    match reason {
+        Unknown::TimedOut => Cause::TimedOut,
+        Unknown::Stopped => Cause::Stopped,
+        Unknown::WalFailed => Cause::WalFailed,
+        Unknown::LeaderChanged => Cause::LeaderChanged,
+        Unknown::GroupFailed => Cause::ReplicaStopped,
+        Unknown::GroupRemoved => Cause::NoSuchGroup,
+    }
+}
+
+/// The remedy applies only to requests that change nothing.
+fn missing_reply(reason: NoReply) -> (Cause, Remedy) {
+    match reason {
+        NoReply::TimedOut(_) => (Cause::TimedOut, Retry),
+        NoReply::ConnectionLost(_) => (Cause::Unreachable, Retry),
+        NoReply::Discarded(_) => (Cause::Overloaded, Retry),
+        NoReply::Dropped(_) => (Cause::Interrupted, GiveUp),
+        NoReply::TooLarge { .. } => (Cause::TooLarge, GiveUp),
+        NoReply::Invalid(_) => (Cause::Unsupported, GiveUp),
+        NoReply::Stopped => (Cause::Stopped, GiveUp),
+    }
+}
+
+fn no_campaign(reason: NoCampaign) -> (Cause, Remedy) {
+    match reason {
+        NoCampaign::Promised { .. } => (Cause::NotReady, Retry),
+        NoCampaign::Limited => (Cause::DataLost, GiveUp),
+        _ => (Cause::Conflict, GiveUp),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::request::{Limit, Overload, Unknown};
+    use crate::request::{Limit, Overload};
 
     const NODE: NodeId = NodeId(2);
 
@@ -184,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_and_delay_are_found_in_nested_errors() {
+    fn cause_leader_and_delay_are_found_in_nested_errors() {
         let nested = |reason: NotProposed| ChangeIfError::Change(ChangeError::NotChanged(reason.into()));
         let redirect = nested(NotProposed::NotLeader { leader: Some(NODE) });
         assert_eq!((redirect.is_retryable(), redirect.leader(), redirect.retry_after()), (true, Some(NODE), None));
@@ -192,6 +273,7 @@ mod tests {
         let delay = Duration::from_millis(7);
         let busy = nested(NotProposed::Overloaded(Overload { limit: Limit::Proposals, retry_after: delay }));
         assert_eq!((busy.is_retryable(), busy.leader(), busy.retry_after()), (true, None, Some(delay)));
+        assert_eq!([redirect.cause(), busy.cause()], [Cause::NotLeader, Cause::Overloaded]);
         assert!(!nested(NotProposed::ShuttingDown).is_retryable());
     }
 }

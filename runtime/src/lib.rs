@@ -5,6 +5,7 @@
 pub mod affiliation;
 pub mod apply;
 pub mod call;
+pub mod cause;
 pub mod consistency;
 pub mod core;
 pub mod cores;

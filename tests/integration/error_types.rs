@@ -1,6 +1,8 @@
-//! Checks that every error type of the library can be boxed, sent to another thread and propagated, as `anyhow` requires.
+//! Checks that every error type of the library can be boxed, sent to another thread and propagated, as `anyhow` requires. Also checks
+//! the advice of errors that are hard to provoke.
 
-use raftyard::{Commands, GroupId, Node, NodeConfig, Responses, StateMachine};
+use raftyard::errors::{ForceError, NoCampaign, RestartError, TransferError};
+use raftyard::{Commands, GroupId, Node, NodeConfig, NodeId, Responses, StateMachine};
 use std::error::Error;
 
 /// Checks the trait bounds of each type at compile time, and lists the type names for the tests below.
@@ -126,4 +128,20 @@ fn open_error_propagates_as_a_boxed_error() {
     }
     let error = start().expect_err("the node id is missing").to_string();
     assert!(error.contains("node = 0"), "{error}");
+}
+
+#[test]
+fn temporary_conflicts_are_retryable() {
+    assert!(RestartError::InProgress.is_retryable() && !RestartError::NotOpened.is_retryable());
+    let promised = NoCampaign::Promised { until: Default::default() };
+    for (reason, is_retryable) in [(promised, true), (NoCampaign::NotVoter, false)] {
+        assert_eq!(ForceError::Refused(reason.into()).is_retryable(), is_retryable, "{reason}");
+    }
+}
+
+#[test]
+fn transfer_without_a_known_winner_does_not_claim_that_another_node_leads() {
+    let text = |leader| TransferError::LeaderChanged { leader }.to_string();
+    assert_eq!(text(Some(NodeId(2))), "node 2 became the leader instead of the target");
+    assert_eq!(text(None), "this node lost its leadership, and no new leader is known yet");
 }

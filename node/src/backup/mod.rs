@@ -15,6 +15,7 @@ use crate::{
     RestoreError, SnapshotSource, Term,
 };
 use file::ChunkReader;
+use raftyard_runtime::cause::{Cause, io_cause, io_error};
 use raftyard_runtime::cores::Cores;
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::identity::GroupIdentity;
@@ -42,7 +43,7 @@ pub type Import = Pending<Result<(), BackupError>>;
 /// The reason why an export or an import failed.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The file cannot be written or read.
+    /// The file cannot be written or read, or does not have the expected checksum ([`Cause::WrongData`]).
     #[error("{}: {error}", path.display())]
     File {
         /// The file.
@@ -62,6 +63,29 @@ pub enum BackupError {
     /// The replica could not provide the snapshot, or could not install it.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+}
+
+impl BackupError {
+    /// Returns the cause of the error.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::File { error, .. } => io_cause(error, Cause::Storage),
+            Self::Damaged { .. } => Cause::Storage,
+            Self::Create(error) => error.cause(),
+            Self::Snapshot(error) => error.cause(),
+        }
+    }
+
+    /// Returns whether it is both safe and useful to repeat the export or import.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        match self {
+            Self::File { .. } | Self::Damaged { .. } => false,
+            Self::Create(error) => error.is_retryable(),
+            Self::Snapshot(error) => error.is_retryable(),
+        }
+    }
 }
 
 impl GroupHandle {
@@ -260,7 +284,7 @@ fn check_checksum(path: &Path, found: u32, expected: u32) -> Result<(), BackupEr
         return Ok(());
     }
     let problem = format!("its checksum is {found}, not {expected}; give all members copies of the same file");
-    Err(file::file_error(path)(io::Error::new(io::ErrorKind::InvalidData, problem)))
+    Err(file::file_error(path)(io_error(io::ErrorKind::InvalidData, Cause::WrongData, problem)))
 }
 
 /// Retries while the core has no free snapshot slot.

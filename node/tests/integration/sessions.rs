@@ -1,6 +1,7 @@
 //! Client sessions: commands that are retried after an unknown outcome are applied once.
 
 use crate::support::text::Text;
+use raftyard::errors::Cause;
 use raftyard::testing::TestCluster;
 use raftyard::{
     Base, Bytes, Command, Commands, GroupId, LogIndex, Node, NodeId, NotProposed, ReadMode, Responses, Session,
@@ -147,9 +148,10 @@ fn the_deadline_holds_while_the_core_is_stalled() {
     let fixture = Fixture::new(1);
     let (_, mut client) = fixture.client_of_leader();
     let stalled = fixture.gates[0].lock();
-    let command = unknown_command(client.propose(Duration::from_millis(50), "increment").wait().expect_err("stalled"));
+    let error = client.propose(Duration::from_millis(50), "increment").wait().expect_err("stalled");
     drop(stalled);
-    assert_eq!(client.resume(LONG, command).wait().expect("the core runs again").response, "2");
+    assert_eq!(error.cause(), Cause::TimedOut);
+    assert_eq!(client.resume(LONG, unknown_command(error)).wait().expect("the core runs again").response, "2");
     assert_eq!(increment(&mut client), "3");
 }
 

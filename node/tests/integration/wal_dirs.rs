@@ -2,6 +2,7 @@
 
 use crate::support::counter::Counter;
 use crate::support::process::output_of;
+use raftyard::errors::Cause;
 use raftyard::{GroupId, Node, NodeConfig, OpenError, ReadMode};
 use raftyard_testkit::cluster::{Cluster, group_config, temp_dir};
 use raftyard_testkit::{TIMEOUT, eventually};
@@ -73,9 +74,11 @@ impl Host {
     }
 
     #[track_caller]
-    fn assert_rejected(&self, data_dir: &str, drives: &[&str], words: &[&str]) {
-        let error = self.open(data_dir, 2, drives).expect_err("startup must fail").to_string();
-        assert!(words.iter().all(|words| error.contains(words)) && !error.contains('\n'), "{error}");
+    fn assert_rejected(&self, data_dir: &str, drives: &[&str], words: &[&str]) -> OpenError {
+        let error = self.open(data_dir, 2, drives).expect_err("startup must fail");
+        let text = error.to_string();
+        assert!(words.iter().all(|words| text.contains(words)) && !text.contains('\n'), "{text}");
+        error
     }
 
     /// The numbers of the logs on a drive.
@@ -136,7 +139,8 @@ fn a_missing_swapped_or_foreign_drive_is_rejected() {
     host.rename("unmounted", "b");
 
     host.assert_rejected("data", &["a", "foreign"], &["foreign: it contains the log log-1-"]);
-    host.assert_rejected("empty", &both, &["a: it contains the log log-0-", "does not belong"]);
+    let error = host.assert_rejected("empty", &both, &["a: it contains the log log-0-", "does not belong"]);
+    assert_eq!(error.cause(), Cause::WrongData);
     host.assert_rejected("empty", &["c"], &["c: there is no such directory"]);
     host.assert_intact(2, &both);
 }
@@ -146,7 +150,8 @@ fn a_copy_of_the_data_directory_cannot_open_logs_that_are_in_use() {
     let host = Host::new();
     let node = host.open("data", 2, &["a", "b"]).expect("startup succeeds");
     host.copy("-a", "data", "copy");
-    host.assert_rejected("copy", &[], &["/a/log-0-", "in use"]);
+    let error = host.assert_rejected("copy", &[], &["/a/log-0-", "in use"]);
+    assert_eq!(error.cause(), Cause::InUse);
     node.shutdown().expect("the shutdown is clean");
 }
 
@@ -159,7 +164,8 @@ fn an_older_copy_of_one_drive_is_rejected() {
     host.rename("b", "current");
     host.rename("old", "b");
     host.assert_rejected("data", &both, &["/b/log-1-", "older copy"]);
-    host.assert_rejected("data", &[], &["/b/log-1-", "older copy"]);
+    let error = host.assert_rejected("data", &[], &["/b/log-1-", "older copy"]);
+    assert_eq!(error.cause(), Cause::DataLost);
 
     host.rename("b", "old");
     host.rename("current", "b");
@@ -199,8 +205,9 @@ fn a_log_can_move_into_the_data_directory_and_back() {
 fn directory_of_a_running_node_is_rejected_even_if_it_has_no_log_yet() {
     let host = Host::new();
     let first = host.open("data", 1, &["a", "b", "a/../b"]).expect("a node may list a directory twice");
-    let error = host.open("other", 1, &["b"]).expect_err("the directory is in use").to_string();
-    assert!(error.contains("in use by another node"), "{error}");
+    let error = host.open("other", 1, &["b"]).expect_err("the directory is in use");
+    assert_eq!(error.cause(), Cause::InUse);
+    assert!(error.to_string().contains("in use by another node"), "{error}");
     first.shutdown().expect("the shutdown is clean");
     host.open("data", 1, &["a", "b"]).expect("the rejected node has left no log behind");
 }

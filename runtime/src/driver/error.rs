@@ -1,10 +1,14 @@
 //! The reasons why a core cannot start, or has stopped.
 
-use crate::core::OpenError;
+use crate::cause::{Cause, io_cause};
 use crate::core::port::CoreId;
+use crate::core::{MachineError, OpenError};
+use raftyard_raft::GroupId;
 use raftyard_storage::wal::WalError;
+use std::fmt;
 use std::io;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 const CONSECUTIVE_PORTS: &str =
     "each core uses one consecutive replication port, so the ports of nodes on one host must be far enough apart";
@@ -19,7 +23,12 @@ pub enum StartError {
         address: SocketAddr,
     },
     /// The core can't bind to the address.
-    #[error("can't listen at {address} (check the setting `listen`): {error}")]
+    ///
+    /// This variant also reports a TLS certificate that belongs to another node. The cause is then [`Cause::Certificate`].
+    #[error("{}: {error}", match is_certificate(error) {
+        true => "the setting `tls` is invalid".to_owned(),
+        false => format!("can't listen at {address} (check the setting `listen`)"),
+    })]
     Bind {
         /// The address.
         address: SocketAddr,
@@ -57,8 +66,8 @@ pub enum StartError {
     /// The write-ahead log cannot be opened.
     #[error(transparent)]
     Wal(WalError),
-    /// The core's groups cannot be recovered.
-    #[error(transparent)]
+    /// The core's groups cannot be recovered, or an engine did not open in time ([`Cause::EngineTimedOut`]).
+    #[error(fmt = describe_opening)]
     Core(OpenError),
     /// The thread panicked while starting.
     #[error("the core's thread panicked while starting")]
@@ -66,6 +75,31 @@ pub enum StartError {
 }
 
 impl StartError {
+    /// Returns the cause of the error.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::PortInUse { .. } => Cause::InUse,
+            Self::Listen { error, .. } if error.kind() == io::ErrorKind::AddrInUse => Cause::InUse,
+            Self::Bind { error, .. } if is_certificate(error) => Cause::Certificate,
+            Self::Bind { .. } | Self::Listen { .. } | Self::Pin { .. } => Cause::Host,
+            Self::Thread(_) | Self::Bell(_) | Self::Ring(_) | Self::Executor(_) => Cause::Host,
+            Self::Wal(WalError::Config(_)) => Cause::InvalidSettings,
+            Self::Wal(WalError::Failed(_)) => Cause::WalFailed,
+            Self::Wal(_) => Cause::Storage,
+            Self::Core(error) if engine_timeout(error).is_some() => Cause::EngineTimedOut,
+            Self::Core(OpenError::Machine { error: MachineError::TakesNone, .. }) => Cause::MachineMismatch,
+            Self::Core(_) => Cause::Storage,
+            Self::Panicked => Cause::Panicked,
+        }
+    }
+
+    pub(super) fn engine_timed_out(group: GroupId, timeout: Duration) -> StartError {
+        let reason =
+            format!("the engine did not open within {timeout:?}; repair the engine, or raise engine_open_timeout");
+        StartError::Core(OpenError::Machine { group, error: MachineError::Machine(reason) })
+    }
+
     pub(super) fn listen(address: SocketAddr, error: io::Error) -> StartError {
         match error.kind() {
             io::ErrorKind::AddrInUse => StartError::PortInUse { address },
@@ -74,7 +108,33 @@ impl StartError {
     }
 }
 
-/// The reason why a core stopped without a shutdown request.
+/// Recognises [`StartError::engine_timed_out`]. The core itself never returns that value, because a state machine that fails at
+/// startup stops only its own group.
+fn engine_timeout(error: &OpenError) -> Option<(GroupId, &str)> {
+    match error {
+        OpenError::Machine { group, error: MachineError::Machine(reason) } => Some((*group, reason)),
+        _ => None,
+    }
+}
+
+fn describe_opening(error: &OpenError, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match engine_timeout(error) {
+        Some((group, reason)) => write!(f, "group {group} was not opened: {reason}"),
+        None => write!(f, "{error}"),
+    }
+}
+
+#[cfg(feature = "tls")]
+fn is_certificate(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|payload| payload.is::<super::tls::CertificateError>())
+}
+
+#[cfg(not(feature = "tls"))]
+fn is_certificate(_: &io::Error) -> bool {
+    false
+}
+
+/// The reason why a core stopped without a shutdown request, or why a shutdown did not complete.
 #[derive(Debug, thiserror::Error)]
 pub enum CoreLost {
     /// One of the core's tasks panicked. This is a bug in Raftyard.
@@ -96,13 +156,14 @@ pub enum CoreLost {
         /// The core that received the peer's report.
         core: CoreId,
     },
-    /// The kernel no longer accepts io_uring operations for the core's log or connections.
+    /// The kernel no longer accepts io_uring operations for the core's log or connections, or the executor for the core's engines
+    /// cannot be created.
     ///
-    /// A shutdown also returns this variant if it times out while waiting for an engine. In that case, the
-    /// kind of `error` is [`TimedOut`](io::ErrorKind::TimedOut).
-    #[error("core {} {}: {error}", core.0, match error.kind() {
-        io::ErrorKind::TimedOut => "has not stopped",
-        _ => "has stopped because io_uring failed",
+    /// A shutdown also returns this variant if it times out while waiting for an engine. In that case, the cause is
+    /// [`Cause::EngineTimedOut`], and the kind of `error` is [`TimedOut`](io::ErrorKind::TimedOut).
+    #[error("core {} {}: {error}", core.0, match io_cause(error, Cause::Host) {
+        Cause::EngineTimedOut => "has not stopped",
+        _ => "has stopped because io_uring or its executor failed",
     })]
     Ring {
         /// The core.
@@ -110,4 +171,16 @@ pub enum CoreLost {
         /// The operating system's error.
         error: io::Error,
     },
+}
+
+impl CoreLost {
+    /// Returns the cause of the error.
+    #[must_use]
+    pub fn cause(&self) -> Cause {
+        match self {
+            Self::Panicked { .. } | Self::ThreadPanicked => Cause::Panicked,
+            Self::Outdated { .. } => Cause::DataLost,
+            Self::Ring { error, .. } => io_cause(error, Cause::Host),
+        }
+    }
 }

@@ -1,7 +1,6 @@
 //! Tracks which group a starting core is opening, so that the node does not wait forever for an engine that hangs.
 
 use super::StartError;
-use crate::core::{MachineError, OpenError};
 use raftyard_raft::GroupId;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -35,10 +34,6 @@ impl Opening {
         let Some((group, since)) = *self.current.lock().unwrap_or_else(PoisonError::into_inner) else {
             return Ok(timeout);
         };
-        timeout.checked_sub(since.elapsed()).ok_or_else(|| {
-            let reason =
-                format!("the engine did not open within {timeout:?}; repair the engine, or raise engine_open_timeout");
-            StartError::Core(OpenError::Machine { group, error: MachineError::Machine(reason) })
-        })
+        timeout.checked_sub(since.elapsed()).ok_or_else(|| StartError::engine_timed_out(group, timeout))
     }
 }

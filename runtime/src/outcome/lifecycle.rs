@@ -3,6 +3,7 @@
 use super::Unavailable;
 use crate::core::port::CoreId;
 use raftyard_raft::{GroupId, NodeId, ReplicaId, RestoreError};
+use std::fmt;
 
 /// The reason why a group was not created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +49,8 @@ pub enum CreateGroupError {
         /// The cause.
         error: RestoreError,
     },
-    /// The state machine or its factory returned an error or panicked. The node logs the reason, and sends it to
+    /// The state machine or its factory returned an error or panicked. Despite its name, this variant covers both cases, and its
+    /// cause is [`MachineFailed`](crate::cause::Cause::MachineFailed). The node logs the reason, and sends it to
     /// subscribers as [`Event::GroupNotCreated`](crate::event::Event::GroupNotCreated).
     #[error(
         "the state machine of group {group} cannot be opened: the state machine or its factory returned an error or \
@@ -173,7 +175,10 @@ pub enum RestartError {
     InProgress,
     /// The state machine cannot be opened, or cannot be recovered from the data on disk. The group's status contains
     /// the reason. If the engine is merely slow to open, the restart continues in the background.
-    #[error("the group can't be opened again on this node; see the group's status")]
+    #[error(
+        "the group has not been opened again on this node: either it cannot be opened (see the group's status), or its \
+         engine is slow to open and the restart continues"
+    )]
     NotOpened,
     /// The group cannot process requests on this node.
     #[error(transparent)]
@@ -197,6 +202,26 @@ pub enum RemoveError {
         replica: ReplicaId,
     },
     /// The group cannot process requests on this node.
-    #[error(transparent)]
-    Unavailable(#[from] Unavailable),
+    ///
+    /// A failed replica can be removed, so [`Unavailable::GroupFailed`] has another meaning here: the removal is
+    /// [delayed](crate::cause::Cause::RemovalDelayed), and can be repeated.
+    #[error(fmt = describe_removal)]
+    Unavailable(Unavailable),
+}
+
+// `#[from]` would also make the inner error the source, and reports would then print the meaning that does not apply here.
+impl From<Unavailable> for RemoveError {
+    fn from(reason: Unavailable) -> RemoveError {
+        RemoveError::Unavailable(reason)
+    }
+}
+
+fn describe_removal(reason: &Unavailable, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    match reason {
+        Unavailable::GroupFailed => f.write_str(
+            "the removal is delayed, because the group's engine has not deleted its data yet, or because the node is \
+             replacing a lost replica of the group; try again",
+        ),
+        other => write!(f, "{other}"),
+    }
 }

@@ -117,8 +117,11 @@ pub enum TransferError {
          leader"
     )]
     TimedOut,
-    /// A node other than the target became the leader.
-    #[error("another node became the leader{}", leader_hint(.leader))]
+    /// A node other than the target became the leader, or this node stepped down and no leader was elected in time.
+    #[error("{}", match leader {
+        Some(node) => format!("node {node} became the leader instead of the target"),
+        None => "this node lost its leadership, and no new leader is known yet".to_owned(),
+    })]
     LeaderChanged {
         /// The leader's node, if known.
         leader: Option<NodeId>,

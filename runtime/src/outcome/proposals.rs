@@ -63,11 +63,12 @@ pub enum NotProposed {
     /// The core's write-ahead log has failed, so the core no longer accepts commands.
     #[error("this core's write-ahead log failed; see the node's log messages")]
     WalFailed,
-    /// This node's replica has failed. The group's status contains the reason.
-    #[error("the group failed on this node; see the group's status")]
+    /// This node's replica has failed, was closed, or is being restarted or repaired. The group's status contains the
+    /// reason.
+    #[error("the group's replica on this node has failed, was closed, or is being repaired; see the group's status")]
     GroupFailed,
-    /// The node is shutting down.
-    #[error("the node is shutting down")]
+    /// The node is shutting down, or the group's core has stopped.
+    #[error("the node is shutting down, or the group's core has stopped")]
     ShuttingDown,
 }
 
@@ -89,7 +90,10 @@ pub enum Unknown {
     /// The command was not applied within `proposal_timeout`, or within the caller's own timeout. The command may be
     /// uncommitted, or it may be committed and waiting for a busy state machine. The group's status shows the commit
     /// index and the applied index.
-    #[error("not applied in time (proposal_timeout); the command may be committed and waiting for the state machine")]
+    #[error(
+        "not applied in time (proposal_timeout, or the caller's own timeout); the entry may be committed and waiting \
+         for the state machine"
+    )]
     TimedOut,
     /// The node shut down, or the group's core stopped, before the proposal completed.
     #[error("the node stopped before the outcome was known")]
@@ -101,8 +105,8 @@ pub enum Unknown {
     /// will commit the command.
     #[error("the leader lost its leadership before it knew whether the command was committed")]
     LeaderChanged,
-    /// The group failed before the proposal was complete.
-    #[error("the group failed on this node; see the group's status")]
+    /// This node's replica failed, was closed, or was stopped for a repair before the proposal was complete.
+    #[error("the group's replica on this node has failed, was closed, or is being repaired; see the group's status")]
     GroupFailed,
     /// The group was removed from this node before the proposal was complete.
     #[error("the group was removed from this node")]

@@ -1,6 +1,7 @@
-//! Startup and shutdown do not wait forever for an engine that hangs.
+//! Startup, shutdown and removals do not wait forever for an engine that hangs.
 
-use raftyard::{ApplyThreads, Commands, Engine, GroupId, Node, NodeOptions, OpenError, Responses};
+use raftyard::errors::Cause;
+use raftyard::{ApplyThreads, Commands, CoreLost, Engine, GroupId, Node, NodeOptions, OpenError, Responses};
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::{eventually, wait_until};
 use std::io;
@@ -87,9 +88,11 @@ fn startup_fails_with_the_name_of_the_group_whose_engine_hangs() {
     let mut fixture = Fixture::new();
     let gate = Arc::clone(&fixture.gate);
     let blocker = gate.lock.write();
-    let error =
-        fixture.open(|options| options.engine_open_timeout = 5 * SHORT).expect_err("the engine hangs").to_string();
-    assert!(error.starts_with("group 3 ") && error.contains("engine_open_timeout"), "{error}");
+    let error = fixture.open(|options| options.engine_open_timeout = 5 * SHORT).expect_err("the engine hangs");
+    assert_eq!(error.cause(), Cause::EngineTimedOut);
+    let error = error.to_string();
+    assert!(error.starts_with("group 3 was not opened: the engine did not open"), "{error}");
+    assert!(error.contains("engine_open_timeout"), "{error}");
     fixture.check_recovery(blocker);
 }
 
@@ -105,8 +108,25 @@ fn shutdown_stops_waiting_for_an_engine_that_hangs_in_apply_or_in_drop() {
             drop(node.group(HUNG).propose("x"));
             wait_until("a blocked call", || gate.entered.load(Ordering::SeqCst) > entered);
         }
-        let error = node.shutdown().expect_err("the engine hangs").to_string();
+        let error = node.shutdown().expect_err("the engine hangs");
+        assert_eq!(error.cause(), Cause::EngineTimedOut);
+        // Released programs recognise the timeout in this way.
+        assert!(matches!(&error, CoreLost::Ring { error, .. } if error.kind() == io::ErrorKind::TimedOut));
+        let error = error.to_string();
         assert!(error.starts_with("core 0 has not stopped: the engines did not close"), "{error}");
         fixture.check_recovery(blocker);
     }
+}
+
+#[test]
+fn removal_that_waits_for_an_engine_is_retryable() {
+    let mut fixture = Fixture::new();
+    let gate = Arc::clone(&fixture.gate);
+    fixture.cluster.config_mut(1).proposal_timeout = SHORT;
+    let node = fixture.open(|options| options.engine_stall_timeout = Some(SHORT)).expect("the node starts");
+    let blocker = gate.lock.write();
+    let error = node.remove_group_anyway(HUNG).wait().expect_err("the engine hangs");
+    drop(blocker);
+    assert_eq!(error.cause(), Cause::RemovalDelayed);
+    assert!(error.is_retryable() && error.to_string().starts_with("the removal is delayed"), "{error}");
 }

@@ -4,6 +4,7 @@ use crate::support::counter::{Counter, add, count_on, members};
 use crate::support::durable_sum::{
     DurableSum, change_members, create_on, group_with, holds_soon, open_nodes, status, write_and_compact, write_command,
 };
+use raftyard::errors::Cause;
 use raftyard::health::GroupProblem;
 use raftyard::testing::TestCluster;
 use raftyard::{
@@ -107,6 +108,7 @@ fn the_error_of_a_factory_reaches_subscribers() {
     let events = node.events();
     let created = node.create_group(cluster.group_of_all(GROUP)).wait();
     assert_eq!(created, Err(CreateGroupError::MachinePanicked { group: GROUP }));
+    assert_eq!(created.map_err(|error| error.cause()), Err(Cause::MachineFailed));
     let has_reason =
         |event: &Event| matches!(event, Event::GroupNotCreated { reason, .. } if reason == "no such volume");
     assert!(events_of(node, events).iter().any(has_reason));

@@ -2,6 +2,7 @@
 #![allow(deprecated, reason = "the only provider in this build is the one that the node uses")]
 
 use crate::support::echo::{echo_cluster, group_on, propose};
+use raftyard::errors::Cause;
 use raftyard::{CoreId, Node, NodeId, NodeTls, TlsMode};
 use raftyard_runtime::wire::{FrameKind, HEADER_BYTES, Hello, Purpose, finish_frame, format_descriptor, start_frame};
 use raftyard_storage::wal::StoreId;
@@ -166,8 +167,10 @@ fn tls_can_be_enabled_in_a_rolling_restart() {
 fn certificates_can_be_rotated_at_run_time_but_must_match_the_node() {
     let (mut cluster, old, new) = (two_nodes(), Authority::new(), Authority::new());
     cluster.options_mut(1).tls = Some(old.tls(2));
-    let rejected = cluster.open(1).expect_err("the certificate is for another node").to_string();
-    assert!(rejected.contains("node-1.cluster-1.raftyard"), "{rejected}");
+    let rejected = cluster.open(1).expect_err("the certificate is for another node");
+    assert_eq!(rejected.cause(), Cause::Certificate);
+    let rejected = rejected.to_string();
+    assert!(rejected.contains("node-1.cluster-1.raftyard") && !rejected.contains("listen"), "{rejected}");
     let tls = old.tls(1);
     start(&mut cluster, 1, Some(tls.clone()));
     let replace = |[authority, certificate, key]: [Vec<u8>; 3]| tls.replace(&authority, &certificate, &key);
