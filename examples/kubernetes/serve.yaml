@@ -72,7 +72,8 @@ spec:
           readinessProbe: { httpGet: { path: /readyz, port: admin }, periodSeconds: 2, timeoutSeconds: 2 }
           # The liveness probe also succeeds while the node loads its logs or waits for peers, so no startup probe is needed.
           livenessProbe: { httpGet: { path: /livez, port: admin }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6 }
-          # A node keeps all keys of its groups in memory and has no memory limit. Size this request for your data.
+          # A node keeps all keys of its groups in memory, so request twice the size of your data. By default, `maxmemory` lets
+          # the keys use half of the container's memory limit. This container has no limit, so they can use half of the host's memory.
           resources: { requests: { cpu: "1", memory: 1Gi } }
           securityContext:
             allowPrivilegeEscalation: false
