@@ -1,86 +1,13 @@
 //! Addresses of nodes, from the settings or through a beacon.
 
-use super::ServeError;
-use super::options::{Cluster, Options, PORT};
-use raftyard_beacon::{Address, AddressError, Beacon, BeaconLost, Directory, NodeAddress, TlsFiles};
+use super::address::Ports;
+use super::error::ServeError;
+use super::options::{Cluster, Options};
+use raftyard_beacon::{Address, Beacon, BeaconLost, Directory, TlsFiles};
 use raftyard_node::NodeId;
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::SocketAddr;
-use std::str::FromStr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-
-/// The address of a node in Redis notation: `host:port@port`. The first port is the client port, and the second is the
-/// replication port.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub(crate) struct Ports {
-    /// The address for clients.
-    pub(super) clients: Address,
-    /// The replication port of the node's first core.
-    pub(super) replication: u16,
-}
-
-impl Ports {
-    /// The default offset of the replication port from the client port, as in Redis.
-    const REPLICATION_OFFSET: u16 = 10_000;
-
-    /// Creates an address with the default replication port. Returns `None` if that port would be out of range.
-    pub(super) fn new(clients: Address) -> Option<Ports> {
-        let replication = clients.port().checked_add(Ports::REPLICATION_OFFSET)?;
-        Some(Ports { clients, replication })
-    }
-
-    pub(super) fn node_address(&self, cores: Option<u16>) -> NodeAddress {
-        let address = Address::new(self.clients.host(), self.replication).expect("the host and the port were checked");
-        NodeAddress { address, cores, clients: Some(self.clients.clone()) }
-    }
-}
-
-impl FromStr for Ports {
-    type Err = AddressError;
-
-    fn from_str(text: &str) -> Result<Ports, AddressError> {
-        let error = || AddressError { text: text.to_owned() };
-        let Some((clients, port)) = text.rsplit_once('@') else {
-            return Ports::new(text.parse()?).ok_or_else(error);
-        };
-        let replication = port.parse().ok().filter(|port| *port > 0).ok_or_else(error)?;
-        Ok(Ports { clients: clients.parse()?, replication })
-    }
-}
-
-impl fmt::Display for Ports {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}@{}", self.clients, self.replication)
-    }
-}
-
-impl TryFrom<String> for Ports {
-    type Error = AddressError;
-
-    fn try_from(text: String) -> Result<Ports, AddressError> {
-        text.parse()
-    }
-}
-
-impl From<Ports> for String {
-    fn from(ports: Ports) -> String {
-        ports.to_string()
-    }
-}
-
-/// Parses a client address leniently. It may be a URL, include the replication port, or have no port.
-pub(super) fn client_address(text: &str) -> Result<Address, AddressError> {
-    let text = text.trim().trim_start_matches("redis://").trim_end_matches('/');
-    let text =
-        text.rsplit_once('@').filter(|(_, port)| port.parse::<u16>().is_ok()).map_or(text, |(address, _)| address);
-    match text.trim_start_matches(':').parse() {
-        Ok(port) => Address::new("127.0.0.1", port),
-        Err(_) => text.parse().or_else(|error| Address::new(text, PORT).map_err(|_| error)),
-    }
-}
 
 /// This node and its peers, according to the settings.
 #[derive(Debug)]
@@ -170,20 +97,5 @@ impl Nodes {
 
     fn beacon(&self) -> MutexGuard<'_, Option<(Arc<Beacon>, Directory)>> {
         self.beacon.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ports_use_the_redis_notation() {
-        for (text, means) in [("a:1@2", "a:1@2"), ("a:6379", "a:6379@16379"), ("[::1]:7@8", "[::1]:7@8")] {
-            assert_eq!(text.parse::<Ports>().expect(text).to_string(), means);
-        }
-        for bad in ["a", "a:1@", "a:1@0", "a:65000", "@1", "a:1@x"] {
-            bad.parse::<Ports>().expect_err(bad);
-        }
     }
 }

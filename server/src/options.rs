@@ -13,9 +13,8 @@ mod reference_tests;
 
 pub(super) use cluster::Cluster;
 
+use super::address::Ports;
 use super::credentials::{Credentials, Password};
-use super::front::Limits;
-use super::nodes::Ports;
 use super::slots::Slots;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use keys::{KEYS, Key};
@@ -36,7 +35,6 @@ use tracing::level_filters::LevelFilter;
 /// Maximum size of a request, chosen so that its command fits into a log entry.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 pub(super) const GROUPS: u16 = 64;
-pub(super) const PORT: u16 = 6379;
 /// The table in the file with the beacon's settings.
 const BEACON: &str = "beacon";
 
@@ -85,6 +83,21 @@ pub(super) struct Options {
     pub(super) warnings: Vec<String>,
     /// The beacon's settings in the file.
     beacon: Option<(PathBuf, toml::Table)>,
+}
+
+/// Limits for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Limits {
+    /// Maximum number of connections. A further connection gets an error and is closed.
+    pub(super) connections_max: usize,
+    /// Maximum size of a request.
+    pub(super) request_bytes_max: usize,
+    /// Maximum number of in-flight requests per connection. Further requests wait in the socket's buffer.
+    pub(super) pipeline_max: usize,
+    /// Maximum total size of in-flight requests on all connections. Further large requests are rejected.
+    pub(super) in_flight_bytes_max: usize,
+    /// A connection is closed if the client pauses for this long within a request or while replies wait for it.
+    pub(super) client_timeout: Duration,
 }
 
 /// Where the admin port is.

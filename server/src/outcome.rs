@@ -5,13 +5,13 @@
 //! operation may have been applied, or may still be applied, the error is `UNKNOWN`, which no client retries
 //! automatically.
 
-use super::cluster::bare_host;
+use super::address::bare_host;
 use super::commands::client::Failure;
 use super::front::Groups;
-use super::machine::answer::SLOT_IS_MOVING;
 use super::machine::calls::table::find;
 use super::membership::{Membership, View};
 use super::reply::Reply;
+use super::reply::answer::SLOT_IS_MOVING;
 use super::request::Request;
 use super::slots::{SLOTS, Slots};
 use futures_lite::future::Boxed;

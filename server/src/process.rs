@@ -1,16 +1,17 @@
 //! The lifecycle of the process: admission to a cluster, opening the node, serving, transferring leadership, and
 //! exiting.
 
-use super::admin::{self, Admin};
+use super::admin::Admin;
 use super::commands::client::Store;
-use super::front::{self, Server};
+use super::error::ServeError;
 use super::machine::{Clocks, Machine};
 use super::membership::client::Access;
 use super::membership::{DataDir, Membership, Phase, Progress};
 use super::nodes::Nodes;
-use super::options::Options;
+use super::options::{Options, ServeArgs};
+use super::port::Server;
 use super::tls::Tls;
-use super::{ServeArgs, ServeError, handover};
+use super::{front, handover, log};
 use raftyard_node::errors::{CoreLost, OpenError};
 use raftyard_node::settings::NodeOptions;
 use raftyard_node::{Node, NodeBuilder};
@@ -74,7 +75,7 @@ impl Process<'_> {
     fn start(args: &ServeArgs) -> Result<Process<'_>, ServeError> {
         let signals = Signals::listen().map_err(ServeError::Signals)?;
         let mut options = Options::read(args, variable)?;
-        admin::log::configure(&options);
+        log::configure(&options);
         super::memory::fit_log(&mut options.node);
         let cluster = options.cluster(variable)?;
         if options.node.data_dir.as_os_str().is_empty() {

@@ -1,4 +1,4 @@
-//! Reports a node's health to operators and their tools: log lines, metrics, probes, a status page, and systemd
+//! Reports a node's health to operators and their tools: problem reports, metrics, probes, a status page, and systemd
 //! notifications.
 //!
 //! This module runs on a dedicated thread, so it responds while the node is loading, waiting or overloaded. It only
@@ -8,7 +8,6 @@ mod certificates;
 pub(crate) mod command;
 mod exposure;
 mod http;
-pub(crate) mod log;
 mod metrics;
 mod monitor;
 mod notify_socket;
@@ -21,16 +20,17 @@ mod status;
 mod systemd;
 mod tables;
 
+use super::address::Ports;
+use super::error::AdminError;
 use super::front::counters::Counters;
+use super::log;
 use super::membership::Membership;
-use super::nodes::Ports;
 use super::options::{AdminPort, Options};
 use super::tls::Tls;
 use certificates::Certificates;
 use monitor::Monitor;
 use raftyard_node::Node;
-use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -40,17 +40,6 @@ const LOG_TARGET: &str = "raftyard::serve::admin";
 /// The default offset of the admin port from the client port.
 const PORT_OFFSET: u16 = 20_000;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-
-/// Why a node cannot start, or must shut down.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum AdminError {
-    #[error("admin = {address}: {error}; choose another address, or set `admin` to off")]
-    Listen { address: SocketAddr, error: io::Error },
-    #[error("cannot start the admin thread: {0}")]
-    System(#[from] io::Error),
-    #[error("the log of core {core} failed: {reason}; check the disk, then restart the node")]
-    LogFailed { core: u16, reason: String },
-}
 
 /// Monitors a node until this value is dropped.
 pub(super) struct Admin {

@@ -4,6 +4,7 @@
 //! master if any group is led there, and only the other addresses are listed as replicas. If per-core ports are
 //! enabled, those ports are the masters, and the node's port is a replica of all groups that the node follows.
 
+use crate::address::bare_host;
 use crate::membership::{NodeView, View};
 use crate::reply::Reply;
 use crate::slots::SLOTS;
@@ -179,7 +180,7 @@ impl<'a> Map<'a> {
     fn address(&self, endpoint: Endpoint) -> (&'a str, u16) {
         let NodeView { ports, core_port, .. } = self.node(endpoint);
         let own = core_port.zip(endpoint.core).and_then(|(first, core)| first.checked_add(core));
-        (super::bare_host(&ports.clients), own.unwrap_or(ports.clients.port()))
+        (bare_host(&ports.clients), own.unwrap_or(ports.clients.port()))
     }
 }
 

@@ -7,8 +7,7 @@ mod map;
 pub(super) use config::config;
 pub(super) use info::info;
 
-use super::commands::client::Job;
-use super::connection::Work;
+use super::commands::client::{Job, Work};
 use super::front::Frontend;
 use super::reply::Reply;
 use super::request::Request;
@@ -16,7 +15,6 @@ use super::session::{help, unknown_subcommand};
 use super::slots::SLOTS;
 use crate::slots::key_slot;
 use map::{Endpoint, Map};
-use raftyard_beacon::Address;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -58,9 +56,4 @@ fn describe(front: Arc<Frontend>, reply: impl FnOnce(&Map<'_>) -> Reply + Send +
 
 fn number<T: FromStr>(request: Request<'_>, index: usize) -> Option<T> {
     str::from_utf8(request.get(index)?).ok()?.parse().ok()
-}
-
-/// A host as clients pass it to their resolver: an IPv6 address has no brackets.
-pub(super) fn bare_host(address: &Address) -> &str {
-    address.host().trim_matches(['[', ']'])
 }

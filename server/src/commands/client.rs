@@ -11,14 +11,23 @@ use super::scripts::run_throttled;
 use super::transaction::{Transaction, Watches};
 use super::{describe, keyspace};
 use crate::machine::Machine;
-use crate::machine::answer::{ErrorText, reply};
 use crate::machine::calls::table::{Action, Control, Spec, find};
 use crate::machine::calls::{Words, short_form, wrong_arity};
 use crate::machine::clock::wall;
 use crate::machine::command::{Draft, NO_SLOT, Operation};
+use crate::reply::answer::{ErrorText, reply};
 use crate::reply::{OK, Reply};
 use crate::request::Request;
+use futures_lite::future::Boxed;
 use raftyard_node::ReadMode;
+
+/// The work that produces the reply to a request.
+pub(crate) enum Work {
+    Done(Reply),
+    Job(Job),
+    /// A query about the node or the cluster. No other request of the connection runs concurrently.
+    Question(Boxed<Reply>),
+}
 
 /// A request with up to this many words keeps its word list on the stack.
 const FEW_WORDS: usize = 8;

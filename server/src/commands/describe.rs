@@ -1,10 +1,10 @@
 //! `COMMAND`, from which clients learn where the keys of a request are, and the errors for commands that don't exist.
 
-use crate::machine::answer::{ErrorText, SYNTAX};
 use crate::machine::calls::table::{Action, Control, GROUPS, Spec, find};
 use crate::machine::calls::{Words, truncate_for_reply, wrong_arity};
 use crate::machine::glob::Glob;
 use crate::reply::Reply;
+use crate::reply::answer::{ErrorText, SYNTAX};
 use bytes::Bytes;
 
 /// Maximum number of command names in one request. A description is much larger than a name.

@@ -2,10 +2,10 @@
 
 use super::admission::Reservation;
 use super::store::{Store, is_transient};
-use crate::machine::answer::{is_late, not_served_by, packed_reply};
 use crate::machine::clock::{Role, wall};
 use crate::machine::command::{Draft, Operation, Rules, Tail};
 use crate::reply::Reply;
+use crate::reply::answer::{is_late, not_served_by, packed_reply};
 use bytes::Bytes;
 use futures_timer::Delay;
 use raftyard_node::errors::{NotProposed, ProposeError, ReadError};

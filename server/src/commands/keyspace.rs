@@ -2,12 +2,12 @@
 
 use super::job::{self, Job, Route};
 use super::store::{Group, Store};
-use crate::machine::answer::{ErrorText, SYNTAX, TOO_MUCH, VALUES_BYTES_MAX, reply};
 use crate::machine::calls::Words;
 use crate::machine::clock::Role;
 use crate::machine::command::{Draft, Operation, encode};
 use crate::machine::number::parse_integer;
 use crate::machine::scan::{COUNT_MAX, CURSOR_BITS, Step, parse_cursor};
+use crate::reply::answer::{ErrorText, SYNTAX, TOO_MUCH, VALUES_BYTES_MAX, reply};
 use crate::reply::{OK, Reply};
 use futures_timer::Delay;
 use raftyard_node::ReadMode;

@@ -4,10 +4,10 @@
 //! needs them, so that a cluster that does not use the newer commands can still be downgraded.
 
 use super::store::Store;
-use crate::machine::answer::ErrorText;
 use crate::machine::calls::Words;
 use crate::machine::calls::table::{Action, GROUPS, Spec};
 use crate::machine::command::{Draft, Operation, Rules};
+use crate::reply::answer::ErrorText;
 use bytes::Bytes;
 use std::sync::LazyLock;
 

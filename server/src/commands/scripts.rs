@@ -3,9 +3,9 @@
 
 use super::describe::{help, unknown_subcommand};
 use super::keyspace::is_flush_mode;
-use crate::machine::answer::ErrorText;
 use crate::machine::calls::{Words, wrong_arity};
 use crate::machine::script::{check, digest};
+use crate::reply::answer::ErrorText;
 use crate::reply::{OK, Reply};
 use bytes::Bytes;
 use futures_timer::Delay;

@@ -1,7 +1,6 @@
 //! Decides whether a client may make a request, and which component handles the request.
 
-use super::pipeline::Work;
-use crate::commands::client::{Client, Plan, Topic};
+use crate::commands::client::{Client, Plan, Topic, Work};
 use crate::front::clients::{Class, Permit};
 use crate::front::{Frontend, Groups};
 use crate::reply::{OK, Reply};

@@ -1,7 +1,8 @@
 //! Takes requests from the received bytes, as far as the connection's limits allow.
 
 use super::dispatch::{is_http, topic_without_node};
-use super::{Connection, Input, TURN_MAX, Work};
+use super::{Connection, Input, TURN_MAX};
+use crate::commands::client::Work;
 use crate::front::budget::ALLOWANCE_BYTES;
 use crate::membership::Phase;
 use crate::reply::Reply;

@@ -9,8 +9,6 @@ mod order;
 mod output;
 mod pipeline;
 
-pub(super) use pipeline::Work;
-
 use super::front::Frontend;
 use super::front::budget::{ALLOWANCE_BYTES, Budget};
 use super::front::clients::{Class, Permit};

@@ -2,7 +2,7 @@
 
 use super::order::{Order, RequestKind};
 use super::output::Output;
-use crate::commands::client::{Access, Failure, Job, Running, SetBatch};
+use crate::commands::client::{Access, Failure, Job, Running, SetBatch, Work};
 use crate::front::budget::ALLOWANCE_BYTES;
 use crate::front::{Frontend, Groups};
 use crate::outcome;
@@ -19,14 +19,6 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of in-flight requests whose replies are built by copying data and may be far larger than the
 /// requests.
 const GATHERING_MAX: usize = 4;
-
-/// The work that produces the reply to a request.
-pub(crate) enum Work {
-    Done(Reply),
-    Job(Job),
-    /// A query about the node or the cluster. No other request of the connection runs concurrently.
-    Question(Boxed<Reply>),
-}
 
 enum Stage {
     Planned(Job),

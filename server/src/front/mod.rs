@@ -1,39 +1,22 @@
-//! The state that all client connections share, and the server that owns it.
+//! The state that all client connections share.
 
 pub(super) mod budget;
 pub(super) mod clients;
 pub(super) mod counters;
-mod server;
-
-pub(super) use server::Server;
 
 use super::commands::client::Store;
 use super::credentials::Credentials;
 use super::membership::{Membership, Phase};
-use super::options::Options;
+use super::options::{Limits, Options};
 use super::reply::Reply;
 use clients::Clients;
 use counters::Counters;
 use raftyard_node::settings::Durability;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
-
-/// Limits for clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Limits {
-    /// Maximum number of connections. A further connection gets an error and is closed.
-    pub(super) connections_max: usize,
-    /// Maximum size of a request.
-    pub(super) request_bytes_max: usize,
-    /// Maximum number of in-flight requests per connection. Further requests wait in the socket's buffer.
-    pub(super) pipeline_max: usize,
-    /// Maximum total size of in-flight requests on all connections. Further large requests are rejected.
-    pub(super) in_flight_bytes_max: usize,
-    /// A connection is closed if the client pauses for this long within a request or while replies wait for it.
-    pub(super) client_timeout: Duration,
-}
 
 /// The state that all client connections share. It lives as long as the process.
 pub(super) struct Frontend {
@@ -56,7 +39,7 @@ pub(super) struct Groups {
 }
 
 impl Frontend {
-    fn new(options: &Options, membership: Arc<Membership>) -> Frontend {
+    pub(super) fn new(options: &Options, membership: Arc<Membership>) -> Frontend {
         let counters = Arc::<Counters>::default();
         Frontend {
             membership,
@@ -75,7 +58,8 @@ impl Frontend {
         self.groups.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set_groups(&self, groups: Option<Arc<Groups>>) {
+    /// Replaces the groups, and stops the background work of the previous groups.
+    pub(super) fn set_groups(&self, groups: Option<Arc<Groups>>) {
         let old = std::mem::replace(&mut *self.groups.write().unwrap_or_else(PoisonError::into_inner), groups);
         if let Some(old) = old {
             old.maintenance.abort();
@@ -95,9 +79,19 @@ impl Frontend {
     pub(super) fn credentials(&self) -> Arc<Credentials> {
         Arc::clone(&self.credentials.read().unwrap_or_else(PoisonError::into_inner))
     }
+
+    pub(super) fn set_credentials(&self, credentials: Credentials) {
+        *self.credentials.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(credentials);
+    }
 }
 
 impl Groups {
+    /// Starts the store's background work on `runtime`.
+    pub(super) fn start(store: Arc<Store>, runtime: &Handle) -> Groups {
+        let maintenance = runtime.spawn(Arc::clone(&store).maintain());
+        Groups { store, maintenance, detached: AtomicBool::new(false) }
+    }
+
     /// Whether the store has been replaced, or the node is shutting down. New requests must not use it then.
     pub(super) fn is_detached(&self) -> bool {
         self.detached.load(Ordering::SeqCst)

@@ -1,6 +1,6 @@
 //! The patterns of `KEYS` and `SCAN`: `*`, `?`, `[a-c]`, `[^a]` and `\`. They match bytes, and none is invalid.
 
-use super::answer::ErrorText;
+use crate::reply::answer::ErrorText;
 
 /// Maximum number of pattern bytes that one command or transaction may compare.
 pub(super) const WORK_MAX: usize = 50_000_000;

@@ -3,10 +3,10 @@
 //! The current time comes from the commands in the log, so all replicas agree on which keys exist. An expired key
 //! immediately counts as missing. Each command removes a few expired keys from memory.
 
-use super::answer::{ErrorText, Outcome, WRONG_TYPE, encode_stored, overwrite, value};
 use super::clock::{MARK_KEY, MARK_SLOT, Mark};
 use super::map::Map;
 use super::size::{self, Fields};
+use crate::reply::answer::{ErrorText, Outcome, WRONG_TYPE, encode_stored, overwrite, value};
 use crate::slots::{SLOTS, key_slot};
 use bytes::Bytes;
 use std::cell::Cell;

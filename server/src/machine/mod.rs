@@ -1,6 +1,5 @@
 //! The state machine of a group of slots, which keeps keys and values in memory. Its results depend only on the log.
 
-pub(super) mod answer;
 mod applied;
 pub(super) mod calls;
 pub(super) mod clock;
@@ -24,7 +23,7 @@ pub(super) use applied::AppliedRules;
 pub(super) use clock::Clocks;
 
 use crate::layout::Boundary;
-use answer::{late, not_served, refused};
+use crate::reply::answer::{late, not_served, refused};
 use bytes::Bytes;
 use clock::{Clock, SharedClock};
 use command::{Command, Operation, Rules};

@@ -1,6 +1,6 @@
 //! Numbers in arguments and values.
 
-use super::answer::ErrorText;
+use crate::reply::answer::ErrorText;
 
 pub(super) const OVERFLOW: &str = "ERR increment or decrement would overflow";
 /// Decimal places of a sum, as in Redis.

@@ -1,13 +1,13 @@
 //! The effect of each [`Operation`] on the keys. Logs are replayed, so the effect of a command that may be in a log
 //! must never change.
 
-use super::answer::{ErrorText, Outcome, TOO_MUCH, done, integer, list, missing_list, refused, value};
 use super::calls::{self, Context, table};
 use super::command::{Command, KEEP, Operation, Rules};
 use super::keys::{Keys, NEVER};
 use super::number::{OVERFLOW, parse_integer};
 use super::script::Budget;
 use super::{glob, scan};
+use crate::reply::answer::{ErrorText, Outcome, TOO_MUCH, done, integer, list, missing_list, refused, value};
 use bytes::Bytes;
 
 /// Maximum size of a value that is built from parts. A value that arrives in one request is limited by the request

@@ -4,12 +4,12 @@
 //! to the new group in chunks. The new group serves the slots once it has applied the last chunk. Every command here may
 //! be lost, delayed or repeated. `docs/internals/resharding.md` has the safety argument.
 
-use super::answer::{ErrorText, Outcome, done, encode_stored, integer};
 use super::clock::{MARK_KEY, MARK_SLOT};
 use super::command::{Command, Draft, Operation};
 use super::keys::Keys;
 use super::snapshot;
 use crate::layout::Boundary;
+use crate::reply::answer::{ErrorText, Outcome, done, encode_stored, integer};
 use crate::slots::{SLOTS, Slots};
 use bytes::{Buf, BufMut, Bytes};
 use raftyard_node::GroupId;

@@ -1,12 +1,12 @@
 //! Lists a group's keys incrementally.
 
-use super::answer::{ErrorText, Outcome, SYNTAX, encode_stored, integer, list};
 use super::calls::Words;
 use super::clock::{MARK_KEY, MARK_SLOT};
 use super::glob::Glob;
 use super::keys::{Keys, Stored, WATCHES, bucket_of};
 use super::map::POSITION_BITS;
 use super::number::parse_integer;
+use crate::reply::answer::{ErrorText, Outcome, SYNTAX, encode_stored, integer, list};
 use crate::slots::key_slot;
 
 /// Bits of a cursor within a group: the bucket, and the position in it.

@@ -14,11 +14,11 @@
 //! during a resharding. The lowest sufficient version is written, so that earlier releases can read it.
 
 use super::Machine;
-use super::answer::{encode_stored, value};
 use super::keys::{Field, Keys, Stored, Time, Value, WATCHES};
 use super::map::Map;
 use super::ownership::{Staged, State};
 use super::size::Fields;
+use crate::reply::answer::{encode_stored, value};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use raftyard_node::StateMachine;
 use raftyard_node::machine::{Base, Checksum, SnapshotSink, SnapshotSource};

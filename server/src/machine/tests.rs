@@ -6,11 +6,11 @@ mod ownership;
 mod renames;
 mod slow_scripts;
 
-use super::answer::{is_late, reply};
 use super::calls::{short_form, table};
 use super::command::{Draft, Operation, Rules, encode, tick};
 use super::keys::Time;
 use super::*;
+use crate::reply::answer::{is_late, reply};
 use crate::reply::{OK, Reply};
 use crate::slots::key_slot;
 

@@ -7,8 +7,9 @@
 use super::cluster_state::ClusterState;
 use super::protocol::{BootstrapSettings, Failure, Identity};
 use super::random;
-use super::topology::{Id, NodeRecord, Topology, list};
+use super::topology::{Id, NodeRecord, Topology};
 use crate::slots::Slots;
+use crate::text::list;
 use raftyard_beacon::Address;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -4,8 +4,9 @@
 
 use super::random;
 use super::topology::{Id, Topology};
+use crate::error::ServeError;
+use crate::files;
 use crate::layout::Layout;
-use crate::{ServeError, files};
 use raftyard_node::errors::{OpenError, PreflightError};
 use raftyard_node::files::create_dir_durably;
 use serde::{Deserialize, Serialize};

@@ -35,7 +35,7 @@ pub(super) use data_dir::DataDir;
 pub(super) use startup::Progress;
 pub(super) use view::{NodeView, View};
 
-use super::ServeError;
+use super::error::ServeError;
 use super::layout::Boundary;
 use super::nodes::Nodes;
 use client::Access;

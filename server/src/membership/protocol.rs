@@ -3,11 +3,12 @@
 
 use super::Phase;
 use super::calls::STARTING_MEMORY;
-use super::topology::{Id, NodeRecord, NodeState, Topology, list, replicas_expected};
+use super::topology::{Id, NodeRecord, NodeState, Topology, replicas_expected};
+use crate::address::Ports;
 use crate::layout::Layout;
-use crate::nodes::Ports;
 use crate::options::GROUPS;
 use crate::slots::Slots;
+use crate::text::list;
 use raftyard_beacon::Address;
 use raftyard_cluster::reconcile::Mismatch;
 use raftyard_node::{Configuration, GroupId, Member, ReplicaId};

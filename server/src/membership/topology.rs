@@ -1,9 +1,10 @@
 //! The topology of a cluster: its nodes, and which of them are to hold each group. Pure.
 
 use super::placement;
+use crate::address::Ports;
 use crate::layout::Layout;
-use crate::nodes::Ports;
 use crate::slots::Slots;
+use crate::text::list;
 use raftyard_node::errors::ConfigurationError;
 use raftyard_node::{Configuration, GroupConfig, GroupId, Member, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
@@ -78,11 +79,6 @@ pub(crate) enum NodeState {
     Drained,
     /// The node is removed as soon as it is no longer a member of any group.
     Leaving,
-}
-
-/// Formats ids for display: `1, 2, 3`.
-pub(crate) fn list(ids: impl IntoIterator<Item = impl ToString>) -> String {
-    ids.into_iter().map(|id| id.to_string()).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the number of copies below which a group is unhealthy. A cluster that is still growing towards its number

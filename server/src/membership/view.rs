@@ -3,8 +3,8 @@
 use super::cluster_state::ClusterState;
 use super::protocol::{Failure, Lead, Report};
 use super::topology::{Id, replicas_expected};
+use crate::address::Ports;
 use crate::layout::Layout;
-use crate::nodes::Ports;
 use raftyard_beacon::Address;
 use raftyard_node::cores::default_core_of;
 use raftyard_node::status::GroupStatus;

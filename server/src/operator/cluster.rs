@@ -3,9 +3,9 @@
 use super::recover::{self, Mode};
 use super::target::{Target, TargetArgs};
 use super::{OperatorError, preview, status, verify};
+use crate::address::client_address;
 use crate::membership::protocol::{Change, ClusterStatus, Request};
 use crate::membership::topology::{Id, NodeState};
-use crate::nodes::client_address;
 use crate::slots::SLOTS;
 use clap::builder::RangedU64ValueParser;
 use raftyard_beacon::Address;

@@ -2,8 +2,9 @@
 
 use super::OperatorError;
 use crate::membership::protocol::{ClusterStatus, NodeStatus, Resharding};
-use crate::membership::topology::{NodeState, list};
+use crate::membership::topology::NodeState;
 use crate::slots::SLOTS;
+use crate::text::list;
 use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;
 

@@ -1,10 +1,10 @@
 //! Connects an operator command to a cluster, follows redirects, and retries on other nodes.
 
 use super::OperatorError;
+use crate::address::client_address;
 use crate::credentials::{Credentials, Password, Passwords};
 use crate::membership::client::{Access, Client, Trust};
 use crate::membership::protocol::{ClusterStatus, Failure, NodeStatus, Request};
-use crate::nodes::client_address;
 use crate::options::read_password;
 use crate::tls;
 use futures_lite::future::or;

@@ -3,7 +3,7 @@
 use super::OperatorError;
 use super::target::Target;
 use crate::membership::protocol::{ClusterStatus, Request, Verified};
-use crate::membership::topology::list;
+use crate::text::list;
 use raftyard_terminal::progress::Progress;
 use raftyard_terminal::stdout::print;
 use raftyard_terminal::table::Table;

@@ -1,8 +1,8 @@
 //! Determines this node's identity, and which cluster it bootstraps or joins.
 
-use super::{OptionError, Options, PORT, text};
-use crate::membership::topology::list;
-use crate::nodes::Ports;
+use super::{OptionError, Options, text};
+use crate::address::{PORT, Ports};
+use crate::text::list;
 use raftyard_beacon::{Address, BeaconConfig, MemberId, Setting};
 use raftyard_node::NodeId;
 use raftyard_terminal::beacon_file;

@@ -1,8 +1,8 @@
 //! Every setting of `raftyard serve`, with its names, its help text and its parser.
 
 use super::{AdminPort, Options, REQUEST_BYTES_MAX};
+use crate::address::{Ports, client_address};
 use crate::credentials::Password;
-use crate::nodes::{Ports, client_address};
 use crate::slots::{SLOTS, Slots};
 use raftyard_node::settings::{Durability, NodeConfig};
 use raftyard_node::{Configuration, NodeId};

@@ -1,7 +1,10 @@
 //! A port for clients. A connection is served by the thread that accepted it.
 
 mod core;
+mod server;
 mod shared;
+
+pub(super) use server::Server;
 
 use super::connection::Connection;
 use super::front::Frontend;
@@ -34,10 +37,10 @@ const KEEPALIVE: Duration = Duration::from_secs(60);
 const BACKLOG: i32 = 4096;
 
 /// The port of the node, or that of one core.
-pub(super) struct Port {
+struct Port {
     front: Arc<Frontend>,
-    pub(super) address: SocketAddr,
-    pub(super) core: Option<u16>,
+    address: SocketAddr,
+    core: Option<u16>,
     tls: Option<Tls>,
     listener: SetOnce<TcpListener>,
     /// Set while the core serves the port. Dropping the sender stops the core, and the shared client thread then serves
@@ -46,7 +49,7 @@ pub(super) struct Port {
 }
 
 /// Binds a socket. `::` stands for all addresses of both families, or of IPv4 on a machine without IPv6.
-pub(super) fn bind(address: SocketAddr) -> io::Result<Socket> {
+fn bind(address: SocketAddr) -> io::Result<Socket> {
     let both = address.is_ipv6() && address.ip().is_unspecified();
     let socket = match Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), None) {
         Err(_) if both => return bind((Ipv4Addr::UNSPECIFIED, address.port()).into()),
@@ -61,12 +64,12 @@ pub(super) fn bind(address: SocketAddr) -> io::Result<Socket> {
 }
 
 impl Port {
-    pub(super) fn new(front: Arc<Frontend>, address: SocketAddr, core: Option<u16>, tls: Option<Tls>) -> Port {
+    fn new(front: Arc<Frontend>, address: SocketAddr, core: Option<u16>, tls: Option<Tls>) -> Port {
         Port { front, address, core, tls, listener: SetOnce::new(), on_core: watch::Sender::default() }
     }
 
     /// Opens the port. Call it once, in the runtime of the clients' thread.
-    pub(super) fn listen(self: &Arc<Port>) -> io::Result<()> {
+    fn listen(self: &Arc<Port>) -> io::Result<()> {
         let socket = bind(self.address)?;
         socket.listen(BACKLOG)?;
         self.listener.set(socket.into()).expect("a port is opened once");
@@ -75,7 +78,7 @@ impl Port {
     }
 
     /// Makes the port's core accept and serve connections from now on.
-    pub(super) fn attach(self: &Arc<Port>, node: &Node) {
+    fn attach(self: &Arc<Port>, node: &Node) {
         let Some(id) = self.core else { return };
         let (port, (sender, attached)) = (Arc::clone(self), mpsc::channel(1));
         self.on_core.send_replace(Some(sender));
@@ -83,7 +86,7 @@ impl Port {
     }
 
     /// Closes the connections that the port's core serves.
-    pub(super) fn detach(&self) {
+    fn detach(&self) {
         self.on_core.send_replace(None);
     }
 

@@ -3,7 +3,7 @@
 use super::{ClientSession, USER, checked_name, help, unknown_subcommand};
 use crate::commands::truncate_for_reply;
 use crate::front::clients::Client;
-use crate::machine::answer::SYNTAX;
+use crate::reply::answer::SYNTAX;
 use crate::reply::{OK, Reply};
 use crate::request::Request;
 use std::collections::BTreeSet;

@@ -9,7 +9,7 @@ use super::front::Frontend;
 use super::front::clients::Client;
 use super::reply::{Reply, Version};
 use super::request::Request;
-use crate::machine::answer::SYNTAX;
+use crate::reply::answer::SYNTAX;
 use login::Login;
 use std::sync::Arc;
 use std::time::Instant;

@@ -1,7 +1,7 @@
 //! Authorizes the command `RAFTYARD`, and writes the audit log of admin operations.
 
 use super::ClientSession;
-use crate::admin::log::AUDIT;
+use crate::log::AUDIT;
 use crate::membership::protocol::Request;
 use crate::reply::Reply;
 use bytes::Bytes;

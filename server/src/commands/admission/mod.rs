@@ -10,11 +10,11 @@ mod startup;
 pub(super) use maintenance::maintain;
 
 use super::store::Group;
-use crate::machine::answer::{ErrorText, OUT_OF_MEMORY, reply};
 use crate::machine::command::{Draft, Operation, encode};
 use crate::machine::resources::ResourceEstimate;
 use crate::memory::{Memory, UNLIMITED};
 use crate::reply::Reply;
+use crate::reply::answer::{ErrorText, OUT_OF_MEMORY, reply};
 use futures_lite::future::or;
 use futures_timer::Delay;
 use raftyard_node::cores::default_core_of;

@@ -6,12 +6,12 @@ mod sender;
 mod simulation;
 
 use super::store::{Group, Store};
-use crate::machine::answer::reply;
 use crate::machine::clock::{Clock, Role};
 use crate::machine::command::Draft;
 use crate::machine::ownership::{Chunk, Export, give};
 use crate::membership::random;
 use crate::reply::Reply;
+use crate::reply::answer::reply;
 use crate::slots::SLOTS;
 use bytes::{Buf, Bytes};
 use raftyard_node::calls::Calls;
@@ -211,9 +211,9 @@ impl Source for Leader<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::answer::not_served_by;
     use crate::machine::command::{Operation, encode};
     use crate::machine::{Clocks, Machine};
+    use crate::reply::answer::not_served_by;
     use crate::slots::Slots;
     use raftyard_node::NodeId;
     use std::sync::Arc;

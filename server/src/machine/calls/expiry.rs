@@ -1,11 +1,11 @@
 //! Parses and reports expiry times.
 
 use super::{Context, Words, truncate_for_reply};
-use crate::machine::answer::{ErrorText, Outcome, integer};
 use crate::machine::command::Tail;
 use crate::machine::keys::NEVER;
 use crate::machine::number::parse_integer;
 use crate::machine::operations;
+use crate::reply::answer::{ErrorText, Outcome, integer};
 
 /// The longest duration, in milliseconds. Added to any date in this century, it still fits into a reply.
 const DURATION_MAX: i64 = i64::MAX - (1 << 42);

@@ -1,11 +1,11 @@
 //! Commands on hashes.
 
 use super::{Context, Words, wrong_arity};
-use crate::machine::answer::{ErrorText, Outcome, done, encode_stored, integer, list, pairs, value, value_list};
 use crate::machine::keys::Field;
 use crate::machine::map::Map;
 use crate::machine::number::{Float, OVERFLOW, parse_integer};
 use crate::machine::scan::{Step, parse_cursor};
+use crate::reply::answer::{ErrorText, Outcome, done, encode_stored, integer, list, pairs, value, value_list};
 use bytes::Bytes;
 
 /// `HSCAN` returns a hash of up to this many fields at once, as Redis does.

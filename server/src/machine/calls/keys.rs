@@ -1,8 +1,8 @@
 //! Commands that rename or copy a key within its slot.
 
 use super::{Context, Words};
-use crate::machine::answer::{Outcome, SYNTAX, done, integer};
 use crate::machine::number::parse_integer;
+use crate::reply::answer::{Outcome, SYNTAX, done, integer};
 
 const NO_SUCH_KEY: &str = "ERR no such key";
 

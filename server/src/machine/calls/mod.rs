@@ -9,11 +9,11 @@ mod keys;
 mod strings;
 pub(crate) mod table;
 
-use super::answer::{ErrorText, Outcome, done, encode_stored, list, status};
 use super::command::{Command, Draft, Operation, Tail};
 use super::keys::Keys;
 use super::number::parse_integer;
 use super::{operations, script};
+use crate::reply::answer::{ErrorText, Outcome, done, encode_stored, list, status};
 use table::{Action, Spec};
 
 /// A command's name and arguments. Their number matches the command's arity.

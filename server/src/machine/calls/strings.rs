@@ -2,11 +2,11 @@
 
 use super::expiry::Unit;
 use super::{Context, Words};
-use crate::machine::answer::{ErrorText, Outcome, SYNTAX, encode_stored, integer, value};
 use crate::machine::command::{Draft, KEEP, Operation, Tail};
 use crate::machine::keys::NEVER;
 use crate::machine::number::{Float, parse_integer};
 use crate::machine::operations::checked_length;
+use crate::reply::answer::{ErrorText, Outcome, SYNTAX, encode_stored, integer, value};
 
 /// The options of `SET` or `GETEX`. An option may be repeated, but options must not conflict.
 #[derive(Default)]

@@ -2,10 +2,10 @@
 
 use super::expiry::{self, Unit};
 use super::{Context, Words, hashes, keys, ping, select, strings, time, type_of};
-use crate::machine::answer::{ErrorText, Outcome};
 use crate::machine::command::{NO_SLOT, Operation, Rules};
 use crate::machine::keys::NEVER;
 use crate::machine::script;
+use crate::reply::answer::{ErrorText, Outcome};
 use crate::slots::key_slot;
 use Action::{Add, Client, Eval, Expire, Node, Plain, Run, Set, SetFor, With};
 

@@ -2,8 +2,8 @@
 //! here or in the callers requires a new [`Operation`](crate::machine::command::Operation).
 
 use super::meter::{Meter, Seen};
-use crate::machine::answer::{ErrorText, TOO_MUCH};
 use crate::machine::command::Rules;
+use crate::reply::answer::{ErrorText, TOO_MUCH};
 use mlua::{Error, HookTriggers, Lua, LuaString, Result, Value, VmState};
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

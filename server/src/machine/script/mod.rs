@@ -17,10 +17,10 @@ mod strings;
 
 pub(super) use budget::{Budget, WRITTEN_BYTES_MAX};
 
-use super::answer::{ErrorText, Outcome, refused, with_unknown_command};
 use super::calls::{Context, Words};
 use super::command::Rules;
 use super::number::parse_integer;
+use crate::reply::answer::{ErrorText, Outcome, refused, with_unknown_command};
 use mlua::chunk::ChunkMode;
 use mlua::debug::Debug;
 use mlua::{Error, Function, Lua, LuaOptions, StdLib, Table, Value};

@@ -1,13 +1,13 @@
 //! `redis.call`, and the conversions between replies and Lua values.
 
 use super::{Budget, digest};
-use crate::machine::answer::{
-    ErrorText, OUT_OF_MEMORY, Outcome, TOO_MUCH, UNKNOWN_COMMAND, encode_stored, integer, list, refused, reply, status,
-};
 use crate::machine::calls::table::{Action, find};
 use crate::machine::calls::{self, Context, truncate_for_reply};
 use crate::machine::command::{NO_SLOT, Rules};
 use crate::reply::Reply;
+use crate::reply::answer::{
+    ErrorText, OUT_OF_MEMORY, Outcome, TOO_MUCH, UNKNOWN_COMMAND, encode_stored, integer, list, refused, reply, status,
+};
 use bytes::Bytes;
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 

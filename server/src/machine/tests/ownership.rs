@@ -1,8 +1,8 @@
 //! What a slot takes along when it moves, and what the groups do in the meantime.
 
-use super::super::answer::not_served_by;
 use super::super::ownership::{Chunk, Export, give};
 use super::*;
+use crate::reply::answer::not_served_by;
 use crate::slots::{SLOTS, Slots};
 
 /// The only old group and the only new group.

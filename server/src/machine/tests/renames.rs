@@ -1,6 +1,7 @@
 //! `RENAME`, `RENAMENX` and `COPY`, and the rules that keep old log entries unaffected by them.
 
 use super::*;
+use crate::reply::answer;
 
 fn eval_under(machine: &mut Machine, rules: Rules, text: &str) -> Reply {
     reply(machine.change(&on_k(Operation::call(rules), 1, &[b"eval", text.as_bytes(), b"1", b"k"]), 0))

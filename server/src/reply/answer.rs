@@ -1,7 +1,7 @@
 //! The encoding of the state machine's results, called answers. The first byte specifies the type, and the rest is the
 //! payload. An empty answer means nil. Answers never leave this node.
 
-use crate::reply::{OK, Reply};
+use super::{OK, Reply};
 use bytes::{Buf, BufMut, Bytes};
 use std::borrow::Cow;
 
@@ -29,11 +29,11 @@ pub(crate) type ErrorText = Cow<'static, str>;
 pub(crate) type Outcome = Result<Bytes, ErrorText>;
 
 pub(crate) const SYNTAX: &str = "ERR syntax error";
-pub(super) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
+pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(crate) const TOO_MUCH: &str = "ERR the values have more than 16777216 bytes together: ask for fewer keys at a time";
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 pub(crate) const SLOT_IS_MOVING: &str = "TRYAGAIN the slot is moving to another group";
-pub(super) const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
+pub(crate) const UNKNOWN_COMMAND: &str = "ERR Unknown Redis command called from script";
 
 /// Converts an answer to a client reply without copying values.
 pub(crate) fn reply(mut bytes: Bytes) -> Reply {
@@ -106,12 +106,12 @@ fn tagged(kind: u8, parts: &[&[u8]]) -> Bytes {
 }
 
 /// Encodes a value for storage. The state machine stores each value as the answer that returns it.
-pub(super) fn encode_stored(parts: &[&[u8]]) -> Bytes {
+pub(crate) fn encode_stored(parts: &[&[u8]]) -> Bytes {
     tagged(VALUE, parts)
 }
 
 /// Replaces a stored value. Its memory is reused if the length stays the same and no reply or snapshot refers to it.
-pub(super) fn overwrite(kept: &mut Bytes, parts: &[&[u8]]) {
+pub(crate) fn overwrite(kept: &mut Bytes, parts: &[&[u8]]) {
     let fits = value(kept).len() == parts.iter().map(|part| part.len()).sum::<usize>();
     *kept = match fits.then(|| std::mem::take(kept).try_into_mut()) {
         Some(Ok(mut bytes)) => {
@@ -124,37 +124,37 @@ pub(super) fn overwrite(kept: &mut Bytes, parts: &[&[u8]]) {
 }
 
 /// Extracts the value from its stored form. Empty for nil.
-pub(super) fn value(kept: &[u8]) -> &[u8] {
+pub(crate) fn value(kept: &[u8]) -> &[u8] {
     kept.get(1..).unwrap_or_default()
 }
 
-pub(super) fn done() -> Bytes {
+pub(crate) fn done() -> Bytes {
     Bytes::from_static(&[DONE])
 }
 
-pub(super) fn missing_list() -> Bytes {
+pub(crate) fn missing_list() -> Bytes {
     Bytes::from_static(&[MISSING_LIST])
 }
 
-pub(super) fn status(text: impl AsRef<[u8]>) -> Bytes {
+pub(crate) fn status(text: impl AsRef<[u8]>) -> Bytes {
     tagged(STATUS, &[text.as_ref()])
 }
 
-pub(super) fn integer(integer: impl TryInto<i64>) -> Bytes {
+pub(crate) fn integer(integer: impl TryInto<i64>) -> Bytes {
     tagged(INTEGER, &[&integer.try_into().unwrap_or(i64::MAX).to_le_bytes()])
 }
 
-pub(super) fn refused(why: ErrorText) -> Bytes {
+pub(crate) fn refused(why: ErrorText) -> Bytes {
     tagged(REFUSED, &[why.as_bytes()])
 }
 
 /// Marks an answer that treats a key as expired although the log's time has not reached the key's expiry time.
-pub(super) fn late(answer: &[u8]) -> Bytes {
+pub(crate) fn late(answer: &[u8]) -> Bytes {
     tagged(LATE, &[answer])
 }
 
 /// The answer to a command that had no effect, because this group of the given generation does not serve its slot.
-pub(super) fn not_served(generation: u16) -> Bytes {
+pub(crate) fn not_served(generation: u16) -> Bytes {
     tagged(NOT_SERVED, &[&generation.to_le_bytes()])
 }
 
@@ -168,7 +168,7 @@ pub(crate) fn not_served_by(answer: &[u8]) -> Option<u16> {
 
 /// Attaches the name of an unknown command to a script's answer. Only the client sees the name. Scripts can store the
 /// text of an error, so that text must stay the same as in earlier releases.
-pub(super) fn with_unknown_command(name: &str, answer: &[u8]) -> Bytes {
+pub(crate) fn with_unknown_command(name: &str, answer: &[u8]) -> Bytes {
     let length = u8::try_from(name.len()).expect("the name was shortened");
     tagged(NAMED, &[&[length], name.as_bytes(), answer])
 }
@@ -187,12 +187,12 @@ pub(crate) fn is_late(answer: &[u8]) -> bool {
 }
 
 /// A list of plain values. Unlike [`list`], this needs no allocation per value.
-pub(super) fn value_list<'a>(values: impl Iterator<Item = &'a [u8]>) -> Outcome {
+pub(crate) fn value_list<'a>(values: impl Iterator<Item = &'a [u8]>) -> Outcome {
     gather_values(LIST, values)
 }
 
 /// Encodes a map from alternating names and values.
-pub(super) fn pairs<'a>(values: impl Iterator<Item = &'a [u8]>) -> Outcome {
+pub(crate) fn pairs<'a>(values: impl Iterator<Item = &'a [u8]>) -> Outcome {
     gather_values(PAIRS, values)
 }
 
@@ -207,7 +207,7 @@ fn gather_values<'a>(kind: u8, values: impl Iterator<Item = &'a [u8]>) -> Outcom
     Ok(bytes.into())
 }
 
-pub(super) fn list(items: impl IntoIterator<Item = Bytes>) -> Outcome {
+pub(crate) fn list(items: impl IntoIterator<Item = Bytes>) -> Outcome {
     let (mut bytes, mut room) = (vec![LIST], VALUES_BYTES_MAX);
     for item in items {
         room = room.checked_sub(counted_bytes(&item)).ok_or(TOO_MUCH)?;

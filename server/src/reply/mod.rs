@@ -1,6 +1,7 @@
 //! Replies to clients, in both versions of the protocol.
 
-use super::machine::answer;
+pub(crate) mod answer;
+
 use bytes::{Bytes, BytesMut};
 use std::borrow::Cow;
 use std::io::{Cursor, Write};

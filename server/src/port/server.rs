@@ -1,18 +1,18 @@
 //! The client ports. They outlive the node, which is attached after it has read its logs.
 
-use super::counters::Counters;
-use super::{Frontend, Groups};
-use crate::ServeError;
+use super::{Port, bind};
 use crate::commands::client::Store;
+use crate::error::ServeError;
+use crate::front::counters::Counters;
+use crate::front::{Frontend, Groups};
 use crate::membership::Membership;
 use crate::options::{OptionError, Options};
-use crate::port::{self, Port};
 use crate::tls::Tls;
 use raftyard_node::Node;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Handle};
 
@@ -41,7 +41,7 @@ impl Server {
         let tls = tls.filter(|_| options.tls_clients);
         let mut ports = Vec::new();
         for (address, core) in addresses(address, options)? {
-            port::bind(address).map_err(|error| listen_error(address, core, error))?;
+            bind(address).map_err(|error| listen_error(address, core, error))?;
             ports.push(Arc::new(Port::new(Arc::clone(&front), address, core, tls.clone())));
         }
         let runtime = Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
@@ -71,8 +71,7 @@ impl Server {
 
     /// Replaces the store. Each connection switches to it when its requests in flight have completed.
     pub(crate) fn set_store(&self, store: Arc<Store>) {
-        let maintenance = self.runtime.spawn(Arc::clone(&store).maintain());
-        self.front.set_groups(Some(Arc::new(Groups { store, maintenance, detached: AtomicBool::new(false) })));
+        self.front.set_groups(Some(Arc::new(Groups::start(store, &self.runtime))));
     }
 
     /// Stops sending requests to the node, and blocks for up to one second until the in-flight requests have completed.
@@ -101,7 +100,7 @@ impl Server {
 
     /// Uses the passwords of `options` from now on. Connections that have authenticated keep their role.
     pub(crate) fn reload(&self, options: &Options) {
-        *self.front.credentials.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(options.credentials.clone());
+        self.front.set_credentials(options.credentials.clone());
     }
 
     pub(crate) fn counters(&self) -> Arc<Counters> {

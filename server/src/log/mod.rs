@@ -64,7 +64,7 @@ pub fn exit_as_json(error: &dyn fmt::Display) -> bool {
 }
 
 /// Logs how many lines were suppressed in the windows that have expired.
-pub(super) fn close_windows() {
+pub(crate) fn close_windows() {
     let expired = limiter().close_windows(Instant::now());
     for (lines, last) in expired {
         tracing::warn!(target: LOG_TARGET, lines, "suppressed repeated log lines; the last one was: {last}");
