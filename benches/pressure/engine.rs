@@ -6,7 +6,7 @@ use crate::cluster::Cluster;
 use crate::load::median;
 use clap::Args;
 use raftyard::{ApplyThreads, Bytes, Command, GroupId, LogIndex, Node, NodeConfig, Term};
-use raftyard_partitions_example::{Partition, open_store};
+use raftyard_redb_engine::{Partition, open_store};
 use raftyard_testkit::Rng;
 use std::collections::VecDeque;
 use std::io;

@@ -1,4 +1,4 @@
-//! Runs the library's examples on a new directory, and again on their own data after an exit or a kill.
+//! Runs the library's examples on a new directory, and again on their own data.
 
 use crate::scratch_dir;
 use raftyard_testkit::processes::{ProcessCluster, Signal};
@@ -6,8 +6,7 @@ use raftyard_testkit::{eventually, free_port_ranges};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
 /// Cargo builds the examples together with the tests, except when a single test target is selected.
 fn example(name: &str) -> PathBuf {
@@ -31,28 +30,6 @@ fn count_example_resumes_on_its_second_run() {
     for printed in ["1 so far\n", "2 so far\n"] {
         assert_eq!(run(&mut Command::new(example("count")), dir.path()), printed);
     }
-}
-
-#[test]
-fn partitions_example_recovers_after_kills() {
-    let dir = scratch_dir();
-    let engine = || {
-        let mut engine = Command::new(example("partitions"));
-        engine.arg("40");
-        engine
-    };
-    assert_eq!(run(&mut engine(), dir.path()), "run 1: verified 40 of 40 partitions\n");
-    for lifetime_ms in [50, 300, 700, 1_500] {
-        let mut killed = engine().current_dir(dir.path()).stdout(Stdio::null()).spawn().expect("the program starts");
-        std::thread::sleep(Duration::from_millis(lifetime_ms));
-        killed.kill().expect("the process is a child");
-        killed.wait().expect("the process exits");
-    }
-    let stdout = run(&mut engine(), dir.path());
-    assert!(stdout.ends_with(": verified 40 of 40 partitions\n"), "{stdout}");
-    let run: u32 =
-        stdout.trim_start_matches("run ").split(':').next().and_then(|run| run.parse().ok()).expect("a number");
-    assert!((2..=6).contains(&run), "the first run's writes must survive: {stdout}");
 }
 
 /// Returns a base port for which the ports at +1 to +3 and +11 to +13 are free.

@@ -1,9 +1,9 @@
-//! Runs the campaign's operations on the storage engine of the partitions example. Each operation writes a distinct key, so
+//! Runs the campaign's operations on the engine in `tests/redb_engine`. Each operation writes a distinct key, so
 //! lost and duplicated operations can be detected.
 
 use raftyard::LogIndex;
 use raftyard_bench::verify::{AppliedSequence, OperationId};
-use raftyard_partitions_example::{Store, pairs_of};
+use raftyard_redb_engine::{Store, pairs_of};
 
 pub(super) fn command_of(id: OperationId) -> Vec<u8> {
     [format!("{}=", id.0).into_bytes(), crate::crashes::node::command_of(id)].concat()

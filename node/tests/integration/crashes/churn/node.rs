@@ -23,7 +23,7 @@ use raftyard::{
     NodeId, NotProposed, ProposeError, ReplicaId, Resolver, RoleName,
 };
 use raftyard_bench::verify::OperationId;
-use raftyard_partitions_example::{Partition, Store, open_store};
+use raftyard_redb_engine::{Partition, Store, open_store};
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::io;

@@ -1,4 +1,7 @@
-//! One partition of a key-value store. A command has the form `KEY=VALUE`, and a query is a key.
+//! An [`Engine`] for the crash tests and the benchmarks: one partition of a key-value store, whose partitions share a redb
+//! database. A command has the form `KEY=VALUE`, and a query is a key.
+//!
+//! This is not a model for a program, which should implement `Store` or `PartitionStore` to share a database.
 
 mod store;
 #[cfg(test)]
