@@ -43,7 +43,7 @@ const READERS_PER_THREAD: usize = 4;
 /// the example uses.
 ///
 /// ```
-/// # use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Term};
+/// # use raftyard_raft::{Base, GroupId, LogIndex, LogPosition, Term};
 /// # use raftyard_runtime::{engine::*, group::*};
 /// use std::fs::{self, File};
 /// use std::io::{self, Write};
@@ -67,7 +67,7 @@ const READERS_PER_THREAD: usize = 4;
 /// impl Engine for FileCounter {
 ///     fn durable(&self) -> io::Result<Option<Base>> {
 ///         // `apply` fsyncs before it returns, so the last applied position is durable.
-///         Ok(Some(Base { position: self.position, ..Base::initial(Configuration::joining().into()) }))
+///         Ok(Some(Base::at(self.position)))
 ///     }
 ///
 ///     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {

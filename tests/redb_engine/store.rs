@@ -3,7 +3,6 @@
 //! Raftyard's log already stores every command durably, so the partitions write without fsync. A background thread
 //! fsyncs the database periodically, which makes the writes of all partitions durable at once.
 
-use raftyard::Configuration;
 use raftyard::entries::LogPosition;
 use raftyard::machine::Base;
 use redb::{Database, Durability, WriteTransaction};
@@ -116,9 +115,9 @@ impl Synced {
         }
     }
 
-    /// The value for `Engine::durable`. `Configuration::joining` means that this engine does not store the membership.
+    /// The value for `Engine::durable`. This engine does not store the membership.
     pub(crate) fn base(&self, store: &Store) -> Base {
-        Base { position: self.position(store), ..Base::initial(Arc::new(Configuration::joining())) }
+        Base::at(self.position(store))
     }
 
     fn position(&self, store: &Store) -> LogPosition {

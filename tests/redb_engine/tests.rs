@@ -4,7 +4,7 @@ use super::{Partition, open_store};
 use raftyard::entries::{LogIndex, LogPosition, Term};
 use raftyard::machine::{ApplyThreads, Base, Command, Engine};
 use raftyard::testing::TestCluster;
-use raftyard::{Bytes, Configuration, GroupId, NodeId};
+use raftyard::{Bytes, GroupId, NodeId};
 use raftyard_testkit::eventually;
 use std::io;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ fn highest_partition_id_works() {
 const SNAPSHOT_POSITION: LogPosition = LogPosition { index: LogIndex(100), term: Term(2) };
 
 fn snapshot_base() -> Base {
-    Base { position: SNAPSHOT_POSITION, ..Base::initial(Arc::new(Configuration::joining())) }
+    Base::at(SNAPSHOT_POSITION)
 }
 
 /// Returns the chunks of a snapshot with the pairs `key-1=value-1` to `key-100=value-100`.

@@ -4,7 +4,7 @@
 use raftyard::entries::{LogIndex, LogPosition, Term};
 use raftyard::machine::{Base, EngineFactory, EngineSink, SnapshotSource};
 use raftyard::testing::{EngineJournal, TestCluster};
-use raftyard::{Bytes, Commands, Configuration, Engine, GroupId, Node, NodeId, Responses};
+use raftyard::{Bytes, Commands, Engine, GroupId, Node, NodeId, Responses};
 use raftyard_testkit::{Rng, eventually, wait_until};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -48,7 +48,7 @@ struct Appender {
 
 impl Engine for Appender {
     fn durable(&self) -> io::Result<Option<Base>> {
-        Ok(Some(Base { position: self.durable, ..Base::initial(Configuration::joining().into()) }))
+        Ok(Some(Base::at(self.durable)))
     }
 
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {

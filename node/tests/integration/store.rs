@@ -436,7 +436,7 @@ fn install(store: &impl Store, group: GroupId) -> io::Result<()> {
     let Offer::Accept(mut sink) = store.offer(group, b"header")? else { panic!("the store declines the snapshot") };
     sink.write(b"snapshot")?;
     let position = LogPosition { index: LogIndex(70), term: Term(3) };
-    sink.finish(&Base { position, ..Base::initial(Configuration::joining().into()) })
+    sink.finish(&Base::at(position))
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use raftyard::glommio::io::{BufferedFile, OpenOptions};
 use raftyard::glommio::timer::sleep;
 use raftyard::{
-    ApplyThreads, Base, Bytes, Commands, Configuration, CoreId, Engine, GroupHandle, GroupId, LogIndex, LogPosition,
-    Node, ReadMode, Responses, RoleName, Term, block_on,
+    ApplyThreads, Base, Bytes, Commands, CoreId, Engine, GroupHandle, GroupId, LogIndex, LogPosition, Node, ReadMode,
+    Responses, RoleName, Term, block_on,
 };
 use raftyard_testkit::cluster::{Cluster, group_config, temp_dir};
 use send_wrapper::SendWrapper;
@@ -52,7 +52,7 @@ impl Engine for Counter {
     fn durable(&self) -> io::Result<Option<Base>> {
         let [_, index, term] = self.state;
         let position = LogPosition { index: LogIndex(index), term: Term(term) };
-        Ok(Some(Base { position, ..Base::initial(Arc::new(Configuration::joining())) }))
+        Ok(Some(Base::at(position)))
     }
 
     fn apply(&mut self, commands: Commands<'_>, responses: &mut Responses) -> io::Result<()> {

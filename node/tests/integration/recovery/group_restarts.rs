@@ -4,8 +4,8 @@ use crate::support::counter::{count_on, members};
 use crate::support::durable_sum::{DurableSum, create_on, group_with, open_nodes, write_and_compact, write_command};
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, Base, Bytes, Command, Commands, Configuration, Engine, EngineSink, GroupId, LogPosition, Node,
-    NodeId, Responses, RestartError, SnapshotSource,
+    ApplyThreads, Base, Bytes, Command, Commands, Engine, EngineSink, GroupId, LogPosition, Node, NodeId, Responses,
+    RestartError, SnapshotSource,
 };
 use raftyard_testkit::{eventually, wait_until};
 use std::io;
@@ -29,7 +29,7 @@ impl Disk {
 
 impl Engine for Disk {
     fn durable(&self) -> io::Result<Option<Base>> {
-        Ok(Some(Base { position: self.position(), ..Base::initial(Arc::new(Configuration::joining())) }))
+        Ok(Some(Base::at(self.position())))
     }
 
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) -> io::Result<()> {

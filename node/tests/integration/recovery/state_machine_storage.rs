@@ -2,8 +2,8 @@
 //! group fails, and restarting the group re-replicates it from the other members.
 
 use raftyard::{
-    Base, Bytes, Commands, Configuration, GroupConfig, GroupId, LogIndex, LogPosition, Node, NodeId, ReadMode,
-    Responses, RoleName, SnapshotSink, SnapshotSource, StateMachine, Term,
+    Base, Bytes, Commands, GroupConfig, GroupId, LogIndex, LogPosition, Node, NodeId, ReadMode, Responses, RoleName,
+    SnapshotSink, SnapshotSource, StateMachine, Term,
 };
 use raftyard_testkit::cluster::{Cluster, group_config};
 use raftyard_testkit::eventually;
@@ -31,7 +31,7 @@ struct Counter(GroupId, Store);
 impl StateMachine for Counter {
     fn durable(&self) -> Option<Base> {
         let position = self.1.lock_state().get(&self.0).map(|(position, _)| *position).unwrap_or_default();
-        Some(Base { position, ..Base::initial(Arc::new(Configuration::joining())) })
+        Some(Base::at(position))
     }
 
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) {

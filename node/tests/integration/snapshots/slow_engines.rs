@@ -2,8 +2,8 @@
 
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, Base, Bytes, Command, Commands, Configuration, Engine, EngineSink, GroupId, GroupOptions,
-    LogPosition, MemberChange, Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
+    ApplyThreads, Base, Bytes, Command, Commands, Engine, EngineSink, GroupId, GroupOptions, LogPosition, MemberChange,
+    Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
 };
 use raftyard_testkit::cluster::{Cluster, group_config, member, temp_dir};
 use raftyard_testkit::{eventually, wait_until};
@@ -28,7 +28,7 @@ struct Disk {
 
 impl Engine for Disk {
     fn durable(&self) -> io::Result<Option<Base>> {
-        Ok(Some(Base { position: self.position, ..Base::initial(Arc::new(Configuration::joining())) }))
+        Ok(Some(Base::at(self.position)))
     }
 
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) -> io::Result<()> {

@@ -2,8 +2,8 @@
 
 use raftyard::testing::TestCluster;
 use raftyard::{
-    ApplyThreads, Base, Bytes, Checksum, Commands, Configuration, Engine, EngineSink, GroupConfig, GroupId,
-    GroupOptions, GroupStatus, LogPosition, MemberChange, Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
+    ApplyThreads, Base, Bytes, Checksum, Commands, Engine, EngineSink, GroupConfig, GroupId, GroupOptions, GroupStatus,
+    LogPosition, MemberChange, Node, NodeId, Responses, SnapshotSource, StateMachineFactory,
 };
 use raftyard_testkit::cluster::group_config;
 use raftyard_testkit::{eventually, holds_within, wait_until};
@@ -35,7 +35,7 @@ impl DurableSum {
 
 impl Engine for DurableSum {
     fn durable(&self) -> io::Result<Option<Base>> {
-        Ok(Some(Base { position: self.get().1, ..Base::initial(Arc::new(Configuration::joining())) }))
+        Ok(Some(Base::at(self.get().1)))
     }
 
     fn apply(&mut self, commands: Commands<'_>, _: &mut Responses) -> io::Result<()> {
