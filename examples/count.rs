@@ -3,6 +3,7 @@
 use raftyard::errors::CreateGroupError;
 use raftyard::{Commands, Configuration, GroupConfig, GroupId, Member};
 use raftyard::{Node, NodeId, ReplicaId, Responses, StateMachine};
+use std::process::ExitCode;
 use std::time::Duration;
 
 struct Count(u64);
@@ -16,7 +17,11 @@ impl StateMachine for Count {
     }
 }
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+fn main() -> ExitCode {
+    run().inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn run() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::builder(NodeId(1), "data").open(|_group| Count(0))?;
 
     let configuration = Configuration::new(vec![Member { replica: ReplicaId(1), node: NodeId(1) }])?;

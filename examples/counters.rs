@@ -5,7 +5,7 @@ use raftyard::cluster::{PartitionSink, PartitionStore, RecordChange, Request, Si
 use raftyard::machine::{Checksum, SnapshotSource};
 use raftyard::{Bytes, Node, NodeId};
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
-use std::{error::Error, io, sync::Arc};
+use std::{error::Error, io, process::ExitCode, sync::Arc};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -165,7 +165,11 @@ fn try_io<T>(operation: impl FnOnce() -> Result<T, BoxError>) -> io::Result<T> {
     operation().map_err(io::Error::other)
 }
 
-fn main() -> Result<(), BoxError> {
+fn main() -> ExitCode {
+    run().inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn run() -> Result<(), BoxError> {
     // Node N listens on the base port plus N.
     let port: u16 = std::env::args().nth(1).map_or(Ok(7100), |port| port.parse())?;
     let specs = [1, 2, 3].map(|id: u16| NodeSpec::new(NodeId(id.into()), ([127, 0, 0, 1], port + id).into()));

@@ -7,12 +7,12 @@ use raftyard::{Bytes, Commands, Configuration, GroupConfig, GroupId, Member};
 use raftyard::{Node, NodeId, ReadMode, ReplicaId, Responses};
 use redb::{Database, ReadableDatabase, ReadableTable, Table, TableDefinition};
 use std::io::{self, BufReader, Seek, Write};
-use std::{collections::BTreeMap, error::Error, fs::File, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, fs::File, process::ExitCode, sync::Arc, time::Duration};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The directory for the logs and databases of all three nodes.
-const DIRECTORY: &str = "counters";
+const DIRECTORY: &str = "durable";
 /// The value of each counter, by name.
 const COUNTS: TableDefinition<&str, u64> = TableDefinition::new("counts");
 /// A single row with the index and term of the last applied command.
@@ -129,7 +129,11 @@ fn try_io<T>(operation: impl FnOnce() -> Result<T, BoxError>) -> io::Result<T> {
     operation().map_err(io::Error::other)
 }
 
-fn main() -> Result<(), BoxError> {
+fn main() -> ExitCode {
+    run().inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn run() -> Result<(), BoxError> {
     // Node N listens on the base port plus N.
     let port: u16 = std::env::args().nth(1).map_or(Ok(7100), |port| port.parse())?;
     let peers = BTreeMap::from([1, 2, 3].map(|id: u16| (NodeId(id.into()), ([127, 0, 0, 1], port + id).into())));

@@ -3,15 +3,16 @@
 //!
 //! ```sh
 //! for node in 1 2 3; do cargo run --example service -- $node & done
-//! curl --location --request PUT 127.0.0.1:8001/color/red
+//! curl --request PUT 127.0.0.1:8001/color/red
 //! curl 127.0.0.1:8002/color
 //! ```
 
-use raftyard::errors::{CreateGroupError, NotProposed, ProposeError};
+use raftyard::errors::{CreateGroupError, ForwardError, ProposeError};
 use raftyard::{Bytes, Commands, Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeId, ReadMode};
 use raftyard::{ReplicaId, Responses, StateMachine};
 use std::collections::HashMap;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -41,34 +42,34 @@ impl StateMachine for Values {
     }
 }
 
-/// Any node can serve a read. A read changes nothing, so it is safe to retry after any error.
+/// Any node can serve a read from its own replica.
 async fn get(group: &GroupHandle, key: &str) -> String {
     let started = Instant::now();
     loop {
         match group.read(ReadMode::Follower, key.to_owned()).await {
             Ok(answer) => return http("200 OK", &String::from_utf8_lossy(&answer.response)),
-            Err(_) if started.elapsed() < RETRY_TIMEOUT => sleep(RETRY_DELAY).await,
+            Err(error) if error.is_retryable() && started.elapsed() < RETRY_TIMEOUT => sleep(RETRY_DELAY).await,
             Err(error) => return http("503 Service Unavailable", &error.to_string()),
         }
     }
 }
 
-/// Only the leader accepts proposals, so other nodes redirect the client to it.
-async fn put(group: &GroupHandle, pair: &str, port: u16) -> String {
+/// Any node can accept a write, because it forwards the command to the leader.
+async fn put(group: &GroupHandle, pair: &str) -> String {
     let started = Instant::now();
     loop {
-        match group.propose(pair.to_owned()).await {
+        match group.propose_on_leader(pair.to_owned()).await {
             Ok(_) => return http("200 OK", ""),
-            Err(ProposeError::NotProposed(NotProposed::NotLeader { leader: Some(NodeId(leader)) })) => {
-                let location = format!("http://127.0.0.1:{}/{pair}", u64::from(port) + leader);
-                return http(&format!("307 Temporary Redirect\r\nLocation: {location}"), "");
+            // For example, there is no leader yet, or a queue is full. This attempt will never be applied.
+            Err(error) if error.is_retryable() && started.elapsed() < RETRY_TIMEOUT => {
+                sleep(error.retry_after().unwrap_or(RETRY_DELAY)).await;
             }
-            // There is no leader yet, or a queue is full. This attempt will never be applied, so a retry is safe.
-            Err(ProposeError::NotProposed(_)) if started.elapsed() < RETRY_TIMEOUT => sleep(RETRY_DELAY).await,
-            Err(ProposeError::NotProposed(why)) => return http("503 Service Unavailable", &why.to_string()),
             // The command may have been applied. A retry could overwrite another client's newer value, so let the
             // client decide.
-            Err(ProposeError::Unknown(why)) => return http("504 Gateway Timeout", &why.to_string()),
+            Err(error @ (ForwardError::NoReply(_) | ForwardError::Failed { error: ProposeError::Unknown(_), .. })) => {
+                return http("504 Gateway Timeout", &error.to_string());
+            }
+            Err(error) => return http("503 Service Unavailable", &error.to_string()),
         }
     }
 }
@@ -77,21 +78,25 @@ fn http(status: &str, body: &str) -> String {
     format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}", body.len())
 }
 
-async fn serve(mut stream: TcpStream, group: GroupHandle, port: u16) -> std::io::Result<()> {
+async fn serve(mut stream: TcpStream, group: GroupHandle) -> std::io::Result<()> {
     let (reader, mut writer) = stream.split();
     let mut lines = BufReader::new(reader.take(REQUEST_BYTES_MAX)).lines();
     let request = lines.next_line().await?.unwrap_or_default();
     while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
     let response = match request.split([' ', '/']).collect::<Vec<_>>()[..] {
         ["GET", "", key, "HTTP", _] => get(&group, key).await,
-        ["PUT", "", key, value, "HTTP", _] => put(&group, &format!("{key}/{value}"), port).await,
+        ["PUT", "", key, value, "HTTP", _] => put(&group, &format!("{key}/{value}")).await,
         _ => http("400 Bad Request", "expected GET /key or PUT /key/value\n"),
     };
     writer.write_all(response.as_bytes()).await
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+async fn main() -> ExitCode {
+    run().await.inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+async fn run() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
     let node: u16 = arguments.next().ok_or("usage: service NODE [BASE_PORT], where NODE is 1, 2 or 3")?.parse()?;
     let port: u16 = arguments.next().map_or(Ok(8000), |port| port.parse())?;
@@ -116,7 +121,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     loop {
         tokio::select! {
             accepted = listener.accept() => {
-                requests.spawn(serve(accepted?.0, node.group(GroupId(1)), port));
+                requests.spawn(serve(accepted?.0, node.group(GroupId(1))));
             }
             Some(_) = requests.join_next() => {}
             _ = &mut interrupted => break,

@@ -9,7 +9,34 @@
 //! | One database for the groups that you manage | [`store::Store`] | Replication, with one write for the commands of many groups |
 //! | Separate data for each group | [`Engine`], or [`StateMachine`] if it never blocks | Replication of each group |
 //!
-//! The documentation of the module `cluster` has a complete program. The lower layers use these types:
+//! Requests return a future. Await it on any executor, or call its method `wait` to block.
+//!
+//! # Partitions
+//!
+//! This example runs a cluster of one node in memory, with a store that is meant for tests. The tutorial in
+//! `docs/library/tutorial.md` implements a `PartitionStore` on a real database, and runs it on three nodes.
+//!
+//! ```
+//! # #[cfg(feature = "cluster")] {
+//! use raftyard::NodeId;
+//! use raftyard::cluster::{Cluster, ClusterConfig, NodeSpec, testing::MemoryStore};
+//! use raftyard::testing::TestCluster;
+//!
+//! let address = "127.0.0.1:7000".parse()?;
+//! let builder = TestCluster::new(1).builder(NodeId(1));
+//! let cluster = Cluster::open(builder, ClusterConfig::join([address]), MemoryStore::default())?;
+//! cluster.create([NodeSpec::new(NodeId(1), address)]).wait()?;
+//!
+//! cluster.propose("pear", "green").wait()?;
+//! assert_eq!(cluster.read("pear", "").wait()?, "green");
+//! cluster.shutdown()?;
+//! # }
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Groups that you manage
+//!
+//! The two lower layers use these types:
 //!
 //! - A [`Node`] is one process of a cluster. It runs one thread per core. Each core has its own write-ahead log and
 //!   sockets, and each group lives on one core. [`Node::builder`] configures and starts a node.
@@ -17,12 +44,8 @@
 //! - A [`SessionClient`] retries commands safely after a leader change or a timeout.
 //! - A [`TestCluster`](testing::TestCluster) runs a cluster in memory for your tests.
 //!
-//! Requests return a [`Pending`] result. Await it on any executor, or call [`wait`](Pending::wait) to block.
-//!
-//! # Examples
-//!
-//! This example uses the lowest layer. It replicates a counter in a group with one member. It uses an
-//! in-memory node so that it runs anywhere. See [`NodeBuilder`] for a node with a data directory.
+//! The module [`store`] describes one database for all groups. This example uses the lowest layer, and replicates a counter in
+//! a group with one member. See [`NodeBuilder`] for a node with a data directory.
 //!
 //! ```
 //! use raftyard::testing::TestCluster;

@@ -9,6 +9,7 @@ use raftyard_ranges_example::store::{Lsm, command};
 use rustix::time::{ClockId, clock_gettime};
 use std::error::Error;
 use std::path::Path;
+use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -54,7 +55,11 @@ enum Measurement {
     Catalog,
 }
 
-fn main() -> Result<()> {
+fn main() -> ExitCode {
+    run().inspect_err(|error| eprintln!("error: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+fn run() -> Result<()> {
     let (arguments, root) = (Arguments::parse(), tempfile::Builder::new().prefix("ranges-bench-").tempdir_in(".")?);
     match arguments.measurement {
         Measurement::Pause => pause(root.path(), arguments.backlog),

@@ -43,7 +43,7 @@ fn durable_example_counts_each_run_once_even_if_a_database_is_lost() {
     for count in 1..=3 {
         let stdout = run(Command::new(example("durable")).arg(free_base_port().to_string()), dir.path());
         assert_eq!(stdout, format!("node 1: {count}\nnode 2: {count}\nnode 3: {count}\n"));
-        std::fs::remove_file(dir.path().join("counters/2-1.redb")).expect("the path exists");
+        std::fs::remove_file(dir.path().join("durable/2-1.redb")).expect("the path exists");
     }
 }
 
@@ -56,16 +56,23 @@ fn counters_example_splits_once_and_counts_each_run_once() {
     }
 }
 
-/// Sends a request, follows redirects, and returns the body of the `200 OK` response.
+#[cfg(feature = "cluster")]
+#[test]
+fn counters_example_prints_the_text_of_an_error() {
+    let (dir, port) = (scratch_dir(), free_base_port());
+    let _taken = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, port + 1)).expect("the port is free");
+    let output = Command::new(example("counters")).arg(port.to_string()).current_dir(dir.path()).output();
+    let output = output.expect("the program starts");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("is in use by another process"), "{stderr}");
+}
+
+/// Sends a request, and returns the body of the `200 OK` response.
 fn http_request(port: u16, request: &str) -> String {
     let mut stream = eventually("the port is open", || TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok());
     write!(stream, "{request} HTTP/1.1\r\n\r\n").expect("the request is sent");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("the response is read");
-    if let Some((_, location)) = response.split_once("Location: http://127.0.0.1:") {
-        let (port, _) = location.split_once('/').expect("a port and a path");
-        return http_request(port.parse().expect("a port"), request);
-    }
     assert!(response.starts_with("HTTP/1.1 200 OK\r\n"), "{request}: {response}");
     response.split_once("\r\n\r\n").expect("a head and a body").1.to_owned()
 }
