@@ -47,13 +47,18 @@ pub struct NodeOptions {
     /// receiving, and further transfers wait. The per-core limit [`NodeConfig::snapshots_max`] also applies. Default:
     /// unlimited.
     pub snapshot_transfers_max: usize,
-    /// Approximate total size of the applied entries that all groups of one core retain for lagging followers. Above
-    /// this limit, the core compacts the oldest entries, even in groups that retain less than
-    /// [`NodeConfig::retain_bytes`]. However, the core keeps entries that a lagging member still needs, until the
-    /// in-memory index of the write-ahead log alone reaches this size. The limit does not apply to a group whose
-    /// retention is set in [`GroupOptions`](crate::GroupOptions).
+    /// **The recommended setting for log retention.** It is the approximate total size of the applied entries that all groups
+    /// of one core retain for lagging followers. Start with 256 MiB. Above this budget, the core compacts the oldest entries.
+    /// However, the core keeps entries that a lagging member still needs, until the in-memory index of the write-ahead log
+    /// alone reaches this size. `None` means no budget. Default: None.
     ///
-    /// Set this limit if a core hosts many busy groups. `None` means no limit. Default: None.
+    /// Five other settings refine the budget. Most programs leave them at their defaults:
+    ///
+    /// | Setting | Change it when |
+    /// |---|---|
+    /// | [`NodeConfig::retain_bytes`], [`NodeConfig::retain_entries`] | Every group should retain more or less. These limits apply even if the budget has space left. |
+    /// | [`GroupOptions::retain_bytes`](crate::GroupOptions::retain_bytes), [`GroupOptions::retain_entries`](crate::GroupOptions::retain_entries) | One group needs a different retention. The budget does not apply to that group. |
+    /// | [`wal_index_bytes_max`](NodeOptions::wal_index_bytes_max) | The index of the write-ahead log needs a separate memory limit. |
     pub retain_bytes_per_core: Option<u64>,
     /// Maximum size of each core's in-memory index of its write-ahead log, which takes about 32 bytes per record. Above
     /// half of this limit, the core compacts its oldest entries. At the limit, the core also stops keeping entries for
@@ -61,6 +66,7 @@ pub struct NodeOptions {
     /// [`GroupOptions`](crate::GroupOptions). The index can also exceed the limit if entries cannot be compacted, for
     /// example because a state machine returns no snapshot.
     ///
+    /// Prefer [`retain_bytes_per_core`](NodeOptions::retain_bytes_per_core) to this setting.
     /// `None` means 512 MiB. However, if you raise [`NodeConfig::retain_bytes`] or [`NodeConfig::retain_entries`] above
     /// its default, `None` means no limit, so that the node retains the entries that you asked for. If you set
     /// `retain_bytes_per_core`, that budget limits the index instead. `Some(u64::MAX)` disables the limit. Default: None.

@@ -540,10 +540,12 @@ pub trait StateMachineFactory: Send + Sync {
 #[non_exhaustive]
 pub struct GroupOptions {
     /// Overrides `NodeConfig::retain_bytes` for this group. This is the approximate total size of the applied entries
-    /// that the log retains for lagging followers. The log is compacted when it holds twice this amount. Default: None.
+    /// that the log retains for lagging followers. The log is compacted when it holds twice this amount. Prefer
+    /// `NodeOptions::retain_bytes_per_core`, which does not apply to a group with this setting. Default: None.
     pub retain_bytes: Option<u64>,
     /// Overrides `NodeConfig::retain_entries` for this group. This is the maximum number of applied entries that the
-    /// log retains for lagging followers. Default: None.
+    /// log retains for lagging followers. Prefer `NodeOptions::retain_bytes_per_core`, which does not apply to a group with this
+    /// setting. Default: None.
     pub retain_entries: Option<u64>,
     /// Whether to disable automatic compaction. If this is true, your program calls `GroupHandle::compact` to compact
     /// the log, and thereby controls when snapshots are taken. The node still compacts the log if its disk is full.

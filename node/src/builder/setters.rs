@@ -249,10 +249,11 @@ impl NodeBuilder {
         config: NodeConfig;
 
         /// Sets the approximate size of the applied entries that a group retains for lagging followers.
-        /// Default: 16 MiB.
+        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: 16 MiB.
         retain_bytes: u64,
 
-        /// Sets the maximum number of applied entries that a group retains for lagging followers. Default: 100,000.
+        /// Sets the maximum number of applied entries that a group retains for lagging followers.
+        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: 100,000.
         retain_entries: u64,
 
         /// Sets the maximum number of concurrent snapshots per core. Default: 2.
@@ -268,13 +269,13 @@ impl NodeBuilder {
         /// Sets the maximum number of concurrent snapshot transfers across all cores. Default: unlimited.
         snapshot_transfers_max: usize,
 
-        /// Sets the approximate size of the applied entries that all groups of one core retain. `None` means no limit.
-        /// Default: None.
+        /// Sets the approximate size of the applied entries that all groups of one core retain. This is the
+        /// recommended setting for log retention. `None` means no limit. Default: None.
         retain_bytes_per_core: impl Into<Option<u64>>,
 
         /// Sets the maximum size of each core's in-memory log index. `None` means 512 MiB, or no limit if you have
         /// raised `retain_bytes` or `retain_entries`, or set `retain_bytes_per_core`. `u64::MAX` disables the limit.
-        /// Default: None.
+        /// Prefer [`retain_bytes_per_core`](Self::retain_bytes_per_core). Default: None.
         wal_index_bytes_max: impl Into<Option<u64>>,
     }
 }
