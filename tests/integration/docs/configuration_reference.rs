@@ -1,4 +1,5 @@
-//! Checks docs/configuration.md against the code: the list of settings, their types, their defaults and their ranges.
+//! Checks docs/configuration.md against the code: the list of settings, their types, their defaults and their ranges. Also checks
+//! the settings in docs/beacon.md. The server checks its own reference.
 
 use raftyard::{GroupOptions, NodeConfig, NodeId, NodeOptions};
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,6 +92,21 @@ fn check_defaults(section: &str, actual: BTreeMap<&str, String>) {
 }
 
 #[test]
+fn every_exported_settings_type_is_checked() {
+    let exports = concat!(
+        include_str!("../../../node/src/settings.rs"),
+        include_str!("../../../cluster/src/lib.rs"),
+        include_str!("../../../beacon/src/lib.rs"),
+    );
+    let is_settings =
+        |word: &&str| ["Config", "Options", "Settings"].iter().any(|end| word.ends_with(end) && word != end);
+    let exported: BTreeSet<_> = exports.split(|letter: char| !letter.is_alphanumeric()).filter(is_settings).collect();
+    // These two types have separate tests below.
+    let checked = SOURCES.iter().map(|(name, _)| *name).chain(["BeaconConfig", "SharedSettings"]);
+    assert_eq!(exported, checked.collect());
+}
+
+#[test]
 fn the_page_lists_every_field_with_its_type() {
     for (name, source) in SOURCES {
         let documented: Vec<_> = rows(name).into_iter().map(|(field, row)| (field, row.kind.to_owned())).collect();
@@ -166,6 +182,35 @@ fn the_page_marks_exactly_the_shared_settings() {
     let shared = PAGE.lines().filter(|line| line.contains("| Shared |")).filter_map(|line| line.split('`').nth(1));
     let declared = fields("SharedSettings", include_str!("../../../cluster/src/settings.rs"));
     assert_eq!(shared.collect::<BTreeSet<_>>(), declared.into_keys().collect());
+}
+
+#[cfg(feature = "beacon")]
+#[test]
+fn the_page_of_the_beacon_lists_every_setting_with_its_default() {
+    use raftyard::beacon::BeaconConfig;
+    let page = include_str!("../../../docs/beacon.md");
+    let section = page.split("\n## ").find(|text| text.starts_with("Settings\n")).expect("the section exists");
+    for setting in BeaconConfig::SETTINGS {
+        for name in [setting.variable, setting.key] {
+            assert!(section.contains(&format!("`{name}`")), "{name} is missing");
+        }
+    }
+    // `members` and `tls` are set through the keys `cluster` and `tls_*`.
+    for field in fields("BeaconConfig", include_str!("../../../beacon/src/config.rs")).into_keys() {
+        assert!(field == "members" || section.contains(&format!("`{field}")), "{field} is missing");
+    }
+
+    let config = BeaconConfig::new("1".parse().expect("an id"), "host:1".parse().expect("an address"));
+    let elections = [config.election_timeout_min, config.election_timeout_max].map(|time| time.as_millis());
+    for (key, default) in [
+        ("heartbeat_interval_ms", config.heartbeat_interval.as_millis().to_string()),
+        ("election_timeout_max_ms", format!("{} and {}", elections[0], elections[1])),
+        ("publish_timeout_ms", config.publish_timeout.as_millis().to_string()),
+        ("configuration_bytes_max", config.configuration_bytes_max.to_string()),
+        ("publishes_max", config.publishes_max.to_string()),
+    ] {
+        assert!(section.contains(&format!("`{key}` | {default} |")), "the default of {key} is {default}");
+    }
 }
 
 /// A valid configuration in which the settings restrict each other as little as possible.
