@@ -1,6 +1,8 @@
 use super::*;
 use crate::environment::BoxFuture;
 use crate::testing::MemoryStore;
+use futures_lite::FutureExt;
+use raftyard_node::GroupId;
 use raftyard_node::store::Store;
 use raftyard_node::testing::TestCluster;
 use std::cell::Cell;

@@ -1,0 +1,211 @@
+//! Sends requests to the leaders of groups, and retries them while that is safe.
+
+mod attempt;
+mod clients;
+mod once;
+mod restructuring;
+mod retries;
+
+pub(crate) use attempt::Payload;
+pub(crate) use restructuring::{check_merge, check_split, uncertain};
+
+use crate::catalog::Charter;
+use crate::codec::{decode, encode};
+use crate::config::PartitionConfig;
+use crate::controller::FRESH_FOR;
+use crate::environment::{Backoff, Environment};
+use crate::error::{Rejection, RequestError};
+use crate::local::Local;
+use crate::lock;
+use crate::partition::{Command, Query, Reply};
+use bytes::Bytes;
+use clients::Clients;
+use raftyard_node::{Node, NodeId, ReadMode};
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+/// The advice for the clients of a node that cannot reach the catalog.
+pub(crate) const OUT_OF_CONTACT: &str = "this node cannot reach the catalog's leader. Try another node, and check in its status that this \
+                                         node has been added and has not been removed";
+
+/// A node's means to reach groups. The public handles and the controller share it.
+pub(crate) struct Router {
+    pub(crate) node: Node,
+    pub(crate) local: Arc<Local>,
+    pub(crate) environment: Arc<dyn Environment>,
+    pub(crate) config: PartitionConfig,
+    /// A message makes the node poll the catalog now.
+    pub(crate) refresh: (flume::Sender<()>, flume::Receiver<()>),
+    pub(crate) membership: Mutex<Membership>,
+    pub(crate) charter_expected_until: Mutex<Duration>,
+    /// The nodes that are known to belong to this node's cluster. The set matters only until the cluster has an identity.
+    confirmed: Mutex<BTreeSet<NodeId>>,
+    clients: Clients,
+}
+
+/// What this node knows about its own part in a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Membership {
+    #[default]
+    Member,
+    /// The node cannot reach the catalog. A node that was removed while it was down never learns more than this.
+    OutOfContact,
+    /// The node has not entered a cluster yet. The text has the reason.
+    Waiting(String),
+    /// The node's data, settings or version do not fit the nodes around it. The text has the reason.
+    Refused(String),
+    Removed,
+    /// The node's background work has stopped.
+    Stopped,
+}
+
+impl Router {
+    pub(crate) fn new(
+        node: Node,
+        local: Arc<Local>,
+        environment: Arc<dyn Environment>,
+        config: PartitionConfig,
+    ) -> Router {
+        let nonce = environment.nonce();
+        let clients = Clients::new(nonce);
+        local.exports.start_ids_after(nonce);
+        let (refresh, membership, charter_expected_until) = (flume::bounded(1), Mutex::default(), Mutex::default());
+        let confirmed = Mutex::default();
+        Router { node, local, environment, config, refresh, membership, charter_expected_until, confirmed, clients }
+    }
+
+    /// Whether requests may be sent to a voter. An initial node is a voter even if it has never started, so it may run a foreign store
+    /// whose groups have the same ids. A cluster gets its identity only when all of its nodes have accepted its catalog.
+    pub(crate) fn is_confirmed(&self, node: NodeId) -> bool {
+        node == self.local.own
+            || !self.local.has_catalog
+            || self.local.identity().is_some()
+            || lock(&self.confirmed).contains(&node)
+    }
+
+    /// Notes that nodes belong to this cluster, according to their own catalog or to a node that is already confirmed.
+    pub(crate) fn confirm(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        lock(&self.confirmed).extend(nodes);
+    }
+
+    pub(crate) fn backoff(&self, timeout: Duration) -> Backoff<'_> {
+        Backoff::new(&*self.environment, timeout)
+    }
+
+    pub(crate) fn request_refresh(&self) {
+        // If the channel is full, a refresh is already due.
+        let _ = self.refresh.0.try_send(());
+    }
+
+    /// Returns the reason why no request can succeed, if this node has stopped or knows that it was removed.
+    pub(crate) fn permanent_failure(&self) -> Option<String> {
+        let own = self.local.own;
+        match &*lock(&self.membership) {
+            Membership::Member | Membership::OutOfContact | Membership::Waiting(_) => None,
+            Membership::Refused(reason) => Some(reason.clone()),
+            Membership::Removed => Some(format!(
+                "node {own} was removed from the cluster; send requests to another node, and stop this node"
+            )),
+            Membership::Stopped => Some(format!("node {own} has stopped; send requests to another node")),
+        }
+    }
+
+    /// Records a state, unless the node is in a state that ends only with a restart or with [`withdraw_refusal`](Router::withdraw_refusal).
+    pub(crate) fn note_membership(&self, new: Membership) {
+        let mut membership = lock(&self.membership);
+        match (&*membership, &new) {
+            (Membership::Removed | Membership::Stopped, _) => {}
+            (Membership::Refused(_), Membership::Member | Membership::OutOfContact | Membership::Waiting(_)) => {}
+            _ => *membership = new,
+        }
+    }
+
+    pub(crate) fn withdraw_refusal(&self) {
+        let mut membership = lock(&self.membership);
+        if matches!(*membership, Membership::Refused(_)) {
+            *membership = Membership::OutOfContact;
+        }
+    }
+
+    /// Returns what the operator can do if this node has no contact with a catalog.
+    pub(crate) fn advice(&self) -> Option<String> {
+        match &*lock(&self.membership) {
+            Membership::OutOfContact => Some(OUT_OF_CONTACT.to_owned()),
+            Membership::Waiting(reason) => Some(reason.clone()),
+            _ => None,
+        }
+    }
+
+    /// Notes that the cluster will probably get its charter within a few polls.
+    pub(crate) fn expect_charter(&self) {
+        *lock(&self.charter_expected_until) = self.environment.now() + self.config.poll_interval * FRESH_FOR;
+    }
+
+    /// Returns the charter. If the cluster is about to get one, waits for that.
+    pub(crate) async fn expected_charter(&self) -> Option<Arc<Charter>> {
+        loop {
+            let charter = self.local.charter();
+            if charter.is_some() || self.environment.now() >= *lock(&self.charter_expected_until) {
+                return charter;
+            }
+            self.environment.sleep(self.config.poll_interval / 25).await;
+        }
+    }
+
+    /// Returns the error for an operation that has changed nothing. It is retryable unless the node has stopped or was removed.
+    pub(crate) fn unavailable_or_failed(&self, cause: &str) -> RequestError {
+        self.permanent_failure().map_or_else(|| RequestError::Unavailable(cause.to_owned()), RequestError::Failed)
+    }
+
+    /// Calls the store on a thread that may block.
+    pub(crate) async fn unblock<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Local) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (local, (sender, receiver)) = (Arc::clone(&self.local), flume::bounded(1));
+        self.environment.unblock(Box::new(move || drop(sender.send(local.catch_panic(work))))).await;
+        receiver.try_recv().map_err(io::Error::other)?
+    }
+
+    pub(crate) async fn write(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
+        let command = encode(&Command::Write { key: key.clone(), data, session: None });
+        let mut attempts = self.attempts(self.config.request_timeout, false);
+        response(attempts.send_request(&key, || Payload::Propose(command.clone())).await?)
+    }
+
+    pub(crate) async fn read(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
+        let query = encode(&Query::Read { key: key.clone(), data });
+        let mut attempts = self.attempts(self.config.request_timeout, true);
+        let mode = self.config.read_mode;
+        attempts.needs_leader = mode != ReadMode::Follower;
+        match attempts.send_request(&key, || Payload::Read(mode, query.clone())).await? {
+            // The follower is known to differ from the other replicas.
+            Reply::Rejected(Rejection::Conflict(_)) => {
+                attempts.needs_leader = true;
+                response(attempts.send_request(&key, || Payload::Read(ReadMode::Index, query.clone())).await?)
+            }
+            reply => response(reply),
+        }
+    }
+}
+
+fn decode_reply(response: &[u8]) -> Result<Reply, RequestError> {
+    decode(response).map_err(|error| RequestError::Unknown(error.to_string()))
+}
+
+fn response(reply: Reply) -> Result<Bytes, RequestError> {
+    match reply {
+        Reply::Response(response) => Ok(response),
+        Reply::Rejected(rejection) => Err(RequestError::Failed(rejection.to_string())),
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub(crate) fn unexpected(reply: &Reply) -> RequestError {
+    RequestError::Unknown(format!("the leader sent an unexpected reply: {reply:?}"))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,197 @@
+//! Repeats the attempts of a request while that is safe.
+
+use super::attempt::{MissKind, Payload};
+use super::{Router, decode_reply, unexpected};
+use crate::environment::Backoff;
+use crate::error::{OperationError, RequestError};
+use crate::partition::{Record, Reply};
+use crate::routes::{Destination, Routes};
+use bytes::Bytes;
+use futures_lite::FutureExt;
+use raftyard_node::{GroupId, NodeId};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The attempts of one request.
+pub(crate) struct Attempts<'a> {
+    router: &'a Router,
+    pub(super) backoff: Backoff<'a>,
+    /// Whether the request may be sent again although an earlier attempt may have been applied.
+    is_repeatable: bool,
+    pub(crate) may_be_applied: bool,
+    /// Whether an overloaded group is tried again sooner than it suggests. The rare steps of splits and merges would otherwise
+    /// get only a few attempts against the load.
+    is_urgent: bool,
+    /// If this is false, any replica can serve the request, and the first attempt goes to this node's replica.
+    pub(super) needs_leader: bool,
+    /// Selects the node to try if no leader is known.
+    turn: usize,
+}
+
+impl Router {
+    pub(crate) fn attempts(&self, timeout: Duration, is_repeatable: bool) -> Attempts<'_> {
+        Attempts {
+            router: self,
+            backoff: self.backoff(timeout),
+            is_repeatable,
+            may_be_applied: false,
+            is_urgent: false,
+            needs_leader: true,
+            turn: 0,
+        }
+    }
+}
+
+impl Attempts<'_> {
+    /// Sends a request until a leader responds.
+    pub(crate) async fn send(
+        &mut self,
+        locate: impl Fn(&Routes) -> Option<Destination>,
+        payload: impl Fn(NodeId) -> Payload,
+    ) -> Result<Bytes, RequestError> {
+        let (router, mut was_redirected) = (self.router, false);
+        loop {
+            if let Some(cause) = router.permanent_failure() {
+                return Err(if self.may_be_applied {
+                    RequestError::Unknown(cause)
+                } else {
+                    RequestError::Failed(cause)
+                });
+            }
+            let destination = locate(&router.local.routes());
+            let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
+            let Some((group, hint, node)) = chosen else {
+                self.pause("this node does not know the partition or its nodes yet", None).await?;
+                continue;
+            };
+            // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
+            let election = (self.turn > 0).then(|| router.local.activities().watch_election(group)).flatten();
+            let miss = match router.attempt(group, node, payload(node)).await {
+                Ok(response) => {
+                    // A follower that has served a read is a better guess than none, because the other voters may be down.
+                    if self.turn > 0 && (self.needs_leader || hint.is_none() && node != router.node.id()) {
+                        router.local.routes().set_leader(group, Some(node));
+                    }
+                    return Ok(response);
+                }
+                Err(miss) => miss,
+            };
+            self.may_be_applied |= matches!(miss.kind, MissKind::Unknown | MissKind::ResponseTooLarge);
+            router.confirm(miss.leader);
+            if miss.retry_after.is_none() {
+                // A follower's failure to serve a read says nothing about the leader.
+                let was_leader_tried = self.needs_leader || hint.is_none_or(|leader| leader == node);
+                if was_leader_tried && !election.as_ref().is_some_and(flume::Receiver::is_disconnected) {
+                    router.local.routes().correct_leader(group, hint, miss.leader);
+                }
+                self.turn += 1;
+            }
+            match miss.kind {
+                MissKind::Permanent if !self.may_be_applied => return Err(RequestError::Failed(miss.cause)),
+                MissKind::Permanent | MissKind::ResponseTooLarge => return Err(RequestError::Unknown(miss.cause)),
+                MissKind::Unknown if !self.is_repeatable => return Err(RequestError::Unknown(miss.cause)),
+                _ if miss.leader.is_some() && !std::mem::replace(&mut was_redirected, true) => {}
+                _ if miss.retry_after.is_none() => {
+                    let election = election.or_else(|| router.local.activities().watch_election(group));
+                    self.pause_until_elected(election, &miss.cause).await?;
+                }
+                _ => self.pause(&miss.cause, miss.retry_after).await?,
+            }
+        }
+    }
+
+    /// Sends a request that must not see a partly restored cluster.
+    pub(crate) async fn send_request(
+        &mut self,
+        key: &[u8],
+        payload: impl Fn() -> Payload,
+    ) -> Result<Reply, RequestError> {
+        while self.router.local.is_restoring() && self.router.permanent_failure().is_none() {
+            self.pause("the cluster is restoring a backup; if that was interrupted, call restore again", None).await?;
+        }
+        self.send_to_key(key, payload).await
+    }
+
+    /// Sends a request until the partition that serves `key` responds.
+    pub(crate) async fn send_to_key(
+        &mut self,
+        key: &[u8],
+        payload: impl Fn() -> Payload,
+    ) -> Result<Reply, RequestError> {
+        let mut last = None;
+        loop {
+            let response = self.send(|routes| routes.locate_key(key), |_| payload()).await?;
+            let record = match decode_reply(&response)? {
+                Reply::Elsewhere(record) => record,
+                reply => return Ok(reply),
+            };
+            self.router.local.routes().learn_record(&record);
+            if last.replace(record.group()) == Some(record.group())
+                || !record.is_serving()
+                || self.backoff.remaining().is_zero()
+            {
+                self.pause("the partition is being merged, or this node's route is outdated", None).await?;
+            }
+        }
+    }
+
+    pub(super) async fn send_to_group(
+        &mut self,
+        group: GroupId,
+        payload: impl Fn(NodeId) -> Payload,
+    ) -> Result<Arc<Record>, OperationError> {
+        self.is_urgent = true;
+        let response = self.send(|routes| routes.locate_group(group), payload).await?;
+        match decode_reply(&response)? {
+            Reply::Record(record) => {
+                self.router.local.routes().learn_record(&record);
+                Ok(record)
+            }
+            Reply::Rejected(rejection) => Err(rejection.into()),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    fn choose_node(&self, to: &Destination) -> Option<NodeId> {
+        let own = to.nodes.iter().position(|node| *node == self.router.node.id());
+        if own.is_some()
+            && !self.needs_leader
+            && self.turn == 0
+            && self.router.local.activities().get(to.group).has_data
+        {
+            return Some(self.router.node.id());
+        }
+        let first = own.unwrap_or(0);
+        let in_turn = to.nodes.iter().copied().cycle().skip((first + self.turn) % to.nodes.len().max(1));
+        to.leader.into_iter().chain(in_turn.take(to.nodes.len())).find(|node| self.router.is_confirmed(*node))
+    }
+
+    pub(crate) async fn pause(&mut self, cause: &str, retry_after: Option<Duration>) -> Result<(), RequestError> {
+        if retry_after.is_none() {
+            self.router.request_refresh();
+        }
+        let continues = self.backoff.pause_at_least(retry_after.filter(|_| !self.is_urgent).unwrap_or_default()).await;
+        if continues { Ok(()) } else { Err(self.give_up(cause.to_owned())) }
+    }
+
+    /// Pauses, but continues as soon as the channel of the election closes.
+    async fn pause_until_elected(
+        &mut self,
+        election: Option<flume::Receiver<()>>,
+        cause: &str,
+    ) -> Result<(), RequestError> {
+        let Some(election) = election else { return self.pause(cause, None).await };
+        let elected = async {
+            election.recv_async().await.unwrap_or_default();
+            Ok(())
+        };
+        self.pause(cause, None).or(elected).await
+    }
+
+    fn give_up(&self, mut cause: String) -> RequestError {
+        if let Some(advice) = self.router.advice() {
+            cause = format!("{cause}. Also, {advice}");
+        }
+        if self.may_be_applied { RequestError::Unknown(cause) } else { RequestError::Unavailable(cause) }
+    }
+}
