@@ -24,6 +24,7 @@
 //! Heartbeats from other cores of the node have a separate queue, so that a flood of requests can't delay them and
 //! cause elections. So do the results of jobs. They wake the core, but do not end a hold.
 
+use crate::call::Operation;
 use crate::core::jobs::Done;
 use crate::core::port::Aggregate;
 #[cfg(feature = "executor")]
@@ -423,9 +424,15 @@ impl Wake for Mailbox {
     }
 }
 
-/// Whether a request can wait for the log's write in flight. A proposal cannot commit before that write completes.
+/// Whether a request can wait for the log's write in flight. A proposal cannot commit before that write completes. A forwarded
+/// proposal could, but each of them would otherwise end the hold of all others, and would travel without a batch.
+#[inline]
 pub(crate) const fn may_be_held(request: &Request) -> bool {
-    matches!(request, Request::Propose { .. })
+    match request {
+        Request::Propose { .. } => true,
+        Request::Call(call) => matches!(call.operation, Operation::Propose(_)),
+        _ => false,
+    }
 }
 
 /// The number of reserves that a request may use.

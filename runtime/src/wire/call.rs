@@ -1,6 +1,8 @@
 //! The frames of a call and its reply (wire version 8). The payload of each frame is the application's data.
+//!
+//! Since version 10, many small calls and replies can share one frame, which is called a *batch*.
 
-use super::frame::FrameError;
+use super::frame::{Frame, FrameError, FrameKind};
 use crate::call::{CallId, Operation, Response};
 use crate::request::{
     Applied, Limit, NotProposed, Overload, ProposeError, ReadAnswer, ReadError, ReadMode, Unavailable, Unknown,
@@ -11,6 +13,13 @@ use std::time::Duration;
 
 /// The first wire version that has calls.
 pub(crate) const CALLS_VERSION: u8 = 8;
+
+/// The first wire version that has batches.
+pub(crate) const CALL_BATCH_VERSION: u8 = 10;
+/// The kind of a batch's frame. Its empty body distinguishes it from a single call.
+pub(crate) const CALL_BATCH_KIND: FrameKind = FrameKind::Call;
+/// Maximum size of the data of a call or a reply in a batch. Larger data would gain little for its additional copy.
+pub(crate) const BATCHED_BYTES_MAX: usize = 1 << 10;
 
 /// The limits, in the order of their codes.
 const LIMITS: [Limit; 9] = [
@@ -24,6 +33,31 @@ const LIMITS: [Limit; 9] = [
     Limit::Surveys,
     Limit::Uncommitted,
 ];
+
+/// Appends a call or a reply to the payload of a batch.
+pub(crate) fn push_batched(batch: &mut Vec<u8>, Frame { kind, payload, body }: Frame<'_>) {
+    let body_len = u8::try_from(body.len()).expect("a body has at most five numbers");
+    let [low, high] = u16::try_from(payload.len()).expect("only small data is batched").to_le_bytes();
+    batch.extend_from_slice(&[kind as u8, body_len, low, high]);
+    batch.extend_from_slice(body);
+    batch.extend_from_slice(payload);
+}
+
+/// Returns the payload of a frame if that frame is a batch.
+pub(crate) fn batch_of<'a>(frame: &Frame<'a>) -> Option<&'a [u8]> {
+    (frame.kind == CALL_BATCH_KIND && frame.body.is_empty()).then_some(frame.payload)
+}
+
+/// Takes the first call or reply from the payload of a batch.
+pub(crate) fn take_batched<'a>(batch: &mut &'a [u8]) -> Result<Frame<'a>, FrameError> {
+    const INVALID: FrameError = FrameError::Body("a batch of calls is truncated or has another kind of frame");
+    let (&[kind, body_len, low, high], rest) = batch.split_first_chunk().ok_or(INVALID)?;
+    let kind = [FrameKind::Call, FrameKind::CallReply].into_iter().find(|known| *known as u8 == kind).ok_or(INVALID)?;
+    let (body, rest) = rest.split_at_checked(body_len.into()).ok_or(INVALID)?;
+    let (payload, rest) = rest.split_at_checked(u16::from_le_bytes([low, high]).into()).ok_or(INVALID)?;
+    *batch = rest;
+    Ok(Frame { kind, payload, body })
+}
 
 /// Returns the body of a call's frame.
 pub(crate) fn encode_call(id: CallId, operation: Operation) -> [[u8; 8]; 4] {
@@ -220,6 +254,22 @@ mod tests {
         assert_eq!(encode_call(ID, Operation::Application).as_flattened(), body([7, 9, 0, 0]));
         assert_eq!(read_call(&body([7, 9, 0, 0, 1])), Ok((ID, Operation::Application)));
         assert!(read_call(&body([7, 9, 5, 5])).is_err() && read_call(&body([7, 9, 1])).is_err());
+    }
+
+    #[test]
+    fn a_batch_has_the_documented_layout_and_rejects_truncation() {
+        let (call, mut batch) = (Frame { kind: FrameKind::Call, payload: &[7; 258], body: b"id" }, Vec::new());
+        push_batched(&mut batch, call);
+        assert_eq!(batch[..7], [22, 2, 2, 1, b'i', b'd', 7]);
+        for length in 0..batch.len() {
+            assert!(take_batched(&mut &batch[..length]).is_err(), "{length} bytes");
+        }
+        let reply = Frame { kind: FrameKind::CallReply, payload: &[], body: b"result" };
+        push_batched(&mut batch, reply);
+        let mut rest = &batch[..];
+        assert_eq!([take_batched(&mut rest), take_batched(&mut rest)], [Ok(call), Ok(reply)]);
+        assert!(rest.is_empty());
+        assert!(take_batched(&mut &[FrameKind::Messages as u8, 0, 0, 0][..]).is_err());
     }
 
     #[test]

@@ -16,7 +16,7 @@ use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::handles::FrameSender;
 use crate::request::Unavailable;
-use crate::wire::call::{read_call, read_reply};
+use crate::wire::call::{batch_of, read_call, read_reply, take_batched};
 use crate::wire::{Frame, FrameError, FrameKind};
 use bytes::Bytes;
 use incoming::Incoming;
@@ -57,8 +57,22 @@ impl Calls {
         self.admit(view, IncomingCall { ticket, operation, data });
     }
 
-    /// Handles a call or a reply that arrived over `link`.
+    /// Handles a call, a reply or a batch of them that arrived over `link`.
     pub(super) fn handle_frame(
+        &mut self,
+        view: &mut CallView<'_>,
+        link: LinkId,
+        remote: RemoteCore,
+        frame: &Frame<'_>,
+    ) -> Result<(), FrameError> {
+        let Some(mut batch) = batch_of(frame) else { return self.handle_single(view, link, remote, frame) };
+        while !batch.is_empty() {
+            self.handle_single(view, link, remote, &take_batched(&mut batch)?)?;
+        }
+        Ok(())
+    }
+
+    fn handle_single(
         &mut self,
         view: &mut CallView<'_>,
         link: LinkId,

@@ -18,7 +18,8 @@ use crate::wire::call::{CALLS_VERSION, encode_call};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, NodeId};
-use std::collections::BTreeMap;
+use rustc_hash::FxHashMap;
+use std::collections::hash_map::Entry;
 
 /// The application's calls are routed like a group with this id. No group has it, and it maps to the first core.
 const APPLICATION_ROUTE: GroupId = GroupId(0);
@@ -32,7 +33,7 @@ pub(super) struct Outgoing {
     /// The calls that wait for a connection or for space, oldest first.
     unsent: Vec<Unsent>,
     /// The calls that wait for a reply, by number.
-    sent: BTreeMap<u64, Sent>,
+    sent: FxHashMap<u64, Sent>,
 }
 
 /// The state of a call that lasts until the call has a result.
@@ -98,10 +99,10 @@ impl Outgoing {
     pub(super) fn complete(&mut self, cx: &mut Context, node: NodeId, id: CallId, response: Response) {
         // A reply to an earlier process of this node may have the number of a current call.
         let is_expected = |sent: &Sent| id.boot == cx.config.boot && sent.waiter.share.node == node;
-        if self.sent.get(&id.number).is_some_and(is_expected)
-            && let Some(sent) = self.sent.remove(&id.number)
+        if let Entry::Occupied(sent) = self.sent.entry(id.number)
+            && is_expected(sent.get())
         {
-            finish(cx, &mut self.quotas, sent.waiter, Ok((node, response)));
+            finish(cx, &mut self.quotas, sent.remove().waiter, Ok((node, response)));
         }
     }
 
@@ -134,7 +135,7 @@ impl Outgoing {
     pub(super) fn expire(&mut self, cx: &mut Context) {
         let now = cx.now;
         let is_over = |_: &u64, sent: &mut Sent| sent.waiter.expires <= now || sent.waiter.caller.has_left();
-        for (_, Sent { waiter, is_disconnected, .. }) in self.sent.extract_if(.., is_over) {
+        for (_, Sent { waiter, is_disconnected, .. }) in self.sent.extract_if(is_over) {
             let node = waiter.share.node;
             let error = if is_disconnected { connection_lost(node) } else { NoReply::TimedOut(node).into() };
             finish(cx, &mut self.quotas, waiter, Err(error));
@@ -145,7 +146,7 @@ impl Outgoing {
         let sender = links.message_sender(link);
         if let Some(peer) = sender.filter(|&(node, core)| !links.receives_bulk_from(node, core)) {
             // Replies arrive over this connection, so any of them may be lost.
-            for (_, sent) in self.sent.extract_if(.., |_, sent| (sent.waiter.share.node, sent.core) == peer) {
+            for (_, sent) in self.sent.extract_if(|_, sent| (sent.waiter.share.node, sent.core) == peer) {
                 finish(cx, &mut self.quotas, sent.waiter, Err(connection_lost(peer.0)));
             }
         } else if let Some(peer) = sender.or(links.message_receiver(link)) {

@@ -4,7 +4,7 @@ use crate::core::config::CoreConfig;
 use crate::core::ids::CoreId;
 use crate::core::testing::{TestHost, is_awaited};
 use crate::request::Request;
-use crate::wire::call::{CALLS_VERSION, encode_call, encode_reply};
+use crate::wire::call::{BATCHED_BYTES_MAX, CALL_BATCH_VERSION, CALLS_VERSION, encode_call, encode_reply};
 use raftyard_raft::{GroupId, NodeId, Sender};
 
 const PEER: NodeId = NodeId(2);
@@ -106,6 +106,26 @@ fn calls_wait_for_a_connection_and_are_sent_once() {
     assert_eq!(results[0].try_recv(), Ok(Err(NoReply::ConnectionLost(PEER).into())));
     fixture.connect(PEER, CALLS_VERSION);
     assert_eq!(fixture.sent_calls(), []);
+}
+
+#[test]
+fn small_calls_and_replies_share_a_frame_and_keep_their_order() {
+    const LARGE: &str = match std::str::from_utf8(&[b'x'; BATCHED_BYTES_MAX + 1]) {
+        Ok(text) => text,
+        Err(_) => unreachable!(),
+    };
+    let (mut sender, mut receiver) = (Fixture::new(|_| ()), Fixture::new(|_| ()));
+    sender.connect(PEER, CALL_BATCH_VERSION);
+    let all = ["first", "second", LARGE, "last"];
+    let _results = all.map(|data| sender.call(PEER, data));
+    sender.serve(1, Operation::Application, Response::Application("reply".into()));
+    let frames = sender.host.sent();
+    assert_eq!(frames.len(), 3);
+    for frame in &frames {
+        receiver.receive(PEER, frame.kind, &frame.payload, frame.body.as_chunks().0);
+    }
+    let served: Vec<Bytes> = std::iter::from_fn(|| receiver.calls.poll_call()).map(|call| call.data).collect();
+    assert_eq!(served, all);
 }
 
 #[test]

@@ -25,8 +25,6 @@ const PIPELINE_SHARE: usize = 2;
 const RESERVE_SHARE: usize = 4;
 /// A group that [uses a saturated link](super::usage) less than the others may exceed the window by up to one in this many of its bytes.
 const LIGHT_EXCESS_SHARE: usize = 2;
-/// Calls may exceed the window by its own size, so appends cannot displace them. A call may take one in this many of the free bytes.
-const CALL_SHARE: usize = 4;
 /// The kernel accepts about half of this many bytes on a new connection, even if the network drops all of its packets.
 const DELIVERED_BYTES_MIN: u64 = 512 << 10;
 
@@ -222,37 +220,6 @@ impl Links {
     }
 }
 
-/// Calls.
-impl Links {
-    /// Puts a call or a reply into a send buffer. Returns false if there is no connection or no space, in which case the caller
-    /// should try again after the next send has completed. A large frame is sent only if it `is_next`, which means that no other
-    /// frame has waited for longer.
-    pub(in crate::core) fn send_call(
-        &mut self,
-        (node, core): (NodeId, CoreId),
-        kind: FrameKind,
-        data: &[u8],
-        body: &[u8],
-        is_next: bool,
-    ) -> bool {
-        let Some(index) = self.link_to_core(node, core).filter(|&index| self.out[index].is_up()) else { return false };
-        let (out, bytes) = (&self.out[index], data.len() + body.len());
-        let window = out.window.bytes();
-        // A frame without data reports a result, such as a discarded reply, and must never wait.
-        let is_small = data.is_empty() || out.window.in_flight(out.position()) + bytes * CALL_SHARE <= 2 * window;
-        if is_small || planted(Bug::SmallMessagesQueued) {
-            return self.put_in_order(index, kind, data, body);
-        }
-        self.dial_bulk(index);
-        // Calls and appends may each fill one window of a send buffer, so they share a saturated link equally.
-        let has_space = |&bulk: &usize| is_next && self.out[bulk].call_bytes < window;
-        let Some(bulk) = self.bulk_link(index).filter(has_space) else { return false };
-        let is_sent = self.put_in_order(bulk, kind, data, body);
-        self.out[bulk].call_bytes += if is_sent { bytes } else { 0 };
-        is_sent
-    }
-}
-
 /// The bulk connection and the receipts. `index` is always that of a message connection.
 impl Links {
     /// If `link` is an established bulk connection, returns the message connection to the same core. That connection must be closed
@@ -314,7 +281,7 @@ impl Links {
         }
     }
 
-    fn dial_bulk(&mut self, index: usize) {
+    pub(super) fn dial_bulk(&mut self, index: usize) {
         let OutLink { node, core, version, .. } = self.out[index];
         if version >= BULK_VERSION {
             self.link_to(node, core, Traffic::Bulk);
@@ -322,7 +289,7 @@ impl Links {
     }
 
     /// The connection that bulk data may use now.
-    fn bulk_link(&self, index: usize) -> Option<usize> {
+    pub(super) fn bulk_link(&self, index: usize) -> Option<usize> {
         match self.bulk_route(index) {
             BulkRoute::Separate(bulk) => Some(bulk),
             BulkRoute::Dialling => None,

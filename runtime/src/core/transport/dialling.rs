@@ -115,6 +115,7 @@ impl Links {
             boot: 0,
             layout: MessageLayout::Plain,
             buffer: Vec::new(),
+            call_batch: Vec::new(),
             spare: None,
             sent_bytes: 0,
             sending_bytes: 0,
@@ -159,7 +160,7 @@ impl Links {
         out.backoff = (out.backoff * 2).min(BACKOFF_MAX);
         out.decoder = Decoder::default();
         out.writer.abandon();
-        (out.buffer, out.call_bytes) = (Vec::new(), 0);
+        (out.buffer, out.call_batch, out.call_bytes) = (Vec::new(), Vec::new(), 0);
         out.spare = None;
         (was_up && out.traffic == Traffic::Messages).then_some(out.node)
     }

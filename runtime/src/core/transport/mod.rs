@@ -4,6 +4,7 @@
 
 pub(super) mod accepted;
 pub(super) mod bulk;
+mod calls;
 mod closing;
 mod dialling;
 pub(super) mod error;
@@ -116,6 +117,8 @@ struct OutLink {
     sending_bytes: u64,
     /// The part of `buffer` that consists of large calls and replies.
     call_bytes: usize,
+    /// The small calls and replies of this turn, which are not in `buffer` yet.
+    call_batch: Vec<u8>,
     /// Only a message connection uses its window, its usage and its queue of paused leaders.
     window: Window,
     usage: Usage,
@@ -303,6 +306,7 @@ impl Links {
     #[cfg(test)]
     pub(super) fn set_wire_version_of(&mut self, node: NodeId, version: u8) {
         self.peers.get_mut(&node).expect("the node is a peer").wire_version = version;
+        self.out.iter_mut().filter(|out| out.node == node).for_each(|out| out.version = version);
     }
 
     /// Announces and uses at most this wire version.

@@ -179,6 +179,7 @@ impl Links {
             self.shared.retain(|link, _| is_queued(link));
         }
         for out in &mut self.out {
+            out.finish_call_batch();
             if let Some(mut spare) = out.spare.take_if(|_| !out.buffer.is_empty()) {
                 out.writer.finish(&mut out.buffer);
                 if out.uses_receipts()
