@@ -1,15 +1,16 @@
 //! A node of a cluster that places, routes, splits and merges its partitions automatically.
 
 use crate::backup::{self, Backup, BackupError};
-use crate::catalog::{Amendment, Catalog, ClusterId, Command, NodeChange, NodeState};
+use crate::catalog::{Amendment, Catalog, Command, NodeChange, NodeState};
 use crate::config::{ClusterConfig, NodeSpec};
-use crate::controller::{ClusterLink, Verification, View};
-use crate::environment::Operation;
+use crate::controller::{ClusterLink, Controller, Verification, View};
+use crate::environment::{BoxFuture, Environment, Operation};
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
-use crate::lock;
+use crate::identity::ClusterId;
+use crate::lock::lock;
 use crate::partitioned_node::PartitionedNode;
 use crate::range::Descriptor;
-use crate::router::{Membership, check_split};
+use crate::router::{Membership, Router, check_split};
 use crate::service::PartitionService;
 use crate::settings::SharedSettings;
 use crate::startup::{NodeSetup, PreparedCluster};
@@ -384,6 +385,22 @@ impl Cluster {
         Operation::new(async move {
             link.command(&Command::Node(change), link.router.config.request_timeout).await.map(drop)
         })
+    }
+}
+
+impl PreparedCluster {
+    /// Returns the cluster, and the future of its background work.
+    #[must_use]
+    pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
+        let (link, controller) = self.link(node.detached(), environment);
+        let node = node.with_service(PartitionService::without_thread(Arc::clone(&link.router)));
+        (Cluster { link, node }, controller)
+    }
+
+    fn link(self, node: Node, environment: Arc<dyn Environment>) -> (Arc<ClusterLink>, BoxFuture<()>) {
+        let router = Arc::new(Router::new(node, Arc::clone(&self.local), environment, self.config.partitions.clone()));
+        let link = Arc::new(ClusterLink::new(Arc::clone(&router), self));
+        (Arc::clone(&link), Controller::new(router, Some(link)).run())
     }
 }
 

@@ -1,9 +1,8 @@
 //! The settings of partitions and of a cluster.
 
-use crate::catalog::ClusterId;
-use crate::controller::FRESH_FOR;
+use crate::identity::ClusterId;
 use crate::partition::KEY_BYTES_MAX;
-use crate::settings::SharedSettings;
+use crate::settings::{SharedSettings, check_duration};
 use bytes::Bytes;
 use raftyard_node::{Configuration, NodeConfig, NodeId, ReadMode};
 use serde::{Deserialize, Serialize};
@@ -11,13 +10,14 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+/// A node counts as alive, and its copy as current, for this many poll intervals after a poll.
+pub(crate) const FRESH_FOR: u32 = 8;
 /// Maximum number of nodes in a cluster.
 pub(crate) const NODES_MAX: usize = 256;
 /// Maximum number of replicas of a partition. A group needs space for as many learners as voters while it moves.
 pub(crate) const REPLICAS_MAX: usize = Configuration::MEMBERS_MAX / 2;
 /// Maximum length of a zone's name.
 pub(crate) const ZONE_BYTES_MAX: usize = 128;
-const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// A node of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -266,10 +266,6 @@ pub(crate) fn check_zone(zone: &str) -> Result<(), String> {
 pub(crate) fn check_replicas(replicas: usize) -> Result<(), String> {
     let problem = || format!("replicas must be from 1 to {REPLICAS_MAX}");
     (1..=REPLICAS_MAX).contains(&replicas).then_some(()).ok_or_else(problem)
-}
-
-pub(crate) fn check_duration(name: &str, value: Duration) -> Result<(), String> {
-    require((Duration::from_millis(1)..=DURATION_MAX).contains(&value), format!("{name} must be from 1 ms to 10 years"))
 }
 
 fn require(holds: bool, problem: impl Into<String>) -> Result<(), String> {

@@ -46,7 +46,11 @@ mod controller;
 mod environment;
 mod error;
 mod events;
+mod identity;
+#[cfg(test)]
+mod layering;
 mod local;
+mod lock;
 mod partition;
 mod partitioned_node;
 mod range;
@@ -60,13 +64,14 @@ mod status;
 mod store;
 
 pub use backup::{Backup, BackupError};
-pub use catalog::{ClusterId, NodeState, Usage};
+pub use catalog::{NodeState, Usage};
 pub use cluster::Cluster;
 pub use config::{ClusterConfig, NodeSpec, PartitionConfig};
 pub use controller::Verification;
 pub use environment::Operation;
 pub use error::{OpenError, OperationError, Rejection, RequestError};
 pub use events::PartitionEvent;
+pub use identity::ClusterId;
 pub use partitioned_node::PartitionedNode;
 pub use range::{Descriptor, KeyRange};
 pub use settings::SharedSettings;
@@ -80,9 +85,4 @@ pub mod simulation {
     pub use crate::environment::{BoxFuture, Environment};
     pub use crate::local::{StoredPartition, has_stored_identity, stored_catalog_members, stored_partitions};
     pub use crate::startup::{NodeSetup, PreparedCluster};
-}
-
-/// Locks a mutex whose data stays valid if a thread panics.
-fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

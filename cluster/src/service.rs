@@ -1,7 +1,7 @@
 //! Ties the controller's thread to the lifetime of its node.
 
 use crate::environment::{BoxFuture, Environment, Host};
-use crate::lock;
+use crate::lock::lock;
 use crate::router::{Membership, Router};
 use futures_lite::FutureExt;
 use raftyard_node::Node;

@@ -1,8 +1,9 @@
 //! The settings that all nodes of a cluster share.
 
-use crate::config::check_duration;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+
+const DURATION_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The names of the settings, in the order in which they are stored.
 const NAMES: [&str; 10] = [
@@ -138,6 +139,11 @@ impl From<Values> for SharedSettings {
             verify_bytes_per_second: values[9],
         }
     }
+}
+
+pub(crate) fn check_duration(name: &str, value: Duration) -> Result<(), String> {
+    let is_valid = (Duration::from_millis(1)..=DURATION_MAX).contains(&value);
+    is_valid.then_some(()).ok_or_else(|| format!("{name} must be from 1 ms to 10 years"))
 }
 
 #[cfg(test)]

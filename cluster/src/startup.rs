@@ -1,23 +1,19 @@
 //! Checks that a node's store, log directory and settings belong together, before the node starts.
 
 use crate::addresses::Addresses;
-use crate::catalog::{CATALOG, CHARTER_FORMAT, ClusterId, FORMAT, Head, Versions, bootstrap};
-use crate::cluster::Cluster;
+use crate::catalog::{CATALOG, CHARTER_FORMAT, FORMAT, Head, Versions, bootstrap};
 use crate::config::ClusterConfig;
-use crate::controller::{ClusterLink, Controller};
-use crate::environment::{BoxFuture, Environment};
 use crate::error::OpenError;
+use crate::identity::ClusterId;
 use crate::local::{Local, Remembered, Standing};
 use crate::partition::INITIAL_POSITION;
 use crate::range::KeyRange;
-use crate::router::Router;
-use crate::service::PartitionService;
 use crate::store::{PartitionStore, finds_data};
+use raftyard_node::NodeId;
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::service::{Affiliation, Credentials};
 use raftyard_node::settings::Resolver;
 use raftyard_node::store::Store;
-use raftyard_node::{Node, NodeId};
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -114,20 +110,6 @@ impl PreparedCluster {
     #[must_use]
     pub fn store(&self) -> Arc<dyn Store> {
         Arc::clone(&self.local) as Arc<dyn Store>
-    }
-
-    /// Returns the cluster, and the future of its background work.
-    #[must_use]
-    pub fn start(self, node: Node, environment: Arc<dyn Environment>) -> (Cluster, BoxFuture<()>) {
-        let (link, controller) = self.link(node.detached(), environment);
-        let node = node.with_service(PartitionService::without_thread(Arc::clone(&link.router)));
-        (Cluster { link, node }, controller)
-    }
-
-    pub(crate) fn link(self, node: Node, environment: Arc<dyn Environment>) -> (Arc<ClusterLink>, BoxFuture<()>) {
-        let router = Arc::new(Router::new(node, Arc::clone(&self.local), environment, self.config.partitions.clone()));
-        let link = Arc::new(ClusterLink::new(Arc::clone(&router), self));
-        (Arc::clone(&link), Controller::new(router, Some(link)).run())
     }
 }
 

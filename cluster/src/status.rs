@@ -1,8 +1,9 @@
 //! The state of a cluster, as its operator sees it.
 
-use crate::catalog::{Charter, ClusterId, Entry, Head, NodeRecord, NodeState, Usage};
+use crate::catalog::{Charter, Entry, Head, NodeRecord, NodeState, Usage};
 use crate::config::NodeSpec;
 use crate::controller::View;
+use crate::identity::ClusterId;
 use crate::range::Descriptor;
 use crate::settings::SharedSettings;
 use raftyard_node::{Configuration, NodeId};

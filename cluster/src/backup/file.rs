@@ -5,8 +5,8 @@
 //! are little-endian. A range whose copy was abandoned has no `END` frame, and is followed by another copy.
 
 use super::{Backup, BackupError};
-use crate::catalog::ClusterId;
 use crate::codec::{decode, encode};
+use crate::identity::ClusterId;
 use crate::range::KeyRange;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;

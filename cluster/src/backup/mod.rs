@@ -9,11 +9,11 @@ pub(crate) mod simulation;
 
 pub(crate) use restore::restore;
 
-use crate::catalog::ClusterId;
 use crate::codec::{decode, encode};
 use crate::controller::{ClusterLink, Message};
 use crate::error::{OperationError, RequestError};
-use crate::lock;
+use crate::identity::ClusterId;
+use crate::lock::lock;
 use crate::partition::{Query, Reply};
 use crate::range::KeyRange;
 use crate::router::{Payload, Router, unexpected};
@@ -142,7 +142,7 @@ pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'stati
         let (node, export, range) =
             match request.send_request(&start, || Payload::Read(ReadMode::Index, query.clone())).await? {
                 Reply::Export { node, export, range } => (node, export, range),
-                Reply::Rejected(crate::Rejection::Conflict(group)) => {
+                Reply::Rejected(crate::error::Rejection::Conflict(group)) => {
                     let problem =
                         format!("the leader of partition {group} differs from its followers; call replace_replica");
                     return Err(RequestError::Failed(problem).into());

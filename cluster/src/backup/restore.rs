@@ -89,7 +89,7 @@ async fn retry<T, F: Future<Output = Result<T, BackupError>>>(
         match step().await {
             Err(BackupError::Cluster(OperationError::Rejected(rejection))) if rejection.is_retryable() => {}
             Err(BackupError::Cluster(
-                OperationError::InProgress | OperationError::Request(crate::RequestError::Unknown(_)),
+                OperationError::InProgress | OperationError::Request(crate::error::RequestError::Unknown(_)),
             )) => {}
             result => return result,
         }

@@ -5,14 +5,12 @@
 
 use super::{Entry, Head};
 use crate::error::Rejection;
+use crate::identity::ClusterId;
 use crate::range_map::RangeMap;
 use crate::settings::{SettingsChange, SharedSettings};
 use raftyard_node::{Configuration, GroupId, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use std::fmt;
-use std::num::{NonZeroU64, ParseIntError};
-use std::str::FromStr;
 
 /// The newest format of commands and records that this release supports. Version 0.1.3 supports only format 1.
 pub(crate) const FORMAT: u32 = 2;
@@ -20,10 +18,6 @@ pub(crate) const FORMAT: u32 = 2;
 pub(crate) const CHARTER_FORMAT: u32 = 2;
 /// Maximum number of differing replicas that the catalog lists.
 const DIFFERING_MAX: usize = 256;
-
-/// The random identity of a cluster. It is displayed and parsed as a decimal number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ClusterId(NonZeroU64);
 
 /// What a node supports, or what a cluster requires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,35 +70,6 @@ pub(crate) enum Amendment {
     EndRestore(Claim),
     /// The result of a comparison: the replicas that have reported a checksum, each with whether it differs.
     Compared(GroupId, Vec<(ReplicaId, bool)>),
-}
-
-impl ClusterId {
-    pub(crate) const fn new(number: u64) -> Option<ClusterId> {
-        match NonZeroU64::new(number) {
-            Some(number) => Some(ClusterId(number)),
-            None => None,
-        }
-    }
-
-    /// Returns the identity as a number, which is never zero.
-    #[must_use]
-    pub const fn get(self) -> u64 {
-        self.0.get()
-    }
-}
-
-impl fmt::Display for ClusterId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl FromStr for ClusterId {
-    type Err = ParseIntError;
-
-    fn from_str(text: &str) -> Result<ClusterId, ParseIntError> {
-        text.trim().parse().map(ClusterId)
-    }
 }
 
 impl Versions {

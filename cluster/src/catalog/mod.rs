@@ -8,13 +8,13 @@ mod charter;
 mod nodes;
 
 pub(crate) use bootstrap::{Blueprint, Origin, alternate_zones, bootstrap, round_robin};
-pub use charter::ClusterId;
 pub(crate) use charter::{Amendment, CHARTER_FORMAT, Charter, Claim, FORMAT, Restore, Versions};
 pub use nodes::NodeState;
 pub(crate) use nodes::{NodeChange, NodeRecord};
 
 use crate::codec::{decode, encode};
 use crate::error::Rejection;
+use crate::identity::ClusterId;
 use crate::partition::Members;
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};

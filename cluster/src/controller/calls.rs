@@ -2,8 +2,9 @@
 
 use super::coordinator::Contact;
 use super::{Controller, presync};
-use crate::catalog::{Blueprint, Charter, ClusterId, Entry, Head, Versions};
+use crate::catalog::{Blueprint, Charter, Entry, Head, Versions};
 use crate::codec::{decode_extended, encode, encode_extended};
+use crate::identity::ClusterId;
 use crate::partition::Attempt;
 use crate::reconcile::Mismatch;
 use crate::settings::SharedSettings;

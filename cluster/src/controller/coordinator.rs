@@ -2,9 +2,10 @@
 
 use super::calls::{Changes, NodeNotes, Notes, PollReply, Presence};
 use super::planning::{Ages, plan};
-use super::view::{ClusterLink, FRESH_FOR, take_message};
+use super::view::{ClusterLink, take_message};
 use crate::catalog::{CATALOG, Catalog, Charter, Command, NodeChange, NodeRecord};
-use crate::lock;
+use crate::config::FRESH_FOR;
+use crate::lock::lock;
 use crate::settings::SharedSettings;
 use futures_util::future::{join, join3};
 use raftyard_node::{NodeId, ReadMode};

@@ -5,7 +5,7 @@ use super::greeting::different_clusters;
 use super::view::ClusterLink;
 use crate::catalog::{CATALOG, Entry, Head, NodeState};
 use crate::codec::{decode_extended, encode_extended};
-use crate::lock;
+use crate::lock::lock;
 use crate::router::{Membership, Router};
 use futures_lite::FutureExt;
 use raftyard_node::{GroupId, NodeId};

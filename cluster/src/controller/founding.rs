@@ -6,13 +6,15 @@
 use super::calls::{Intent, Introduction, Message, PollReply};
 use super::following::is_same_address;
 use super::greeting::describe;
-use super::view::{ClusterLink, FRESH_FOR};
-use crate::catalog::{Blueprint, ClusterId, Command, Head, NodeChange};
+use super::view::ClusterLink;
+use crate::catalog::{Blueprint, Command, Head, NodeChange};
 use crate::codec::{decode, encode};
+use crate::config::FRESH_FOR;
 use crate::config::{ClusterConfig, NodeSpec, check_nodes};
 use crate::error::{OperationError, Rejection};
+use crate::identity::ClusterId;
 use crate::local::Local;
-use crate::lock;
+use crate::lock::lock;
 use crate::router::Membership;
 use crate::routes::Routes;
 use futures_util::future::join_all;

@@ -1,10 +1,12 @@
 //! Contacts the nodes that do not poll the catalog, and finds out whether this node or its peers belong to another cluster.
 
 use super::calls::{Intent, Introduction, Message};
-use super::view::{ClusterLink, FRESH_FOR};
-use crate::catalog::{CATALOG, ClusterId, Head};
+use super::view::ClusterLink;
+use crate::catalog::{CATALOG, Head};
 use crate::codec::{decode, encode};
-use crate::lock;
+use crate::config::FRESH_FOR;
+use crate::identity::ClusterId;
+use crate::lock::lock;
 use crate::router::{Membership, OUT_OF_CONTACT};
 use futures_util::future::join_all;
 use raftyard_node::NodeId;

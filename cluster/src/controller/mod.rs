@@ -26,7 +26,7 @@ pub(crate) use presync::sync_and_split;
 #[cfg(test)]
 pub(crate) use requested_merges::merge_outcome;
 pub use verifying::Verification;
-pub(crate) use view::{ClusterLink, FRESH_FOR, View};
+pub(crate) use view::{ClusterLink, View};
 
 use crate::environment::BoxFuture;
 use crate::router::Router;

@@ -6,9 +6,10 @@
 
 use super::calls::{Notes, Presence};
 use super::view::ClusterLink;
-use crate::catalog::{Amendment, CHARTER_FORMAT, Charter, ClusterId, Command, Head, Versions};
+use crate::catalog::{Amendment, CHARTER_FORMAT, Charter, Command, Head, Versions};
+use crate::identity::ClusterId;
 use crate::local::{Local, Standing};
-use crate::lock;
+use crate::lock::lock;
 use crate::settings::SharedSettings;
 use raftyard_raft::planted::{Bug, planted};
 use std::io;

@@ -7,10 +7,10 @@ use super::presync::sync_and_split;
 use crate::addresses::Addresses;
 use crate::catalog::{Amendment, CATALOG, CHARTER_FORMAT, Charter, Command, Entry, Head, Report, Usage, Versions};
 use crate::codec::{decode, encode};
-use crate::config::ClusterConfig;
+use crate::config::{ClusterConfig, FRESH_FOR};
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Standing;
-use crate::lock;
+use crate::lock::lock;
 use crate::partition::{Members, Record};
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
@@ -26,8 +26,6 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// A node counts as alive, and its copy as current, for this many poll intervals after a poll.
-pub(crate) const FRESH_FOR: u32 = 8;
 /// The number of poll intervals after which a follower reports what its leader has not.
 const FOLLOWERS_REPORT_AFTER: u32 = 2;
 /// A node collects reports for the poll interval divided by this number before it sends them.

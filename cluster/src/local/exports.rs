@@ -1,6 +1,6 @@
 //! The snapshots that backups are reading from this node.
 
-use crate::lock;
+use crate::lock::lock;
 use bytes::Bytes;
 use raftyard_node::machine::SnapshotSource;
 use std::collections::BTreeMap;

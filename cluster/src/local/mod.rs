@@ -24,11 +24,12 @@ pub(crate) use standing::Standing;
 pub(crate) use table::{Hosted, Table};
 pub(crate) use transaction::Transaction;
 
-use crate::catalog::{CATALOG, Catalog, Charter, ClusterId, Head};
+use crate::catalog::{CATALOG, Catalog, Charter, Head};
 use crate::codec::encode;
 use crate::error::Rejection;
 use crate::events::PartitionEvent;
-use crate::lock;
+use crate::identity::ClusterId;
+use crate::lock::lock;
 use crate::partition::{Members, Phase, Reply};
 use crate::routes::Routes;
 use crate::store::PartitionStore;

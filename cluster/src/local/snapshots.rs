@@ -8,7 +8,7 @@ use super::{Hosted, Local, Table, Transaction};
 use crate::catalog::{CATALOG, Catalog, Entry, Head};
 use crate::codec::{corrupt, decode, decode_extended, encode, encode_extended};
 use crate::events::PartitionEvent;
-use crate::lock;
+use crate::lock::lock;
 use crate::partition::{Phase, Record};
 use crate::range::KeyRange;
 use crate::store::PartitionSink;

@@ -1,6 +1,7 @@
 //! What this node knows about the cluster that it belongs to, and what it has promised to that cluster.
 
-use crate::catalog::{Charter, ClusterId, Versions};
+use crate::catalog::{Charter, Versions};
+use crate::identity::ClusterId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use super::{Hosted, Local, Standing, Table, positions};
 use crate::catalog::{CATALOG, CHARTER_FORMAT, Catalog, Head};
 use crate::codec::encode;
 use crate::events::PartitionEvent;
-use crate::lock;
+use crate::lock::lock;
 use crate::partition::{INITIAL_POSITION, Phase, Record};
 use crate::range::{Descriptor, KeyRange};
 use crate::store::{RecordChange, WriteBatch};

@@ -2,8 +2,8 @@
 
 use super::logs::{Tails, read_tails};
 use super::{RecoveryError, checksum, seal, unseal};
-use crate::catalog::ClusterId;
 use crate::codec::encode;
+use crate::identity::ClusterId;
 use crate::local::{Hosted, Loaded, load_records};
 use crate::partition::Members;
 use crate::range::Descriptor;

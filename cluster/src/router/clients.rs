@@ -1,6 +1,6 @@
 //! The clients and the stamps of this process's exactly-once commands.
 
-use crate::lock;
+use crate::lock::lock;
 use crate::partition::{ClientId, SessionId};
 use std::sync::Mutex;
 

@@ -11,12 +11,11 @@ pub(crate) use restructuring::{check_merge, check_split, uncertain};
 
 use crate::catalog::Charter;
 use crate::codec::{decode, encode};
-use crate::config::PartitionConfig;
-use crate::controller::FRESH_FOR;
+use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, Environment};
 use crate::error::{Rejection, RequestError};
 use crate::local::Local;
-use crate::lock;
+use crate::lock::lock;
 use crate::partition::{Command, Query, Reply};
 use bytes::Bytes;
 use clients::Clients;

@@ -1,8 +1,9 @@
 //! Drops the unsynced writes of any store, by replaying its synced writes into an empty store.
 
-use crate::{
-    Descriptor, KeyRange, PartitionEvent, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, lock,
-};
+use crate::events::PartitionEvent;
+use crate::lock::lock;
+use crate::range::{Descriptor, KeyRange};
+use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use bytes::Bytes;
 use raftyard_node::entries::LogPosition;
 use raftyard_node::machine::{Checksum, SnapshotSource};

@@ -1,7 +1,9 @@
 //! A store that keeps its data in memory.
 
 use crate::codec::{decode, encode};
-use crate::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch, lock};
+use crate::lock::lock;
+use crate::range::KeyRange;
+use crate::store::{PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use bytes::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
 use std::collections::BTreeMap;
@@ -71,7 +73,7 @@ impl PartitionStore for MemoryStore {
     }
 
     fn checksum(&self, range: &KeyRange) -> io::Result<Option<Checksum>> {
-        Ok(Some(crate::checksum_of(self.snapshot(range)?)))
+        Ok(Some(crate::store::checksum_of(self.snapshot(range)?)))
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {

@@ -1,0 +1,22 @@
+//! Keeps the modules of this crate free of upward imports.
+
+/// The modules, from the lowest layer to the highest.
+const LAYERS: &[&[&str]] = &[
+    // Values and pure functions.
+    &["codec", "environment", "error", "identity", "lock", "placement", "range", "reconcile", "settings", "steps"],
+    &["addresses", "events", "partition", "range_map"],
+    &["config", "routes", "store"],
+    &["catalog", "testing"],
+    // The state in this node's store.
+    &["local"],
+    &["recovery", "router", "startup"],
+    // The background work.
+    &["controller", "service"],
+    &["backup", "partitioned_node", "status"],
+    &["cluster"],
+];
+
+#[test]
+fn modules_import_only_lower_layers() {
+    raftyard_testkit::layers::assert_layered(env!("CARGO_MANIFEST_DIR"), LAYERS);
+}
