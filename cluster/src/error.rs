@@ -1,8 +1,10 @@
 //! The errors of requests and operations.
 
+use crate::cause::{Problem, RequestCause, read_label};
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::time::Duration;
 
 /// Why a node could not be opened.
 #[derive(Debug, thiserror::Error)]
@@ -29,7 +31,8 @@ pub enum OpenError {
     UnexpectedData,
 }
 
-/// Why a command or a query has no response.
+/// Why a command or a query has no response. The variant shows whether the request may have had an effect, and
+/// [`cause`](RequestError::cause) shows what went wrong.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
@@ -140,6 +143,35 @@ impl RequestError {
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         matches!(self, RequestError::Unavailable(_))
+    }
+
+    /// Returns what went wrong. The error's text has the details.
+    #[must_use]
+    pub fn cause(&self) -> RequestCause {
+        let (RequestError::Unavailable(text) | RequestError::Unknown(text) | RequestError::Failed(text)) = self;
+        read_label(text).0
+    }
+
+    /// Returns how long to wait before you repeat the request, if it is [retryable](RequestError::is_retryable) and the cluster has
+    /// suggested a delay, as an overloaded node does.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        let RequestError::Unavailable(text) = self else { return None };
+        read_label(text).1
+    }
+}
+
+impl Problem {
+    pub(crate) fn into_unavailable(self) -> RequestError {
+        RequestError::Unavailable(self.to_string())
+    }
+
+    pub(crate) fn into_unknown(self) -> RequestError {
+        RequestError::Unknown(self.with_retry_after(None).to_string())
+    }
+
+    pub(crate) fn into_failed(self) -> RequestError {
+        RequestError::Failed(self.with_retry_after(None).to_string())
     }
 }
 

@@ -3,8 +3,9 @@
 /// The modules, from the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
-    &["codec", "environment", "error", "identity", "lock", "placement", "range", "reconcile", "settings", "steps"],
-    &["addresses", "events", "partition", "range_map"],
+    &["cause", "codec", "environment", "identity", "lock", "placement", "range", "reconcile", "settings", "steps"],
+    &["addresses", "error", "events", "range_map"],
+    &["partition"],
     &["config", "routes", "store"],
     &["catalog", "testing"],
     // The state in this node's store.

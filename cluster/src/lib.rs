@@ -39,6 +39,7 @@ pub mod testing;
 mod addresses;
 mod backup;
 mod catalog;
+mod cause;
 mod cluster;
 mod codec;
 mod config;
@@ -65,6 +66,7 @@ mod store;
 
 pub use backup::{Backup, BackupError};
 pub use catalog::{NodeState, Usage};
+pub use cause::RequestCause;
 pub use cluster::Cluster;
 pub use config::{ClusterConfig, NodeSpec, PartitionConfig};
 pub use controller::Verification;

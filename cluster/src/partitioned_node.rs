@@ -1,6 +1,7 @@
 //! The calls of a `Node` whose groups are range partitions.
 
 use crate::catalog::CATALOG;
+use crate::cause::RequestCause;
 use crate::config::PartitionConfig;
 use crate::controller::{Controller, sync_and_split};
 use crate::environment::Operation;
@@ -8,7 +9,7 @@ use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::Local;
 use crate::partition::{Members, Record};
 use crate::range::{Descriptor, KeyRange};
-use crate::router::{Router, check_merge, check_split};
+use crate::router::{Router, check_merge, check_split, unavailable_problem};
 use crate::service::PartitionService;
 use crate::store::PartitionStore;
 use bytes::Bytes;
@@ -206,8 +207,8 @@ impl PartitionedNode for Node {
             check_split(&router.local, &partition, &key)?;
             let is_known = router.local.routes().descriptor(child).is_some();
             let location = router.node.group(child).locate().await.map_err(|error| match error.is_retryable() {
-                true => RequestError::Unavailable(error.to_string()),
-                false => RequestError::Failed(error.to_string()),
+                true => unavailable_problem(error).into_unavailable(),
+                false => unavailable_problem(error).into_failed(),
             })?;
             if child <= CATALOG || is_known || location != raftyard_node::requests::GroupLocation::Unknown {
                 return Err(Rejection::GroupExists(child).into());
@@ -227,8 +228,9 @@ impl PartitionedNode for Node {
 }
 
 fn router(node: &Node) -> Result<Arc<Router>, RequestError> {
-    let problem = || "this node has no partitions; start it with Node::open_partitions".to_owned();
-    let service = node.service::<PartitionService>().ok_or_else(|| RequestError::Failed(problem()))?;
+    let problem =
+        || RequestCause::InvalidRequest.because("this node has no partitions; start it with Node::open_partitions");
+    let service = node.service::<PartitionService>().ok_or_else(|| problem().into_failed())?;
     Ok(Arc::clone(&service.router))
 }
 
@@ -237,7 +239,7 @@ fn router_without_catalog(node: &Node) -> Result<Arc<Router>, RequestError> {
     let router = router(node)?;
     if router.local.has_catalog {
         let problem = "this node belongs to a Cluster; call Cluster::split or Cluster::merge instead";
-        return Err(RequestError::Failed(problem.to_owned()));
+        return Err(RequestCause::InvalidRequest.because(problem).into_failed());
     }
     Ok(router)
 }

@@ -9,6 +9,7 @@ pub(crate) mod simulation;
 
 pub(crate) use restore::restore;
 
+use crate::cause::RequestCause;
 use crate::codec::{decode, encode};
 use crate::controller::{ClusterLink, Message};
 use crate::error::{OperationError, RequestError};
@@ -145,17 +146,21 @@ pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'stati
                 Reply::Rejected(crate::error::Rejection::Conflict(group)) => {
                     let problem =
                         format!("the leader of partition {group} differs from its followers; call replace_replica");
-                    return Err(RequestError::Failed(problem).into());
+                    return Err(RequestCause::Mismatch.because(problem).into_failed().into());
                 }
                 Reply::Rejected(_) => {
-                    return Err(RequestError::Unavailable("a leader runs version 0.1.3; upgrade it".to_owned()).into());
+                    let problem = RequestCause::UpgradeIncomplete.because("a leader runs version 0.1.3; upgrade it");
+                    return Err(problem.into_unavailable().into());
                 }
                 other => return Err(unexpected(&other).into()),
             };
         match copy(link, &writer, (node, export), range.clone()).await? {
             Ok(()) => (next, attempts) = (range.end, 0),
             Err(_) if attempts + 1 < ATTEMPTS_MAX => attempts += 1,
-            Err(cause) => return Err(router.unavailable_or_failed(&format!("cannot copy {range}: {cause}")).into()),
+            Err(cause) => {
+                let problem = RequestCause::Other.because(format_args!("cannot copy {range}: {cause}"));
+                return Err(router.unavailable_or_failed(problem).into());
+            }
         }
     }
     // A version that was raised during the backup may have changed the data. The catalog need not be available, though.

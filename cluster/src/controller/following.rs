@@ -58,7 +58,10 @@ impl ClusterLink {
                         continue;
                     }
                     if *lock(&self.router.membership) == Membership::Removed {
-                        return tracing::warn!("{}", self.router.permanent_failure().unwrap_or_default());
+                        return tracing::warn!(
+                            "{}",
+                            self.router.permanent_failure().map(|problem| problem.details).unwrap_or_default()
+                        );
                     } else if has_news {
                         self.router.request_refresh();
                     }

@@ -8,6 +8,7 @@ use super::following::is_same_address;
 use super::greeting::describe;
 use super::view::ClusterLink;
 use crate::catalog::{Blueprint, Command, Head, NodeChange};
+use crate::cause::RequestCause;
 use crate::codec::{decode, encode};
 use crate::config::FRESH_FOR;
 use crate::config::{ClusterConfig, NodeSpec, check_nodes};
@@ -283,7 +284,7 @@ impl ClusterLink {
                     ),
                     None => format!("every node must run before create: {obstacle}"),
                 };
-                return Err(self.router.unavailable_or_failed(&cause).into());
+                return Err(self.router.unavailable_or_failed(RequestCause::Unreachable.because(cause)).into());
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use super::view::{ClusterLink, View};
 use crate::catalog::Command;
+use crate::cause::RequestCause;
 use crate::error::{OperationError, Rejection};
 use crate::range::Descriptor;
 use crate::router::check_merge;
@@ -18,7 +19,8 @@ impl ClusterLink {
         };
         let listed =
             self.wait_for(timeout, |view| (is_listed(view, left) && is_listed(view, right)).then_some(())).await;
-        listed.ok_or_else(|| self.router.unavailable_or_failed("the catalog does not list both partitions"))?;
+        let problem = || RequestCause::PartitionChanging.because("the catalog does not list both partitions");
+        listed.ok_or_else(|| self.router.unavailable_or_failed(problem()))?;
         let version = self.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
         let outcome = |view: &View| merge_outcome(view, left, right, version);
         self.wait_for(timeout, outcome).await.unwrap_or(Err(OperationError::InProgress))

@@ -3,6 +3,7 @@
 use super::calls::Message;
 use super::view::{ClusterLink, Placement, View};
 use crate::catalog::{Amendment, CATALOG, Entry};
+use crate::cause::RequestCause;
 use crate::codec::{decode, encode};
 use crate::error::{OperationError, Rejection};
 use crate::range::Descriptor;
@@ -164,7 +165,7 @@ impl ClusterLink {
             }
             if router.permanent_failure().is_some() || !backoff.pause().await {
                 let cause = format!("partition {group} has no leader that runs version 0.1.4 or later");
-                return Err(router.unavailable_or_failed(&cause).into());
+                return Err(router.unavailable_or_failed(RequestCause::NoLeader.because(cause)).into());
             }
         }
     }

@@ -6,7 +6,8 @@ use super::founding::Founding;
 use super::presync::sync_and_split;
 use crate::addresses::Addresses;
 use crate::catalog::{Amendment, CATALOG, CHARTER_FORMAT, Charter, Command, Entry, Head, Report, Usage, Versions};
-use crate::codec::{decode, encode};
+use crate::cause::RequestCause;
+use crate::codec::encode;
 use crate::config::{ClusterConfig, FRESH_FOR};
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Standing;
@@ -14,7 +15,7 @@ use crate::lock::lock;
 use crate::partition::{Members, Record};
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
-use crate::router::{Membership, OUT_OF_CONTACT, Payload, Router, uncertain};
+use crate::router::{Membership, OUT_OF_CONTACT, Payload, Router, decode_reply, uncertain};
 use crate::settings::SharedSettings;
 use crate::startup::PreparedCluster;
 use bytes::Bytes;
@@ -199,19 +200,21 @@ impl ClusterLink {
             let nodes: Option<Arc<[NodeId]>> =
                 self.view().head.as_ref().map(|head| head.members.possible_leaders().into_iter().collect());
             let Some(nodes) = nodes else {
-                attempts.pause("this node has not read the catalog yet", None).await?;
+                attempts
+                    .pause(RequestCause::CatalogUnavailable.because("this node has not read the catalog yet"))
+                    .await?;
                 continue;
             };
             let sent = attempts.send(
                 |routes| Some(routes.destination(CATALOG, Arc::clone(&nodes))),
                 |_| Payload::Propose(encoded.clone()),
             );
-            let result: Result<u64, Rejection> =
-                decode(&sent.await?).map_err(|error| RequestError::Unknown(error.to_string()))?;
+            let result: Result<u64, Rejection> = decode_reply(&sent.await?)?;
             self.router.request_refresh();
             match result {
                 Err(Rejection::OtherCluster) if identity.is_none() => {
-                    attempts.pause("this node has not learned the cluster's identity yet", None).await?;
+                    let details = "this node has not learned the cluster's identity yet";
+                    attempts.pause(RequestCause::CatalogUnavailable.because(details)).await?;
                 }
                 Err(rejection) if attempts.may_be_applied => return Err(uncertain(&rejection)),
                 result => return Ok(result?),
@@ -234,9 +237,8 @@ impl ClusterLink {
         let (router, asked_at) = (&self.router, self.router.environment.now());
         let check = |view: &View| Some(read(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?));
         let found = self.wait_for(router.config.request_timeout, check).await;
-        found
-            .filter(|_| router.permanent_failure().is_none())
-            .ok_or_else(|| router.unavailable_or_failed(router.advice().as_deref().unwrap_or(OUT_OF_CONTACT)))
+        let problem = || RequestCause::CatalogUnavailable.because(router.advice().as_deref().unwrap_or(OUT_OF_CONTACT));
+        found.filter(|_| router.permanent_failure().is_none()).ok_or_else(|| router.unavailable_or_failed(problem()))
     }
 
     pub(crate) async fn current_charter(&self) -> Result<Arc<Charter>, OperationError> {
@@ -272,7 +274,8 @@ impl ClusterLink {
                 let allocated =
                     self.command(&Command::Allocate(IDS_PER_ALLOCATION), self.router.config.request_timeout).await;
                 let first = allocated.map_err(|error| {
-                    self.router.unavailable_or_failed(&format!("the catalog has not allocated an id: {error}"))
+                    let details = format!("the catalog has not allocated an id: {error}");
+                    self.router.unavailable_or_failed(RequestCause::CatalogUnavailable.because(details))
                 })?;
                 *lock(&self.ids) = first + 1..first + u64::from(IDS_PER_ALLOCATION);
                 first

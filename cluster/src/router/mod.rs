@@ -6,10 +6,11 @@ mod once;
 mod restructuring;
 mod retries;
 
-pub(crate) use attempt::Payload;
+pub(crate) use attempt::{Payload, unavailable_problem};
 pub(crate) use restructuring::{check_merge, check_split, uncertain};
 
 use crate::catalog::Charter;
+use crate::cause::{Problem, RequestCause};
 use crate::codec::{decode, encode};
 use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, Environment};
@@ -20,6 +21,7 @@ use crate::partition::{Command, Query, Reply};
 use bytes::Bytes;
 use clients::Clients;
 use raftyard_node::{Node, NodeId, ReadMode};
+use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -99,15 +101,18 @@ impl Router {
     }
 
     /// Returns the reason why no request can succeed, if this node has stopped or knows that it was removed.
-    pub(crate) fn permanent_failure(&self) -> Option<String> {
+    pub(crate) fn permanent_failure(&self) -> Option<Problem> {
         let own = self.local.own;
         match &*lock(&self.membership) {
             Membership::Member | Membership::OutOfContact | Membership::Waiting(_) => None,
-            Membership::Refused(reason) => Some(reason.clone()),
-            Membership::Removed => Some(format!(
+            Membership::Refused(reason) => Some(RequestCause::Mismatch.because(reason)),
+            Membership::Removed => Some(RequestCause::NodeRemoved.because(format_args!(
                 "node {own} was removed from the cluster; send requests to another node, and stop this node"
-            )),
-            Membership::Stopped => Some(format!("node {own} has stopped; send requests to another node")),
+            ))),
+            Membership::Stopped => Some(
+                RequestCause::NodeStopped
+                    .because(format_args!("node {own} has stopped; send requests to another node")),
+            ),
         }
     }
 
@@ -154,8 +159,8 @@ impl Router {
     }
 
     /// Returns the error for an operation that has changed nothing. It is retryable unless the node has stopped or was removed.
-    pub(crate) fn unavailable_or_failed(&self, cause: &str) -> RequestError {
-        self.permanent_failure().map_or_else(|| RequestError::Unavailable(cause.to_owned()), RequestError::Failed)
+    pub(crate) fn unavailable_or_failed(&self, problem: Problem) -> RequestError {
+        self.permanent_failure().map_or_else(|| problem.into_unavailable(), Problem::into_failed)
     }
 
     /// Calls the store on a thread that may block.
@@ -183,27 +188,34 @@ impl Router {
             // The follower is known to differ from the other replicas.
             Reply::Rejected(Rejection::Conflict(_)) => {
                 attempts.needs_leader = true;
-                response(attempts.send_request(&key, || Payload::Read(ReadMode::Index, query.clone())).await?)
+                query_response(attempts.send_request(&key, || Payload::Read(ReadMode::Index, query.clone())).await?)
             }
-            reply => response(reply),
+            reply => query_response(reply),
         }
     }
 }
 
-fn decode_reply(response: &[u8]) -> Result<Reply, RequestError> {
-    decode(response).map_err(|error| RequestError::Unknown(error.to_string()))
+pub(crate) fn decode_reply<T: DeserializeOwned>(response: &[u8]) -> Result<T, RequestError> {
+    decode(response).map_err(|error| RequestCause::UpgradeIncomplete.because(error).into_unknown())
 }
 
 fn response(reply: Reply) -> Result<Bytes, RequestError> {
     match reply {
         Reply::Response(response) => Ok(response),
-        Reply::Rejected(rejection) => Err(RequestError::Failed(rejection.to_string())),
+        Reply::Rejected(rejection) => Err(RequestCause::InvalidRequest.because(rejection).into_failed()),
         other => Err(unexpected(&other)),
     }
 }
 
+fn query_response(reply: Reply) -> Result<Bytes, RequestError> {
+    match reply {
+        Reply::Rejected(rejection) => Err(RequestCause::QueryFailed.because(rejection).into_failed()),
+        reply => response(reply),
+    }
+}
+
 pub(crate) fn unexpected(reply: &Reply) -> RequestError {
-    RequestError::Unknown(format!("the leader sent an unexpected reply: {reply:?}"))
+    RequestCause::Other.because(format_args!("the leader sent an unexpected reply: {reply:?}")).into_unknown()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Commands that are retried although an attempt may have been applied.
 
 use super::{Payload, Router, response};
+use crate::cause::RequestCause;
 use crate::codec::encode;
 use crate::error::{Rejection, RequestError};
 use crate::partition::{Command, Reply, SessionId, Ticket};
@@ -35,11 +36,13 @@ impl Router {
                         Some(_) => "; raise sessions_max, session_bytes_max or session_timeout with change_settings",
                         None => " because more than sessions_max clients use it",
                     };
-                    break Err(RequestError::Unknown(format!("the partition has evicted the session{remedy}")));
+                    let details = format!("the partition has evicted the session{remedy}");
+                    break Err(RequestCause::SessionLimit.because(details).into_unknown());
                 }
                 // No attempt has been applied, so the command can get a new stamp.
                 Ok(Reply::Expired(expired)) => {
-                    match attempts.pause("too many sessions are in use", Some(Duration::ZERO)).await {
+                    let problem = RequestCause::SessionLimit.because("too many sessions are in use");
+                    match attempts.pause(problem.with_retry_after(Some(Duration::ZERO))).await {
                         Ok(()) => horizon = expired,
                         Err(error) => break Err(error),
                     }
@@ -56,7 +59,10 @@ impl Router {
         let settings = loop {
             match self.local.charter() {
                 Some(charter) => break charter.settings,
-                None => attempts.pause(&Rejection::UpgradeIncomplete.to_string(), Some(Duration::ZERO)).await?,
+                None => {
+                    let problem = RequestCause::UpgradeIncomplete.because(Rejection::UpgradeIncomplete);
+                    attempts.pause(problem.with_retry_after(Some(Duration::ZERO))).await?;
+                }
             }
         };
         // An id belongs to its key, so its meaning does not depend on where the partitions are split.
@@ -65,8 +71,9 @@ impl Router {
         loop {
             match attempts.send_request(&key, || Payload::Propose(command.clone())).await? {
                 Reply::SessionsFull => {
-                    let cause = "the partition remembers too many request ids; raise session_bytes_max, or lower session_timeout";
-                    attempts.pause(cause, Some(self.config.poll_interval)).await?;
+                    let details = "the partition remembers too many request ids; raise session_bytes_max, or lower session_timeout";
+                    let problem = RequestCause::SessionLimit.because(details);
+                    attempts.pause(problem.with_retry_after(Some(self.config.poll_interval))).await?;
                 }
                 reply => return response(reply),
             }

@@ -1,8 +1,9 @@
 //! The requests that split and merge partitions.
 
 use super::{Payload, Router};
+use crate::cause::RequestCause;
 use crate::codec::encode;
-use crate::error::{OperationError, Rejection, RequestError};
+use crate::error::{OperationError, Rejection};
 use crate::local::Local;
 use crate::partition::{Command, KEY_BYTES_MAX, Members, Phase, Query, Record};
 use crate::range::Descriptor;
@@ -102,7 +103,12 @@ impl Router {
                 _ if record.absorbed == Some(right.group) => return Ok(left.merge(right)),
                 Phase::Merging(attempt) | Phase::Aborting(attempt) if attempt.source == right.group => {}
                 _ if record.descriptor.next == Some(right.group) => return Err(Rejection::Aborted.into()),
-                _ => return Err(RequestError::Unknown("the left partition has changed again".to_owned()).into()),
+                _ => {
+                    return Err(RequestCause::PartitionChanging
+                        .because("the left partition has changed again")
+                        .into_unknown()
+                        .into());
+                }
             }
             if !backoff.pause().await {
                 return Err(OperationError::InProgress);
@@ -114,7 +120,8 @@ impl Router {
 
 /// The error for a rejection that follows an attempt without a reply. That attempt may have caused it, or may still be in flight.
 pub(crate) fn uncertain(rejection: &Rejection) -> OperationError {
-    RequestError::Unknown(format!("an attempt had no reply, and the next one was rejected: {rejection}")).into()
+    let details = format!("an attempt had no reply, and the next one was rejected: {rejection}");
+    RequestCause::TimedOut.because(details).into_unknown().into()
 }
 
 /// Checks a split before anything is proposed.

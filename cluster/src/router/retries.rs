@@ -2,6 +2,7 @@
 
 use super::attempt::{MissKind, Payload};
 use super::{Router, decode_reply, unexpected};
+use crate::cause::{Problem, RequestCause};
 use crate::environment::Backoff;
 use crate::error::{OperationError, RequestError};
 use crate::partition::{Record, Reply};
@@ -51,17 +52,15 @@ impl Attempts<'_> {
     ) -> Result<Bytes, RequestError> {
         let (router, mut was_redirected) = (self.router, false);
         loop {
-            if let Some(cause) = router.permanent_failure() {
-                return Err(if self.may_be_applied {
-                    RequestError::Unknown(cause)
-                } else {
-                    RequestError::Failed(cause)
-                });
+            if let Some(problem) = router.permanent_failure() {
+                return Err(if self.may_be_applied { problem.into_unknown() } else { problem.into_failed() });
             }
             let destination = locate(&router.local.routes());
             let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
             let Some((group, hint, node)) = chosen else {
-                self.pause("this node does not know the partition or its nodes yet", None).await?;
+                let cause =
+                    router.advice().map_or(RequestCause::PartitionChanging, |_| RequestCause::CatalogUnavailable);
+                self.pause(cause.because("this node does not know the partition or its nodes yet")).await?;
                 continue;
             };
             // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
@@ -78,7 +77,7 @@ impl Attempts<'_> {
             };
             self.may_be_applied |= matches!(miss.kind, MissKind::Unknown | MissKind::ResponseTooLarge);
             router.confirm(miss.leader);
-            if miss.retry_after.is_none() {
+            if miss.problem.retry_after.is_none() {
                 // A follower's failure to serve a read says nothing about the leader.
                 let was_leader_tried = self.needs_leader || hint.is_none_or(|leader| leader == node);
                 if was_leader_tried && !election.as_ref().is_some_and(flume::Receiver::is_disconnected) {
@@ -87,15 +86,15 @@ impl Attempts<'_> {
                 self.turn += 1;
             }
             match miss.kind {
-                MissKind::Permanent if !self.may_be_applied => return Err(RequestError::Failed(miss.cause)),
-                MissKind::Permanent | MissKind::ResponseTooLarge => return Err(RequestError::Unknown(miss.cause)),
-                MissKind::Unknown if !self.is_repeatable => return Err(RequestError::Unknown(miss.cause)),
+                MissKind::Permanent if !self.may_be_applied => return Err(miss.problem.into_failed()),
+                MissKind::Permanent | MissKind::ResponseTooLarge => return Err(miss.problem.into_unknown()),
+                MissKind::Unknown if !self.is_repeatable => return Err(miss.problem.into_unknown()),
                 _ if miss.leader.is_some() && !std::mem::replace(&mut was_redirected, true) => {}
-                _ if miss.retry_after.is_none() => {
+                _ if miss.problem.retry_after.is_none() => {
                     let election = election.or_else(|| router.local.activities().watch_election(group));
-                    self.pause_until_elected(election, &miss.cause).await?;
+                    self.pause_until_elected(election, miss.problem).await?;
                 }
-                _ => self.pause(&miss.cause, miss.retry_after).await?,
+                _ => self.pause(miss.problem).await?,
             }
         }
     }
@@ -107,7 +106,8 @@ impl Attempts<'_> {
         payload: impl Fn() -> Payload,
     ) -> Result<Reply, RequestError> {
         while self.router.local.is_restoring() && self.router.permanent_failure().is_none() {
-            self.pause("the cluster is restoring a backup; if that was interrupted, call restore again", None).await?;
+            let details = "the cluster is restoring a backup; if that was interrupted, call restore again";
+            self.pause(RequestCause::Restoring.because(details)).await?;
         }
         self.send_to_key(key, payload).await
     }
@@ -130,7 +130,8 @@ impl Attempts<'_> {
                 || !record.is_serving()
                 || self.backoff.remaining().is_zero()
             {
-                self.pause("the partition is being merged, or this node's route is outdated", None).await?;
+                let details = "the partition is being merged, or this node's route is outdated";
+                self.pause(RequestCause::PartitionChanging.because(details)).await?;
             }
         }
     }
@@ -166,32 +167,32 @@ impl Attempts<'_> {
         to.leader.into_iter().chain(in_turn.take(to.nodes.len())).find(|node| self.router.is_confirmed(*node))
     }
 
-    pub(crate) async fn pause(&mut self, cause: &str, retry_after: Option<Duration>) -> Result<(), RequestError> {
-        if retry_after.is_none() {
+    /// Waits before the next attempt, or fails with `problem` if the time is up. A problem without a suggested delay may come from an
+    /// outdated route, so the node then polls the catalog.
+    pub(crate) async fn pause(&mut self, mut problem: Problem) -> Result<(), RequestError> {
+        if problem.retry_after.is_none() {
             self.router.request_refresh();
         }
-        let continues = self.backoff.pause_at_least(retry_after.filter(|_| !self.is_urgent).unwrap_or_default()).await;
-        if continues { Ok(()) } else { Err(self.give_up(cause.to_owned())) }
+        if self.backoff.pause_at_least(problem.retry_after.filter(|_| !self.is_urgent).unwrap_or_default()).await {
+            return Ok(());
+        }
+        if let Some(advice) = self.router.advice() {
+            problem.details = format!("{}. Also, {advice}", problem.details);
+        }
+        Err(if self.may_be_applied { problem.into_unknown() } else { problem.into_unavailable() })
     }
 
     /// Pauses, but continues as soon as the channel of the election closes.
     async fn pause_until_elected(
         &mut self,
         election: Option<flume::Receiver<()>>,
-        cause: &str,
+        problem: Problem,
     ) -> Result<(), RequestError> {
-        let Some(election) = election else { return self.pause(cause, None).await };
+        let Some(election) = election else { return self.pause(problem).await };
         let elected = async {
             election.recv_async().await.unwrap_or_default();
             Ok(())
         };
-        self.pause(cause, None).or(elected).await
-    }
-
-    fn give_up(&self, mut cause: String) -> RequestError {
-        if let Some(advice) = self.router.advice() {
-            cause = format!("{cause}. Also, {advice}");
-        }
-        if self.may_be_applied { RequestError::Unknown(cause) } else { RequestError::Unavailable(cause) }
+        self.pause(problem).or(elected).await
     }
 }

@@ -1,11 +1,12 @@
 //! Splits and merges, on request and by policy.
 
+use crate::observed::ObservedStore;
 use crate::{config, open_all, route, settled};
 use raftyard_cluster::testing::{Journal, MemoryStore};
-use raftyard_cluster::{Cluster, OperationError, Rejection, RequestError};
+use raftyard_cluster::{Cluster, OperationError, Rejection, RequestCause, RequestError};
 use raftyard_node::NodeId;
 use raftyard_node::testing::TestCluster;
-use raftyard_testkit::wait_until;
+use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
 
 #[test]
@@ -20,7 +21,8 @@ fn bad_requests_get_a_typed_error_and_change_nothing() {
     for (left, right) in [(&first, &third), (&second, &first), (&first, &first)] {
         assert_eq!(cluster.merge(left, right).wait().err(), rejected(Rejection::NotAdjacent));
     }
-    assert!(matches!(cluster.propose("a", vec![1; 1 << 20]).wait(), Err(RequestError::Failed(_))));
+    let error = cluster.propose("a", vec![1; 1 << 20]).wait().unwrap_err();
+    assert!(matches!((&error, error.cause()), (RequestError::Failed(_), RequestCause::TooLarge)), "{error:?}");
     assert_eq!(cluster.local_partitions(), [first.clone(), second.clone(), third.clone()]);
 
     // A merge and a split at the same key restore the bounds, but not the generation.
@@ -137,6 +139,7 @@ fn a_command_whose_response_is_too_large_to_forward_is_not_retried() {
     let before = group.status().wait().unwrap().last_index.0;
     let result = nodes[1 - host].propose_exactly_once("a", "x").wait();
     assert!(matches!(result, Err(RequestError::Unknown(_))), "{result:?}");
+    assert_eq!(result.unwrap_err().cause(), RequestCause::TooLarge);
     let appended = group.status().wait().unwrap().last_index.0 - before;
     assert!(appended <= 3, "{appended} entries");
 }
@@ -159,6 +162,7 @@ fn operations_fail_permanently_once_their_node_has_stopped() {
     cluster.shutdown().unwrap();
     let (status, split, merge) = (status.wait(), split.wait(), merge.wait());
     assert!(matches!(status, Err(RequestError::Failed(_))), "{status:?}");
+    assert_eq!(status.unwrap_err().cause(), RequestCause::NodeStopped);
     assert!(matches!(split, Err(OperationError::Request(RequestError::Failed(_)))), "{split:?}");
     assert!(matches!(merge, Err(OperationError::Request(RequestError::Failed(_)))), "{merge:?}");
 }
@@ -174,4 +178,32 @@ fn a_started_request_is_applied_before_its_caller_waits() {
     assert!(!store.pairs().contains_key(&b"lazy"[..]));
     assert_eq!(started.map(|request| request.wait().unwrap()), ["3", "4"]);
     assert_eq!(lazy.wait().unwrap(), "2");
+}
+
+#[test]
+fn an_overloaded_partition_suggests_a_delay() {
+    let network =
+        TestCluster::with_settings(1, |builder| builder.proposals_max(1).proposal_timeout(Duration::from_secs(60)));
+    let (store, mut config) = (ObservedStore::default(), config(1, ""));
+    config.partitions.request_timeout = Duration::from_millis(300);
+    let cluster = store.open(&network, 1, &config);
+    eventually("a write succeeds", || cluster.propose("a", "1").wait().ok());
+    let _gate = store.gate.write().unwrap();
+    let _blocked = cluster.propose("a", "slow").start();
+    let error = cluster.propose("a", "2").wait().unwrap_err();
+    assert_eq!(error.cause(), RequestCause::Overloaded, "{error}");
+    assert!(error.is_retryable() && error.retry_after().is_some(), "{error}");
+}
+
+#[test]
+fn a_partition_without_a_majority_has_no_leader() {
+    let mut config = config(3, "");
+    config.partitions.request_timeout = Duration::from_millis(300);
+    let (mut nodes, _) = open_all(&TestCluster::new(3), 3, &config);
+    settled(&nodes[0], "the cluster has started", |_| true);
+    nodes.truncate(1);
+    let error =
+        eventually("a retryable error", || nodes[0].read("a", "").wait().err().filter(RequestError::is_retryable));
+    let causes = [RequestCause::NoLeader, RequestCause::Unreachable, RequestCause::TimedOut];
+    assert!(causes.contains(&error.cause()) && error.retry_after().is_none(), "{error}");
 }
