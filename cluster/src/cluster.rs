@@ -108,8 +108,7 @@ impl Cluster {
 
     /// Applies a command at most once. See [`PartitionedNode::propose`].
     pub fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        let (router, key, command) = (Arc::clone(&self.link.router), key.into(), command.into());
-        Operation::new(async move { router.write(key, command).await })
+        Operation::new(Arc::clone(&self.link.router).write(key.into(), command.into()))
     }
 
     /// Applies a command exactly once, even if its leader fails. See [`PartitionedNode::propose_exactly_once`].
@@ -141,8 +140,7 @@ impl Cluster {
 
     /// Performs a linearizable read. See [`PartitionedNode::read`].
     pub fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        let (router, key, query) = (Arc::clone(&self.link.router), key.into(), query.into());
-        Operation::new(async move { router.read(key, query).await })
+        Operation::new(Arc::clone(&self.link.router).read(key.into(), query.into()))
     }
 
     /// Returns the partition that has `key`, as far as this node knows. See [`PartitionedNode::route`].

@@ -5,6 +5,7 @@
 //! which older releases ignore. A command must never be extended.
 
 use bytes::Bytes;
+use postcard::ser_flavors::Size;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io;
@@ -17,7 +18,9 @@ pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     if let Ok(length) = postcard::to_slice(value, &mut small[1..]).map(|written| written.len()) {
         return Bytes::copy_from_slice(&small[..=length]);
     }
-    let mut bytes = Vec::with_capacity(2 * small.len());
+    // A vector that grows could end up with twice the size of a large command, and the log would keep all of it.
+    let length = postcard::serialize_with_flavor(value, Size::default()).expect("all values have a known length");
+    let mut bytes = Vec::with_capacity(1 + length);
     bytes.push(VERSION);
     postcard::to_extend(value, bytes).expect("all values have a known length").into()
 }
@@ -46,6 +49,11 @@ fn take<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, &[u8])> {
 /// Whether the bytes start like an enum's variant with this number, which must be below 128.
 pub(crate) fn starts_with_variant(bytes: &[u8], number: u8) -> bool {
     bytes.starts_with(&[VERSION, number])
+}
+
+/// If the bytes encode the first variant of an enum, and that variant starts with a byte string, returns the string and the rest.
+pub(crate) fn first_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    postcard::take_from_bytes(bytes.strip_prefix(&[VERSION, 0])?).ok()
 }
 
 /// Whether no release can have encoded these bytes, because they do not start with a version.

@@ -168,8 +168,10 @@ impl PartitionedNode for Node {
     }
 
     fn propose(&self, key: impl Into<Bytes>, command: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        let (router, key, command) = (router(self), key.into(), command.into());
-        Operation::new(async move { router?.write(key, command).await })
+        match router(self) {
+            Ok(router) => Operation::new(router.write(key.into(), command.into())),
+            Err(error) => Operation::new(std::future::ready(Err(error))),
+        }
     }
 
     fn propose_exactly_once(
@@ -182,8 +184,10 @@ impl PartitionedNode for Node {
     }
 
     fn read(&self, key: impl Into<Bytes>, query: impl Into<Bytes>) -> Operation<Result<Bytes, RequestError>> {
-        let (router, key, query) = (router(self), key.into(), query.into());
-        Operation::new(async move { router?.read(key, query).await })
+        match router(self) {
+            Ok(router) => Operation::new(router.read(key.into(), query.into())),
+            Err(error) => Operation::new(std::future::ready(Err(error))),
+        }
     }
 
     fn route(&self, key: &[u8]) -> Option<Descriptor> {

@@ -91,6 +91,13 @@ impl Routes {
         Some(self.destination(group, Arc::clone(nodes)))
     }
 
+    /// The partition that has `key` and its leader, if both are known.
+    pub(crate) fn leader_of(&self, key: &[u8]) -> Option<(GroupId, NodeId)> {
+        let Descriptor { group, range, .. } = &self.partitions.floor(key)?.descriptor;
+        let leader = *self.leaders.get(group)?;
+        range.end.as_deref().is_none_or(|end| key < end).then_some((*group, leader))
+    }
+
     pub(crate) fn locate_group(&self, group: GroupId) -> Option<Destination> {
         // Without a catalog, a node may know a partition only as the neighbour of another.
         let neighbour = || self.partitions.values().find(|route| route.descriptor.next == Some(group));

@@ -17,9 +17,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-/// The encoded reply to a command whose response is empty.
-const EMPTY_RESPONSE: Bytes = Bytes::from_static(&[1, 0, 0]);
-
 /// The number and the size of the application's commands in one part of a batch.
 type Load = (GroupId, u64, u64);
 
@@ -102,7 +99,7 @@ fn apply_part(
         partition.hosted.position = position;
         match reply {
             _ if !part.needs_responses() => {}
-            Reply::Response(response) if response.is_empty() => part.respond(EMPTY_RESPONSE),
+            Reply::Response(response) if response.is_empty() => part.respond(Reply::EMPTY_RESPONSE),
             reply => part.respond(encode(&reply)),
         }
     }

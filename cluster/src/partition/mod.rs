@@ -6,10 +6,10 @@ mod sessions;
 pub(crate) use legacy_sessions::{ClientId, LastCommand, LegacySessions};
 pub(crate) use sessions::{Horizons, Session, SessionId, Sessions, Ticket, Verdict};
 
-use crate::codec::starts_with_variant;
+use crate::codec::{first_field, starts_with_variant};
 use crate::error::Rejection;
 use crate::range::{Descriptor, KeyRange};
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use raftyard_node::entries::{LogIndex, LogPosition, Term};
 use raftyard_node::{Configuration, GroupId, NodeId};
 use raftyard_raft::planted::{Bug, planted};
@@ -165,6 +165,27 @@ impl Command {
     }
 }
 
+impl Reply {
+    /// The encoded reply to a command whose response is empty.
+    pub(crate) const EMPTY_RESPONSE: Bytes = Bytes::from_static(&[1, 0, 0]);
+
+    /// Returns the application's response in an encoded reply without copying it. Any other reply is returned as the error.
+    pub(crate) fn into_response(mut encoded: Bytes) -> Result<Bytes, Bytes> {
+        match first_field(&encoded) {
+            Some((response, [])) => {
+                encoded.advance(encoded.len() - response.len());
+                Ok(encoded)
+            }
+            _ => Err(encoded),
+        }
+    }
+}
+
+/// Returns the key of a [`Command::Write`] or a [`Query::Read`] that this node has encoded.
+pub(crate) fn key_of_request(encoded: &[u8]) -> &[u8] {
+    first_field(encoded).expect("both variants are the first of their enums, and start with the key").0
+}
+
 impl Members {
     pub(crate) fn initial(configuration: Configuration) -> Members {
         Members { configuration: Arc::new(configuration), index: LogIndex(0) }
@@ -302,6 +323,26 @@ impl Record {
             Err(Rejection::Conflict(self.group()))
         } else {
             Ok(())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::encode;
+
+    #[test]
+    fn the_shortcuts_agree_with_the_codec() {
+        assert_eq!(Reply::EMPTY_RESPONSE, encode(&Reply::Response(Bytes::new())));
+        for length in [0, 1, 127, 128, 20_000] {
+            let (key, data) = (Bytes::from(vec![7; length]), Bytes::from_static(b"data"));
+            assert_eq!(Reply::into_response(encode(&Reply::Response(key.clone()))), Ok(key.clone()));
+            assert_eq!(key_of_request(&encode(&Query::Read { key: key.clone(), data: data.clone() })), key);
+            assert_eq!(key_of_request(&encode(&Command::Write { key: key.clone(), data, session: None })), key);
+        }
+        for other in [encode(&Reply::Expired(0)), encode(&Reply::SessionsFull), Bytes::from_static(&[1, 0, 5])] {
+            assert_eq!(Reply::into_response(other.clone()), Err(other));
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::Router;
 use crate::cause::{Problem, RequestCause};
 use bytes::Bytes;
+use futures_util::future::{Either, TryFutureExt};
 use raftyard_node::errors::{
     ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable, Unknown,
 };
@@ -31,30 +32,43 @@ pub(super) enum MissKind {
 
 impl Router {
     pub(super) async fn attempt(&self, group: GroupId, node: NodeId, payload: Payload) -> Result<Bytes, Miss> {
-        let handle = self.node.group(group);
-        let failed_here = |error| ForwardError::Failed { node, error };
         match payload {
-            Payload::Propose(command) if node == self.node.id() => handle
-                .propose(command)
-                .await
-                .map(|applied| applied.response)
-                .map_err(|error| self.proposal_missed(failed_here(error))),
-            Payload::Propose(command) => handle
-                .propose_on(node, command)
-                .await
-                .map(|applied| applied.response)
-                .map_err(|error| self.proposal_missed(error)),
-            Payload::Read(mode, query) if node == self.node.id() => {
-                let read = handle.read(mode, query).await;
-                read.map(|answer| answer.response)
-                    .map_err(|error| self.read_missed(ForwardError::Failed { node, error }))
-            }
-            Payload::Read(mode, query) => handle
-                .read_on(node, mode, query)
-                .await
-                .map(|answer| answer.response)
-                .map_err(|error| self.read_missed(error)),
+            Payload::Propose(command) => self.attempt_proposal(group, node, command).await,
+            Payload::Read(mode, query) => self.attempt_read(group, node, mode, query).await,
         }
+    }
+
+    /// Sends a command now. The future keeps only what it needs for the result.
+    pub(super) fn attempt_proposal(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        command: Bytes,
+    ) -> impl Future<Output = Result<Bytes, Miss>> {
+        let handle = self.node.group(group);
+        let sent = if node == self.local.own {
+            Either::Left(handle.propose(command).map_err(move |error| ForwardError::Failed { node, error }))
+        } else {
+            Either::Right(handle.propose_on(node, command))
+        };
+        sent.map_ok(|applied| applied.response).map_err(|error| self.proposal_missed(error))
+    }
+
+    /// Sends a query now.
+    pub(super) fn attempt_read(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        mode: ReadMode,
+        query: Bytes,
+    ) -> impl Future<Output = Result<Bytes, Miss>> {
+        let handle = self.node.group(group);
+        let sent = if node == self.local.own {
+            Either::Left(handle.read(mode, query).map_err(move |error| ForwardError::Failed { node, error }))
+        } else {
+            Either::Right(handle.read_on(node, mode, query))
+        };
+        sent.map_ok(|answer| answer.response).map_err(|error| self.read_missed(error))
     }
 
     fn proposal_missed(&self, error: ForwardError<ProposeError>) -> Miss {

@@ -3,6 +3,7 @@
 mod attempt;
 mod clients;
 mod once;
+mod requests;
 mod restructuring;
 mod retries;
 
@@ -11,16 +12,16 @@ pub(crate) use restructuring::{check_merge, check_split, uncertain};
 
 use crate::catalog::Charter;
 use crate::cause::{Problem, RequestCause};
-use crate::codec::{decode, encode};
+use crate::codec::decode;
 use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, Environment};
-use crate::error::{Rejection, RequestError};
+use crate::error::RequestError;
 use crate::local::Local;
 use crate::lock::lock;
-use crate::partition::{Command, Query, Reply};
+use crate::partition::Reply;
 use bytes::Bytes;
 use clients::Clients;
-use raftyard_node::{Node, NodeId, ReadMode};
+use raftyard_node::{Node, NodeId};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::io;
@@ -172,27 +173,6 @@ impl Router {
         self.environment.unblock(Box::new(move || drop(sender.send(local.catch_panic(work))))).await;
         receiver.try_recv().map_err(io::Error::other)?
     }
-
-    pub(crate) async fn write(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
-        let command = encode(&Command::Write { key: key.clone(), data, session: None });
-        let mut attempts = self.attempts(self.config.request_timeout, false);
-        response(attempts.send_request(&key, || Payload::Propose(command.clone())).await?)
-    }
-
-    pub(crate) async fn read(&self, key: Bytes, data: Bytes) -> Result<Bytes, RequestError> {
-        let query = encode(&Query::Read { key: key.clone(), data });
-        let mut attempts = self.attempts(self.config.request_timeout, true);
-        let mode = self.config.read_mode;
-        attempts.needs_leader = mode != ReadMode::Follower;
-        match attempts.send_request(&key, || Payload::Read(mode, query.clone())).await? {
-            // The follower is known to differ from the other replicas.
-            Reply::Rejected(Rejection::Conflict(_)) => {
-                attempts.needs_leader = true;
-                query_response(attempts.send_request(&key, || Payload::Read(ReadMode::Index, query.clone())).await?)
-            }
-            reply => query_response(reply),
-        }
-    }
 }
 
 pub(crate) fn decode_reply<T: DeserializeOwned>(response: &[u8]) -> Result<T, RequestError> {
@@ -204,13 +184,6 @@ fn response(reply: Reply) -> Result<Bytes, RequestError> {
         Reply::Response(response) => Ok(response),
         Reply::Rejected(rejection) => Err(RequestCause::InvalidRequest.because(rejection).into_failed()),
         other => Err(unexpected(&other)),
-    }
-}
-
-fn query_response(reply: Reply) -> Result<Bytes, RequestError> {
-    match reply {
-        Reply::Rejected(rejection) => Err(RequestCause::QueryFailed.because(rejection).into_failed()),
-        reply => response(reply),
     }
 }
 

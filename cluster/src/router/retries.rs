@@ -1,6 +1,6 @@
 //! Repeats the attempts of a request while that is safe.
 
-use super::attempt::{MissKind, Payload};
+use super::attempt::{Miss, MissKind, Payload};
 use super::{Router, decode_reply, unexpected};
 use crate::cause::{Problem, RequestCause};
 use crate::environment::Backoff;
@@ -27,6 +27,19 @@ pub(crate) struct Attempts<'a> {
     pub(super) needs_leader: bool,
     /// Selects the node to try if no leader is known.
     turn: usize,
+    /// An attempt that the caller has made itself. Its result is handled in place of the next attempt.
+    pub(super) unhandled: Option<Box<Attempted>>,
+}
+
+/// An attempt that has ended.
+pub(super) struct Attempted {
+    pub(super) group: GroupId,
+    /// The leader that this node knew before the attempt.
+    pub(super) hint: Option<NodeId>,
+    pub(super) node: NodeId,
+    /// Closes when an election ends that was in progress before the attempt.
+    pub(super) election: Option<flume::Receiver<()>>,
+    pub(super) result: Result<Bytes, Miss>,
 }
 
 impl Router {
@@ -39,6 +52,7 @@ impl Router {
             is_urgent: false,
             needs_leader: true,
             turn: 0,
+            unhandled: None,
         }
     }
 }
@@ -52,20 +66,11 @@ impl Attempts<'_> {
     ) -> Result<Bytes, RequestError> {
         let (router, mut was_redirected) = (self.router, false);
         loop {
-            if let Some(problem) = router.permanent_failure() {
-                return Err(if self.may_be_applied { problem.into_unknown() } else { problem.into_failed() });
-            }
-            let destination = locate(&router.local.routes());
-            let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
-            let Some((group, hint, node)) = chosen else {
-                let cause =
-                    router.advice().map_or(RequestCause::PartitionChanging, |_| RequestCause::CatalogUnavailable);
-                self.pause(cause.because("this node does not know the partition or its nodes yet")).await?;
-                continue;
+            let Attempted { group, hint, node, election, result } = match self.unhandled.take() {
+                Some(attempted) => *attempted,
+                None => self.attempt(&locate, &payload).await?,
             };
-            // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
-            let election = (self.turn > 0).then(|| router.local.activities().watch_election(group)).flatten();
-            let miss = match router.attempt(group, node, payload(node)).await {
+            let miss = match result {
                 Ok(response) => {
                     // A follower that has served a read is a better guess than none, because the other voters may be down.
                     if self.turn > 0 && (self.needs_leader || hint.is_none() && node != router.node.id()) {
@@ -99,13 +104,40 @@ impl Attempts<'_> {
         }
     }
 
+    /// Waits until this node knows where to send the request, and then makes one attempt.
+    async fn attempt(
+        &mut self,
+        locate: impl Fn(&Routes) -> Option<Destination>,
+        payload: impl Fn(NodeId) -> Payload,
+    ) -> Result<Attempted, RequestError> {
+        let router = self.router;
+        loop {
+            if let Some(problem) = router.permanent_failure() {
+                return Err(if self.may_be_applied { problem.into_unknown() } else { problem.into_failed() });
+            }
+            let destination = locate(&router.local.routes());
+            let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
+            let Some((group, hint, node)) = chosen else {
+                let cause =
+                    router.advice().map_or(RequestCause::PartitionChanging, |_| RequestCause::CatalogUnavailable);
+                self.pause(cause.because("this node does not know the partition or its nodes yet")).await?;
+                continue;
+            };
+            // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
+            let election = (self.turn > 0).then(|| router.local.activities().watch_election(group)).flatten();
+            let result = router.attempt(group, node, payload(node)).await;
+            return Ok(Attempted { group, hint, node, election, result });
+        }
+    }
+
     /// Sends a request that must not see a partly restored cluster.
     pub(crate) async fn send_request(
         &mut self,
         key: &[u8],
         payload: impl Fn() -> Payload,
     ) -> Result<Reply, RequestError> {
-        while self.router.local.is_restoring() && self.router.permanent_failure().is_none() {
+        while self.unhandled.is_none() && self.router.local.is_restoring() && self.router.permanent_failure().is_none()
+        {
             let details = "the cluster is restoring a backup; if that was interrupted, call restore again";
             self.pause(RequestCause::Restoring.because(details)).await?;
         }
