@@ -14,6 +14,7 @@ use raftyard_node::store::GroupBatch;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Entry, EntryKind};
 use std::collections::BTreeSet;
+use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
 
@@ -21,6 +22,10 @@ use std::sync::Arc;
 type Load = (GroupId, u64, u64);
 
 pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
+    // The core has written the commands, so they are not in this CPU's cache. Their cache misses overlap in this loop.
+    batch.iter().flat_map(GroupBatch::commands).for_each(|command| {
+        black_box([0, 64, 128].map(|offset| command.data.get(offset).copied()));
+    });
     let has_only_writes = batch.iter().all(|part| {
         part.group() != CATALOG
             && part.commands().all(|command| Command::is_write(command.data))
@@ -30,9 +35,7 @@ pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<(
     let mut loads = Vec::with_capacity(batch.len());
     if has_only_writes {
         // No part can change another part's record, so one visit to the table is enough.
-        let table = local.table();
-        let all: Vec<_> = batch.iter().map(|part| table.get(part.group()).cloned()).collect();
-        drop(table);
+        let all = local.table().get_many(batch.iter().map(GroupBatch::group));
         for (part, hosted) in batch.iter_mut().zip(all) {
             apply_part(&mut transaction, part, hosted, &mut loads)?;
         }

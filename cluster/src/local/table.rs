@@ -8,6 +8,7 @@ use raftyard_node::GroupId;
 use raftyard_node::entries::LogPosition;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
+use std::hint::black_box;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -42,6 +43,18 @@ pub(crate) struct Table {
 impl Table {
     pub(crate) fn get(&self, group: GroupId) -> Option<&Hosted> {
         self.block(block_of(group))?[offset_of(group)].as_ref()
+    }
+
+    /// Returns copies of several partitions, and loads what a command needs from their records into the cache.
+    pub(super) fn get_many(&self, groups: impl Iterator<Item = GroupId>) -> Vec<Option<Hosted>> {
+        let found: Vec<Option<&Hosted>> = groups.map(|group| self.get(group)).collect();
+        // The cache misses overlap in this loop. The atomic increments of the clones would make each wait for the previous one.
+        for Hosted { record, .. } in found.iter().flatten() {
+            let KeyRange { start, end } = &record.descriptor.range;
+            let bounds = [Some(start), end.as_ref()].map(|bound| bound?.first().copied());
+            black_box((Arc::strong_count(record), record.is_serving(), record.descriptor.generation, bounds));
+        }
+        found.into_iter().map(Option::<&Hosted>::cloned).collect()
     }
 
     pub(super) fn block(&self, number: u64) -> Option<&Block> {
