@@ -47,8 +47,8 @@ pub trait PartitionStore: Send + Sync + 'static {
 
     /// Returns whether several batches may be open at once. Each core of the node then writes its own batches. Concurrent batches have
     /// different partitions and different records. Only batches that overlap in time may be lost in either order in a crash, so a
-    /// journal per core is not enough. A concurrent batch has one record for each of its partitions,
-    /// so this pays only if your database's commits overlap. The default returns false.
+    /// journal per core is not enough. Every few hundred batches, one batch runs alone.
+    /// The default returns false.
     fn accepts_concurrent_batches(&self) -> bool {
         false
     }

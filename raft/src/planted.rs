@@ -162,4 +162,6 @@ pub enum Bug {
     UpgradeSkipsDownNode = 207,
     ForeignStoreAccepted = 208,
     BootstrapWithoutAsking = 209,
+    OldDeltaKept = 210,
+    DeltaOverwritten = 211,
 }

@@ -8,6 +8,7 @@ mod activity;
 mod annex;
 mod apply;
 mod children;
+mod deltas;
 mod exports;
 mod positions;
 mod reads;
@@ -121,7 +122,12 @@ impl Local {
         loaded.table.values().for_each(|hosted| routes.learn_record(&hosted.record));
         let local = Arc::new_cyclic(|this| Local {
             own,
-            writer: Writer::new(loaded.annexes, loaded.owner.is_some(), store.accepts_concurrent_batches()),
+            writer: Writer::new(
+                loaded.annexes,
+                loaded.deltas,
+                loaded.owner.is_some(),
+                store.accepts_concurrent_batches(),
+            ),
             store,
             has_catalog,
             table: Mutex::new(loaded.table),

@@ -7,8 +7,11 @@
 //! A partition's position is the higher of the positions in its own record and in its block's record. Neither may ever be above the
 //! true position, so both are rewritten when a partition is deleted or its position decreases. A write that runs concurrently with
 //! others stores no block, because it could overwrite their positions with older ones.
+//!
+//! In format 2, most writes store a [delta](super::deltas) instead.
 
 use super::Table;
+use super::deltas::Delta;
 use super::records::Key;
 use crate::codec::{corrupt, decode, encode};
 use bytes::Bytes;
@@ -25,20 +28,14 @@ const PACKED_MIN: usize = 3;
 /// The positions in a block, each with the offset of its group id.
 type Block = Vec<(u8, LogIndex, Term)>;
 
-/// Adds the records that store the positions in `changes`, where `None` is a deletion. The changes are sorted, and `table` has the
+/// The new position of a partition, or `None` if it is deleted.
+pub(super) type Change = (GroupId, Option<LogPosition>);
+
+/// Adds the records that store the positions in `changes`. The changes are sorted, and `table` has the
 /// state before them. `may_pack` is false for a concurrent write, in which no position decreases.
-pub(super) fn store(
-    table: &Table,
-    changes: &[(GroupId, Option<LogPosition>)],
-    may_pack: bool,
-    records: &mut BTreeMap<Key, Option<Bytes>>,
-) {
-    let order = |position: LogPosition| (position.index, position.term);
-    let decreases = |&(group, new): &(GroupId, Option<LogPosition>)| {
-        new.is_none_or(|new| table.get(group).is_some_and(|old| order(new) < order(old.position)))
-    };
+pub(super) fn store(table: &Table, changes: &[Change], may_pack: bool, records: &mut BTreeMap<Key, Option<Bytes>>) {
     for changes in changes.chunk_by(|(left, _), (right, _)| block_of(*left) == block_of(*right)) {
-        let has_decrease = changes.iter().any(decreases);
+        let has_decrease = changes.iter().any(|change| decreases(table, change));
         let packs = may_pack && changes.len() >= PACKED_MIN;
         if has_decrease || !packs {
             records.extend(changes.iter().map(|(group, new)| (Key::Position(*group), new.map(encode_position))));
@@ -49,6 +46,12 @@ pub(super) fn store(
             records.insert(Key::Positions(number), (!block.is_empty()).then(|| encode(&block)));
         }
     }
+}
+
+/// Whether a change deletes a partition or lowers its position in `table`.
+pub(super) fn decreases(table: &Table, &(group, new): &Change) -> bool {
+    let order = |position: LogPosition| (position.index, position.term);
+    new.is_none_or(|new| table.get(group).is_some_and(|old| order(new) < order(old.position)))
 }
 
 pub(super) fn encode_position(position: LogPosition) -> Bytes {
@@ -64,7 +67,7 @@ pub(super) const fn offset_of(group: GroupId) -> usize {
 }
 
 /// Returns the positions of a block after `changes`, which are sorted and belong to that block.
-fn pack(table: &Table, number: u64, changes: &[(GroupId, Option<LogPosition>)]) -> Block {
+fn pack(table: &Table, number: u64, changes: &[Change]) -> Block {
     let (mut changes, stored) = (changes.iter().peekable(), table.block(number));
     let entry = |offset: u64| {
         let group = GroupId(number * BLOCK_GROUPS + offset);
@@ -95,6 +98,10 @@ impl StoredPositions {
             self.raise(GroupId(first + u64::from(offset)), (index, term));
         }
         Ok(())
+    }
+
+    pub(super) fn add_delta(&mut self, delta: Delta) {
+        delta.into_iter().for_each(|(group, index, term)| self.raise(group, (index, term)));
     }
 
     pub(super) fn get(&self, group: GroupId) -> io::Result<LogPosition> {

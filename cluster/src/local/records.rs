@@ -1,6 +1,7 @@
 //! The keys of the records in the application's store, and reading the records at startup.
 
 use super::annex::Annex;
+use super::deltas::Deltas;
 use super::positions::StoredPositions;
 use super::{Hosted, Standing, Table};
 use crate::catalog::{CATALOG, Catalog, Head};
@@ -48,6 +49,8 @@ pub(crate) enum Key {
     Staged(GroupId, u32),
     /// `()`. A recovery has applied entries that may not be committed, so the store must not return to its old cluster.
     Replayed,
+    /// The positions that one write has changed, as `deltas.rs` describes.
+    Delta(u32),
 }
 
 #[derive(Default)]
@@ -55,6 +58,7 @@ pub(crate) struct Loaded {
     pub(crate) owner: Option<NodeId>,
     pub(crate) table: Table,
     pub(super) annexes: BTreeMap<GroupId, Annex>,
+    pub(super) deltas: Deltas,
     pub(crate) catalog: Option<Catalog>,
     pub(crate) seen_head: Option<Head>,
     pub(crate) recovery: Option<u32>,
@@ -85,7 +89,11 @@ pub(crate) fn load(records: Vec<(Bytes, Bytes)>) -> io::Result<Loaded> {
             Key::CatalogEntry(_) => entries.push(decode(&value)?),
             Key::SeenHead => loaded.seen_head = Some(decode(&value)?),
             Key::Replayed => loaded.is_replayed = true,
-            Key::Standing => loaded.standing = decode(&value)?,
+            Key::Standing => {
+                loaded.standing = decode(&value)?;
+                loaded.deltas.allow();
+            }
+            Key::Delta(number) => positions.add_delta(loaded.deltas.read(number, &value)?),
             Key::Charter => charter = Some(decode(&value)?),
             Key::Recovery => loaded.recovery = Some(decode(&value)?),
         }

@@ -4,8 +4,10 @@
 //! commands run concurrently. Each of those changes only its own partitions' data, sessions and positions.
 
 use super::annex::{Annex, Changes};
+use super::deltas::Deltas;
+use super::positions::{self, Change};
 use super::records::{self, Key};
-use super::{Hosted, Local, Standing, Table, positions};
+use super::{Hosted, Local, Standing, Table};
 use crate::catalog::{CATALOG, CHARTER_FORMAT, Catalog, Head};
 use crate::codec::encode;
 use crate::events::PartitionEvent;
@@ -27,6 +29,8 @@ pub(super) struct Writer {
     gate: RwLock<()>,
     accepts_concurrent_batches: bool,
     annexes: Mutex<BTreeMap<GroupId, Annex>>,
+    /// It is locked after the table.
+    deltas: Mutex<Deltas>,
     /// Whether the store has been written to.
     has_owner: AtomicBool,
     /// Whether memory may differ from the store, because a transaction has not ended normally.
@@ -34,9 +38,21 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(annexes: BTreeMap<GroupId, Annex>, has_owner: bool, accepts_concurrent_batches: bool) -> Writer {
+    pub(super) fn new(
+        annexes: BTreeMap<GroupId, Annex>,
+        deltas: Deltas,
+        has_owner: bool,
+        accepts_concurrent_batches: bool,
+    ) -> Writer {
         let (gate, is_dirty) = Default::default();
-        Writer { gate, accepts_concurrent_batches, annexes: annexes.into(), has_owner: has_owner.into(), is_dirty }
+        Writer {
+            gate,
+            accepts_concurrent_batches,
+            annexes: annexes.into(),
+            deltas: deltas.into(),
+            has_owner: has_owner.into(),
+            is_dirty,
+        }
     }
 
     pub(super) const fn accepts_concurrent_batches(&self) -> bool {
@@ -45,6 +61,10 @@ impl Writer {
 
     pub(super) fn is_store_new(&self) -> bool {
         !self.has_owner.load(Ordering::Relaxed)
+    }
+
+    fn is_checkpoint_due(&self) -> bool {
+        lock(&self.deltas).is_checkpoint_due(self.accepts_concurrent_batches)
     }
 
     /// Makes the next transaction read the records from the store.
@@ -63,7 +83,7 @@ pub(crate) struct Transaction<'a> {
     batch: Option<Box<dyn WriteBatch + 'a>>,
     partitions: BTreeMap<GroupId, Option<Hosted>>,
     /// The new positions of other partitions, which this transaction does not use again before it commits.
-    positions: Vec<(GroupId, Option<LogPosition>)>,
+    positions: Vec<Change>,
     records: Changes,
     /// The events that follow the next commit.
     events: Vec<PartitionEvent>,
@@ -87,6 +107,7 @@ impl<'a> Transaction<'a> {
         if writer.is_dirty.load(Ordering::Relaxed) {
             let loaded = records::load(local.store.records()?)?;
             *lock(&writer.annexes) = loaded.annexes;
+            *lock(&writer.deltas) = loaded.deltas;
             writer.has_owner.store(loaded.owner.is_some(), Ordering::Relaxed);
             // A write that has reported an error may have been committed.
             let groups: Vec<GroupId> = loaded.table.values().map(|hosted| hosted.record.group()).collect();
@@ -106,7 +127,7 @@ impl<'a> Transaction<'a> {
         let writer = &local.writer;
         if writer.accepts_concurrent_batches {
             let guard = writer.gate.read().unwrap_or_else(PoisonError::into_inner);
-            if !writer.is_dirty.load(Ordering::Relaxed) && !writer.is_store_new() {
+            if !writer.is_dirty.load(Ordering::Relaxed) && !writer.is_store_new() && !writer.is_checkpoint_due() {
                 return Ok(Transaction::with_access(local, Access::Concurrent { _guard: guard }));
             }
         }
@@ -171,12 +192,20 @@ impl<'a> Transaction<'a> {
     fn prepare_table(&mut self) {
         let position_of = |hosted: &Option<Hosted>| hosted.as_ref().map(|hosted| hosted.position);
         self.positions.extend(self.partitions.iter().map(|(group, hosted)| (*group, position_of(hosted))));
+        let (writer, mut table) = (&self.local.writer, self.local.table());
+        self.partitions.iter().for_each(|(group, hosted)| table.prepare(*group, hosted.as_ref()));
+        let is_exclusive = matches!(self.access, Access::Exclusive { .. });
+        let is_checkpoint = is_exclusive
+            && (writer.is_checkpoint_due() || self.positions.iter().any(|change| positions::decreases(&table, change)));
+        if !is_checkpoint && lock(&writer.deltas).try_store(&self.positions, &mut self.records) {
+            return;
+        }
         self.positions.sort_unstable_by_key(|(group, _)| *group);
         assert!(self.positions.is_sorted_by(|left, right| left.0 < right.0), "a write has one position per partition");
-        let mut table = self.local.table();
-        self.partitions.iter().for_each(|(group, hosted)| table.prepare(*group, hosted.as_ref()));
-        let may_pack = matches!(self.access, Access::Exclusive { .. });
-        positions::store(&table, &self.positions, may_pack, &mut self.records);
+        if is_checkpoint {
+            lock(&writer.deltas).checkpoint(&table, &mut self.positions, &mut self.records);
+        }
+        positions::store(&table, &self.positions, is_exclusive, &mut self.records);
     }
 
     /// Notifies the store after the next commit.
@@ -334,6 +363,7 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn store_standing(&mut self, standing: &Standing) {
         self.records.insert(Key::Standing, Some(encode(standing)));
+        lock(&self.local.writer.deltas).allow();
     }
 
     pub(crate) fn store_seen_head(&mut self, head: &Head) {

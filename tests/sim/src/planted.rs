@@ -28,6 +28,7 @@ macro_rules! found_by_tests {
 
 found_by_tests! {
     "cluster/src/local/apply/tests.rs": ForeignChildKept;
+    "cluster/src/local/positions/tests.rs": OldDeltaKept DeltaOverwritten;
     "raft/tests/integration/random_schedules/mod.rs": BoundIgnored AmnesiaVotes RaisedTooEarly;
     "raft/tests/integration/leases.rs": ReadByOldRound ReadJoinsEarlier LeaseAfterTransfer;
     "runtime/tests/core/planted.rs": AgreementFromBefore FirstCoreNotTold AgreedWithOtherCores HeardBeforeItCame
@@ -321,6 +322,10 @@ registry! {
     ForeignStoreAccepted: simulator,
     /// An initial node bootstraps without asking the others whether a cluster exists.
     BootstrapWithoutAsking: simulator,
+    /// A delta of positions stays in the store after one of its partitions was deleted or has moved back.
+    OldDeltaKept: test,
+    /// A delta of positions is overwritten although no other record has its positions.
+    DeltaOverwritten: test,
 }
 
 #[cfg(test)]

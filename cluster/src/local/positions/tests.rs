@@ -1,5 +1,5 @@
 use super::*;
-use crate::local::{Hosted, Local, Transaction, load_records};
+use crate::local::{Hosted, Local, Standing, Transaction, load_records};
 use crate::partition::{Members, Record};
 use crate::range::{Descriptor, KeyRange};
 use crate::store::PartitionStore;
@@ -22,6 +22,19 @@ impl Partitions {
         let (local, _) = Local::load(NodeId(1), false, Box::new(store.clone())).unwrap();
         let members = Members::initial(TestCluster::new(1).group_of_all(GroupId(2)).configuration);
         Partitions { local, store, members }
+    }
+
+    /// Gives the store format 2.
+    fn upgrade(&self) {
+        let promise = |transaction: &mut Transaction<'_>| {
+            transaction.store_standing(&Standing::default());
+            Ok(())
+        };
+        self.local.write(promise).unwrap();
+    }
+
+    fn restart(&mut self) {
+        self.local = Local::load(NodeId(1), false, Box::new(self.store.clone())).unwrap().0;
     }
 
     /// Sets the applied indexes in one write. `None` deletes a partition.
@@ -53,14 +66,23 @@ impl Partitions {
 
 #[test]
 fn a_restart_finds_the_last_position_of_every_partition() {
-    for seed in 0..20 {
-        let (partitions, mut rng, mut expected) = (Partitions::new(), Rng::new(seed), BTreeMap::new());
-        for _ in 0..100 {
+    for seed in 0..24 {
+        let (mut partitions, mut rng, mut expected) = (Partitions::new(), Rng::new(seed), BTreeMap::new());
+        // A decrease causes a checkpoint, so it must be rare in some runs.
+        let (has_deltas, rarity) = (seed % 3 > 0, if seed % 2 == 0 { 20 } else { 1000 });
+        for step in 0..200 {
+            if has_deltas && step == 20 {
+                partitions.upgrade();
+            }
+            if rng.below(30) == 0 {
+                partitions.restart();
+            }
             let mut changes = Vec::new();
             for _ in 0..=rng.below(8) {
-                // The groups belong to two blocks.
-                let group = BLOCK_GROUPS - 5 + rng.below(10);
-                let index = match rng.below(20) {
+                // The groups belong to two blocks, and some of them are rarely written to.
+                let groups = if rng.below(30) == 0 { 20 } else { 10 };
+                let group = BLOCK_GROUPS - 5 + rng.below(groups);
+                let index = match rng.below(rarity) {
                     0 => None,
                     1 => Some(1),
                     _ => Some(expected.get(&group).map_or(1, |index| index + 1)),
@@ -73,8 +95,24 @@ fn a_restart_finds_the_last_position_of_every_partition() {
             assert_eq!(partitions.stored_indexes(), expected, "seed {seed}");
         }
         partitions.write(expected.into_keys().map(|group| (group, None)));
-        assert_eq!(partitions.store.records().unwrap().len(), 1, "only the node's id remains, with seed {seed}");
+        let remaining = partitions.store.records().unwrap().len();
+        assert_eq!(remaining, 1 + usize::from(has_deltas), "only the node's own records remain, with seed {seed}");
     }
+}
+
+#[test]
+fn in_format_2_most_writes_change_one_record_and_the_records_do_not_accumulate() {
+    let (partitions, groups) = (Partitions::new(), BLOCK_GROUPS..4 * BLOCK_GROUPS);
+    partitions.upgrade();
+    let mut changed = Vec::new();
+    for index in 1..200 {
+        let before = partitions.store.records().unwrap();
+        partitions.write(groups.clone().map(|group| (group, Some(index))));
+        let after = partitions.store.records().unwrap();
+        changed.push(after.iter().filter(|record| !before.contains(record)).count());
+        assert!(after.len() < groups.clone().count() + 40);
+    }
+    assert!(changed.iter().filter(|count| **count == 1).count() > 190, "{changed:?}");
 }
 
 #[test]
@@ -104,4 +142,16 @@ fn a_concurrent_write_stores_only_the_positions_of_its_own_partitions() {
     let mut records = BTreeMap::new();
     store(&partitions.local.table(), &changes, false, &mut records);
     assert!(records.keys().eq(&changes.map(|(group, _)| Key::Position(group))));
+}
+
+#[test]
+#[cfg(raftyard_planted)]
+fn planted_bugs_are_found() {
+    use raftyard_raft::planted::{Bug, plant};
+    for bug in [Bug::OldDeltaKept, Bug::DeltaOverwritten] {
+        plant(Some(bug));
+        let result = std::panic::catch_unwind(a_restart_finds_the_last_position_of_every_partition);
+        plant(None);
+        assert!(result.is_err(), "{bug:?} is not found");
+    }
 }
