@@ -1,6 +1,7 @@
 //! The errors of requests and operations.
 
-use crate::cause::{Problem, RequestCause, read_label};
+use crate::problem::{Problem, read_label};
+use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -147,7 +148,7 @@ impl RequestError {
 
     /// Returns what went wrong. The error's text has the details.
     #[must_use]
-    pub fn cause(&self) -> RequestCause {
+    pub fn cause(&self) -> Cause {
         let (RequestError::Unavailable(text) | RequestError::Unknown(text) | RequestError::Failed(text)) = self;
         read_label(text).0
     }

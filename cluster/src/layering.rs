@@ -3,7 +3,7 @@
 /// The modules, from the lowest layer to the highest.
 const LAYERS: &[&[&str]] = &[
     // Values and pure functions.
-    &["cause", "codec", "environment", "identity", "lock", "placement", "range", "reconcile", "settings", "steps"],
+    &["codec", "environment", "identity", "lock", "placement", "problem", "range", "reconcile", "settings", "steps"],
     &["addresses", "error", "events", "range_map"],
     &["partition"],
     &["config", "routes", "store"],

@@ -1,18 +1,19 @@
 //! The calls of a `Node` whose groups are range partitions.
 
 use crate::catalog::CATALOG;
-use crate::cause::RequestCause;
 use crate::config::PartitionConfig;
 use crate::controller::{Controller, sync_and_split};
 use crate::environment::Operation;
 use crate::error::{OpenError, OperationError, Rejection, RequestError};
 use crate::local::Local;
 use crate::partition::{Members, Record};
+use crate::problem::Problem;
 use crate::range::{Descriptor, KeyRange};
 use crate::router::{Router, check_merge, check_split, unavailable_problem};
 use crate::service::PartitionService;
 use crate::store::PartitionStore;
 use bytes::Bytes;
+use raftyard_node::errors::Cause;
 use raftyard_node::{GroupConfig, GroupId, Node, NodeBuilder};
 use std::sync::Arc;
 
@@ -233,7 +234,7 @@ impl PartitionedNode for Node {
 
 fn router(node: &Node) -> Result<Arc<Router>, RequestError> {
     let problem =
-        || RequestCause::InvalidRequest.because("this node has no partitions; start it with Node::open_partitions");
+        || Problem::new(Cause::InvalidRequest, "this node has no partitions; start it with Node::open_partitions");
     let service = node.service::<PartitionService>().ok_or_else(|| problem().into_failed())?;
     Ok(Arc::clone(&service.router))
 }
@@ -243,7 +244,7 @@ fn router_without_catalog(node: &Node) -> Result<Arc<Router>, RequestError> {
     let router = router(node)?;
     if router.local.has_catalog {
         let problem = "this node belongs to a Cluster; call Cluster::split or Cluster::merge instead";
-        return Err(RequestCause::InvalidRequest.because(problem).into_failed());
+        return Err(Problem::new(Cause::InvalidRequest, problem).into_failed());
     }
     Ok(router)
 }

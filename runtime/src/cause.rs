@@ -92,6 +92,19 @@ pub enum Cause {
     Stopped,
     /// A core panicked.
     Panicked,
+
+    /// The partition is being split or merged, or this node has not learned where it is.
+    PartitionChanging,
+    /// The partition has reached `sessions_max` or `session_bytes_max`.
+    SessionLimit,
+    /// The cluster is restoring a backup.
+    Restoring,
+    /// This node has not entered its cluster yet, or cannot reach the catalog's leader.
+    CatalogUnavailable,
+    /// This node was removed from its cluster.
+    NodeRemoved,
+    /// The error was not created by Raftyard, or has none of the other causes.
+    Other,
 }
 
 /// The payload of an [`io::Error`] whose cause is known.

@@ -9,17 +9,18 @@ pub(crate) mod simulation;
 
 pub(crate) use restore::restore;
 
-use crate::cause::RequestCause;
 use crate::codec::{decode, encode};
 use crate::controller::{ClusterLink, Message};
 use crate::error::{OperationError, RequestError};
 use crate::identity::ClusterId;
 use crate::lock::lock;
 use crate::partition::{Query, Reply};
+use crate::problem::Problem;
 use crate::range::KeyRange;
 use crate::router::{Payload, Router, unexpected};
 use bytes::Bytes;
 use file::{Header, Reader, Writer};
+use raftyard_node::errors::Cause;
 use raftyard_node::files::{private_file, sync_parent};
 use raftyard_node::{NodeId, ReadMode};
 use std::fs::{self, File};
@@ -146,10 +147,10 @@ pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'stati
                 Reply::Rejected(crate::error::Rejection::Conflict(group)) => {
                     let problem =
                         format!("the leader of partition {group} differs from its followers; call replace_replica");
-                    return Err(RequestCause::Mismatch.because(problem).into_failed().into());
+                    return Err(Problem::new(Cause::WrongData, problem).into_failed().into());
                 }
                 Reply::Rejected(_) => {
-                    let problem = RequestCause::UpgradeIncomplete.because("a leader runs version 0.1.3; upgrade it");
+                    let problem = Problem::new(Cause::Unsupported, "a leader runs version 0.1.3; upgrade it");
                     return Err(problem.into_unavailable().into());
                 }
                 other => return Err(unexpected(&other).into()),
@@ -158,7 +159,7 @@ pub(crate) async fn write(link: &ClusterLink, output: impl Write + Send + 'stati
             Ok(()) => (next, attempts) = (range.end, 0),
             Err(_) if attempts + 1 < ATTEMPTS_MAX => attempts += 1,
             Err(cause) => {
-                let problem = RequestCause::Other.because(format_args!("cannot copy {range}: {cause}"));
+                let problem = Problem::new(Cause::Interrupted, format_args!("cannot copy {range}: {cause}"));
                 return Err(router.unavailable_or_failed(problem).into());
             }
         }

@@ -8,7 +8,6 @@ use super::following::is_same_address;
 use super::greeting::describe;
 use super::view::ClusterLink;
 use crate::catalog::{Blueprint, Command, Head, NodeChange};
-use crate::cause::RequestCause;
 use crate::codec::{decode, encode};
 use crate::config::FRESH_FOR;
 use crate::config::{ClusterConfig, NodeSpec, check_nodes};
@@ -16,11 +15,12 @@ use crate::error::{OperationError, Rejection};
 use crate::identity::ClusterId;
 use crate::local::Local;
 use crate::lock::lock;
+use crate::problem::Problem;
 use crate::router::Membership;
 use crate::routes::Routes;
 use futures_util::future::join_all;
 use raftyard_node::NodeId;
-use raftyard_node::errors::{CallError, NoReply};
+use raftyard_node::errors::{CallError, Cause, NoReply};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -284,7 +284,7 @@ impl ClusterLink {
                     ),
                     None => format!("every node must run before create: {obstacle}"),
                 };
-                return Err(self.router.unavailable_or_failed(RequestCause::Unreachable.because(cause)).into());
+                return Err(self.router.unavailable_or_failed(Problem::new(Cause::Unreachable, cause)).into());
             }
         }
     }

@@ -2,10 +2,11 @@
 
 use super::view::{ClusterLink, View};
 use crate::catalog::Command;
-use crate::cause::RequestCause;
 use crate::error::{OperationError, Rejection};
+use crate::problem::Problem;
 use crate::range::Descriptor;
 use crate::router::check_merge;
+use raftyard_node::errors::Cause;
 
 impl ClusterLink {
     pub(crate) async fn merge(&self, left: &Descriptor, right: &Descriptor) -> Result<Descriptor, OperationError> {
@@ -19,7 +20,7 @@ impl ClusterLink {
         };
         let listed =
             self.wait_for(timeout, |view| (is_listed(view, left) && is_listed(view, right)).then_some(())).await;
-        let problem = || RequestCause::PartitionChanging.because("the catalog does not list both partitions");
+        let problem = || Problem::new(Cause::PartitionChanging, "the catalog does not list both partitions");
         listed.ok_or_else(|| self.router.unavailable_or_failed(problem()))?;
         let version = self.command(&Command::Merge(left.clone(), right.clone()), timeout).await?;
         let outcome = |view: &View| merge_outcome(view, left, right, version);

@@ -3,10 +3,11 @@
 use super::calls::Message;
 use super::view::{ClusterLink, Placement, View};
 use crate::catalog::{Amendment, CATALOG, Entry};
-use crate::cause::RequestCause;
 use crate::codec::{decode, encode};
 use crate::error::{OperationError, Rejection};
+use crate::problem::Problem;
 use crate::range::Descriptor;
+use raftyard_node::errors::Cause;
 use raftyard_node::requests::MemberChange;
 use raftyard_node::status::RoleName;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
@@ -165,7 +166,7 @@ impl ClusterLink {
             }
             if router.permanent_failure().is_some() || !backoff.pause().await {
                 let cause = format!("partition {group} has no leader that runs version 0.1.4 or later");
-                return Err(router.unavailable_or_failed(RequestCause::NoLeader.because(cause)).into());
+                return Err(router.unavailable_or_failed(Problem::new(Cause::NoLeader, cause)).into());
             }
         }
     }

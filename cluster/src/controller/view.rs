@@ -6,19 +6,20 @@ use super::founding::Founding;
 use super::presync::sync_and_split;
 use crate::addresses::Addresses;
 use crate::catalog::{Amendment, CATALOG, CHARTER_FORMAT, Charter, Command, Entry, Head, Report, Usage, Versions};
-use crate::cause::RequestCause;
 use crate::codec::encode;
 use crate::config::{ClusterConfig, FRESH_FOR};
 use crate::error::{OperationError, Rejection, RequestError};
 use crate::local::Standing;
 use crate::lock::lock;
 use crate::partition::{Members, Record};
+use crate::problem::Problem;
 use crate::range::Descriptor;
 use crate::range_map::{RangeMap, Versioned};
 use crate::router::{Membership, OUT_OF_CONTACT, Payload, Router, decode_reply, uncertain};
 use crate::settings::SharedSettings;
 use crate::startup::PreparedCluster;
 use bytes::Bytes;
+use raftyard_node::errors::Cause;
 use raftyard_node::label::Label;
 use raftyard_node::{GroupId, NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,7 +202,7 @@ impl ClusterLink {
                 self.view().head.as_ref().map(|head| head.members.possible_leaders().into_iter().collect());
             let Some(nodes) = nodes else {
                 attempts
-                    .pause(RequestCause::CatalogUnavailable.because("this node has not read the catalog yet"))
+                    .pause(Problem::new(Cause::CatalogUnavailable, "this node has not read the catalog yet"))
                     .await?;
                 continue;
             };
@@ -214,7 +215,7 @@ impl ClusterLink {
             match result {
                 Err(Rejection::OtherCluster) if identity.is_none() => {
                     let details = "this node has not learned the cluster's identity yet";
-                    attempts.pause(RequestCause::CatalogUnavailable.because(details)).await?;
+                    attempts.pause(Problem::new(Cause::CatalogUnavailable, details)).await?;
                 }
                 Err(rejection) if attempts.may_be_applied => return Err(uncertain(&rejection)),
                 result => return Ok(result?),
@@ -237,7 +238,7 @@ impl ClusterLink {
         let (router, asked_at) = (&self.router, self.router.environment.now());
         let check = |view: &View| Some(read(view, view.head.as_ref().filter(|_| view.complete_at > Some(asked_at))?));
         let found = self.wait_for(router.config.request_timeout, check).await;
-        let problem = || RequestCause::CatalogUnavailable.because(router.advice().as_deref().unwrap_or(OUT_OF_CONTACT));
+        let problem = || Problem::new(Cause::CatalogUnavailable, router.advice().as_deref().unwrap_or(OUT_OF_CONTACT));
         found.filter(|_| router.permanent_failure().is_none()).ok_or_else(|| router.unavailable_or_failed(problem()))
     }
 
@@ -275,7 +276,7 @@ impl ClusterLink {
                     self.command(&Command::Allocate(IDS_PER_ALLOCATION), self.router.config.request_timeout).await;
                 let first = allocated.map_err(|error| {
                     let details = format!("the catalog has not allocated an id: {error}");
-                    self.router.unavailable_or_failed(RequestCause::CatalogUnavailable.because(details))
+                    self.router.unavailable_or_failed(Problem::new(Cause::CatalogUnavailable, details))
                 })?;
                 *lock(&self.ids) = first + 1..first + u64::from(IDS_PER_ALLOCATION);
                 first

@@ -1,11 +1,11 @@
 //! Makes one attempt of a request, and classifies its failure.
 
 use super::Router;
-use crate::cause::{Problem, RequestCause};
+use crate::problem::Problem;
 use bytes::Bytes;
 use futures_util::future::{Either, TryFutureExt};
 use raftyard_node::errors::{
-    ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable, Unknown,
+    Cause, ForwardError, NoReply, NotHandled, NotProposed, ProposeError, ReadError, Unavailable,
 };
 use raftyard_node::{GroupId, NodeId, ReadMode};
 
@@ -85,8 +85,9 @@ impl Router {
             },
             ForwardError::NotHandled(_) => MissKind::Temporary,
         };
+        let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.own);
         let problem =
-            cause_of(&error, self.node.id(), proposal_cause).because(error).with_retry_after(error.retry_after());
+            Problem::new(request_cause(error.cause(), is_from_peer), error).with_retry_after(error.retry_after());
         Miss { kind, problem, leader: error.leader() }
     }
 
@@ -99,7 +100,9 @@ impl Router {
             }
         };
         let kind = if is_permanent { MissKind::Permanent } else { MissKind::Temporary };
-        let problem = cause_of(&error, self.node.id(), read_cause).because(error).with_retry_after(error.retry_after());
+        let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.own);
+        let problem =
+            Problem::new(request_cause(error.cause(), is_from_peer), error).with_retry_after(error.retry_after());
         Miss { kind, problem, leader: error.leader() }
     }
 }
@@ -108,66 +111,15 @@ const fn is_permanent(reason: NotHandled) -> bool {
     matches!(reason, NotHandled::TooLarge { .. } | NotHandled::Unavailable(Unavailable::Stopped))
 }
 
-/// The cause of a failed attempt. `replied` returns the cause of an error with which a node has replied.
-fn cause_of<E: Copy>(error: &ForwardError<E>, own: NodeId, replied: fn(E) -> RequestCause) -> RequestCause {
-    match *error {
-        ForwardError::Failed { node, error } => match replied(error) {
-            RequestCause::NodeStopped if node != own => RequestCause::Unreachable,
-            cause => cause,
-        },
-        ForwardError::NotHandled(reason) => match reason {
-            NotHandled::NoLeader | NotHandled::Removed | NotHandled::LeaderUnavailable { .. } => RequestCause::NoLeader,
-            NotHandled::QueueFull { .. } => RequestCause::Overloaded,
-            NotHandled::TooLarge { .. } => RequestCause::TooLarge,
-            NotHandled::OlderRelease(_) => RequestCause::UpgradeIncomplete,
-            NotHandled::Unavailable(reason) => unavailable_cause(reason),
-            _ => RequestCause::Unreachable,
-        },
-        ForwardError::NoReply(reason) => match reason {
-            NoReply::TimedOut(_) => RequestCause::TimedOut,
-            NoReply::TooLarge { .. } => RequestCause::TooLarge,
-            NoReply::Discarded(_) => RequestCause::Overloaded,
-            NoReply::Invalid(_) => RequestCause::UpgradeIncomplete,
-            NoReply::Stopped => RequestCause::NodeStopped,
-            _ => RequestCause::Unreachable,
-        },
-    }
-}
-
-fn proposal_cause(error: ProposeError) -> RequestCause {
-    use ProposeError::{NotProposed as Rejected, Unknown as InDoubt};
-    match error {
-        Rejected(NotProposed::Overloaded(_)) => RequestCause::Overloaded,
-        Rejected(NotProposed::TooLarge { .. }) => RequestCause::TooLarge,
-        Rejected(NotProposed::DiskFull) => RequestCause::DiskFull,
-        Rejected(NotProposed::NoSuchGroup) | InDoubt(Unknown::GroupRemoved) => RequestCause::PartitionChanging,
-        Rejected(NotProposed::WalFailed | NotProposed::GroupFailed)
-        | InDoubt(Unknown::WalFailed | Unknown::GroupFailed) => RequestCause::StorageFailed,
-        Rejected(NotProposed::ShuttingDown) | InDoubt(Unknown::Stopped) => RequestCause::NodeStopped,
-        InDoubt(Unknown::TimedOut) => RequestCause::TimedOut,
-        Rejected(_) | InDoubt(_) => RequestCause::NoLeader,
-    }
-}
-
-fn read_cause(error: ReadError) -> RequestCause {
-    match error {
-        ReadError::Unavailable(reason) => unavailable_cause(reason),
-        ReadError::TimedOut => RequestCause::TimedOut,
-        ReadError::LeasesOff => RequestCause::Mismatch,
-        _ => RequestCause::NoLeader,
-    }
-}
-
 pub(crate) fn unavailable_problem(reason: Unavailable) -> Problem {
-    let retry_after = if let Unavailable::Overloaded(overload) = reason { Some(overload.retry_after) } else { None };
-    unavailable_cause(reason).because(reason).with_retry_after(retry_after)
+    Problem::new(request_cause(reason.cause(), false), reason).with_retry_after(reason.retry_after())
 }
 
-fn unavailable_cause(reason: Unavailable) -> RequestCause {
-    match reason {
-        Unavailable::Overloaded(_) => RequestCause::Overloaded,
-        Unavailable::NoSuchGroup => RequestCause::PartitionChanging,
-        Unavailable::Stopped => RequestCause::NodeStopped,
-        _ => RequestCause::StorageFailed,
+/// Translates the cause of a group's error into the cause of a request, whose caller knows neither the group nor the node.
+const fn request_cause(cause: Cause, is_from_peer: bool) -> Cause {
+    match cause {
+        Cause::NoSuchGroup => Cause::PartitionChanging,
+        Cause::Stopped if is_from_peer => Cause::Unreachable,
+        cause => cause,
     }
 }

@@ -11,7 +11,6 @@ pub(crate) use attempt::{Payload, unavailable_problem};
 pub(crate) use restructuring::{check_merge, check_split, uncertain};
 
 use crate::catalog::Charter;
-use crate::cause::{Problem, RequestCause};
 use crate::codec::decode;
 use crate::config::{FRESH_FOR, PartitionConfig};
 use crate::environment::{Backoff, Environment};
@@ -19,8 +18,10 @@ use crate::error::RequestError;
 use crate::local::Local;
 use crate::lock::lock;
 use crate::partition::Reply;
+use crate::problem::Problem;
 use bytes::Bytes;
 use clients::Clients;
+use raftyard_node::errors::Cause;
 use raftyard_node::{Node, NodeId};
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
@@ -106,14 +107,17 @@ impl Router {
         let own = self.local.own;
         match &*lock(&self.membership) {
             Membership::Member | Membership::OutOfContact | Membership::Waiting(_) => None,
-            Membership::Refused(reason) => Some(RequestCause::Mismatch.because(reason)),
-            Membership::Removed => Some(RequestCause::NodeRemoved.because(format_args!(
-                "node {own} was removed from the cluster; send requests to another node, and stop this node"
-            ))),
-            Membership::Stopped => Some(
-                RequestCause::NodeStopped
-                    .because(format_args!("node {own} has stopped; send requests to another node")),
-            ),
+            Membership::Refused(reason) => Some(Problem::new(Cause::WrongData, reason)),
+            Membership::Removed => Some(Problem::new(
+                Cause::NodeRemoved,
+                format_args!(
+                    "node {own} was removed from the cluster; send requests to another node, and stop this node"
+                ),
+            )),
+            Membership::Stopped => Some(Problem::new(
+                Cause::Stopped,
+                format_args!("node {own} has stopped; send requests to another node"),
+            )),
         }
     }
 
@@ -176,19 +180,19 @@ impl Router {
 }
 
 pub(crate) fn decode_reply<T: DeserializeOwned>(response: &[u8]) -> Result<T, RequestError> {
-    decode(response).map_err(|error| RequestCause::UpgradeIncomplete.because(error).into_unknown())
+    decode(response).map_err(|error| Problem::new(Cause::Unsupported, error).into_unknown())
 }
 
 fn response(reply: Reply) -> Result<Bytes, RequestError> {
     match reply {
         Reply::Response(response) => Ok(response),
-        Reply::Rejected(rejection) => Err(RequestCause::InvalidRequest.because(rejection).into_failed()),
+        Reply::Rejected(rejection) => Err(Problem::new(Cause::InvalidRequest, rejection).into_failed()),
         other => Err(unexpected(&other)),
     }
 }
 
 pub(crate) fn unexpected(reply: &Reply) -> RequestError {
-    RequestCause::Other.because(format_args!("the leader sent an unexpected reply: {reply:?}")).into_unknown()
+    Problem::new(Cause::Other, format_args!("the leader sent an unexpected reply: {reply:?}")).into_unknown()
 }
 
 #[cfg(test)]

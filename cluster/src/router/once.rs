@@ -1,13 +1,14 @@
 //! Commands that are retried although an attempt may have been applied.
 
 use super::{Payload, Router, response};
-use crate::cause::RequestCause;
 use crate::codec::encode;
 use crate::error::{Rejection, RequestError};
 use crate::partition::{Command, Reply, SessionId, Ticket};
+use crate::problem::Problem;
 use crate::settings::SharedSettings;
 use bytes::Bytes;
 use raftyard_node::NodeId;
+use raftyard_node::errors::Cause;
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -37,11 +38,11 @@ impl Router {
                         None => " because more than sessions_max clients use it",
                     };
                     let details = format!("the partition has evicted the session{remedy}");
-                    break Err(RequestCause::SessionLimit.because(details).into_unknown());
+                    break Err(Problem::new(Cause::SessionLimit, details).into_unknown());
                 }
                 // No attempt has been applied, so the command can get a new stamp.
                 Ok(Reply::Expired(expired)) => {
-                    let problem = RequestCause::SessionLimit.because("too many sessions are in use");
+                    let problem = Problem::new(Cause::SessionLimit, "too many sessions are in use");
                     match attempts.pause(problem.with_retry_after(Some(Duration::ZERO))).await {
                         Ok(()) => horizon = expired,
                         Err(error) => break Err(error),
@@ -60,7 +61,13 @@ impl Router {
             match self.local.charter() {
                 Some(charter) => break charter.settings,
                 None => {
-                    let problem = RequestCause::UpgradeIncomplete.because(Rejection::UpgradeIncomplete);
+                    self.permanent_failure().map_or(Ok(()), |problem| Err(problem.into_failed()))?;
+                    let problem = match self.advice() {
+                        Some(_) => {
+                            Problem::new(Cause::CatalogUnavailable, "this node has not learned the cluster's identity")
+                        }
+                        None => Problem::new(Cause::Unsupported, Rejection::UpgradeIncomplete),
+                    };
                     attempts.pause(problem.with_retry_after(Some(Duration::ZERO))).await?;
                 }
             }
@@ -72,7 +79,7 @@ impl Router {
             match attempts.send_request(&key, || Payload::Propose(command.clone())).await? {
                 Reply::SessionsFull => {
                     let details = "the partition remembers too many request ids; raise session_bytes_max, or lower session_timeout";
-                    let problem = RequestCause::SessionLimit.because(details);
+                    let problem = Problem::new(Cause::SessionLimit, details);
                     attempts.pause(problem.with_retry_after(Some(self.config.poll_interval))).await?;
                 }
                 reply => return response(reply),

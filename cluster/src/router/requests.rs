@@ -6,11 +6,12 @@
 use super::attempt::Miss;
 use super::retries::Attempted;
 use super::{Payload, Router, response};
-use crate::cause::RequestCause;
 use crate::codec::encode;
 use crate::error::{Rejection, RequestError};
 use crate::partition::{Command, Query, Reply, key_of_request};
+use crate::problem::Problem;
 use bytes::Bytes;
+use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId, ReadMode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -87,7 +88,11 @@ impl Router {
 
 fn query_response(reply: Reply) -> Result<Bytes, RequestError> {
     match reply {
-        Reply::Rejected(rejection) => Err(RequestCause::QueryFailed.because(rejection).into_failed()),
+        Reply::Rejected(Rejection::Conflict(group)) => {
+            let details = format!("the replica of partition {group} differs from the others; call replace_replica");
+            Err(Problem::new(Cause::WrongData, details).into_failed())
+        }
+        Reply::Rejected(rejection) => Err(Problem::new(Cause::MachineFailed, rejection).into_failed()),
         reply => response(reply),
     }
 }

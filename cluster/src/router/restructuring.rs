@@ -1,13 +1,14 @@
 //! The requests that split and merge partitions.
 
 use super::{Payload, Router};
-use crate::cause::RequestCause;
 use crate::codec::encode;
 use crate::error::{OperationError, Rejection};
 use crate::local::Local;
 use crate::partition::{Command, KEY_BYTES_MAX, Members, Phase, Query, Record};
+use crate::problem::Problem;
 use crate::range::Descriptor;
 use bytes::Bytes;
+use raftyard_node::errors::Cause;
 use raftyard_node::{Configuration, GroupId, ReadMode};
 use std::sync::Arc;
 use std::time::Duration;
@@ -104,8 +105,7 @@ impl Router {
                 Phase::Merging(attempt) | Phase::Aborting(attempt) if attempt.source == right.group => {}
                 _ if record.descriptor.next == Some(right.group) => return Err(Rejection::Aborted.into()),
                 _ => {
-                    return Err(RequestCause::PartitionChanging
-                        .because("the left partition has changed again")
+                    return Err(Problem::new(Cause::PartitionChanging, "the left partition has changed again")
                         .into_unknown()
                         .into());
                 }
@@ -121,7 +121,7 @@ impl Router {
 /// The error for a rejection that follows an attempt without a reply. That attempt may have caused it, or may still be in flight.
 pub(crate) fn uncertain(rejection: &Rejection) -> OperationError {
     let details = format!("an attempt had no reply, and the next one was rejected: {rejection}");
-    RequestCause::TimedOut.because(details).into_unknown().into()
+    Problem::new(Cause::Conflict, details).into_unknown().into()
 }
 
 /// Checks a split before anything is proposed.

@@ -2,13 +2,14 @@
 
 use super::attempt::{Miss, MissKind, Payload};
 use super::{Router, decode_reply, unexpected};
-use crate::cause::{Problem, RequestCause};
 use crate::environment::Backoff;
 use crate::error::{OperationError, RequestError};
 use crate::partition::{Record, Reply};
+use crate::problem::Problem;
 use crate::routes::{Destination, Routes};
 use bytes::Bytes;
 use futures_lite::FutureExt;
+use raftyard_node::errors::Cause;
 use raftyard_node::{GroupId, NodeId};
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,13 +65,13 @@ impl Attempts<'_> {
         locate: impl Fn(&Routes) -> Option<Destination>,
         payload: impl Fn(NodeId) -> Payload,
     ) -> Result<Bytes, RequestError> {
-        let (router, mut was_redirected) = (self.router, false);
+        let (router, mut was_redirected, mut last_problem) = (self.router, false, None::<Problem>);
         loop {
             let Attempted { group, hint, node, election, result } = match self.unhandled.take() {
                 Some(attempted) => *attempted,
                 None => self.attempt(&locate, &payload).await?,
             };
-            let miss = match result {
+            let mut miss = match result {
                 Ok(response) => {
                     // A follower that has served a read is a better guess than none, because the other voters may be down.
                     if self.turn > 0 && (self.needs_leader || hint.is_none() && node != router.node.id()) {
@@ -80,6 +81,14 @@ impl Attempts<'_> {
                 }
                 Err(miss) => miss,
             };
+            // A follower's redirection says less than the last failure at a leader, such as a full disk.
+            match &last_problem {
+                Some(last) if miss.leader.is_some() && matches!(miss.kind, MissKind::Temporary) => {
+                    (miss.problem.cause, miss.problem.details) = (last.cause, last.details.clone());
+                }
+                _ if miss.leader.is_none() => last_problem = Some(miss.problem.clone()),
+                _ => {}
+            }
             self.may_be_applied |= matches!(miss.kind, MissKind::Unknown | MissKind::ResponseTooLarge);
             router.confirm(miss.leader);
             if miss.problem.retry_after.is_none() {
@@ -118,9 +127,11 @@ impl Attempts<'_> {
             let destination = locate(&router.local.routes());
             let chosen = destination.and_then(|to| Some((to.group, to.leader, self.choose_node(&to)?)));
             let Some((group, hint, node)) = chosen else {
-                let cause =
-                    router.advice().map_or(RequestCause::PartitionChanging, |_| RequestCause::CatalogUnavailable);
-                self.pause(cause.because("this node does not know the partition or its nodes yet")).await?;
+                self.pause(Problem::new(
+                    Cause::PartitionChanging,
+                    "this node does not know the partition or its nodes yet",
+                ))
+                .await?;
                 continue;
             };
             // An election may end during the attempt. A first attempt almost always finds its leader, so it saves this lock.
@@ -139,7 +150,7 @@ impl Attempts<'_> {
         while self.unhandled.is_none() && self.router.local.is_restoring() && self.router.permanent_failure().is_none()
         {
             let details = "the cluster is restoring a backup; if that was interrupted, call restore again";
-            self.pause(RequestCause::Restoring.because(details)).await?;
+            self.pause(Problem::new(Cause::Restoring, details)).await?;
         }
         self.send_to_key(key, payload).await
     }
@@ -163,7 +174,7 @@ impl Attempts<'_> {
                 || self.backoff.remaining().is_zero()
             {
                 let details = "the partition is being merged, or this node's route is outdated";
-                self.pause(RequestCause::PartitionChanging.because(details)).await?;
+                self.pause(Problem::new(Cause::PartitionChanging, details)).await?;
             }
         }
     }
@@ -209,6 +220,9 @@ impl Attempts<'_> {
             return Ok(());
         }
         if let Some(advice) = self.router.advice() {
+            if problem.cause == Cause::PartitionChanging {
+                problem.cause = Cause::CatalogUnavailable;
+            }
             problem.details = format!("{}. Also, {advice}", problem.details);
         }
         Err(if self.may_be_applied { problem.into_unknown() } else { problem.into_unavailable() })

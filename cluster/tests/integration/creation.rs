@@ -3,6 +3,7 @@
 use crate::{config, explains, identity, join_config, open, open_all, replicas_on, settled, spec};
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{Cluster, ClusterConfig, KeyRange, OpenError, PartitionStore, Rejection, Request};
+use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{Node, NodeId};
 use raftyard_testkit::{eventually, wait_until};
@@ -216,4 +217,18 @@ fn create_names_a_mistyped_address_of_its_own_node() {
     let node = Cluster::open(builder.entry_bytes_max(64 << 10), config, MemoryStore::default()).unwrap();
     let error = node.create([spec(1, addresses[2]), spec(2, addresses[1])]).wait().unwrap_err();
     assert!(error.to_string().contains(&format!("listens on {}", addresses[0])), "{error}");
+}
+
+#[test]
+fn a_request_to_a_node_that_waits_for_the_other_initial_nodes_has_that_cause() {
+    let cluster = open(&TestCluster::new(3), 1, &impatient(config(3, "")), &MemoryStore::default());
+    explains(&cluster, "has not entered a cluster");
+    for request in [cluster.propose("a", "x"), cluster.read("a", ""), cluster.propose_with_id("1", "a", "x")] {
+        let error = request.wait().unwrap_err();
+        assert_eq!((error.cause(), error.retry_after()), (Cause::CatalogUnavailable, None), "{error}");
+    }
+    let late = cluster.propose_with_id("2", "a", "x");
+    cluster.shutdown().unwrap();
+    let error = late.wait().unwrap_err();
+    assert_eq!((error.cause(), error.is_retryable()), (Cause::Stopped, false), "{error}");
 }

@@ -3,8 +3,9 @@
 use crate::observed::ObservedStore;
 use crate::{config, open_all, route, settled};
 use raftyard_cluster::testing::{Journal, MemoryStore};
-use raftyard_cluster::{Cluster, OperationError, Rejection, RequestCause, RequestError};
+use raftyard_cluster::{Cluster, OperationError, Rejection, RequestError};
 use raftyard_node::NodeId;
+use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
 use raftyard_testkit::{eventually, wait_until};
 use std::time::Duration;
@@ -22,7 +23,7 @@ fn bad_requests_get_a_typed_error_and_change_nothing() {
         assert_eq!(cluster.merge(left, right).wait().err(), rejected(Rejection::NotAdjacent));
     }
     let error = cluster.propose("a", vec![1; 1 << 20]).wait().unwrap_err();
-    assert!(matches!((&error, error.cause()), (RequestError::Failed(_), RequestCause::TooLarge)), "{error:?}");
+    assert!(matches!((&error, error.cause()), (RequestError::Failed(_), Cause::TooLarge)), "{error:?}");
     assert_eq!(cluster.local_partitions(), [first.clone(), second.clone(), third.clone()]);
 
     // A merge and a split at the same key restore the bounds, but not the generation.
@@ -139,7 +140,7 @@ fn a_command_whose_response_is_too_large_to_forward_is_not_retried() {
     let before = group.status().wait().unwrap().last_index.0;
     let result = nodes[1 - host].propose_exactly_once("a", "x").wait();
     assert!(matches!(result, Err(RequestError::Unknown(_))), "{result:?}");
-    assert_eq!(result.unwrap_err().cause(), RequestCause::TooLarge);
+    assert_eq!(result.unwrap_err().cause(), Cause::TooLarge);
     let appended = group.status().wait().unwrap().last_index.0 - before;
     assert!(appended <= 3, "{appended} entries");
 }
@@ -162,7 +163,7 @@ fn operations_fail_permanently_once_their_node_has_stopped() {
     cluster.shutdown().unwrap();
     let (status, split, merge) = (status.wait(), split.wait(), merge.wait());
     assert!(matches!(status, Err(RequestError::Failed(_))), "{status:?}");
-    assert_eq!(status.unwrap_err().cause(), RequestCause::NodeStopped);
+    assert_eq!(status.unwrap_err().cause(), Cause::Stopped);
     assert!(matches!(split, Err(OperationError::Request(RequestError::Failed(_)))), "{split:?}");
     assert!(matches!(merge, Err(OperationError::Request(RequestError::Failed(_)))), "{merge:?}");
 }
@@ -191,7 +192,7 @@ fn an_overloaded_partition_suggests_a_delay() {
     let _gate = store.gate.write().unwrap();
     let _blocked = cluster.propose("a", "slow").start();
     let error = cluster.propose("a", "2").wait().unwrap_err();
-    assert_eq!(error.cause(), RequestCause::Overloaded, "{error}");
+    assert_eq!(error.cause(), Cause::Overloaded, "{error}");
     assert!(error.is_retryable() && error.retry_after().is_some(), "{error}");
 }
 
@@ -204,6 +205,6 @@ fn a_partition_without_a_majority_has_no_leader() {
     nodes.truncate(1);
     let error =
         eventually("a retryable error", || nodes[0].read("a", "").wait().err().filter(RequestError::is_retryable));
-    let causes = [RequestCause::NoLeader, RequestCause::Unreachable, RequestCause::TimedOut];
+    let causes = [Cause::NotLeader, Cause::LeaderChanged, Cause::NoLeader, Cause::Unreachable, Cause::TimedOut];
     assert!(causes.contains(&error.cause()) && error.retry_after().is_none(), "{error}");
 }

@@ -2,7 +2,8 @@
 
 use crate::observed::ObservedStore;
 use crate::{config, route, settled, spec};
-use raftyard_cluster::{Cluster, OpenError, RequestCause, RequestError};
+use raftyard_cluster::{Cluster, OpenError, RequestError};
+use raftyard_node::errors::Cause;
 use raftyard_node::testing::TestCluster;
 use raftyard_node::{NodeId, ReadMode};
 use raftyard_testkit::{eventually, wait_until};
@@ -66,7 +67,7 @@ fn a_query_on_which_the_store_fails_runs_once_and_stops_no_replica() {
         for (query, cause) in [("error", "a block is corrupt"), ("panic", "the store panicked")] {
             let error = cluster.read("a", query).wait().unwrap_err();
             assert!(matches!(&error, RequestError::Failed(text) if text.contains(cause)), "{error:?}");
-            assert_eq!(error.cause(), RequestCause::QueryFailed);
+            assert_eq!(error.cause(), Cause::MachineFailed);
             assert_eq!(cluster.node().group(route(&cluster, "a").group()).status().wait().unwrap().failure, None);
         }
         assert_eq!(store.calls().queries, ["error", "panic"]);

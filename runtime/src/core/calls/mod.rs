@@ -16,7 +16,7 @@ use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::handles::FrameSender;
 use crate::request::Unavailable;
-use crate::wire::call::{batch_of, read_call, read_reply, take_batched};
+use crate::wire::call::{CALL_BATCH_VERSION, batch_of, read_call, read_reply, take_batched};
 use crate::wire::{Frame, FrameError, FrameKind};
 use bytes::Bytes;
 use incoming::Incoming;
@@ -65,7 +65,10 @@ impl Calls {
         remote: RemoteCore,
         frame: &Frame<'_>,
     ) -> Result<(), FrameError> {
-        let Some(mut batch) = batch_of(frame) else { return self.handle_single(view, link, remote, frame) };
+        // A node that is limited to an earlier version rejects a batch, as that release would.
+        let Some(mut batch) = batch_of(frame).filter(|_| view.links.uses(CALL_BATCH_VERSION)) else {
+            return self.handle_single(view, link, remote, frame);
+        };
         while !batch.is_empty() {
             self.handle_single(view, link, remote, &take_batched(&mut batch)?)?;
         }
