@@ -47,9 +47,12 @@ impl ClusterLink {
                 );
             }
             let has_differing_changed = local.charter().is_some_and(|known| known.differing != charter.differing);
-            let wakes_leaders = has_differing_changed || charter.settings != self.settings();
+            let has_new_settings = charter.settings != self.settings();
             local.set_charter(charter);
-            if wakes_leaders {
+            if has_new_settings {
+                local.activities().note_new_limits();
+            }
+            if has_new_settings || has_differing_changed {
                 local.activities().wake_leaders();
             }
         }

@@ -105,6 +105,11 @@ impl Activities {
         self.busy.insert(group);
     }
 
+    /// A leader reports only those changes of a size that matter for the current limits, so new limits need new measurements.
+    pub(crate) fn note_new_limits(&mut self) {
+        self.groups.values_mut().for_each(|activity| activity.needs_measuring = true);
+    }
+
     pub(crate) fn note_measured(&mut self, group: GroupId) {
         self.groups.entry(group).and_modify(|activity| (activity.needs_measuring, activity.written) = (false, 0));
     }

@@ -30,6 +30,8 @@ pub(crate) struct Calls {
     pub(crate) commands: Vec<(Bytes, GroupId, u64, u64)>,
     /// The number of commits of the command "slow" that have started.
     pub(crate) slow_commits: usize,
+    /// The size that the last measurement has found.
+    pub(crate) measured_bytes: u64,
     pub(crate) events: Vec<PartitionEvent>,
     /// Whether the next commit of the command "slow" fails after it has taken effect.
     pub(crate) fails_late: bool,
@@ -91,7 +93,7 @@ impl PartitionStore for ObservedStore {
     }
 
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
-        self.inner.measure(range)
+        self.inner.measure(range).inspect(|size| self.calls().measured_bytes = size.bytes)
     }
 }
 

@@ -1,5 +1,6 @@
 //! The settings that the catalog stores for all nodes.
 
+use crate::observed::ObservedStore;
 use crate::{config, identity, open, open_all, settled};
 use raftyard_cluster::Cluster;
 use raftyard_node::testing::TestCluster;
@@ -37,4 +38,16 @@ fn a_setting_changes_when_all_nodes_have_been_restarted_with_it() {
         first.status().wait().is_ok_and(|status| status.settings.sessions_max == 7)
     });
     assert_eq!(first.status().wait().unwrap().settings.split_load, 5_000);
+}
+
+#[test]
+fn a_lower_limit_splits_an_idle_partition_whose_growth_was_too_small_to_report() {
+    let store = ObservedStore::default();
+    let cluster = store.open(&TestCluster::new(1), 1, &config(1, ""));
+    settled(&cluster, "the empty partition is measured", |status| status.partitions[0].usage.is_some());
+    identity(&cluster);
+    ["a", "b"].into_iter().for_each(|key| drop(cluster.propose_exactly_once(key, "x".repeat(100)).wait().unwrap()));
+    wait_until("both writes are measured", || store.calls().measured_bytes >= 200);
+    cluster.change_settings(|settings| (settings.split_bytes, settings.merge_bytes) = (150, 0)).wait().unwrap();
+    wait_until("the partition is split", || cluster.local_partitions().len() == 2);
 }
