@@ -57,8 +57,13 @@ fn a_short_run_is_verified_reported_and_cleaned_up() {
 }
 
 #[test]
-fn engines_and_stores_are_verified_and_traced_while_their_logs_are_compacted() {
-    for (path, description) in [("engine", "applied by Engine"), ("store", "applied by Store")] {
+fn all_paths_are_verified_and_traced_while_their_logs_are_compacted() {
+    for (path, description) in [
+        ("engine", "applied by Engine"),
+        ("store", "applied by Store"),
+        ("cluster", "applied by Cluster"),
+        ("forwarded", "forwarded by node 1"),
+    ] {
         let scratch = scratch_dir();
         let flags = ["--path", path, "--stages", "--reads", "20", "--retain-bytes", "2000", "--json", "report.json"];
         let output = run(scratch.path(), &[&SHORT[..], &flags].concat());
@@ -290,6 +295,12 @@ fn flags_that_would_be_ignored_are_rejected() {
     assert!(error_line("--long --target 127.0.0.1:1", 2).contains("--long"));
     assert!(error_line("--groups 1 --password-file p", 2).contains("--target"));
     assert!(error_line("--groups 1 --nodes 1 --reads 50 --read-mode follower", 2).contains("--nodes"));
+}
+
+#[test]
+fn flags_that_cannot_work_with_a_path_are_rejected() {
+    assert!(error_line("--groups 1 --nodes 1 --path forwarded", 2).contains("raise --nodes"));
+    assert!(error_line("--groups 1 --path cluster --value-bytes-max 8388608", 2).contains("lower --value-bytes"));
 }
 
 #[test]

@@ -164,6 +164,11 @@ impl Folded {
         }
     }
 
+    /// The index of the last folded operation.
+    pub(super) fn last_index(&self) -> LogIndex {
+        LogIndex(self.last)
+    }
+
     /// Encodes this as the first part of a snapshot.
     pub(super) fn encode(&self) -> Vec<u8> {
         let head = [self.tally.count, self.tally.sum, self.last, self.out_of_order, self.unknown.len() as u64];

@@ -4,14 +4,19 @@ use super::cpus::NodeCpus;
 use super::data_dir::DataDir;
 use super::ledger::Ledger;
 use super::options::{BenchArgs, DurabilityArg, PathArg, ReadModeArg};
+use super::partitions::{self, RecordingPartitions};
 use super::ports;
 use super::storage::{RecordingEngine, RecordingStore};
-use raftyard_node::errors::{CoreLost, CreateGroupError, OpenError};
+use raftyard_cluster::{ClusterStatus, OpenError};
+use raftyard_node::errors::{CoreLost, CreateGroupError};
 use raftyard_node::settings::{Durability, NodeConfig, NodeOptions};
 use raftyard_node::status::{GroupStatus, Trace};
 use raftyard_node::{Configuration, GroupConfig, GroupHandle, GroupId, Member, Node, NodeBuilder, NodeId, ReplicaId};
 use raftyard_terminal::interrupt::Interrupt;
 use raftyard_terminal::progress::Progress;
+use rustc_hash::FxHashMap;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,13 +28,36 @@ const IN_FLIGHT_MAX: usize = 256;
 const ELECTION_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The polling interval while groups have no leader or replicas are lagging.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The polling interval while a `Cluster` starts. Each poll lists all partitions.
+const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The nodes, and a handle to every replica.
 pub(super) struct Cluster {
-    nodes: Vec<Node>,
+    nodes: Vec<Host>,
     groups: u32,
-    /// Indexed by node, then by group.
+    /// Indexed by node, then by group. Partitions have no handles.
     handles: Vec<GroupHandle>,
+}
+
+enum Host {
+    Groups(Node),
+    Partitions(raftyard_cluster::Cluster),
+}
+
+impl Host {
+    fn node(&self) -> &Node {
+        match self {
+            Host::Groups(node) => node,
+            Host::Partitions(cluster) => cluster.node(),
+        }
+    }
+
+    fn shutdown(self) -> Result<(), CoreLost> {
+        match self {
+            Host::Groups(node) => node.shutdown(),
+            Host::Partitions(cluster) => cluster.shutdown(),
+        }
+    }
 }
 
 impl Drop for Cluster {
@@ -75,6 +103,9 @@ pub(crate) enum ClusterError {
         /// The total number of groups.
         groups: u32,
     },
+    /// A `Cluster` did not place and measure its partitions in time.
+    #[error("the partitions did not settle, and have made no progress for {} s; lower --groups", ELECTION_WAIT_MAX.as_secs())]
+    Unsettled,
     /// A core stopped unexpectedly.
     #[error("node {node}: {source}")]
     CoreLost {
@@ -99,7 +130,7 @@ impl Cluster {
         interrupt: &Interrupt,
     ) -> Result<Cluster, ClusterError> {
         let listen = ports::free_runs(args.nodes, args.cores_per_node).map_err(ClusterError::Ports)?;
-        let addresses = (1..).map(NodeId).zip(listen).collect::<std::collections::BTreeMap<_, _>>();
+        let addresses = (1..).map(NodeId).zip(listen).collect::<BTreeMap<_, _>>();
         let mut options = NodeOptions::default();
         options.trace = trace.cloned();
         options.retain_bytes_per_core = args.retain_bytes_per_core();
@@ -131,12 +162,12 @@ impl Cluster {
             };
             let cpus = pin.then(|| NodeCpus::of(args, nodes.len()));
             nodes.push(
-                open_node(config, cpus, options.clone(), args.path, Arc::clone(ledger))
+                open_node(config, cpus, options.clone(), args, &addresses, Arc::clone(ledger))
                     .map_err(|source| ClusterError::Open { node, source })?,
             );
         }
-        let groups = (1..=u64::from(args.groups)).map(GroupId);
-        let handles = nodes.iter().flat_map(|node| groups.clone().map(|group| node.group(group))).collect();
+        let groups = (1..=if args.path.has_partitions() { 0 } else { args.groups.into() }).map(GroupId);
+        let handles = nodes.iter().flat_map(|host| groups.clone().map(|group| host.node().group(group))).collect();
         Ok(Cluster { nodes, groups: args.groups, handles })
     }
 
@@ -165,7 +196,7 @@ impl Cluster {
         let replicas = groups.flat_map(|group| (0..self.nodes.len()).map(move |node| (group, node)));
         let in_flight = replicas
             .filter(|&(group, node)| (usize::from(self.preferred(group)) == node) == leaders)
-            .map(|(group, node)| (group, node, self.nodes[node].create_group(self.config_of(group))))
+            .map(|(group, node)| (group, node, self.nodes[node].node().create_group(self.config_of(group))))
             .collect::<Vec<_>>();
         in_flight.into_iter().try_for_each(|(group, node, creation)| self.finish_creation(group, node, creation))
     }
@@ -179,7 +210,7 @@ impl Cluster {
         let mut result = creation.wait();
         while matches!(result, Err(CreateGroupError::Overloaded)) {
             std::thread::sleep(POLL_INTERVAL);
-            result = self.nodes[node].create_group(self.config_of(group)).wait();
+            result = self.nodes[node].node().create_group(self.config_of(group)).wait();
         }
         let (group, node) = (GroupId(u64::from(group) + 1), NodeId(node as u64 + 1));
         result.map_err(|source| ClusterError::Create { group, node, source })
@@ -232,8 +263,43 @@ impl Cluster {
         }
     }
 
-    pub(super) fn nodes(&self) -> &[Node] {
-        &self.nodes
+    /// Waits until every partition is in place and has been measured by its leader.
+    pub(super) fn wait_for_partitions(
+        &self,
+        progress: &mut Progress,
+        interrupt: &Interrupt,
+    ) -> Result<ClusterStatus, ClusterError> {
+        progress.phase("waiting for partitions", u64::from(self.groups));
+        let (mut ready_max, mut since) = (0, Instant::now());
+        while since.elapsed() < ELECTION_WAIT_MAX {
+            if interrupt.is_set() {
+                return Err(ClusterError::Interrupted);
+            }
+            if let Ok(status) = self.partitions(0).status().wait() {
+                let ready = status.partitions.iter().filter(|partition| partition.usage.is_some()).count();
+                if status.is_settled && status.identity.is_some() && ready == self.groups as usize {
+                    return Ok(status);
+                }
+                if ready > ready_max {
+                    (ready_max, since) = (ready, Instant::now());
+                }
+                progress.draw(Instant::now(), ready as u64, format!("{ready}"));
+            }
+            std::thread::sleep(STATUS_INTERVAL);
+        }
+        Err(ClusterError::Unsettled)
+    }
+
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().map(Host::node)
+    }
+
+    /// Returns the `Cluster` of a node, whose index is zero-based.
+    pub(super) fn partitions(&self, node: u16) -> &raftyard_cluster::Cluster {
+        match &self.nodes[usize::from(node)] {
+            Host::Partitions(cluster) => cluster,
+            Host::Groups(_) => unreachable!("only the paths with partitions send requests by key"),
+        }
     }
 
     /// Returns the handle of a group's replica on a node. Both indexes are zero-based.
@@ -247,7 +313,7 @@ impl Cluster {
     pub(super) fn wait_for_replicas(&self, patience: Duration, interrupt: &Interrupt) {
         let (mut applied, mut since) = (None, Instant::now());
         while since.elapsed() < patience && !interrupt.is_set() {
-            let statuses = self.nodes.iter().map(|node| node.statuses().wait().unwrap_or_default()).collect::<Vec<_>>();
+            let statuses = self.nodes().map(|node| node.statuses().wait().unwrap_or_default()).collect::<Vec<_>>();
             if self.have_applied_all(&statuses) {
                 return;
             }
@@ -263,10 +329,11 @@ impl Cluster {
     /// The statuses may be from different moments. That is safe because proposals have stopped, so any entry that could
     /// still be applied is already in one of these logs.
     fn have_applied_all(&self, statuses: &[Vec<GroupStatus>]) -> bool {
-        let mut ends = vec![None; self.groups as usize];
-        statuses.iter().all(|replicas| replicas.len() == ends.len())
+        let catalogs = usize::from(matches!(self.nodes.first(), Some(Host::Partitions(_))));
+        let mut ends = FxHashMap::default();
+        statuses.iter().all(|replicas| replicas.len() == self.groups as usize + catalogs)
             && statuses.iter().flatten().all(|replica| {
-                let end = *ends[replica.group.0 as usize - 1].get_or_insert(replica.last_index);
+                let end = *ends.entry(replica.group).or_insert(replica.last_index);
                 (replica.last_index, replica.applied_index) == (end, end)
             })
     }
@@ -275,7 +342,7 @@ impl Cluster {
     pub(super) fn shutdown(mut self) -> Result<(), ClusterError> {
         while !self.nodes.is_empty() {
             let node = self.nodes.remove(0);
-            let id = node.id();
+            let id = node.node().id();
             node.shutdown().map_err(|source| ClusterError::CoreLost { node: id, source })?;
         }
         Ok(())
@@ -288,18 +355,24 @@ fn open_node(
     config: NodeConfig,
     cpus: Option<NodeCpus>,
     options: NodeOptions,
-    path: PathArg,
+    args: &BenchArgs,
+    addresses: &BTreeMap<NodeId, SocketAddr>,
     ledger: Arc<Ledger>,
-) -> Result<Node, OpenError> {
+) -> Result<Host, OpenError> {
     let node = config.node;
     let open = || {
         cpus.iter().for_each(NodeCpus::pin_this_thread);
         let builder = NodeBuilder::from_settings(config, options);
-        match path {
+        let opened = match args.path {
             PathArg::Machine => builder.open(move |group| ledger.machine(node, group)),
             PathArg::Engine => builder.open_engines(move |group| Ok(RecordingEngine(ledger.machine(node, group)))),
             PathArg::Store => builder.open_store(Arc::new(RecordingStore { ledger, node })),
-        }
+            PathArg::Cluster | PathArg::Forwarded => {
+                let (config, store) = (partitions::config(args, addresses), RecordingPartitions::new(ledger, node));
+                return raftyard_cluster::Cluster::open(builder, config, store).map(Host::Partitions);
+            }
+        };
+        Ok(Host::Groups(opened?))
     };
     std::thread::scope(|scope| scope.spawn(open).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
@@ -346,8 +419,8 @@ mod tests {
         let scratch = tempfile::tempdir_in(beside).expect("a directory");
         let (ledger, barrier) = (Ledger::new(2, 1, None), Arc::new(Barrier::new(2)));
         let listen = ports::free_runs(2, 1).expect("free ports");
-        let peers = (1..).map(NodeId).zip(listen).collect::<std::collections::BTreeMap<_, _>>();
-        let open = |(&node, &listen): (&NodeId, &std::net::SocketAddr)| {
+        let peers = (1..).map(NodeId).zip(listen).collect::<BTreeMap<_, _>>();
+        let open = |(&node, &listen): (&NodeId, &SocketAddr)| {
             let data_dir = scratch.path().join(node.to_string());
             let config =
                 NodeConfig { node, data_dir, listen, peers: peers.clone(), pin: false, ..NodeConfig::default() };
@@ -357,7 +430,7 @@ mod tests {
         };
         let nodes = peers.iter().map(open).collect::<Vec<_>>();
         let handles = nodes.iter().flat_map(|node| [SERVES, HOLDS_UP].map(|group| node.group(group))).collect();
-        let cluster = Cluster { nodes, groups: 2, handles };
+        let cluster = Cluster { nodes: nodes.into_iter().map(Host::Groups).collect(), groups: 2, handles };
         let (mut progress, interrupt) = (Progress::new(), Interrupt::listen().expect("signals"));
         cluster.create_groups(&mut progress, &interrupt).expect("created");
         let leaders = cluster.wait_for_leaders(&mut progress, &interrupt).expect("elected");

@@ -42,10 +42,13 @@ pub(super) struct DiskMeter<'a> {
 
 impl<'a> DiskMeter<'a> {
     /// Starts to track running nodes that have these data directories.
-    pub(super) fn new(nodes: &'a [Node], data_dirs: impl Iterator<Item = PathBuf>) -> DiskMeter<'a> {
+    pub(super) fn new(
+        nodes: impl Iterator<Item = &'a Node>,
+        data_dirs: impl Iterator<Item = PathBuf>,
+    ) -> DiskMeter<'a> {
         let logs = data_dirs.flat_map(|data_dir| list(&data_dir)).filter(|(name, _)| name.starts_with("wal-"));
         let mut meter = DiskMeter {
-            nodes: nodes.iter().map(|node| (node, 0)).collect(),
+            nodes: nodes.map(|node| (node, 0)).collect(),
             log_dirs: logs.map(|(_, path)| path).collect(),
             device_bytes: 0,
         };
@@ -115,7 +118,7 @@ mod tests {
         let group = running.group(group);
         assert_eq!(group.wait_for_leader(Duration::from_secs(60)), Ok(Some(node)));
 
-        let mut meter = DiskMeter::new(std::slice::from_ref(&running), [data_dir].into_iter());
+        let mut meter = DiskMeter::new(std::iter::once(&running), [data_dir].into_iter());
         for (count, bytes) in [(40, 3000), (25, 200_000)] {
             (0..count).for_each(|_| drop(group.propose(vec![7; bytes]).wait().expect("applied")));
             let (payload, batches) = (count * bytes as u64, meter.take().batch_bytes);

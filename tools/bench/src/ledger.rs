@@ -3,7 +3,7 @@
 
 use super::bounded::{Folded, SharedOutcomes};
 use super::verify::{AppliedSequence, GroupReplicas};
-use raftyard_node::entries::LogPosition;
+use raftyard_node::entries::{LogIndex, LogPosition};
 use raftyard_node::machine::{Base, SnapshotSink, SnapshotSource};
 use raftyard_node::store::GroupBatch;
 use raftyard_node::{Bytes, Command, Commands, GroupId, NodeId, Responses, StateMachine};
@@ -34,14 +34,18 @@ struct Record {
 }
 
 impl Record {
-    fn apply<'a>(&mut self, commands: impl Iterator<Item = Command<'a>>, settled: Option<&SharedOutcomes>) {
+    fn apply<'a>(&mut self, commands: impl Iterator<Item = (LogIndex, &'a Bytes)>, settled: Option<&SharedOutcomes>) {
         if let Some(settled) = settled {
             self.folded.fold(&mut self.sequence, settled);
         }
-        for command in commands {
-            self.sequence.push(command.index, command.data);
+        for (index, data) in commands {
+            self.sequence.push(index, data);
         }
     }
+}
+
+fn index_and_data(command: Command<'_>) -> (LogIndex, &Bytes) {
+    (command.index, command.data)
 }
 
 impl Ledger {
@@ -68,8 +72,24 @@ impl Ledger {
     /// Records one group's part of a store's batch.
     pub(super) fn apply_part(&self, node: NodeId, part: &GroupBatch<'_>) {
         let mut record = self.record(self.position(node, part.group()));
-        record.apply(part.commands(), self.settled.as_deref());
+        record.apply(part.commands().map(index_and_data), self.settled.as_deref());
         record.stored = part.position();
+    }
+
+    /// Records the commands of a partition.
+    pub(super) fn apply<'a>(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        commands: impl Iterator<Item = (LogIndex, &'a Bytes)>,
+    ) {
+        self.record(self.position(node, group)).apply(commands, self.settled.as_deref());
+    }
+
+    /// Returns the index of the last command that a replica has applied.
+    pub(super) fn last_index(&self, node: NodeId, group: GroupId) -> LogIndex {
+        let record = self.record(self.position(node, group));
+        record.sequence.operations.last().map_or(record.folded.last_index(), |operation| operation.index)
     }
 
     pub(super) fn stored_position(&self, node: NodeId, group: GroupId) -> LogPosition {
@@ -124,7 +144,7 @@ pub(super) struct RecordingMachine {
 
 impl StateMachine for RecordingMachine {
     fn apply(&mut self, commands: Commands<'_>, _responses: &mut Responses) {
-        self.ledger.record(self.position).apply(commands, self.ledger.settled.as_deref());
+        self.ledger.record(self.position).apply(commands.map(index_and_data), self.ledger.settled.as_deref());
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
@@ -174,15 +194,15 @@ impl SnapshotSink for Staging {
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn StateMachine>> {
-        Ok(Box::new(self.install(base)?))
+        Ok(Box::new(self.install(base.position)?))
     }
 }
 
 impl Staging {
-    pub(super) fn install(self, base: &Base) -> io::Result<RecordingMachine> {
+    pub(super) fn install(self, stored: LogPosition) -> io::Result<RecordingMachine> {
         let (folded, rest) = Folded::decode(&self.bytes).ok_or(io::ErrorKind::InvalidData)?;
         let sequence = AppliedSequence::decode(rest).ok_or(io::ErrorKind::InvalidData)?;
-        *self.machine.ledger.record(self.machine.position) = Record { folded, sequence, stored: base.position };
+        *self.machine.ledger.record(self.machine.position) = Record { folded, sequence, stored };
         Ok(self.machine)
     }
 }
@@ -190,7 +210,6 @@ impl Staging {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use raftyard_node::entries::LogIndex;
 
     #[test]
     fn sequences_are_found_by_group_and_node() {

@@ -21,6 +21,7 @@ mod local;
 mod long_run;
 mod options;
 mod paced_baseline;
+mod partitions;
 mod ports;
 #[cfg(test)]
 mod ports_tests;

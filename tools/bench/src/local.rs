@@ -2,19 +2,23 @@
 
 use super::cluster::Cluster;
 use super::load::{Answer, Backend, Retry};
-use super::options::{BenchArgs, ReadModeArg};
+use super::options::BenchArgs;
+use super::partitions::{Routes, index_of};
 use super::slots::Slots;
+use raftyard_cluster::{Operation, RequestError};
 use raftyard_node::entries::LogIndex;
 use raftyard_node::errors::{Limit, NotProposed, ProposeError, ReadError, Unknown};
 use raftyard_node::requests::{Propose, Read};
-use raftyard_node::{Bytes, ReadMode};
+use raftyard_node::{Bytes, GroupId, ReadMode};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Sends requests through the handles of the groups. Only the thread that created it may use it.
+/// Sends requests through the handles of the groups, or through a `Cluster`. Only the thread that created it may use it.
 pub(super) struct Local<'a> {
     cluster: &'a Cluster,
+    /// Present only if the groups are partitions.
+    routes: Option<Routes>,
     nodes: u16,
     slots: Slots<Request>,
     read_mode: ReadMode,
@@ -25,6 +29,7 @@ pub(super) struct Local<'a> {
 enum Request {
     Write(Propose),
     Read(Read),
+    Routed(Operation<Result<Bytes, RequestError>>),
 }
 
 /// Checks that a read is at least as new as every reply that its group returned before the read started.
@@ -37,15 +42,10 @@ struct ReadCheck {
 }
 
 impl Local<'_> {
-    pub(super) fn new<'a>(args: &BenchArgs, cluster: &'a Cluster) -> Local<'a> {
+    pub(super) fn new<'a>(args: &BenchArgs, cluster: &'a Cluster, routes: Option<Routes>) -> Local<'a> {
         let slots = args.concurrency as usize;
-        let read_mode = match args.read_mode {
-            ReadModeArg::Index => ReadMode::Index,
-            ReadModeArg::Lease => ReadMode::Lease,
-            ReadModeArg::Follower => ReadMode::Follower,
-        };
         let check = (args.reads > 0).then(|| ReadCheck::new(args.groups as usize, slots));
-        Local { cluster, nodes: args.nodes, slots: Slots::new(slots), read_mode, check }
+        Local { cluster, routes, nodes: args.nodes, slots: Slots::new(slots), read_mode: args.read_mode.into(), check }
     }
 
     /// None in a load without reads.
@@ -63,11 +63,17 @@ impl Backend for Local<'_> {
         if let Some(check) = &mut self.check {
             check.start(slot, group as usize);
         }
-        let request = match value {
-            Some(value) => Request::Write(self.cluster.handle(node, group).propose(value)),
-            None => {
-                let node = (node + u16::from(self.read_mode == ReadMode::Follower)) % self.nodes;
-                Request::Read(self.cluster.handle(node, group).read(self.read_mode, Bytes::new()))
+        let reader = |leader: u16| (leader + u16::from(self.read_mode == ReadMode::Follower)) % self.nodes;
+        let request = match (&mut self.routes, value) {
+            (None, Some(value)) => Request::Write(self.cluster.handle(node, group).propose(value)),
+            (None, None) => Request::Read(self.cluster.handle(reader(node), group).read(self.read_mode, Bytes::new())),
+            (Some(routes), value) => {
+                let (key, node) = routes.next(group, |node, key| self.cluster.partitions(node).leader_of(key));
+                Request::Routed(match value {
+                    Some(value) => self.cluster.partitions(node).propose(key, value),
+                    None if routes.forwards() => self.cluster.partitions(node).read(key, Bytes::new()),
+                    None => self.cluster.partitions(reader(node)).read(key, Bytes::new()),
+                })
             }
         };
         self.slots.put(slot, request);
@@ -85,6 +91,10 @@ impl Backend for Local<'_> {
         if !at_most.is_zero() {
             self.slots.sleep(at_most);
         }
+    }
+
+    fn group_id(&self, group: u32) -> GroupId {
+        self.routes.as_ref().map_or(GroupId(u64::from(group) + 1), |routes| routes.group(group))
     }
 }
 
@@ -117,6 +127,12 @@ impl Future for Request {
             Request::Read(read) => {
                 Pin::new(read).poll(context).map(|result| result.map_or_else(read_refused, |it| Answer::Done(it.index)))
             }
+            Request::Routed(operation) => Pin::new(operation).poll(context).map(|result| match result {
+                Ok(response) => Answer::Done(index_of(&response)),
+                Err(RequestError::Unavailable(_)) => Answer::Refused("unavailable", Retry::Later),
+                Err(RequestError::Failed(_)) => Answer::Refused("failed", Retry::Later),
+                Err(_) => Answer::Unknown("unknown_outcome"),
+            }),
         }
     }
 }

@@ -3,6 +3,7 @@
 use super::baseline::TOLERANCE_PERCENT;
 use clap::builder::ArgPredicate::IsPresent;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
+use raftyard_node::ReadMode;
 use raftyard_node::settings::NodeConfig;
 use serde::{Deserialize, Serialize};
 use std::fmt::Display;
@@ -13,6 +14,8 @@ use std::time::Duration;
 
 /// The number of bytes at the start of every value that identify the operation.
 pub(super) const VALUE_BYTES_MIN: usize = 8;
+/// Maximum size of a value for a `Cluster`, whose entries also contain a key and a header.
+const PARTITION_VALUE_BYTES_MAX: u32 = 8_000_000;
 /// Maximum number of in-process nodes.
 pub(super) const NODES_MAX: usize = 9;
 /// Maximum rate of an open loop. It is more than one client thread can send.
@@ -71,7 +74,7 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = integer_in::<u32>(1..=1_000_000))]
     pub(super) groups: u32,
 
-    /// The trait through which commands are applied
+    /// The interface through which commands are proposed and applied
     #[arg(long, value_enum, default_value_t = PathArg::Machine, conflicts_with = "target")]
     pub(super) path: PathArg,
 
@@ -240,6 +243,16 @@ pub(crate) enum PathArg {
     Engine,
     /// One `Store` for all groups of a node, which runs on the apply threads
     Store,
+    /// A `Cluster` with one partition per group. Each request goes to the node of its partition's leader
+    Cluster,
+    /// Like `cluster`, but all requests go to the first node, which forwards them
+    Forwarded,
+}
+
+impl PathArg {
+    pub(super) fn has_partitions(self) -> bool {
+        matches!(self, PathArg::Cluster | PathArg::Forwarded)
+    }
 }
 
 /// `--arrivals`.
@@ -272,6 +285,16 @@ pub(crate) enum ReadModeArg {
     Lease,
     /// A follower serves reads after it gets the read index from the leader
     Follower,
+}
+
+impl From<ReadModeArg> for ReadMode {
+    fn from(mode: ReadModeArg) -> ReadMode {
+        match mode {
+            ReadModeArg::Index => ReadMode::Index,
+            ReadModeArg::Lease => ReadMode::Lease,
+            ReadModeArg::Follower => ReadMode::Follower,
+        }
+    }
 }
 
 /// `--durability`.
@@ -315,6 +338,14 @@ impl BenchArgs {
             Some("--zipf-exponent has no effect with --popularity uniform; remove one of them")
         } else if self.read_mode == ReadModeArg::Follower && self.nodes == 1 {
             Some("--read-mode follower needs a follower; raise --nodes")
+        } else if self.path == PathArg::Forwarded && self.nodes == 1 {
+            Some("--path forwarded needs another node to forward to; raise --nodes, or use --path cluster")
+        } else if self.path.has_partitions()
+            && self.value_bytes_max.unwrap_or(self.value_bytes) > PARTITION_VALUE_BYTES_MAX
+        {
+            Some(
+                "a Cluster adds a key to each entry, so this --path allows values of at most 8000000 bytes; lower --value-bytes and --value-bytes-max",
+            )
         } else if self.target.is_empty() && (self.tls_ca.is_some() || self.password_file.is_some()) {
             Some("--tls-ca and --password-file apply only to running nodes; specify the nodes with --target")
         } else {

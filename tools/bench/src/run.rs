@@ -13,6 +13,7 @@ use super::load::{Backend, Client, History, Measurement, Plan};
 use super::local::Local;
 use super::long_run::{LongRun, Monitor};
 use super::paced_baseline::{PacedBaseline, PacedMeter};
+use super::partitions::Routes;
 use super::report::{Config, Report, Verified};
 use super::sweep::{Step, Sweep};
 use super::target::{Target, TargetError, Topology};
@@ -80,11 +81,16 @@ impl Run<'_> {
         // Open the cluster first, because a node reports unmet host requirements in one clear line.
         let cluster = Cluster::open(args, self.config.pinned, self.data, &ledger, trace.as_ref(), self.interrupt)?;
         let without_groups = resident_bytes();
-        cluster.create_groups(self.progress, self.interrupt)?;
-        let leaders = cluster.wait_for_leaders(self.progress, self.interrupt)?;
+        let (leaders, routes) = if args.path.has_partitions() {
+            let routes = Routes::new(args.path, &cluster.wait_for_partitions(self.progress, self.interrupt)?);
+            (routes.leaders(), Some(routes))
+        } else {
+            cluster.create_groups(self.progress, self.interrupt)?;
+            (cluster.wait_for_leaders(self.progress, self.interrupt)?, None)
+        };
         let growth = resident_bytes().saturating_sub(without_groups);
 
-        let mut client = Client::new(args, Local::new(args, &cluster), leaders, trace);
+        let mut client = Client::new(args, Local::new(args, &cluster, routes), leaders, trace);
         if let Some(settled) = settled {
             client.history = History::bounded(args.groups, settled);
         }
@@ -105,7 +111,7 @@ impl Run<'_> {
             stale_reads,
         };
         let mut report = Report::new(self.config.clone(), measured, &history, verified);
-        report.rss_bytes_per_replica = Some(growth as f64 / args.replicas() as f64);
+        report.rss_bytes_per_replica = (!args.path.has_partitions()).then(|| growth as f64 / args.replicas() as f64);
         Ok(FinishedRun { report, findings, failure: None })
     }
 

@@ -73,7 +73,7 @@ impl EngineSink for Sink {
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<Box<dyn Engine>> {
-        Ok(Box::new(RecordingEngine(self.0.install(base)?)))
+        Ok(Box::new(RecordingEngine(self.0.install(base.position)?)))
     }
 }
 
@@ -83,6 +83,6 @@ impl StoreSink for Sink {
     }
 
     fn finish(self: Box<Self>, base: &Base) -> io::Result<()> {
-        self.0.install(base).map(drop)
+        self.0.install(base.position).map(drop)
     }
 }

@@ -241,7 +241,7 @@ impl<B: Backend> Client<B> {
         }
         if let (Some(timelines), Some(stages), Some(_)) = (&mut self.timelines, stages, write) {
             let times = ClientTimes { due, submitted, answered: now };
-            timelines.finish(GroupId(u64::from(group) + 1), index, times, counts.then_some(stages));
+            timelines.finish(self.backend.group_id(group), index, times, counts.then_some(stages));
         }
     }
 

@@ -14,6 +14,7 @@ pub(super) use history::History;
 pub(super) use measurement::{Interval, Measurement};
 pub(super) use schedule::{Plan, Schedule};
 
+use raftyard_node::GroupId;
 use raftyard_node::entries::LogIndex;
 use raftyard_node::status::Trace;
 use std::time::Duration;
@@ -31,6 +32,11 @@ pub(super) trait Backend {
 
     /// Sends the submitted requests and waits for replies. It may return early.
     fn wait(&mut self, at_most: Duration);
+
+    /// The id under which the nodes trace a group.
+    fn group_id(&self, group: u32) -> GroupId {
+        GroupId(u64::from(group) + 1)
+    }
 
     /// The current time. Tests override this with a simulated clock.
     fn now_nanos(&self) -> u64 {

@@ -35,7 +35,11 @@ impl Config {
         let arrivals = if args.arrivals == Arrivals::Fixed { "fixed" } else { "Poisson" };
         let parts = [
             Some(format!("{nodes}, {}", counted(args.groups, "group"))),
-            (args.path != PathArg::Machine).then(|| format!("applied by {:?}", args.path)),
+            match args.path {
+                PathArg::Machine => None,
+                PathArg::Engine | PathArg::Store | PathArg::Cluster => Some(format!("applied by {:?}", args.path)),
+                PathArg::Forwarded => Some("applied by Cluster, forwarded by node 1".to_owned()),
+            },
             args.tls.then(|| "TLS".to_owned()),
             (args.busy_poll_us > 0).then(|| format!("busy-polling for {} us", args.busy_poll_us)),
             args.skew().map(|exponent| format!("zipfian {exponent}")),

@@ -38,7 +38,8 @@ pub(super) struct Report {
     cpu_us_per_op: Option<f64>,
     /// The resident memory of the whole process at the end of the load.
     rss_bytes: u64,
-    /// The memory that creating the groups and electing their leaders added, per replica.
+    /// The memory that creating the groups and electing their leaders added, per replica. It is unknown for running
+    /// nodes, and for a `Cluster`, which creates its partitions while it starts.
     pub(super) rss_bytes_per_replica: Option<f64>,
     floor: Baseline,
     /// The number of operations acknowledged within the window. Throughput is based on this number.
@@ -250,7 +251,7 @@ mod tests {
         assert!(report.warnings().concat().contains("an operation took 2,007 ms"), "{:?}", report.warnings());
     }
 
-    /// `scripts/median.sh` selects these medians by position.
+    /// Users' scripts may select these medians by position.
     #[test]
     fn the_json_lists_the_latency_write_and_round_trip_medians_first() {
         let json = serde_json::to_string(&sample()).expect("serialises");
