@@ -1,7 +1,7 @@
 //! The storage engine: one fjall keyspace with the pairs of all partitions on a node, and Raftyard's records.
 
 use crate::write_back::write_back;
-use fjall::{Database, Iter, Keyspace, KeyspaceCreateOptions, PersistMode, Readable};
+use fjall::{Database, Iter, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Slice};
 use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use raftyard_node::Bytes;
 use raftyard_node::machine::{Checksum, SnapshotSource};
@@ -75,11 +75,12 @@ impl Lsm {
         Pairs(self.database.snapshot().range(&self.keyspace, stored(DATA, start)..end))
     }
 
-    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.keyspace.get(stored(DATA, key)).map_err(io::Error::other)?.map(|value| value.to_vec()))
+    fn get(&self, key: &[u8]) -> io::Result<Option<Slice>> {
+        self.keyspace.get(stored(DATA, key)).map_err(io::Error::other)
     }
 }
 
+// fjall holds one lock during each commit, so the store would gain nothing from accepting concurrent batches.
 impl PartitionStore for Lsm {
     fn records(&self) -> io::Result<Vec<(Bytes, Bytes)>> {
         Pairs(self.keyspace.prefix([RECORD])).collect()
@@ -132,17 +133,18 @@ impl PartitionStore for Lsm {
         Ok(Some(raftyard_cluster::checksum_of(self.snapshot(range)?)))
     }
 
-    /// Reads the whole range, because fjall has no estimate for the size of a range.
+    /// Reads the whole range, because fjall has no estimate for the size of a range. The pairs are not copied.
     fn measure(&self, range: &KeyRange) -> io::Result<Size> {
         let sizes = || {
-            self.pairs(&range.start, range).map(|pair| pair.map(|(key, value)| ((key.len() + value.len()) as u64, key)))
+            let pairs = self.pairs(&range.start, range).0.map(|pair| pair.into_inner().map_err(io::Error::other));
+            pairs.map(|pair| pair.map(|(key, value)| ((key.len() - 1 + value.len()) as u64, key)))
         };
         let bytes = sizes().map(|size| size.map(|(bytes, _)| bytes)).sum::<io::Result<u64>>()?;
         let mut before = 0;
         for size in sizes() {
             let (size, key) = size?;
             if before > 0 && before + size / 2 >= bytes / 2 {
-                return Ok(Size { bytes, middle: Some(key) });
+                return Ok(Size { bytes, middle: Some(Bytes::copy_from_slice(&key[1..])) });
             }
             before += size;
         }
@@ -153,7 +155,7 @@ impl PartitionStore for Lsm {
 struct Batch<'a> {
     store: &'a Lsm,
     /// A fjall batch cannot be read, so the changes wait here. `None` is a deletion.
-    changes: BTreeMap<Bytes, Option<Vec<u8>>>,
+    changes: BTreeMap<Bytes, Option<Slice>>,
 }
 
 impl WriteBatch for Batch<'_> {
@@ -161,10 +163,10 @@ impl WriteBatch for Batch<'_> {
     fn apply(&mut self, Request { key, data, .. }: Request<'_>) -> io::Result<Bytes> {
         let value = match data.split_first() {
             _ if key.len() > KEY_BYTES_MAX => return Ok(format!("a key can have at most {KEY_BYTES_MAX} bytes").into()),
-            Some((&command::PUT, value)) => Some(value.to_vec()),
+            Some((&command::PUT, value)) => Some(Slice::new(value)),
             Some((&command::APPEND, suffix)) => {
                 let old = self.changes.get(key).cloned().map_or_else(|| self.store.get(key), Ok)?;
-                Some([&old.unwrap_or_default(), suffix].concat())
+                Some([old.as_deref().unwrap_or_default(), suffix].concat().into())
             }
             Some((&command::DELETE, _)) => None,
             _ => return Ok("the command is unknown".into()),
@@ -185,17 +187,19 @@ impl WriteBatch for Batch<'_> {
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
         let (mut batch, keyspace) = (self.store.database.batch(), &self.store.keyspace);
-        let mut bytes = 0;
-        let pairs = self.changes.iter().map(|(key, value)| (stored(DATA, key), value.as_deref()));
-        for (key, value) in
-            pairs.chain(records.iter().map(|record| (stored(RECORD, &record.key), record.value.as_deref())))
-        {
-            bytes += JOURNAL_OVERHEAD_BYTES + key.len() + value.map_or(0, <[u8]>::len);
+        let (mut bytes, mut stored_key) = (0, Vec::new());
+        let mut add = |kind: u8, key: &[u8], value: Option<Slice>| {
+            stored_key.clear();
+            stored_key.push(kind);
+            stored_key.extend_from_slice(key);
+            bytes += JOURNAL_OVERHEAD_BYTES + stored_key.len() + value.as_deref().map_or(0, <[u8]>::len);
             match value {
-                Some(value) => batch.insert(keyspace, key, value),
-                None => batch.remove(keyspace, key),
+                Some(value) => batch.insert(keyspace, &stored_key, value),
+                None => batch.remove(keyspace, &stored_key),
             }
-        }
+        };
+        self.changes.into_iter().for_each(|(key, value)| add(DATA, &key, value));
+        records.iter().for_each(|record| add(RECORD, &record.key, record.value.as_deref().map(Slice::new)));
         self.store.unsynced_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         let _committing = self.store.committing.write();
         batch.commit().map_err(io::Error::other)
@@ -243,7 +247,7 @@ impl PartitionSink for Sink {
         batch.clear(replaced)?;
         batch
             .changes
-            .extend(decode_pairs(self.bytes.into())?.into_iter().map(|(key, value)| (key, Some(value.into()))));
+            .extend(decode_pairs(self.bytes.into())?.into_iter().map(|(key, value)| (key, Some(Slice::new(&value)))));
         batch.commit(records)
     }
 }
