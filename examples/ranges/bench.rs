@@ -15,9 +15,7 @@ use std::time::{Duration, Instant};
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
-const ROUNDS: usize = 5;
 const SPLITS: u32 = 41;
-const ROUND: Duration = Duration::from_secs(2);
 /// The number of partitions for the throughput.
 const PARTITIONS: u32 = 1000;
 /// Each initial partition has this many keys.
@@ -40,6 +38,12 @@ struct Arguments {
     /// The number of writes in flight for the throughput
     #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=4096))]
     in_flight: u32,
+    /// For the throughput: how often each setup runs
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rounds: u32,
+    /// For the throughput: how many milliseconds each setup runs in a round
+    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
+    millis: u64,
     /// For the pause: the amount of data that is written before each split, and that the stores have not synced yet
     #[arg(long, value_name = "MIB", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=64))]
     backlog: u32,
@@ -63,7 +67,7 @@ fn run() -> Result<()> {
     let (arguments, root) = (Arguments::parse(), tempfile::Builder::new().prefix("ranges-bench-").tempdir_in(".")?);
     match arguments.measurement {
         Measurement::Pause => pause(root.path(), arguments.backlog),
-        Measurement::Throughput => throughput(root.path(), arguments.in_flight),
+        Measurement::Throughput => throughput(root.path(), &arguments),
         Measurement::Catalog => catalog(root.path(), arguments.nodes.into(), arguments.partitions),
     }
 }
@@ -116,8 +120,9 @@ fn longest_within(period: Duration, write: impl Fn() -> Result<Duration>) -> Res
     Ok(longest)
 }
 
-fn throughput(root: &Path, in_flight: u32) -> Result<()> {
-    let (nodes, alone) = (open(&root.join("cluster"), 1, PARTITIONS)?, Lsm::open(&root.join("alone"))?);
+/// Each run has a new database, and closes it, so that no run pays for the flushes, syncs and measurements that follow another.
+fn throughput(root: &Path, &Arguments { in_flight, rounds, millis, .. }: &Arguments) -> Result<()> {
+    let length = Duration::from_millis(millis);
     // Without a shared batch, each partition syncs its own share of the writes in flight.
     let engine_setups = [
         ("one sync per partition's batch", in_flight.div_ceil(PARTITIONS), true),
@@ -125,11 +130,11 @@ fn throughput(root: &Path, in_flight: u32) -> Result<()> {
         ("no sync", in_flight, false),
     ];
     let (mut cluster_rates, mut engine_rates) = (Vec::new(), engine_setups.map(|_| Vec::new()));
-    for round in 1..=ROUNDS {
-        eprintln!("round {round} of {ROUNDS}");
-        cluster_rates.push(cluster_rate(&nodes[0], in_flight)?);
+    for round in 1..=rounds {
+        eprintln!("round {round} of {rounds}");
+        cluster_rates.push(cluster_rate(tempfile::tempdir_in(root)?.path(), length, in_flight)?);
         for (rates, (_, batch_size, syncs)) in engine_rates.iter_mut().zip(engine_setups) {
-            rates.push(engine_rate(&alone, batch_size, syncs)?);
+            rates.push(engine_rate(tempfile::tempdir_in(root)?.path(), length, batch_size, syncs)?);
         }
     }
     let cluster = median(cluster_rates);
@@ -141,11 +146,12 @@ fn throughput(root: &Path, in_flight: u32) -> Result<()> {
 }
 
 /// Returns the writes per second of one round.
-fn cluster_rate(cluster: &Cluster, in_flight: u32) -> Result<u64> {
+fn cluster_rate(directory: &Path, length: Duration, in_flight: u32) -> Result<u64> {
+    let cluster = open(directory, 1, PARTITIONS)?.remove(0);
     let start = Instant::now();
     let writer = async |first: u32| {
         let mut writes = 0;
-        while start.elapsed() < ROUND {
+        while start.elapsed() < length {
             cluster.propose(spread(first + writes * in_flight), put()).await?;
             writes += 1;
         }
@@ -153,13 +159,16 @@ fn cluster_rate(cluster: &Cluster, in_flight: u32) -> Result<u64> {
     };
     let writes =
         futures_lite::future::block_on(join_all((0..in_flight).map(writer))).into_iter().sum::<Result<u32>>()?;
-    Ok((f64::from(writes) / start.elapsed().as_secs_f64()) as u64)
+    let rate = (f64::from(writes) / start.elapsed().as_secs_f64()) as u64;
+    cluster.shutdown()?;
+    Ok(rate)
 }
 
 /// Returns the writes per second of one round.
-fn engine_rate(store: &Lsm, batch_size: u32, syncs: bool) -> Result<u64> {
+fn engine_rate(directory: &Path, length: Duration, batch_size: u32, syncs: bool) -> Result<u64> {
+    let store = Lsm::open(directory)?;
     let (start, mut writes, range) = (Instant::now(), 0, KeyRange::default());
-    while start.elapsed() < ROUND {
+    while start.elapsed() < length {
         let mut batch = store.begin()?;
         (writes..writes + batch_size)
             .try_for_each(|number| batch.apply(Request::new(&spread(number), &put(), &range)).map(drop))?;
