@@ -37,7 +37,9 @@ def _prepare_ours(options: Namespace) -> list[Program]:
     print(f"preparing {OURS}", file=sys.stderr)
     paths = {OURS: options.raftyard or install.build_raftyard(), BASELINE: options.baseline}
     return [
-        Program(name, (str(path),), run([path, "--version"], install.TARGET, install.environment()).strip())
+        Program(
+            name, (str(path),), run([path, "--version"], install.TARGET, install.environment()).strip(), options.path
+        )
         for name, path in paths.items()
         if path
     ]
@@ -65,7 +67,8 @@ def _compare(programs: Sequence[Program], options: Namespace, scratch: Path) -> 
 def _report(programs: Sequence[Program], options: Namespace, window: Window, results: Results) -> None:
     cases = {case: table.summarize(programs, case, results) for case in options.cases}
     date, kernel = time.strftime("%Y-%m-%d"), platform.release()
-    print(f"\n{date}, Linux {kernel}, {CPUS} CPUs; durable, 128 B; rounds: {options.rounds} of {options.seconds:g} s\n")
+    workload = f"durable, 128 B, --path {options.path}; rounds: {options.rounds} of {options.seconds:g} s"
+    print(f"\n{date}, Linux {kernel}, {CPUS} CPUs; {workload}\n")
     print(table.render([program.name for program in programs], cases))
     for failure in results.failures:
         print(f"INCOMPLETE: {failure.splitlines()[0]}")
@@ -73,7 +76,7 @@ def _report(programs: Sequence[Program], options: Namespace, window: Window, res
         document = {
             "date": date,
             "machine": {"kernel": kernel, "cpus": CPUS},
-            "config": {"rounds": options.rounds, **asdict(window)},
+            "config": {"rounds": options.rounds, "path": options.path, **asdict(window)},
             "versions": {program.name: program.version for program in programs},
             "cases": [{**case._asdict(), "programs": summaries} for case, summaries in cases.items()],
             "failures": results.failures,

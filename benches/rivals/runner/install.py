@@ -28,8 +28,11 @@ def build_raftyard() -> Path:
 
 def build_rival(name: str) -> tuple[Path, str]:
     """Returns the rival's binary and the version of the system that it measures."""
+    TARGET.mkdir(parents=True, exist_ok=True)
     if name == "openraft":
-        run(["cargo", "build", "--release", "--locked", "--target-dir", TARGET / "cargo"], SOURCES / name, os.environ)
+        # A profile that was chosen to build Raftyard sooner must not slow its rival.
+        env = {key: value for key, value in os.environ.items() if not key.startswith(("CARGO_PROFILE", "CARGO_INCR"))}
+        run(["cargo", "build", "--release", "--locked", "--target-dir", TARGET / "cargo"], SOURCES / name, env)
         package = run(["cargo", "pkgid", "openraft"], SOURCES / name, os.environ)
         return TARGET / "cargo" / "release" / "rival-openraft", package.strip().rpartition("@")[2]
     program = TARGET / "bin" / name

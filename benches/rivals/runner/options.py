@@ -8,7 +8,7 @@ import shutil
 from pathlib import Path
 
 from . import install
-from .programs import BASELINE, OURS, RIVALS, Case, Program
+from .programs import BASELINE, OURS, PATH, PATHS, RIVALS, Case, Program
 
 CASES = "1000x64,1000x1024,48x64,48x1024,10000x64,10000x1024"
 
@@ -20,14 +20,15 @@ def parse() -> argparse.Namespace:
     add = parser.add_argument
     add("--rivals", type=_rivals, default=",".join(RIVALS), help="some of %(default)s, or none (default: all)")
     add("--cases", type=_cases, default=CASES, help="each is GROUPSxCONCURRENCY (default: %(default)s)")
-    add("--rounds", type=_count, default=5, help="how often each case runs (default: %(default)s)")
-    add("--seconds", type=_seconds, default=1.0, help="length of a window (default: %(default)s)")
-    add("--warmup", type=_seconds, default=0.3, help="seconds of load before each window (default: %(default)s)")
+    add("--rounds", type=count, default=5, help="how often each case runs (default: %(default)s)")
+    add("--seconds", type=seconds, default=1.0, help="length of a window (default: %(default)s)")
+    add("--warmup", type=seconds, default=0.3, help="seconds of load before each window (default: %(default)s)")
+    add("--path", choices=PATHS, default=PATH, help="the --path of raftyard bench (default: %(default)s)")
     add("--raftyard", type=_executable, metavar="PATH", help="a prebuilt raftyard (default: build this tree)")
     add("--baseline", type=_executable, metavar="PATH", help="an earlier raftyard, as one more column")
     add("--extra", type=_extra, action="append", default=[], metavar="NAME=COMMAND", help="a rival of your own")
     add("--json", type=_output, metavar="FILE", help="write the summary and every round's report here too")
-    add("--data-dir", type=_directory, default=install.TARGET, metavar="DIR", help="on the disk to measure")
+    add("--data-dir", type=directory, default=install.TARGET, metavar="DIR", help="on the disk to measure")
     mode = parser.add_mutually_exclusive_group().add_argument
     mode("--install-only", action="store_true", help="build and install, but measure nothing")
     mode("--check-syncs", action="store_true", help="only check that each rival syncs before it responds")
@@ -50,16 +51,16 @@ def _cases(text: str) -> list[Case]:
     pairs = [case.split("x") for case in text.split(",")]
     if any(len(pair) != 2 for pair in pairs):
         raise argparse.ArgumentTypeError(f"{text!r} is not a list such as 1000x64,48x1024")
-    return [Case(_count(groups), _count(concurrency)) for groups, concurrency in pairs]
+    return [Case(count(groups), count(concurrency)) for groups, concurrency in pairs]
 
 
-def _count(text: str) -> int:
+def count(text: str) -> int:
     if not text.isdecimal() or int(text) < 1:
         raise argparse.ArgumentTypeError(f"{text!r} is not a whole number above 0")
     return int(text)
 
 
-def _seconds(text: str) -> float:
+def seconds(text: str) -> float:
     if not re.fullmatch(r"\d*\.?\d+", text) or not 0.1 <= float(text) <= 60:
         raise argparse.ArgumentTypeError(f"{text!r} is not a number from 0.1 to 60")
     return float(text)
@@ -80,7 +81,7 @@ def _extra(text: str) -> Program:
     return Program(name, (str(_executable(words[0])), *words[1:]), "unknown")
 
 
-def _directory(text: str) -> Path:
+def directory(text: str) -> Path:
     if not os.path.isdir(text) or not os.access(text, os.W_OK):
         raise argparse.ArgumentTypeError(f"{text!r} is not a writable directory")
     return Path(text).resolve()
@@ -90,4 +91,4 @@ def _output(text: str) -> Path:
     path = Path(text)
     if path.is_dir():
         raise argparse.ArgumentTypeError(f"{text!r} is a directory")
-    return _directory(str(path.parent)) / path.name
+    return directory(str(path.parent)) / path.name

@@ -12,6 +12,7 @@ from pathlib import Path
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 PR_SET_CHILD_SUBREAPER = 36
 ERROR_LINES_MAX = 15
+CLEANUP_TIMEOUT_S = 30
 
 
 class RunError(Exception):
@@ -63,6 +64,11 @@ def run(command: Sequence[str | Path], cwd: Path, env: Mapping[str, str], timeou
 
 
 def _end_group(child: subprocess.Popen[bytes]) -> None:
+    if child.poll() is None:
+        # A script may have to remove its network namespaces.
+        with contextlib.suppress(ProcessLookupError, subprocess.TimeoutExpired):
+            os.killpg(child.pid, signal.SIGTERM)
+            child.wait(CLEANUP_TIMEOUT_S)
     with contextlib.suppress(ProcessLookupError):
         os.killpg(child.pid, signal.SIGKILL)
     child.wait()

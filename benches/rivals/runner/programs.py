@@ -14,6 +14,9 @@ from .processes import RunError, run
 OURS = "raftyard"
 BASELINE = "baseline"
 RIVALS = ("dragonboat", "openraft", "etcd", "nats", "redis")
+PATHS = ("machine", "engine", "store", "cluster", "forwarded")
+# The state machines of the other libraries may block, so Raftyard uses a path on which its own may block too.
+PATH = "store"
 CPUS = len(os.sched_getaffinity(0))
 
 # With more groups, starting a rival takes longer than all windows of a round.
@@ -51,6 +54,8 @@ class Program:
     name: str
     command: tuple[str, ...]
     version: str
+    # Only Raftyard has paths.
+    path: str = PATH
 
     @property
     def is_raftyard(self) -> bool:
@@ -83,6 +88,10 @@ class Program:
             # Measure one continuous window, as the rivals do. Earlier versions have no --no-pause flag.
             usage = run([*self.command, "bench", "--help"], Path(directory), install.environment(), 10)
             flags += ["--no-pause"] if "--no-pause" in usage else []
+            if "--path" in usage:
+                flags += ["--path", self.path]
+            elif self.path != "machine":
+                raise RunError(f"{self.name} is too old for --path {self.path}; compare it with --path machine")
             run([*self.command, "bench", *flags], Path(directory), install.environment(), _timeout_s(window, 1))
             report: Report = json.loads(Path(directory, "report.json").read_text())
         return report
