@@ -1,5 +1,6 @@
 //! Measures the cost of many groups on three node processes: while idle, after a kill and during recovery. Prints a table, and
-//! optionally JSON. `scripts/scale.sh` runs this benchmark and also measures throughput.
+//! optionally JSON.
+//! `cargo run --release -p raftyard-benches --bin scale -- --help`
 
 mod cluster;
 mod node;

@@ -1,0 +1,100 @@
+"""The comparison with other systems, from which the README's headline and the chart are derived."""
+
+from collections.abc import Iterator
+
+from runner import install
+from runner.programs import FIXED_GROUPS, OURS, RIVALS, Case, Program, Window
+
+from . import chart
+from .bench import sample_of
+from .host import Host, Step
+from .markdown import number, table, with_spread
+from .results import Results, Sample
+
+NAMES = {
+    OURS: "Raftyard",
+    "dragonboat": "dragonboat",
+    "openraft": "openraft",
+    "etcd": "etcd",
+    "nats": "NATS JetStream",
+    "redis": "Redis, unreplicated",
+}
+LIBRARIES = [name for name in NAMES if name not in FIXED_GROUPS]
+GROUP_COUNTS = [1000, 48]
+CLIENT_COUNTS = [64, 1024]
+CHART_CLIENTS = 64
+
+
+def _case(name: str, groups: int, clients: int) -> str:
+    return f"{name} {groups}x{clients}"
+
+
+def _systems() -> Iterator[tuple[str, int]]:
+    """Yields each system with its number of groups. A server has a single log."""
+    yield from ((name, groups) for groups in GROUP_COUNTS for name in LIBRARIES)
+    yield from ((name, 1) for name in FIXED_GROUPS)
+
+
+def steps() -> list[Step]:
+    """Builds the rivals, unless they are up to date."""
+    rivals = {name: install.build_rival(name) for name in RIVALS}
+
+    def step(name: str, groups: int) -> Step:
+        def measure(host: Host) -> dict[str, Sample]:
+            path, version = rivals.get(name, (host.binaries / OURS, ""))
+            # The comparison has the most runs, so its windows are shorter.
+            window = Window(warmup_ms=round(host.seconds * 150), duration_ms=round(host.seconds * 750))
+            cases = [Case(FIXED_GROUPS.get(name, groups), clients) for clients in CLIENT_COUNTS]
+            reports = Program(name, (str(path),), version).measure(cases, window, host.scratch)
+            return {
+                _case(name, groups, clients): {**sample_of(report), "version": version}
+                for clients, report in zip(CLIENT_COUNTS, reports, strict=True)
+            }
+
+        return Step(f"{name}, --groups {groups}", measure)
+
+    return [step(name, groups) for name, groups in _systems()]
+
+
+def full_table(results: Results) -> str:
+    few, many = CLIENT_COUNTS
+
+    def row(name: str, groups: int) -> list[str]:
+        cells = [NAMES[name], f"{groups:,}"]
+        for clients in CLIENT_COUNTS:
+            case = _case(name, groups, clients)
+            cells += [with_spread(results, case, "rate"), number(results.median(case, "cpu_us"))]
+            if clients == few:
+                cells += [number(results.median(case, figure), 1e-3) for figure in ("p50_us", "p99_us")]
+        return cells
+
+    headings = ["System", "Groups", f"Writes per second, {few} clients", "CPU per write (µs)", "p50 (ms)", "p99 (ms)"]
+    headings += [f"Writes per second, {many:,} clients", "CPU per write (µs)"]
+    return table(headings, (row(name, groups) for name, groups in _systems()))
+
+
+def headline(results: Results) -> str:
+    def row(groups: int, clients: int) -> list[str]:
+        cases = [_case(name, groups, clients) for name in LIBRARIES]
+        rates = (number(results.median(case, "rate")) for case in cases)
+        return [f"{groups:,}", f"{clients:,}", *rates, number(results.ratio(cases[0], cases[1], "rate"))]
+
+    headings = ["Groups", "Clients", *(NAMES[name] for name in LIBRARIES), "Raftyard / dragonboat"]
+    rows = (row(groups, clients) for groups in GROUP_COUNTS for clients in CLIENT_COUNTS)
+    return (
+        f"{table(headings, rows, labels=0)}\n\n"
+        "The figures are durable writes of 128 bytes per second, on three replicas whose state machines may block but "
+        "store nothing.\n"
+        f"{results.origin.build} uses a `Store`. All nodes and clients share {results.origin.hardware}."
+    )
+
+
+def draw_chart(results: Results) -> str | None:
+    rows = []
+    for name, groups in _systems():
+        rate, cpu = (results.median(_case(name, groups, CHART_CLIENTS), figure) for figure in ("rate", "cpu_us"))
+        if rate and cpu:
+            rows.append(chart.Row(NAMES[name], groups, rate, cpu))
+    title = f"Durable 128-byte writes from {CHART_CLIENTS} clients"
+    subtitle = "Three replicas and the clients share one host and one disk. Raftyard uses a Store."
+    return chart.draw(title, subtitle, rows) if rows else None
