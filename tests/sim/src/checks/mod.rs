@@ -85,8 +85,9 @@ impl Checks {
             raft.term() > Term(0) || !raft.configuration().is_empty() || raft.limit() != DiskLoss::None;
         // A snapshot from the leader replaces the log before it is durable. A durable entry after the base proves that the base
         // is durable too.
-        if raft.durable() > raft.base().position.index {
-            known.durable_commit = raft.commit().min(raft.durable());
+        let durable_commit = raft.commit().min(raft.durable());
+        if durable_commit != known.durable_commit && raft.durable() > raft.base().position.index {
+            known.durable_commit = durable_commit;
         }
         let compared = &mut known.upto;
         if raft.limit() != DiskLoss::None {

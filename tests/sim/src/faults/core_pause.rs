@@ -75,6 +75,7 @@ impl World {
                 self.coverage.record("turn with a stale clock");
             }
             cores.cores[core].end_turn();
+            cores.wake(core);
             self.nodes[node].machines.lock().end_turn();
             self.turn_soon(node);
         }

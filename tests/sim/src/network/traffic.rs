@@ -139,8 +139,8 @@ impl World {
             self.net.connections[connection].blocked[side].extend(bytes);
             return;
         }
-        let mut held = std::mem::take(&mut self.net.connections[connection].blocked[side]);
-        held.extend(bytes);
+        let held = std::mem::take(&mut self.net.connections[connection].blocked[side]);
+        let held = if held.is_empty() { bytes } else { [held, bytes].concat() };
         self.deliver_to_end(connection, side, |link| Input::Bytes { link, bytes: &held });
         if self.in_storm && self.rng.chance(5) {
             self.deliver_to_end(connection, side, |_| Input::Behind);

@@ -15,17 +15,35 @@ use std::sync::Arc;
 /// Number of bits of an I/O id that identify the core.
 const CORE_BITS: u32 = 4;
 
+/// Some of a node's cores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CoreSet(u16);
+
+impl CoreSet {
+    const ALL: CoreSet = CoreSet(u16::MAX);
+
+    pub(crate) const fn contains(self, core: usize) -> bool {
+        self.0 & 1 << core != 0
+    }
+
+    pub(crate) const fn insert(&mut self, core: usize) {
+        self.0 |= 1 << core;
+    }
+}
+
 /// The cores of one incarnation of a node.
 pub(crate) struct NodeCores {
     pub(crate) cores: Vec<Core>,
     mailboxes: Arc<Cores>,
+    /// The cores that must take a turn, because they have handled an input or have deferred a write.
+    woken: CoreSet,
 }
 
 impl NodeCores {
     pub(crate) fn new(cores: Vec<Core>, mailbox_max: usize, mailbox_bytes_max: usize) -> NodeCores {
         let mailbox = |_| Arc::new(Mailbox::new(mailbox_max, mailbox_bytes_max, || ()));
         let mailboxes = cores.iter().map(mailbox).collect();
-        NodeCores { cores, mailboxes: Arc::new(Cores::new(mailboxes)) }
+        NodeCores { cores, mailboxes: Arc::new(Cores::new(mailboxes)), woken: CoreSet::ALL }
     }
 
     pub(crate) fn mailboxes(&self) -> Arc<Cores> {
@@ -66,8 +84,19 @@ impl NodeCores {
         }
     }
 
-    /// Delivers the contents of a core's mailbox to the core.
+    /// Makes a core take part in the node's next turn.
+    pub(crate) const fn wake(&mut self, core: usize) {
+        self.woken.insert(core);
+    }
+
+    /// Whether a real driver would run a turn of this core instead of sleeping.
+    pub(crate) fn needs_turn(&self, core: usize) -> bool {
+        self.woken.contains(core) || !self.mailboxes.mailbox(id(core)).may_sleep() || self.cores[core].has_work()
+    }
+
+    /// Starts a core's turn, and delivers the contents of its mailbox.
     pub(crate) fn receive(&mut self, core: usize, now: Instant) {
+        self.woken.0 &= !(1 << core);
         while let Some(call) = self.cores[core].poll_call() {
             self.mailboxes.serve(id(core), call);
         }
@@ -103,6 +132,7 @@ impl NodeCores {
     pub(crate) fn deliver(&mut self, now: Instant, from: usize, to: CoreId, request: Request) {
         if let Err((request, reason)) = self.mailboxes.deliver(to, request) {
             self.cores[from].handle(now, Input::Undelivered { core: to, mail: request, why: reason });
+            self.wake(from);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Runs the event queue, and passes each event to its handler.
 
 use crate::node::cores::of_core;
-use crate::world::event::{Scheduled, discriminant_of};
+use crate::world::event::discriminant_of;
 use crate::world::{Event, TICK, World};
 use raftyard_raft::Instant;
 use raftyard_runtime::core::port::Input;
@@ -11,12 +11,9 @@ use std::time::Duration;
 impl World {
     /// Runs until `until`.
     pub(crate) fn run(&mut self, until: Instant) -> Result<(), String> {
-        while let Some(next) = self.queue.peek()
-            && next.at <= until
-        {
-            let Scheduled { at, number, event } = self.queue.pop().expect("checked above");
+        while let Some((at, number, event)) = self.queue.pop(until) {
             self.now = self.now.max(at);
-            self.hash_event(&[self.now.0, number, discriminant_of(&event)]);
+            self.hash_event(&[self.now.0, number.into(), discriminant_of(&event)]);
             self.step(event)?;
             self.step_partitions()?;
         }

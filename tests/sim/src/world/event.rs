@@ -6,7 +6,8 @@ use raftyard_raft::{GroupId, Instant};
 use raftyard_runtime::core::jobs::Lane;
 use raftyard_runtime::core::port::LinkId;
 use raftyard_storage::io::IoId;
-use std::cmp::Ordering;
+use std::cmp::Reverse;
+use std::collections::binary_heap::{BinaryHeap, PeekMut};
 
 /// An event at one point in simulated time.
 #[derive(Debug)]
@@ -141,10 +142,34 @@ pub(crate) enum Event {
     },
 }
 
-pub(super) struct Scheduled {
-    pub(super) at: Instant,
-    pub(super) number: u64,
-    pub(super) event: Event,
+/// The scheduled events, ordered by their time and then by their number.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// The time, the number and the slot of each event. The events stay outside of the heap, because they are large.
+    order: BinaryHeap<Reverse<u128>>,
+    slots: Vec<Option<Event>>,
+    free_slots: Vec<u32>,
+    scheduled: u32,
+}
+
+impl Queue {
+    pub(super) fn push(&mut self, at: Instant, event: Event) {
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() as u32 - 1
+        });
+        self.slots[slot as usize] = Some(event);
+        self.scheduled = self.scheduled.checked_add(1).expect("a schedule is short");
+        self.order.push(Reverse(u128::from(at.0) << 64 | u128::from(self.scheduled) << 32 | u128::from(slot)));
+    }
+
+    /// Removes the first event with its time and its number, unless it is after `until`.
+    pub(super) fn pop(&mut self, until: Instant) -> Option<(Instant, u32, Event)> {
+        let Reverse(key) = PeekMut::pop(self.order.peek_mut().filter(|first| (first.0 >> 64) as u64 <= until.0)?);
+        self.free_slots.push(key as u32);
+        let event = self.slots[key as u32 as usize].take().expect("a scheduled event has its slot");
+        Some((Instant((key >> 64) as u64), (key >> 32) as u32, event))
+    }
 }
 
 pub(super) fn discriminant_of(event: &Event) -> u64 {
@@ -156,7 +181,7 @@ pub(super) fn discriminant_of(event: &Event) -> u64 {
         Event::Up { connection, side } => 4 << 8 | (connection * 2 + side) as u64,
         Event::DialFailed { node, .. } => 5 << 8 | *node as u64,
         Event::Bytes { connection, side, bytes } | Event::LateFrame { connection, side, bytes } => {
-            6 << 8 | (connection * 2 + side) as u64 | u64::from(crc32c::crc32c(bytes)) << 24
+            6 << 8 | (connection * 2 + side) as u64 | (bytes.len() as u64) << 24
         }
         Event::Transmit { route } => 30 << 8 | route.0 as u64,
         Event::Sent { connection, side, .. } => 7 << 8 | (connection * 2 + side) as u64,
@@ -181,26 +206,5 @@ pub(super) fn discriminant_of(event: &Event) -> u64 {
         Event::Operator => 12 << 8,
         Event::RestartGroup { node, group, .. } => 20 << 8 | *node as u64 | group.0 << 16,
         Event::Kill { node, .. } => 13 << 8 | *node as u64,
-    }
-}
-
-impl PartialEq for Scheduled {
-    fn eq(&self, other: &Scheduled) -> bool {
-        (self.at, self.number) == (other.at, other.number)
-    }
-}
-
-impl Eq for Scheduled {}
-
-impl PartialOrd for Scheduled {
-    fn partial_cmp(&self, other: &Scheduled) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Scheduled {
-    /// The order is reversed, so that the max-heap returns the earliest event first.
-    fn cmp(&self, other: &Scheduled) -> Ordering {
-        (other.at, other.number).cmp(&(self.at, self.number))
     }
 }

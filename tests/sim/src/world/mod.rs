@@ -22,13 +22,13 @@ use crate::workload::moves::Moves;
 use crate::workload::operator::Operator;
 use crate::workload::single_replica::SingleReplicaGroups;
 use crate::workload::turnover::Turnover;
-use crate::world::event::Scheduled;
+use crate::world::event::Queue;
 use raftyard_raft::{GroupId, Instant, NodeId, Raft, Role};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::mailbox::SendError;
 use raftyard_runtime::request::Request;
 use raftyard_testkit::Rng;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 pub(crate) struct World {
@@ -36,8 +36,9 @@ pub(crate) struct World {
     /// The true time. Each node has a separate clock.
     pub(crate) now: Instant,
     pub(crate) rng: Rng,
-    queue: BinaryHeap<Scheduled>,
-    scheduled: u64,
+    queue: Queue,
+    /// When the callers of all nodes last looked for their results.
+    collected_at: Instant,
     pub(crate) nodes: Vec<SimNode>,
     pub(crate) net: Net,
     pub(crate) checks: Checks,
@@ -114,8 +115,8 @@ impl World {
             shape,
             now: Instant(1),
             rng,
-            queue: BinaryHeap::new(),
-            scheduled: 0,
+            queue: Queue::default(),
+            collected_at: Instant(0),
             nodes,
             net: Net::default(),
             checks: Checks::default(),
@@ -146,8 +147,7 @@ impl World {
     }
 
     pub(crate) fn schedule(&mut self, at: Instant, event: Event) {
-        self.scheduled += 1;
-        self.queue.push(Scheduled { at, number: self.scheduled, event });
+        self.queue.push(at, event);
     }
 
     pub(crate) fn after(&mut self, delay: Duration, event: Event) {
@@ -161,6 +161,7 @@ impl World {
     pub(crate) fn input(&mut self, node: usize, core: usize, input: Input<'_>) {
         let local = self.nodes[node].local(self.now);
         if let Some(cores) = &mut self.nodes[node].core {
+            cores.wake(core);
             // The frames are small, so the limit is low. A shorter rest is copied.
             if let Input::Bytes { link, bytes } = input
                 && let Some(mut frame) = cores.cores[core].lend_frame(link, 24)

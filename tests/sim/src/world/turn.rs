@@ -3,17 +3,21 @@
 use crate::coverage::core_counter_classes;
 use crate::network::End;
 use crate::node::SimNode;
-use crate::node::cores::on_disk;
+use crate::node::cores::{CoreSet, NodeCores, on_disk};
 use crate::world::{Event, World};
 use crc32c::crc32c;
 use raftyard_raft::{DiskLoss, Role};
 use raftyard_runtime::core::port::{Notice, Output};
 use raftyard_runtime::event::Event as CoreEvent;
 use raftyard_storage::io::IoOp;
+use std::time::Duration;
 
 /// How far a leader may exceed the limit on uncommitted bytes. This allows for one oversized command, membership changes, and the
 /// first entry of each term.
 const UNCOMMITTED_SLACK_BYTES: usize = 16 << 10;
+/// The callers look for their results after each turn that responds to a request. They also look at this interval, because a
+/// request may be dropped or overdue.
+const COLLECT_INTERVAL: Duration = Duration::from_millis(2);
 
 impl World {
     /// Schedules a turn. Inputs that arrive close together share a turn, as they do on a busy host.
@@ -34,15 +38,21 @@ impl World {
         // One of several cores may be slower than the others.
         let late = if count > 1 && self.rng.chance(30) { self.rng.index(count) } else { count };
         let (now, core_pause) = (self.now, *core_pause);
-        let takes_turn = |position: &usize| *position != late && !core_pause.is_paused(*position, now);
-        let (yields, mut has_deferred) = (self.rng.chance(15), false);
+        // As on a real host, a core without work keeps sleeping, apart from an occasional spurious wake-up.
+        let (wakes_all, mut awake) = (self.rng.one_in(20), CoreSet::default());
+        for position in (0..count).filter(|position| wakes_all || core.needs_turn(*position)) {
+            awake.insert(position);
+        }
+        let takes_turn =
+            |position: &usize| awake.contains(*position) && *position != late && !core_pause.is_paused(*position, now);
+        let yields = self.rng.chance(15);
         for position in (0..count).filter(takes_turn) {
             core.receive(position, local);
             if !yields {
                 core.cores[position].end_turn();
             } else if core.cores[position].end_turn_without_write() {
                 self.coverage.record("write deferred");
-                has_deferred = true;
+                core.wake(position);
             }
             if self.shape.machines.costly {
                 machines.lock().end_turn();
@@ -54,7 +64,8 @@ impl World {
         // Record the committed entries before any response is delivered.
         let uncommitted_bytes_max = self.shape.uncommitted_bytes_max + UNCOMMITTED_SLACK_BYTES;
         let mut has_restrictions = false;
-        for raft in core.replicas() {
+        let awake_cores = core.cores.iter().enumerate().filter(|(position, _)| awake.contains(*position));
+        for raft in awake_cores.flat_map(|(_, core)| core.replicas()) {
             // A cluster restarts and removes replicas without the operator, on whose records these checks depend.
             if self.shape.cluster.is_none() {
                 self.checks.observe(node, raft)?;
@@ -93,35 +104,33 @@ impl World {
                 outputs.push((position, output));
             }
         }
-        let has_work =
-            (0..count).any(|position| !core_pause.is_paused(position, self.now) && core.cores[position].has_work());
-        if has_work || has_deferred || late < count {
-            self.turn_soon(node);
-        }
         if now.snapshots_installed > counted.snapshots_installed {
             self.lose_snapshot(node);
         }
         self.log_roles(node);
+        let has_answers = outputs.iter().any(|(_, output)| matches!(output, Output::Answer(_)));
         for (core, output) in outputs {
             self.execute_output(node, core, output)?;
         }
-        // Serving a call, or replying to one, puts a request into a mailbox. On a real host, that wakes the core.
-        if self.nodes[node]
-            .core
-            .as_ref()
-            .is_some_and(|cores| cores.has_requests(|core| !core_pause.is_paused(core, self.now)))
-        {
+        // This comes after the outputs, because serving a call or replying to one puts a request into a mailbox.
+        let needs_turn =
+            |cores: &NodeCores| (0..count).any(|core| !core_pause.is_paused(core, self.now) && cores.needs_turn(core));
+        if self.nodes[node].core.as_ref().is_some_and(needs_turn) {
             self.turn_soon(node);
         }
-        self.collect_responses()?;
-        self.collect_moves();
-        self.collect_single()?;
+        let collects = has_answers || self.now.since(self.collected_at) >= COLLECT_INTERVAL;
+        if collects {
+            self.collected_at = self.now;
+            self.collect_responses()?;
+            self.collect_moves();
+            self.collect_single()?;
+        }
         self.handle_machine_panics(node);
         self.collect_machine_reports(node)?;
         if has_restrictions || self.nodes[node].restricted || self.nodes[node].has_amnesia {
             self.check_restrictions(node)?;
         }
-        self.collect_callers()
+        if collects { self.collect_callers() } else { Ok(()) }
     }
 
     fn execute_output(&mut self, node: usize, core: usize, output: Output) -> Result<(), String> {
