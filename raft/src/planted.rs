@@ -164,4 +164,13 @@ pub enum Bug {
     BootstrapWithoutAsking = 209,
     OldDeltaKept = 210,
     DeltaOverwritten = 211,
+    SyncCoversLaterBatch = 220,
+    SerialBatchesOverlap = 221,
+    ReadBeforeEntriesApplied = 222,
+    ReadResultsInOrder = 223,
+    ResultOfOldEngine = 224,
+    BatchAfterFailure = 225,
+    ReadNotRevalidated = 230,
+    ChangeNotAnnounced = 231,
+    StepOverlapsBatches = 233,
 }

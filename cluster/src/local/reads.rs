@@ -49,7 +49,7 @@ pub(super) fn read(local: &Local, group: GroupId, query: &[u8]) -> io::Result<Re
             local.activities().count(group, 1, 0);
             let request = Request::of(key, data, &record.descriptor, hosted.position);
             let result = local.catch_panic(|local| local.store.read(request));
-            if !local.table().still_serves(&record.descriptor) {
+            if !local.table().still_serves(&record.descriptor) && !planted(Bug::ReadNotRevalidated) {
                 return Ok(Reply::Elsewhere(record));
             }
             Ok(result.map_or_else(|error| failed(local, group, &error), Reply::Response))

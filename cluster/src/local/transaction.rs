@@ -193,7 +193,10 @@ impl<'a> Transaction<'a> {
         let position_of = |hosted: &Option<Hosted>| hosted.as_ref().map(|hosted| hosted.position);
         self.positions.extend(self.partitions.iter().map(|(group, hosted)| (*group, position_of(hosted))));
         let (writer, mut table) = (&self.local.writer, self.local.table());
-        self.partitions.iter().for_each(|(group, hosted)| table.prepare(*group, hosted.as_ref()));
+        self.partitions
+            .iter()
+            .filter(|_| !planted(Bug::ChangeNotAnnounced))
+            .for_each(|(group, hosted)| table.prepare(*group, hosted.as_ref()));
         let is_exclusive = matches!(self.access, Access::Exclusive { .. });
         let is_checkpoint = is_exclusive
             && (writer.is_checkpoint_due() || self.positions.iter().any(|change| positions::decreases(&table, change)));

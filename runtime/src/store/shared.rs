@@ -98,7 +98,7 @@ impl SharedStore {
     /// Applies the entries of several groups. A membership change ends a group's part of a batch, so the entries after it go into
     /// another batch.
     pub(crate) fn apply(&self, remaining: &mut [GroupBatch<'_>]) {
-        let _applying = self.applying.as_ref().map(lock);
+        let _applying = self.applying.as_ref().filter(|_| !planted(Bug::SerialBatchesOverlap)).map(lock);
         while remaining.iter().any(|rest| !rest.entries.is_empty()) {
             let mut batch = Vec::with_capacity(remaining.len());
             for rest in &mut *remaining {
@@ -173,12 +173,15 @@ impl SharedStore {
         if std::mem::replace(&mut progress.is_clean, true) && progress.writes == 0 {
             return Ok(());
         }
-        let covered = std::mem::take(progress.unsynced());
+        let mut covered = std::mem::take(progress.unsynced());
         drop(progress);
         *failure = Some("the store panicked".to_owned());
         let result = self.store.sync();
         *failure = result.as_ref().err().map(io::Error::to_string);
         result?;
+        if planted(Bug::SyncCoversLaterBatch) {
+            covered.extend(lock(&self.progress).unsynced().drain());
+        }
         lock(&self.progress).durable.extend(covered);
         self.durable_version.fetch_add(1, Ordering::Release);
         Ok(())

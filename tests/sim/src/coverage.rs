@@ -216,6 +216,24 @@ pub const CLASSES: &[&str] = &[
     "replies outran their link",
 ];
 
+/// The overlaps between the calls of a store, which a campaign must have seen with and without partitions.
+pub const STORE_CLASSES: &[&str] = &[
+    "batch of several groups",
+    "concurrent store started",
+    "serial store started",
+    "job waited for a lock",
+    "commit during another batch",
+    "commit during a sync",
+    "sync during a batch",
+    "commit during a snapshot",
+    "commit during a read",
+    "restructuring during a read",
+    "read during a batch",
+    "crash during a write",
+    "crash during a sync",
+    "crash during a read",
+];
+
 /// Counters by class.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
@@ -226,8 +244,13 @@ impl Coverage {
     }
 
     pub(crate) fn record_many(&mut self, class: &'static str, count: u64) {
-        debug_assert!(CLASSES.contains(&class) || crate::PARTITION_CLASSES.contains(&class), "{class}");
-        *self.0.entry(class).or_default() += count;
+        debug_assert!(
+            [CLASSES, STORE_CLASSES, crate::PARTITION_CLASSES].iter().any(|list| list.contains(&class)),
+            "{class}"
+        );
+        if count > 0 {
+            *self.0.entry(class).or_default() += count;
+        }
     }
 
     /// How often a class was hit.
@@ -246,7 +269,7 @@ impl Coverage {
     /// Classes that were never hit.
     #[must_use]
     pub fn missing(&self) -> Vec<&'static str> {
-        CLASSES.iter().copied().filter(|class| self.count(class) == 0).collect()
+        CLASSES.iter().chain(STORE_CLASSES).copied().filter(|class| self.count(class) == 0).collect()
     }
 }
 

@@ -21,7 +21,7 @@ mod shortcuts;
 mod workload;
 mod world;
 
-pub use coverage::{CLASSES, Coverage};
+pub use coverage::{CLASSES, Coverage, STORE_CLASSES};
 pub use drills::drill_name;
 pub use partitions::PARTITION_CLASSES;
 pub use schedule::{Report, Violation, run, run_drill, run_partitions};

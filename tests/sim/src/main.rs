@@ -6,14 +6,18 @@ mod planted;
 use clap::{Args, Parser, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use raftyard_sim::{
-    CLASSES, Coverage, PARTITION_CLASSES, Report, Violation, compare_shortcuts, drill_name, run, run_drill,
-    run_partitions,
+    CLASSES, Coverage, PARTITION_CLASSES, Report, STORE_CLASSES, Violation, compare_shortcuts, drill_name, run,
+    run_drill, run_partitions,
 };
 use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
+
+/// The schedules spend a tenth of their time in the system allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Debug, Parser)]
 #[command(
@@ -114,11 +118,11 @@ impl Kind {
     }
 
     /// The classes that a long campaign must hit.
-    const fn required_classes(self) -> &'static [&'static str] {
+    fn required_classes(self) -> Vec<&'static str> {
         match self {
-            Kind { drills: true, .. } => &[],
-            Kind { partitions: true, .. } => PARTITION_CLASSES,
-            Kind { .. } => CLASSES,
+            Kind { drills: true, .. } => Vec::new(),
+            Kind { partitions: true, .. } => [PARTITION_CLASSES, STORE_CLASSES].concat(),
+            Kind { .. } => [CLASSES, STORE_CLASSES].concat(),
         }
     }
 }
@@ -185,9 +189,10 @@ fn bugs(_: &Range<u64>, _: &[u32]) -> ExitCode {
 fn bugs(seeds: &Range<u64>, only: &[u32]) -> ExitCode {
     use raftyard_raft::planted::{Bug, plant};
     /// The bugs in stores and partitions.
-    const OF_PARTITIONS: [std::ops::RangeInclusive<u32>; 2] = [
+    const OF_PARTITIONS: [std::ops::RangeInclusive<u32>; 3] = [
         Bug::UnsyncedCompacted as u32..=Bug::NeighbourForgotten as u32,
         Bug::UpgradeSkipsDownNode as u32..=Bug::BootstrapWithoutAsking as u32,
+        Bug::ReadNotRevalidated as u32..=Bug::StepOverlapsBatches as u32,
     ];
     /// Maximum number of seeds for a bug that a test finds anyway. Storms reach some of these bugs very rarely.
     const SEEDS_WITH_TEST_MAX: u64 = 100;
@@ -298,7 +303,9 @@ fn simulate(
     bar.finish_and_clear();
     println!("{done} schedules in {:.1} s", start.elapsed().as_secs_f64());
     let was_hit = |class: &&str| kind.required_classes().contains(class) || coverage.count(class) > 0;
-    for classes in CLASSES.iter().chain(PARTITION_CLASSES).copied().filter(was_hit).collect::<Vec<_>>().chunks(3) {
+    for classes in
+        [CLASSES, PARTITION_CLASSES, STORE_CLASSES].concat().into_iter().filter(was_hit).collect::<Vec<_>>().chunks(3)
+    {
         let cells: Vec<String> =
             classes.iter().map(|class| format!("{:<28}{:>11}", class, coverage.count(class))).collect();
         println!("{}", cells.join("   ").trim_end());
@@ -312,8 +319,7 @@ fn simulate(
         println!("{} of {done} schedules had a violation", found.len());
         return ExitCode::from(1);
     }
-    let missing: Vec<&str> =
-        kind.required_classes().iter().copied().filter(|class| coverage.count(class) == 0).collect();
+    let missing: Vec<&str> = kind.required_classes().into_iter().filter(|class| coverage.count(class) == 0).collect();
     if !missing.is_empty() {
         println!("never hit: {}", missing.join(", "));
         // A small number of schedules cannot hit every class.

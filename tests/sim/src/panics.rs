@@ -4,7 +4,7 @@ use crate::machine::INJECTED_PANIC;
 
 /// Runs a schedule without printing its panics. Injected panics are ignored, and the message and location of any other panic are
 /// saved.
-pub(crate) fn catch_panics<T>(schedule: impl FnOnce() -> T) -> std::thread::Result<T> {
+pub(crate) fn catch_panics<T>(seed: u64, schedule: impl FnOnce() -> T) -> std::thread::Result<T> {
     use std::sync::Once;
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -20,6 +20,7 @@ pub(crate) fn catch_panics<T>(schedule: impl FnOnce() -> T) -> std::thread::Resu
             }
         }));
     });
+    SEED.set(seed);
     LAST_PANIC.set(None);
     IN_SCHEDULE.set(true);
     let ended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(schedule));
@@ -29,7 +30,13 @@ pub(crate) fn catch_panics<T>(schedule: impl FnOnce() -> T) -> std::thread::Resu
 
 thread_local! {
     static IN_SCHEDULE: std::cell::Cell<bool> = const { std::cell::Cell::new(false) };
+    static SEED: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
     static LAST_PANIC: std::cell::RefCell<Option<String>> = const { std::cell::RefCell::new(None) };
+}
+
+/// The seed of the schedule that this thread runs.
+pub(crate) fn current_seed() -> u64 {
+    SEED.get()
 }
 
 /// Takes the message and location of this thread's last unexpected panic.

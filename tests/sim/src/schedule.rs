@@ -48,7 +48,7 @@ impl fmt::Display for Violation {
 pub fn run(seed: u64, tracing: bool) -> Result<Report, Violation> {
     let mut world: Option<World> = None;
     // The world is kept outside the closure, so that its trace survives a panic.
-    let outcome = catch_panics(|| world.insert(World::new(seed, tracing)?).run_phases());
+    let outcome = catch_panics(seed, || world.insert(World::new(seed, tracing)?).run_phases());
     let mut report = conclude(seed, world, outcome)?;
     if seed.is_multiple_of(SEEDS_PER_DRILL) {
         let drill = run_drill(seed / SEEDS_PER_DRILL, tracing).map_err(|violation| Violation { seed, ..violation })?;
@@ -66,7 +66,7 @@ pub fn run(seed: u64, tracing: bool) -> Result<Report, Violation> {
 pub fn run_drill(number: u64, tracing: bool) -> Result<Report, Violation> {
     let scenario = drills::scenario(number);
     let mut drill: Option<Drill> = None;
-    let outcome = catch_panics(|| (scenario.run)(drill.insert(Drill::new(scenario, number, tracing)?)));
+    let outcome = catch_panics(number, || (scenario.run)(drill.insert(Drill::new(scenario, number, tracing)?)));
     conclude(number, drill.map(|drill| drill.world), outcome).map_err(|violation| {
         let description = format!("drill {number} ({}): {}", scenario.name, violation.description);
         Violation { description, ..violation }
@@ -79,7 +79,7 @@ pub fn run_drill(number: u64, tracing: bool) -> Result<Report, Violation> {
 /// Returns the first violation or panic.
 pub fn run_partitions(seed: u64, tracing: bool) -> Result<Report, Violation> {
     let mut world: Option<World> = None;
-    let outcome = catch_panics(|| world.insert(World::with_partitions(seed, tracing)?).run_partition_phases());
+    let outcome = catch_panics(seed, || world.insert(World::with_partitions(seed, tracing)?).run_partition_phases());
     conclude(seed, world, outcome)
 }
 

@@ -2,6 +2,7 @@
 
 use super::{Caller, Polled, any_replica, poll};
 use crate::machine::state::State;
+use crate::machine::store::HEADER_BYTES;
 use crate::world::World;
 use raftyard_raft::{GroupId, LogIndex, LogPosition, Role, Term};
 use raftyard_runtime::request::{Exported, Request, SnapshotError};
@@ -74,7 +75,9 @@ impl Caller for Exporter {
             }
             world.coverage.record("leader exported");
         }
-        let state = State::decode(&export.bytes).ok_or_else(|| context("it is incomplete".to_owned()))?;
+        let header_bytes = if world.shape.machines.share_store { HEADER_BYTES } else { 0 };
+        let state = export.bytes.get(header_bytes..).and_then(State::decode);
+        let state = state.ok_or_else(|| context("it is incomplete".to_owned()))?;
         world.shape.ledger.lock().check_state(group, position.index, state.store.fingerprint()).map_err(context)?;
         world.coverage.record("group exported");
         self.0 = None;

@@ -1,7 +1,7 @@
 //! Reads with bounded staleness. A response must reflect every write that was acknowledged longer ago than the bound.
 
 use super::{Caller, Polled, any_replica, poll};
-use crate::machine::{fingerprint, query};
+use crate::machine::{fingerprint, has_timed_out, index_seen, query};
 use crate::shape::DRIFT_MAX_PPM;
 use crate::world::World;
 use raftyard_raft::{GroupId, Instant, Term};
@@ -45,7 +45,7 @@ impl Caller for StaleReader {
         let mut checked = Ok(());
         self.pending.retain(|read| match poll(&read.receiver) {
             Polled::Pending => true,
-            Polled::Ready(Ok(response)) if checked.is_ok() => {
+            Polled::Ready(Ok(response)) if checked.is_ok() && !has_timed_out(&response) => {
                 checked = read.check(world, &response);
                 false
             }
@@ -63,7 +63,7 @@ impl Read {
     fn check(&self, world: &mut World, response: &ReadAnswer) -> Result<(), String> {
         let Read { group, node, asked_at, staleness_max, .. } = *self;
         let ledger = world.shape.ledger.lock();
-        ledger.check_state(group, response.index, fingerprint(&response.response))?;
+        ledger.check_state(group, index_seen(response), fingerprint(&response.response))?;
         // The bound is a time on the node's clock, which may run slow.
         let bound = staleness_max.as_nanos() as u64 * 1_000_000 / u64::from(1_000_000 - DRIFT_MAX_PPM);
         let required = ledger.acknowledged_before(group, Instant(asked_at.0.saturating_sub(bound)), Term::MAX);

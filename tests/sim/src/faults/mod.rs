@@ -113,6 +113,7 @@ impl World {
 
     /// Ends a node's process, and loses the unsynced writes of its log and its store.
     pub(crate) fn stop_process(&mut self, node: usize, power: bool) {
+        self.record_interrupted_calls(node);
         self.nodes[node].crash(self.now, power, &mut self.rng);
         if self.shape.cluster.is_some() {
             self.crash_store(node, power);

@@ -5,16 +5,19 @@
 //! value. A query is a key, and its response is the value and the fingerprint of the whole state.
 
 pub(crate) mod state;
+pub(crate) mod store;
 
 use crate::checks::ledger::{Fingerprint, Ledger};
 use crate::machine::state::{State, Store};
+use crate::machine::store::Exclusive;
 use crate::partitions::StoreDisk;
 use crate::workload::single_replica::FIRST_GROUP;
 use bytes::Bytes;
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition};
 use raftyard_runtime::consistency::Checksum;
 use raftyard_runtime::engine::{Engine, EngineSink};
-use raftyard_runtime::group::{Commands, Responses, SnapshotSink, SnapshotSource, StateMachine};
+use raftyard_runtime::group::{Command, Commands, Responses, SnapshotSink, SnapshotSource, StateMachine};
+use raftyard_runtime::request::ReadAnswer;
 use raftyard_runtime::session::Sessions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -51,6 +54,8 @@ pub(crate) struct MachineProfile {
     pub(crate) padding_bytes: usize,
     /// They are engines, which run outside the cores.
     pub(crate) engines: bool,
+    /// The engines of a node are the groups of one [store](store::MachineStore).
+    pub(crate) share_store: bool,
     /// They keep only a hash of the applied operations, so that their state does not grow under a heavy load. Writing
     /// such a state is cheap, so they skip no write.
     pub(crate) omits_history: bool,
@@ -74,6 +79,10 @@ pub(crate) struct MachineHost {
     pub(crate) store: StoreDisk,
     /// Data that is written but not synced.
     unsynced: BTreeMap<GroupId, Stored>,
+    /// Older data that a store is syncing.
+    syncing: BTreeMap<GroupId, Stored>,
+    /// What the calls of a store that are in progress need for themselves.
+    in_use: BTreeSet<Exclusive>,
     /// The number of open state machines of each group.
     open: BTreeMap<GroupId, u32>,
     /// The estimated cost of the commands applied in the current turn.
@@ -145,7 +154,22 @@ impl Machines {
     pub(crate) fn delete(&self, group: GroupId) {
         let mut host = self.lock();
         host.stored.remove(&group);
+        host.syncing.remove(&group);
         host.unsynced.remove(&group);
+    }
+
+    fn destroy(&self, group: GroupId) {
+        let mut host = self.lock();
+        if !host.removing.contains(&group) {
+            host.violation = Some(format!("the state machine of group {group} is destroyed without a removal"));
+        }
+        host.destroyed.insert(group);
+        host.covered.push("state machine destroyed");
+        let deletes = host.profile.deletes;
+        drop(host);
+        if deletes {
+            self.delete(group);
+        }
     }
 
     pub(crate) fn open(&self, group: GroupId) -> Machine {
@@ -187,6 +211,7 @@ impl MachineHost {
         if !self.unsynced.is_empty() {
             self.covered.push("state machine synced late");
         }
+        self.stored.append(&mut self.syncing);
         self.stored.append(&mut self.unsynced);
     }
 
@@ -223,6 +248,46 @@ impl MachineHost {
         Stored { base, state }
     }
 
+    /// Applies a command to the state of a group, and compares the result with the group's reference history.
+    fn apply(&mut self, group: GroupId, store: &mut Store, sessions: &mut Sessions, command: Command<'_>) -> Bytes {
+        let response = sessions.apply(command, |command| {
+            self.applied_bytes += command.data.len() as u64;
+            if !self.profile.omits_history {
+                self.applied.entry(group).or_default().push(operation(command.data));
+            }
+            store.set(number(command.data, 8), operation(command.data));
+            command.data.slice(..8)
+        });
+        if self.diverging.remove(&group) {
+            store.set(DIVERGENT_KEY, 1);
+        }
+        if self.profile.costly {
+            self.turn_cost += COST;
+        }
+        // A single-replica group starts a new history each time it is created.
+        if group.0 < FIRST_GROUP {
+            let checked = self.ledger.lock().record_command(group, command.index, store.fingerprint());
+            self.report(checked);
+        }
+        response
+    }
+
+    fn record_membership(&mut self, group: GroupId, index: LogIndex, configuration: &Configuration, context: &Bytes) {
+        let expected = context.strip_prefix(CONDITIONAL).map(|index| LogIndex(number(index, 0)));
+        let checked = self.ledger.lock().record_configuration(group, index, configuration, expected);
+        self.report(checked);
+    }
+
+    fn take_snapshot(&mut self, state: &State) -> Option<Snapshot> {
+        if self.snapshots_to_reject > 0 {
+            self.snapshots_to_reject -= 1;
+            self.covered.push("snapshot unavailable");
+            return None;
+        }
+        self.snapshots_taken += 1;
+        Some(Snapshot { bytes: state.encode(self.profile.padding_bytes).into(), chunk_bytes: self.profile.chunk_bytes })
+    }
+
     fn report(&mut self, checked: Result<(), String>) {
         self.violation = self.violation.take().or(checked.err());
     }
@@ -250,14 +315,8 @@ impl Machine {
 
     fn take_snapshot(&self) -> Option<Snapshot> {
         let mut host = self.machines.lock();
-        if host.snapshots_to_reject > 0 {
-            host.snapshots_to_reject -= 1;
-            host.covered.push("snapshot unavailable");
-            return None;
-        }
-        host.snapshots_taken += 1;
-        let bytes = self.state(&host).encode(host.profile.padding_bytes).into();
-        Some(Snapshot { bytes, chunk_bytes: host.profile.chunk_bytes })
+        let state = self.state(&host);
+        host.take_snapshot(&state)
     }
 
     fn start_restore(&self) -> Restore {
@@ -332,26 +391,8 @@ impl StateMachine for Machine {
                 drop(host);
                 panic!("{INJECTED_PANIC}");
             }
-            responses.push(self.sessions.apply(command, |command| {
-                host.applied_bytes += command.data.len() as u64;
-                if !host.profile.omits_history {
-                    host.applied.entry(group).or_default().push(operation(command.data));
-                }
-                self.store.set(number(command.data, 8), operation(command.data));
-                command.data.slice(..8)
-            }));
-            if host.diverging.remove(&group) {
-                self.store.set(DIVERGENT_KEY, 1);
-            }
+            responses.push(host.apply(group, &mut self.store, &mut self.sessions, command));
             self.position = LogPosition { index: command.index, term: command.term };
-            if host.profile.costly {
-                host.turn_cost += COST;
-            }
-            // A single-replica group starts a new history each time it is created.
-            if group.0 < FIRST_GROUP {
-                let checked = host.ledger.lock().record_command(group, command.index, self.store.fingerprint());
-                host.report(checked);
-            }
         }
         self.write(self.position.index);
     }
@@ -363,31 +404,16 @@ impl StateMachine for Machine {
     fn apply_membership(&mut self, index: LogIndex, configuration: &Configuration, context: &Bytes) {
         self.members = (configuration.clone(), index);
         self.write(index);
-        let expected = context.strip_prefix(CONDITIONAL).map(|index| LogIndex(number(index, 0)));
-        let mut host = self.machines.lock();
-        let checked = host.ledger.lock().record_configuration(self.group, index, configuration, expected);
-        host.report(checked);
+        self.machines.lock().record_membership(self.group, index, configuration, context);
     }
 
     fn destroy(self: Box<Self>) -> io::Result<()> {
-        let mut host = self.machines.lock();
-        if !host.removing.contains(&self.group) {
-            host.violation = Some(format!("the state machine of group {} is destroyed without a removal", self.group));
-        }
-        host.destroyed.insert(self.group);
-        host.covered.push("state machine destroyed");
-        let deletes = host.profile.deletes;
-        drop(host);
-        if deletes {
-            self.machines.delete(self.group);
-        }
+        self.machines.destroy(self.group);
         Ok(())
     }
 
     fn checksum(&mut self) -> Option<Checksum> {
-        let Fingerprint(checksum) = self.store.fingerprint();
-        let mut steps = 0..self.position.index.0 % 3;
-        Some(Checksum::in_steps(move || Ok(steps.next().is_none().then_some(checksum))))
+        Some(self.store.checksum(self.position.index))
     }
 
     fn snapshot(&mut self) -> Option<Box<dyn SnapshotSource>> {
@@ -399,7 +425,7 @@ impl StateMachine for Machine {
     }
 
     fn read(&mut self, query: &Bytes) -> Bytes {
-        [self.store.get(number(query, 0)).to_le_bytes(), self.store.fingerprint().0.to_le_bytes()].concat().into()
+        self.store.respond(query).into()
     }
 }
 
@@ -488,6 +514,16 @@ pub(crate) fn operation(data: &[u8]) -> u64 {
 /// The fingerprint in the response to a query.
 pub(crate) fn fingerprint(response: &[u8]) -> Fingerprint {
     Fingerprint(number(response, 8))
+}
+
+/// The index of the state that a query has seen. A concurrent read of a store may see a later state than its answer reports.
+pub(crate) fn index_seen(answer: &ReadAnswer) -> LogIndex {
+    answer.index.max(LogIndex(answer.response.get(16..24).map_or(0, |index| number(index, 0))))
+}
+
+/// Whether an answer says that a store has not finished a concurrent read in time.
+pub(crate) fn has_timed_out(answer: &ReadAnswer) -> bool {
+    answer.response.is_empty()
 }
 
 fn number(data: &[u8], at: usize) -> u64 {

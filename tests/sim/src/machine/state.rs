@@ -1,6 +1,8 @@
 //! The replicated state of a simulated state machine, and its encoding as a snapshot.
 
 use crate::checks::ledger::Fingerprint;
+use raftyard_raft::LogIndex;
+use raftyard_runtime::consistency::Checksum;
 use raftyard_runtime::session::Sessions;
 use std::collections::BTreeMap;
 
@@ -34,8 +36,16 @@ impl Store {
         self.chain = mix(self.chain, operation);
     }
 
-    pub(crate) fn get(&self, key: u64) -> u64 {
-        self.values.get(&key).copied().unwrap_or_default()
+    /// The response to a query: the key's value, and the fingerprint.
+    pub(super) fn respond(&self, query: &[u8]) -> Vec<u8> {
+        let value = self.values.get(&super::number(query, 0)).copied().unwrap_or_default();
+        [value.to_le_bytes(), self.fingerprint().0.to_le_bytes()].concat()
+    }
+
+    /// The fingerprint as a checksum, whose number of steps depends on `index`.
+    pub(super) fn checksum(&self, index: LogIndex) -> Checksum {
+        let (Fingerprint(checksum), mut steps) = (self.fingerprint(), 0..index.0 % 3);
+        Checksum::in_steps(move || Ok(steps.next().is_none().then_some(checksum)))
     }
 
     pub(crate) fn fingerprint(&self) -> Fingerprint {

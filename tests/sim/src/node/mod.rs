@@ -1,8 +1,10 @@
 //! A simulated node: the production core, log, wire format and mailbox on a simulated disk.
 
 pub(crate) mod cores;
+pub(crate) mod fibers;
 mod jobs;
 pub(crate) mod startup;
+mod threads;
 
 use crate::faults::core_pause::CorePause;
 use crate::faults::disk_rollback::{DiskCopy, SeenBy};

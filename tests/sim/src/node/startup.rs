@@ -1,6 +1,7 @@
 //! Starts a simulated node with the same steps as `Node::open`. The process may crash at any disk operation, and the number of
 //! cores and the limits may differ from the previous start.
 
+use crate::machine::store::MachineStore;
 use crate::node::SimNode;
 use crate::node::cores::NodeCores;
 use crate::shape::{CLUSTER, CORES_MAX, Shape};
@@ -139,7 +140,7 @@ impl SimNode {
         self.crash_after = None;
         self.seen_by.clear();
         self.incarnation_unrecorded = self.full && shape.copies_on_write;
-        self.prepared = self.prepare_cluster();
+        self.prepared = self.prepare_cluster(rng);
         let mut disk = std::mem::take(&mut self.disk);
         let operations_max = crash_at.unwrap_or(u64::MAX);
         let mut crashing = CrashingDisk { disk: &mut disk, left: operations_max };
@@ -153,6 +154,25 @@ impl SimNode {
         self.set_discoverable(true);
         self.operations = operations_max - left;
         Ok(Started::Running)
+    }
+
+    fn state_machine_factory(&self, shape: &Shape, rng: &mut Rng) -> Arc<dyn StateMachineFactory> {
+        let (machines, node, witnesses) = (self.machines.clone(), self.id, shape.clone());
+        let options = move |group| {
+            let mut options = GroupOptions::default();
+            options.witness = witnesses.is_witness(node, group);
+            options.election_priority = witnesses.priorities.get(node.0 as usize - 1).copied().unwrap_or_default();
+            options
+        };
+        if let Some(prepared) = &self.prepared {
+            Arc::new(ApplyThreads::with_store(0, prepared.store()))
+        } else if shape.machines.share_store {
+            Arc::new(ApplyThreads::with_store(0, Arc::new(MachineStore::new(machines, rng))).with_options(options))
+        } else if shape.machines.engines {
+            Arc::new(ApplyThreads::new(0, move |group| Ok(machines.open(group))).with_options(options))
+        } else {
+            Arc::new((move |group| machines.open(group)).with_options(options))
+        }
     }
 
     fn open(&self, disk: &mut dyn Disk, shape: &Shape, now: Instant, rng: &mut Rng) -> Result<NodeCores, StartError> {
@@ -188,23 +208,10 @@ impl SimNode {
         places.sort_unstable_by_key(|(wal, _)| *wal);
         let settled = Settled::compare(&places.into_iter().map(|(_, places)| places).collect::<Vec<_>>());
         let (mut lost, mut opened) = (false, Vec::new());
-        let store = self.prepared.as_ref().map(|prepared| Arc::new(ApplyThreads::with_store(0, prepared.store())));
+        let factory = self.state_machine_factory(shape, rng);
         for (mut wal, mut recovered) in logs {
             lost |= !wal.settle_moves(disk, &mut recovered, &settled, &home)?.is_empty();
-            let (machines, node, witnesses) = (self.machines.clone(), self.id, shape.clone());
-            let options = move |group| {
-                let mut options = GroupOptions::default();
-                options.witness = witnesses.is_witness(node, group);
-                options.election_priority = witnesses.priorities.get(node.0 as usize - 1).copied().unwrap_or_default();
-                options
-            };
-            let factory: Arc<dyn StateMachineFactory> = if let Some(store) = &store {
-                store.clone()
-            } else if shape.machines.engines {
-                Arc::new(ApplyThreads::new(0, move |group| Ok(machines.open(group))).with_options(options))
-            } else {
-                Arc::new((move |group| machines.open(group)).with_options(options))
-            };
+            let factory = Arc::clone(&factory);
             let core = CoreId(wal.config().wal.0);
             let config = shape.core(&self.options, core, self.id, (self.store, boot, &incarnations));
             let mut load = |wal: &Wal, group| wal.load_snapshot(disk, group);
@@ -231,7 +238,8 @@ impl SimNode {
             if crate::shortcuts::are_disabled() {
                 opened_core.disable_shortcuts();
             }
-            if let Some((group, reason)) = opened_core.failures().next().filter(|_| !shape.scripted && store.is_none())
+            if let Some((group, reason)) =
+                opened_core.failures().next().filter(|_| !shape.scripted && self.prepared.is_none())
             {
                 return Err(StartError::Core(format!("group {group} failed: {reason}")));
             }

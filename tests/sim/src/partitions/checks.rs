@@ -108,7 +108,11 @@ impl World {
 
     /// Checks a node's store if it has changed.
     pub(crate) fn check_store(&mut self, node: usize) -> Result<(), String> {
+        if self.shape.cluster.is_none() {
+            return Ok(());
+        }
         let store = self.nodes[node].machines.lock().store.clone();
+        self.coverage.record_many("read outlived its range", store.take_outdated_reads());
         if let Some(fault) = store.take_fault() {
             self.handle_store_fault(node, fault);
         }

@@ -34,7 +34,11 @@ pub(super) struct Clock {
     /// The time at which a task must run next. It is zero if a task has been woken.
     due_nanos: AtomicU64,
     timers: Mutex<Timers>,
+    /// The work that is due to start on a blocking thread.
+    blocking: Arc<Mutex<Vec<Work>>>,
 }
+
+type Work = Box<dyn FnOnce() + Send>;
 
 struct Timers {
     skew: Duration,
@@ -54,7 +58,12 @@ impl Executor {
     pub(super) fn new(now: Instant, seed: u64) -> Executor {
         let mut rng = Rng::new(seed);
         let timers = Timers { skew: rng.micros(0, 3_600_000_000), rng, sleeping: BTreeMap::new() };
-        let clock = Clock { now_nanos: now.0.into(), due_nanos: 0.into(), timers: Mutex::new(timers) };
+        let clock = Clock {
+            now_nanos: now.0.into(),
+            due_nanos: 0.into(),
+            timers: Mutex::new(timers),
+            blocking: Arc::default(),
+        };
         Executor { clock: Arc::new(clock), tasks: Vec::new() }
     }
 
@@ -66,6 +75,10 @@ impl Executor {
         let is_woken = Arc::new(Flag { is_set: false.into(), clock: self.environment() });
         is_woken.wake_by_ref();
         self.tasks.push(Task { future: Box::pin(future), is_woken });
+    }
+
+    pub(super) fn take_blocking_work(&self) -> Vec<Work> {
+        std::mem::take(&mut *self.clock.blocking.lock().expect("no thread panics while it holds the lock"))
     }
 
     /// Advances the clock, and polls the tasks until all of them wait. Returns whether any task has run.
@@ -129,10 +142,15 @@ impl Environment for Clock {
         let longest = if timers.rng.chance(5) { 100_000 } else { 500 };
         let delay = timers.rng.micros(1, longest);
         drop(timers);
-        let slept = self.sleep(delay);
+        let (slept, blocking) = (self.sleep(delay), Arc::clone(&self.blocking));
         Box::pin(async move {
             slept.await;
-            work();
+            let (sender, finished) = oneshot::channel::<()>();
+            blocking.lock().expect("no thread panics while it holds the lock").push(Box::new(move || {
+                work();
+                drop(sender);
+            }));
+            finished.await.unwrap_or_default();
         })
     }
 }

@@ -50,8 +50,9 @@ pub(crate) struct Installation {
 
 impl SimNode {
     /// Reads the store, before the cores open. If the store rejects a downgrade, the operator installs the current release again.
-    pub(crate) fn prepare_cluster(&mut self) -> Option<PreparedCluster> {
+    pub(crate) fn prepare_cluster(&mut self, rng: &mut Rng) -> Option<PreparedCluster> {
         let (installation, store) = (self.installation.as_mut()?, self.machines.lock().store.clone());
+        store.choose_concurrency(rng);
         let setup = NodeSetup {
             id: self.id,
             entry_bytes_max: self.options.entry_bytes_max.min(4 << 10),
@@ -61,7 +62,7 @@ impl SimNode {
         };
         match PreparedCluster::new(setup, installation.config.clone(), store) {
             Err(OpenError::Mismatch(_)) if std::mem::take(&mut installation.is_previous_release) => {
-                self.prepare_cluster()
+                self.prepare_cluster(rng)
             }
             prepared => Some(prepared.expect("the store is intact")),
         }

@@ -25,7 +25,7 @@ use crate::world::{Event, FEATURES_STREAM, World};
 use checks::Ownership;
 use executor::Executor;
 use life::Story;
-use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec};
+use raftyard_cluster::{Cluster, ClusterConfig, NodeSpec, PartitionStore};
 use raftyard_node::Node;
 use raftyard_raft::{Instant, NodeId};
 use raftyard_runtime::request::ReadMode;
@@ -69,7 +69,8 @@ pub const PARTITION_CLASSES: &[&str] = &[
     "store snapshot failed",
     "store panicked",
     "store lost unsynced writes",
-    "batch of several groups",
+    "read outlived its range",
+    "partitions read on followers",
     "replica closed",
     "started from a recovery",
     "recovery rehearsed",
@@ -152,8 +153,12 @@ impl World {
         let mut features = Rng::stream(seed, FEATURES_STREAM);
         shape.choose_stall_timeout(&mut features);
         shape.choose_log_limits(&mut features);
+        shape.choose_overlaps(&mut rng);
         let mut world = World::stopped(shape, rng, tracing);
         world.callers = Callers::choose_faults(features);
+        if world.shape.cluster.as_ref().is_some_and(|config| config.partitions.read_mode == ReadMode::Follower) {
+            world.coverage.record("partitions read on followers");
+        }
         let story = world.prepare_life(seed);
         world.prepare_recoveries(seed, matches!(story, Story::Plain | Story::MixedReleases | Story::Replacements));
         world.start_nodes()
@@ -174,7 +179,13 @@ impl World {
     /// Starts the controller and the clients of a node whose cores have just opened.
     pub(crate) fn start_cluster(&mut self, node: usize) -> Result<(), String> {
         let Some(prepared) = self.nodes[node].prepared.take() else { return Ok(()) };
-        self.nodes[node].machines.lock().store.note_started();
+        let store = self.nodes[node].machines.lock().store.clone();
+        store.note_started();
+        self.coverage.record(if store.accepts_concurrent_batches() {
+            "concurrent store started"
+        } else {
+            "serial store started"
+        });
         self.check_started(node)?;
         let SimNode { id, core, incarnation, .. } = &self.nodes[node];
         let mailboxes = core.as_ref().expect("the node is running").mailboxes();
@@ -199,8 +210,12 @@ impl World {
                 continue;
             }
             let (local, is_paused) = (self.nodes[node].local(self.now), self.nodes[node].paused_until > self.now);
-            let process = self.partitions.processes[node].as_mut().expect("the node is running");
-            if !is_paused && process.executor.run(local)? {
+            while let Some(process) = self.partitions.processes[node].as_mut().filter(|_| !is_paused)
+                && process.executor.run(local)?
+            {
+                for work in process.executor.take_blocking_work() {
+                    self.start_blocking_work(node, work)?;
+                }
                 if self.nodes[node].core.as_ref().is_some_and(|cores| cores.has_requests(|_| true)) {
                     self.turn_soon(node);
                 }

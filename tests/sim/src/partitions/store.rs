@@ -1,13 +1,16 @@
-//! The store of a simulated node. Its calls can fail or panic, and a power failure loses some or all of its unsynced writes.
+//! The store of a simulated node. Its calls take time and can fail or panic, and a power failure loses some or all of its unsynced writes.
 
 use crate::machine::INJECTED_PANIC;
+use crate::node::fibers::{Point, pause};
 use bytes::Bytes;
+use raftyard_cluster::simulation::stored_partitions;
 use raftyard_cluster::testing::MemoryStore;
 use raftyard_cluster::{KeyRange, PartitionSink, PartitionStore, RecordChange, Request, Size, WriteBatch};
 use raftyard_node::label::{Label, Provenance};
 use raftyard_node::machine::Checksum;
 use raftyard_runtime::group::SnapshotSource;
 use raftyard_testkit::Rng;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -23,7 +26,14 @@ struct Versions {
     label: Arc<Mutex<Provenance>>,
     current: MemoryStore,
     synced: MemoryStore,
-    flushed: Option<MemoryStore>,
+    /// A state that is newer than `synced`, and its number of writes.
+    flushed: Option<(MemoryStore, u64)>,
+    accepts_concurrent_batches: bool,
+    has_serial_reads: bool,
+    /// The writes in progress, each with the keys of the records that other writes have changed since it began.
+    open_writes: BTreeMap<u64, Vec<Bytes>>,
+    /// The number of queries since the last check whose key had left their partition.
+    outdated_reads: u64,
     writes: u64,
     synced_writes: u64,
     unchecked: Option<Unchecked>,
@@ -84,6 +94,12 @@ impl StoreDisk {
         Label::Memory(Arc::clone(&self.lock().label))
     }
 
+    /// A node asks when it starts, so the same data is used in all modes.
+    pub(super) fn choose_concurrency(&self, rng: &mut Rng) {
+        let mut versions = self.lock();
+        (versions.accepts_concurrent_batches, versions.has_serial_reads) = (rng.chance(65), rng.chance(20));
+    }
+
     pub(super) fn note_started(&self) {
         self.lock().label.lock().expect("no thread panics while it holds the lock").is_used = true;
     }
@@ -106,7 +122,7 @@ impl StoreDisk {
         if !power || versions.writes == versions.synced_writes {
             return false;
         }
-        if let Some(flushed) = versions.flushed.take().filter(|_| rng.chance(50)) {
+        if let Some((flushed, _)) = versions.flushed.take().filter(|_| rng.chance(50)) {
             versions.synced = flushed;
         }
         (versions.current, versions.synced_writes) = (versions.synced.copy(), versions.writes);
@@ -126,6 +142,10 @@ impl StoreDisk {
         self.lock().unchecked.take()
     }
 
+    pub(super) fn take_outdated_reads(&self) -> u64 {
+        std::mem::take(&mut self.lock().outdated_reads)
+    }
+
     pub(super) fn take_fault(&self) -> Option<Fault> {
         self.lock().unreported_fault.take()
     }
@@ -137,20 +157,68 @@ impl StoreDisk {
         Err(io::Error::other("injected store failure"))
     }
 
-    fn write(&self, is_snapshot: bool, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.fail_if_due(Call::BeforeWrite)?;
+    fn has_key_in_partition(&self, query: Request<'_>) -> io::Result<bool> {
+        let partitions = stored_partitions(self.records()?)?;
+        let own = partitions.iter().find(|partition| partition.descriptor.group() == query.partition);
+        Ok(own.is_some_and(|own| own.owns_keys && own.descriptor.range().contains(query.key)))
+    }
+}
+
+/// A write in progress. It checks the guarantees about the writes that may overlap with it.
+struct Write<'a> {
+    disk: &'a StoreDisk,
+    number: u64,
+}
+
+impl<'a> Write<'a> {
+    fn begin(disk: &'a StoreDisk) -> Write<'a> {
+        let mut versions = disk.lock();
+        let may_start = versions.open_writes.is_empty() || versions.accepts_concurrent_batches;
+        let number = versions.open_writes.last_key_value().map_or(0, |(last, _)| last + 1);
+        versions.open_writes.insert(number, Vec::new());
+        drop(versions);
+        let write = Write { disk, number };
+        assert!(may_start, "two writes overlap, although the store does not accept concurrent batches");
+        write
+    }
+
+    fn commit(self, kind: Kind, records: &[RecordChange], write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        pause(if kind == Kind::Snapshot { Point::InSnapshot } else { Point::InBatch })?;
+        self.disk.fail_if_due(Call::BeforeWrite)?;
+        let changed_meanwhile = std::mem::take(self.disk.lock().open_writes.entry(self.number).or_default());
+        let conflict = records.iter().find(|record| changed_meanwhile.contains(&record.key));
+        assert!(conflict.is_none(), "two concurrent batches change the same record: {conflict:?}");
         write()?;
-        let mut versions = self.lock();
+        let mut versions = self.disk.lock();
+        for (_, changed) in versions.open_writes.iter_mut().filter(|(other, _)| **other != self.number) {
+            changed.extend(records.iter().map(|record| record.key.clone()));
+        }
         versions.writes += 1;
         let unchecked = versions.unchecked.get_or_insert_default();
         unchecked.writes += 1;
-        unchecked.is_snapshot |= is_snapshot;
+        unchecked.is_snapshot |= kind == Kind::Snapshot;
         if versions.writes.is_multiple_of(FLUSH_EVERY) {
-            versions.flushed = Some(versions.current.copy());
+            versions.flushed = Some((versions.current.copy(), versions.writes));
         }
         drop(versions);
-        self.fail_if_due(Call::AfterWrite)
+        pause(if kind == Kind::Commands { Point::Committed } else { Point::Restructured })?;
+        self.disk.fail_if_due(Call::AfterWrite)
     }
+}
+
+impl Drop for Write<'_> {
+    fn drop(&mut self) {
+        self.disk.lock().open_writes.remove(&self.number);
+    }
+}
+
+/// The content of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Commands,
+    Snapshot,
+    /// Only records, and possibly the deletion of a range.
+    Records,
 }
 
 impl PartitionStore for StoreDisk {
@@ -159,34 +227,46 @@ impl PartitionStore for StoreDisk {
     }
 
     fn begin(&self) -> io::Result<Box<dyn WriteBatch + '_>> {
-        Ok(Box::new(Batch { disk: self, batch: self.current().into_batch() }))
+        let write = Write::begin(self);
+        Ok(Box::new(Batch { write, batch: self.current().into_batch(), has_commands: false }))
     }
 
+    /// Covers only the writes that were committed when it started.
     fn sync(&self) -> io::Result<()> {
+        let versions = self.lock();
+        let covered = (versions.writes != versions.synced_writes).then(|| (versions.current.copy(), versions.writes));
+        drop(versions);
+        pause(Point::InSync)?;
         self.fail_if_due(Call::Sync)?;
         let mut versions = self.lock();
-        if versions.writes != versions.synced_writes {
-            (versions.synced, versions.synced_writes, versions.flushed) =
-                (versions.current.copy(), versions.writes, None);
+        if let Some((contents, writes)) = covered.filter(|(_, writes)| *writes > versions.synced_writes) {
+            (versions.synced, versions.synced_writes) = (contents, writes);
+            versions.flushed.take_if(|(_, flushed_writes)| *flushed_writes <= writes);
         }
         Ok(())
     }
 
+    /// A key that has left the query's partition meanwhile may be deleted at any time, so the query does not find it.
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
+        let writes = self.lock().writes;
+        pause(Point::BeforeView)?;
         self.fail_if_due(Call::Read)?;
-        self.current().read(query)
+        let is_outdated = self.lock().writes != writes && !self.has_key_in_partition(query)?;
+        self.lock().outdated_reads += u64::from(is_outdated);
+        let value = if is_outdated { Bytes::new() } else { self.current().read(query)? };
+        pause(Point::AfterView).map(|()| value)
     }
 
-    /// A node asks when it starts, so the same data is used in both modes.
     fn accepts_concurrent_reads(&self) -> bool {
-        self.lock().writes % 5 != 4
+        !self.lock().has_serial_reads
     }
 
     fn accepts_concurrent_batches(&self) -> bool {
-        self.lock().writes % 2 == 1
+        self.lock().accepts_concurrent_batches
     }
 
     fn snapshot(&self, range: &KeyRange) -> io::Result<Box<dyn SnapshotSource + Send>> {
+        pause(Point::InSnapshot)?;
         self.fail_if_due(Call::Snapshot)?;
         self.current().snapshot(range)
     }
@@ -208,12 +288,16 @@ impl PartitionStore for StoreDisk {
 }
 
 struct Batch<'a> {
-    disk: &'a StoreDisk,
+    write: Write<'a>,
     batch: Box<dyn WriteBatch>,
+    has_commands: bool,
 }
 
 impl WriteBatch for Batch<'_> {
     fn apply(&mut self, command: Request<'_>) -> io::Result<Bytes> {
+        if std::mem::replace(&mut self.has_commands, true) {
+            pause(Point::InBatch)?;
+        }
         self.batch.apply(command)
     }
 
@@ -222,7 +306,8 @@ impl WriteBatch for Batch<'_> {
     }
 
     fn commit(self: Box<Self>, records: &[RecordChange]) -> io::Result<()> {
-        self.disk.write(false, || self.batch.commit(records))
+        let Batch { write, batch, has_commands } = *self;
+        write.commit(if has_commands { Kind::Commands } else { Kind::Records }, records, || batch.commit(records))
     }
 }
 
@@ -233,12 +318,13 @@ struct Sink {
 
 impl PartitionSink for Sink {
     fn write(&mut self, chunk: &[u8]) -> io::Result<()> {
+        pause(Point::InSnapshot)?;
         self.disk.fail_if_due(Call::Chunk)?;
         self.sink.write(chunk)
     }
 
     fn finish(self: Box<Self>, replaced: &KeyRange, records: &[RecordChange]) -> io::Result<()> {
         let Sink { disk, sink } = *self;
-        disk.write(true, || sink.finish(replaced, records))
+        Write::begin(&disk).commit(Kind::Snapshot, records, || sink.finish(replaced, records))
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! They are drawn from a separate random stream, so adding one does not change the shape of any seed's cluster.
 
+use crate::machine::MachineProfile;
 use crate::shape::Shape;
 use crate::shape::capacity::{LinkCapacity, Rate};
 use raftyard_runtime::wire::{FrameKind, Purpose};
@@ -68,6 +69,26 @@ impl Shape {
         if rng.chance(15) && self.old_nodes.is_empty() {
             self.old_release = Release::PREVIOUS;
             self.old_nodes = (0..self.node_count()).filter(|_| rng.chance(60)).collect();
+        }
+    }
+
+    /// Sometimes gives each node one store for all its groups, and enough groups and cores for its calls to overlap.
+    pub(crate) fn choose_store(&mut self, rng: &mut Rng) {
+        if !rng.chance(25) {
+            return;
+        }
+        self.machines =
+            MachineProfile { share_store: true, engines: true, durable: true, costly: false, ..self.machines };
+        self.groups = self.groups.max(2 + rng.below(3));
+        // A store syncs mostly for compactions.
+        self.retained = self.retained.or_else(|| rng.chance(60).then(|| (100 + rng.below(3_000), 1 + rng.below(4))));
+        self.choose_overlaps(rng);
+    }
+
+    pub(crate) fn choose_overlaps(&mut self, rng: &mut Rng) {
+        self.store_pause_percent = [10, 50, 100][rng.index(3)];
+        if rng.chance(30) {
+            self.options.cores = self.options.cores.max(2);
         }
     }
 

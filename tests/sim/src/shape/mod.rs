@@ -71,6 +71,8 @@ pub(crate) struct Shape {
     /// Whether leadership returns to the preferred leader. Some seeds disable this, because it can hide a leader's bugs.
     pub(crate) rebalances_leaders: bool,
     pub(crate) machines: MachineProfile,
+    /// The percentage of the steps of a store's writes that take time, so that other calls can overlap with them.
+    pub(crate) store_pause_percent: u64,
     /// Bytes of entries that a core keeps in memory.
     pub(crate) log_bytes_max: Option<usize>,
     /// If set, nodes start without a peer list and look up the nodes that their groups name. The mask has one bit for each node
@@ -144,6 +146,7 @@ impl Shape {
                 chunk_bytes: if rng.chance(20) { 24 } else { 512 },
                 ..MachineProfile::default()
             },
+            store_pause_percent: 0,
             log_bytes_max: rng.chance(20).then(|| (24 << 10) + rng.below(64 << 10) as usize),
             discoverable: None,
             witness: None,

@@ -1,7 +1,7 @@
 //! Simulated clients. Each client sends one request at a time to the node that it assumes is the leader, and records the results.
 
 use super::forwarding::Receiver;
-use crate::machine::{command, fingerprint, operation, query};
+use crate::machine::{command, fingerprint, has_timed_out, index_seen, operation, query};
 use crate::shape::PROPOSAL_TIMEOUT;
 use crate::world::{Event, World};
 use raftyard_raft::{GroupId, Instant};
@@ -272,18 +272,22 @@ impl World {
             },
             Expected::Read { mode, receiver } => match receiver.try_recv(&mut self.coverage) {
                 Err(oneshot::TryRecvError::Empty) => return self.check_not_overdue(client, node, at),
-                Ok(Ok(response)) => {
+                Ok(Ok(response)) if !has_timed_out(&response) => {
                     self.coverage.record(match mode {
                         ReadMode::Index => "read by index",
                         ReadMode::Lease => "read by lease",
                         ReadMode::Follower => "read on a follower",
                     });
-                    self.shape.ledger.lock().check_state(group, response.index, fingerprint(&response.response))?;
+                    self.shape.ledger.lock().check_state(
+                        group,
+                        index_seen(&response),
+                        fingerprint(&response.response),
+                    )?;
                     let value = operation(&response.response);
                     self.log(|_| format!("client {client} read {value}, applied {}", response.index));
                     self.clients.history.read(now, id, (value != 0).then_some(value));
                 }
-                Err(oneshot::TryRecvError::Disconnected) | Ok(Err(_)) => {
+                Err(oneshot::TryRecvError::Disconnected) | Ok(_) => {
                     self.coverage.record("read failed");
                     self.clients.history.rejected(now, id);
                     self.clients.assumed_leaders.remove(&(client, group));

@@ -51,6 +51,9 @@ impl World {
                 self.io_done(node, incarnation, id)
             }
             Event::Job { node, incarnation, lane } if self.is_running(node, incarnation) => self.run_job(node, lane)?,
+            Event::ResumeThread { node, incarnation, thread } if self.is_running(node, incarnation) => {
+                self.resume_thread(node, thread)?
+            }
             Event::Up { connection, side } => self.deliver_to_end(connection, side, Input::LinkUp),
             Event::DialFailed { node, core, incarnation, link } if self.is_running(node, incarnation) => {
                 self.input(node, core, Input::LinkDown(link));
@@ -109,6 +112,7 @@ impl World {
             | Event::Tick { node, .. }
             | Event::ResumeCore { node, .. }
             | Event::Job { node, .. }
+            | Event::ResumeThread { node, .. }
             | Event::DialFailed { node, .. } => Some(*node),
             Event::Up { connection, side }
             | Event::Bytes { connection, side, .. }

@@ -31,6 +31,12 @@ pub(crate) enum Event {
         incarnation: u64,
         lane: Lane,
     },
+    /// A call of a store continues.
+    ResumeThread {
+        node: usize,
+        incarnation: u64,
+        thread: u64,
+    },
     Up {
         connection: usize,
         side: usize,
@@ -178,6 +184,7 @@ pub(super) fn discriminant_of(event: &Event) -> u64 {
         Event::Tick { node, .. } => 2 << 8 | *node as u64,
         Event::Io { node, id, .. } => 3 << 8 | *node as u64 | id.0 << 16,
         Event::Job { node, .. } => 27 << 8 | *node as u64,
+        Event::ResumeThread { node, thread, .. } => 31 << 8 | *node as u64 | thread << 16,
         Event::Up { connection, side } => 4 << 8 | (connection * 2 + side) as u64,
         Event::DialFailed { node, .. } => 5 << 8 | *node as u64,
         Event::Bytes { connection, side, bytes } | Event::LateFrame { connection, side, bytes } => {

@@ -70,7 +70,7 @@ pub(crate) struct World {
 pub(crate) const FEATURES_STREAM: u64 = 1;
 /// The random stream that selects whether a seed sends requests between nodes.
 const CALLS_STREAM: u64 = 3;
-/// The random stream that selects slow hardware and the previous release. The callers continue the features' stream, so another draw
+/// The random stream that selects slow hardware, the previous release and a store. The callers continue the features' stream, so another draw
 /// from that stream would change every seed.
 const PLATFORM_STREAM: u64 = 6;
 pub(crate) const TICK: Duration = Duration::from_millis(10);
@@ -84,6 +84,7 @@ impl World {
         let mut platform = Rng::stream(seed, PLATFORM_STREAM);
         shape.choose_capacity(&mut platform);
         shape.choose_previous_release(&mut platform);
+        shape.choose_store(&mut platform);
         let callers = Callers::choose(&shape, features);
         let mut world = World::with_shape(shape, rng, tracing)?;
         world.has_turnover = seed % 3 == 2 && world.shape.nodes > 1;
@@ -133,7 +134,8 @@ impl World {
         };
         world.log(|world| format!("{:?}", world.shape));
         world.define_groups();
-        if world.shape.stresses_restarts && world.shape.cluster.is_none() {
+        // The state machines of single-replica groups have no disk, unlike a store.
+        if world.shape.stresses_restarts && world.shape.cluster.is_none() && !world.shape.machines.share_store {
             world.plan_single_groups();
         }
         world

@@ -7,6 +7,7 @@ use crate::core::jobs::Claim;
 use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::Instant;
+use raftyard_raft::planted::{Bug, planted};
 use std::collections::VecDeque;
 
 /// The submitted reads, in the order of their [deadlines](SubmittedRead::deadline).
@@ -54,7 +55,7 @@ impl SubmittedReads {
 
     /// Responds to a read, unless it has expired or failed meanwhile.
     pub(super) fn complete(&mut self, claim: &Claim, response: Option<Bytes>, answers: &mut impl Extend<Answer>) {
-        let position = self.0.iter().position(|read| read.claim.is(claim));
+        let position = self.0.iter().position(|read| read.claim.is(claim) || planted(Bug::ReadResultsInOrder));
         let Some(read) = position.and_then(|position| self.0.remove(position)) else { return };
         let result = response.map(|response| ReadAnswer { response, ..read.timed_out }).ok_or(ReadError::LeaderChanged);
         answers.extend([Answer::Read(read.reply, result)]);

@@ -20,6 +20,7 @@ use crate::group::SnapshotSource;
 use crate::request::{Answer, ReadAnswer, ReadError, Unavailable};
 use crate::store::ConcurrentReads;
 use bytes::Bytes;
+use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Instant, LogIndex, NodeId, Role, Term};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -262,7 +263,9 @@ impl Replica {
             reads.pass_barriers(raft, engine.applied, answers);
         }
         if let Some(ConcurrentReads { timed_out, .. }) = concurrent.as_ref().filter(|_| engine.quiesced.is_none()) {
-            let is_ready = |index, query: &Bytes| index <= engine.applied && is_concurrent(query);
+            let is_ready = |index, query: &Bytes| {
+                (index <= engine.applied || planted(Bug::ReadBeforeEntriesApplied)) && is_concurrent(query)
+            };
             for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
                 let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
                 let claim = jobs.read(slot, raft.group(), query);

@@ -31,7 +31,9 @@ impl World {
         let preferred_leader = Some(NodeId(group.0 % nodes as u64 + 1));
         let configuration = Configuration::new(members).expect("one replica per node");
         let first = GroupConfig { group, configuration, preferred_leader };
-        let (next_replica, removed_replicas, imported) = (nodes as u64 + 1, Vec::new(), self.rng.chance(20));
+        // The operator's import has no data, but a store needs at least the header of a snapshot.
+        let imported = self.rng.chance(20) && !self.shape.machines.share_store;
+        let (next_replica, removed_replicas) = (nodes as u64 + 1, Vec::new());
         self.operator.groups.insert(group, GroupRecord { first, next_replica, hosts, removed_replicas, imported });
         self.log(|_| format!("group {group} is bootstrapped"));
         // No replica has made a promise to a leader yet, so nothing prevents concurrent elections.
