@@ -163,7 +163,7 @@ impl World {
         let longest = match (point, self.rng.below(1_000)) {
             (_, draw) if !self.in_storm => (draw < 100).then_some(100)?,
             (Point::BeforeView, 0..5) => 4_000_000,
-            (Point::BeforeView, 5..150) | (Point::AfterView, 0..50) | (Point::InSync, 0..100) => 200_000,
+            (Point::BeforeView, 5..300) | (Point::AfterView, 0..50) | (Point::InSync, 0..100) => 200_000,
             (Point::InSync, _) => 5_000,
             _ if !self.rng.chance(self.shape.store_pause_percent) => return None,
             // The load is light, so a call must be long to meet another.

@@ -246,14 +246,14 @@ impl PartitionStore for StoreDisk {
         Ok(())
     }
 
-    /// A key that has left the query's partition meanwhile may be deleted at any time, so the query does not find it.
+    /// A key that has left the query's partition meanwhile may be deleted at any time, so its value is nonsense.
     fn read(&self, query: Request<'_>) -> io::Result<Bytes> {
         let writes = self.lock().writes;
         pause(Point::BeforeView)?;
         self.fail_if_due(Call::Read)?;
         let is_outdated = self.lock().writes != writes && !self.has_key_in_partition(query)?;
         self.lock().outdated_reads += u64::from(is_outdated);
-        let value = if is_outdated { Bytes::new() } else { self.current().read(query)? };
+        let value = if is_outdated { Bytes::from_static(b"moved") } else { self.current().read(query)? };
         pause(Point::AfterView).map(|()| value)
     }
 

@@ -155,13 +155,25 @@ impl Task {
 
     async fn split(&mut self, partition: &Descriptor, key: u8) -> Result<(), OperationError> {
         self.wait_for_joint_change(partition).await;
-        let split = self.cluster.split(partition, vec![key]);
+        let mut reader = Task {
+            cluster: Rc::clone(&self.cluster),
+            shared: Rc::clone(&self.shared),
+            clock: Arc::clone(&self.clock),
+            rng: Rng::new(self.rng.next_u64()),
+        };
+        // The clients' reads would rarely meet the split that moves their key.
+        let read = async {
+            if reader.rng.chance(60) && reader.shared.borrow().backup.is_none() {
+                reader.request(key, false).await;
+            }
+        };
+        let split = futures_lite::future::zip(read, self.cluster.split(partition, vec![key]));
         let add_learner = async {
             if self.rng.chance(25) && self.pause(100, 8_000).await {
                 self.shared.borrow_mut().learners_due.push(partition.group());
             }
         };
-        let (left, right) = futures_lite::future::zip(split, add_learner).await.0?;
+        let (left, right) = futures_lite::future::zip(split, add_learner).await.0.1?;
         self.shared.borrow_mut().descriptors.extend([left, right]);
         Ok(())
     }
