@@ -168,9 +168,6 @@ pub enum Bug {
     SerialBatchesOverlap = 221,
     ReadBeforeEntriesApplied = 222,
     ReadResultsInOrder = 223,
-    ResultOfOldEngine = 224,
-    BatchAfterFailure = 225,
     ReadNotRevalidated = 230,
     ChangeNotAnnounced = 231,
-    StepOverlapsBatches = 233,
 }

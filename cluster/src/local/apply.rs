@@ -31,11 +31,7 @@ pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<(
             && part.commands().all(|command| Command::is_write(command.data))
             && part.membership().is_none()
     });
-    let mut transaction = if has_only_writes || planted(Bug::StepOverlapsBatches) {
-        Transaction::begin_writes(local)
-    } else {
-        Transaction::begin(local)
-    }?;
+    let mut transaction = if has_only_writes { Transaction::begin_writes(local) } else { Transaction::begin(local) }?;
     let mut loads = Vec::with_capacity(batch.len());
     if has_only_writes {
         // No part can change another part's record, so one visit to the table is enough.

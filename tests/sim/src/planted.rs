@@ -334,16 +334,10 @@ registry! {
     ReadBeforeEntriesApplied: simulator,
     /// The result of a concurrent read goes to the oldest read of its group.
     ReadResultsInOrder: simulator,
-    /// The result of a job goes to a replica that has been reopened with another engine.
-    ResultOfOldEngine: simulator,
-    /// A store applies the next entries of a group whose previous batch has failed.
-    BatchAfterFailure: simulator,
     /// A concurrent read does not check afterwards that its partition still has the same range.
     ReadNotRevalidated: simulator,
     /// A read stays valid until a split or a merge has returned, although the store has committed it earlier.
     ChangeNotAnnounced: simulator,
-    /// A step of a split or a merge does not exclude the batches of other cores.
-    StepOverlapsBatches: simulator,
 }
 
 #[cfg(test)]

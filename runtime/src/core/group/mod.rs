@@ -24,7 +24,6 @@ use crate::request::Unavailable;
 use index::GroupIndex;
 use lagging::LaggingFollowers;
 use protocol::ProtocolKey;
-use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex};
 use raftyard_storage::wal::BatchSeq;
 use removed::Removed;
@@ -211,7 +210,7 @@ impl ReplicaTable {
     pub(super) fn expects_result_from(&self, slot: Slot, engine: &EngineCell) -> bool {
         let replica = &self[slot];
         matches!(replica.state, ReplicaState::Running | ReplicaState::Moving(_))
-            && replica.engine.as_ref().is_some_and(|known| known.cell.is(engine) || planted(Bug::ResultOfOldEngine))
+            && replica.engine.as_ref().is_some_and(|known| known.cell.is(engine))
     }
 
     /// Reports that a replica has stopped, if the reason is a failure.

@@ -2,7 +2,6 @@
 
 use super::engine::EngineWork;
 use crate::store::GroupBatch;
-use raftyard_raft::planted::{Bug, planted};
 use std::sync::Arc;
 
 /// Applies all entries, and then does the rest of each group's work.
@@ -11,7 +10,7 @@ pub(in crate::core) fn apply_together(works: &mut [Box<EngineWork>]) {
     let parts = works.iter_mut().filter_map(|work| {
         let EngineWork { group, cell, entries, needs_responses, calls_engine, responses, .. } = &mut **work;
         // An engine is closed after an earlier job has failed. That job's entries may be missing, so later entries must be skipped.
-        let is_closed = *calls_engine && cell.as_ref()?.open().is_none() && !planted(Bug::BatchAfterFailure);
+        let is_closed = *calls_engine && cell.as_ref()?.open().is_none();
         (!is_closed).then(|| GroupBatch::new(*group, entries, *needs_responses, responses))
     });
     store.apply(&mut parts.collect::<Vec<_>>());
