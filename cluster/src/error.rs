@@ -33,7 +33,7 @@ pub enum OpenError {
 }
 
 /// Why a command or a query has no response. The variant shows whether the request may have had an effect, and
-/// [`cause`](RequestError::cause) shows what went wrong.
+/// [`root_cause`](RequestError::root_cause) shows what went wrong.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RequestError {
@@ -148,7 +148,7 @@ impl RequestError {
 
     /// Returns what went wrong. The error's text has the details.
     #[must_use]
-    pub fn cause(&self) -> Cause {
+    pub fn root_cause(&self) -> Cause {
         let (RequestError::Unavailable(text) | RequestError::Unknown(text) | RequestError::Failed(text)) = self;
         read_label(text).0
     }

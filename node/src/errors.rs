@@ -4,7 +4,7 @@
 //! appear inside those errors, for programs that need to inspect the cause.
 //!
 //! Most callers need only the methods that the errors of requests share: [`is_retryable`](ProposeError::is_retryable),
-//! [`retry_after`](ProposeError::retry_after), [`leader`](ProposeError::leader) and [`cause`](ProposeError::cause). The errors of
+//! [`retry_after`](ProposeError::retry_after), [`leader`](ProposeError::leader) and [`root_cause`](ProposeError::root_cause). The errors of
 //! startup and shutdown also have a [`Cause`].
 
 pub use crate::backup::{BackupError, BackupGroupsError};

@@ -55,7 +55,7 @@ pub enum PreflightError {
         cpus: usize,
     },
     /// The data directory, or a directory in `wal_dirs`, cannot be created or used. The error's
-    /// [`cause`](PreflightError::cause) distinguishes the reasons.
+    /// [`root_cause`](PreflightError::root_cause) distinguishes the reasons.
     #[error("data_dir = {}: {error}", path.display())]
     DataDir {
         /// The directory.
@@ -88,7 +88,7 @@ pub enum PreflightError {
 impl PreflightError {
     /// Returns the cause of the error.
     #[must_use]
-    pub fn cause(&self) -> Cause {
+    pub fn root_cause(&self) -> Cause {
         match self {
             Self::Uring(_) | Self::Memlock { .. } | Self::Descriptors { .. } | Self::Cores { .. } => Cause::Host,
             Self::InMemory { .. } | Self::NoDirectIo { .. } => Cause::Host,

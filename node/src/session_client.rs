@@ -135,10 +135,10 @@ pub enum SessionProposeError {
 impl SessionProposeError {
     /// Returns the cause of the error.
     #[must_use]
-    pub fn cause(&self) -> Cause {
+    pub fn root_cause(&self) -> Cause {
         match self {
             Self::NotProposed(NotProposed::NotLeader { leader: None }) => Cause::NoLeader,
-            Self::NotProposed(reason) => reason.cause(),
+            Self::NotProposed(reason) => reason.root_cause(),
             Self::NotOpened => Cause::TimedOut,
             Self::Unknown { cause, .. } => *cause,
             Self::Expired => Cause::SessionExpired,
@@ -328,7 +328,7 @@ impl SessionClient {
     ) -> Result<Result<Applied, FailedAttempt>, SessionProposeError> {
         let replica = &self.replicas[self.next];
         if !self.forwards {
-            return Ok(replica.propose_within(timeout, command).await.map_err(|error| (error, error.cause())));
+            return Ok(replica.propose_within(timeout, command).await.map_err(|error| (error, error.root_cause())));
         }
         let (mut reply, mut timer) = (replica.propose_on_leader(command), Delay::new(timeout));
         let reply_or_timeout = poll_fn(|context| match Pin::new(&mut reply).poll(context) {
@@ -340,7 +340,7 @@ impl SessionClient {
             Some(Err(ForwardError::NoReply(NoReply::TooLarge { bytes, bytes_max, .. }))) => {
                 Err(SessionProposeError::ResponseTooLarge { bytes, bytes_max })
             }
-            Some(result) => Ok(result.map_err(|error| (as_local_error(error), error.cause()))),
+            Some(result) => Ok(result.map_err(|error| (as_local_error(error), error.root_cause()))),
         }
     }
 }

@@ -99,16 +99,16 @@ pub enum OpenError {
 impl OpenError {
     /// Returns the cause of the error.
     #[must_use]
-    pub fn cause(&self) -> Cause {
+    pub fn root_cause(&self) -> Cause {
         match self {
             Self::Config(_) => Cause::InvalidSettings,
-            Self::Preflight(error) => error.cause(),
+            Self::Preflight(error) => error.root_cause(),
             Self::Disk { error, .. } => io_cause(error, Cause::Storage),
             Self::Redistribute { error: RedistributeError::NoRoom { .. }, .. } => Cause::DiskFull,
             Self::Manifest { .. } | Self::Redistribute { .. } | Self::Starts { .. } => Cause::Storage,
             Self::OtherNode { .. } | Self::OtherCluster { .. } => Cause::WrongData,
             Self::Random(_) => Cause::Host,
-            Self::Core(error) => error.cause(),
+            Self::Core(error) => error.root_cause(),
         }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::io;
 
-/// The cause of an error, which the method `cause` of each operation's error type returns.
+/// The cause of an error, which the method `root_cause` of each operation's error type returns.
 ///
 /// Match on the cause to decide what to do, or to count errors. The cause is the same for all operations, however deeply it is
 /// nested in the error. It is also accurate where the name of the error's variant is not. For example, the cause of

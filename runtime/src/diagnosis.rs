@@ -1,4 +1,4 @@
-//! The methods `cause`, `is_retryable`, `retry_after` and `leader`, which the errors of all requests have.
+//! The methods `root_cause`, `is_retryable`, `retry_after` and `leader`, which the errors of all requests have.
 
 use crate::call::{CallError, ForwardError, NoReply, NotHandled};
 use crate::cause::Cause;
@@ -29,7 +29,7 @@ macro_rules! diagnoses {
         impl $error {
             /// Returns the cause of the error.
             #[must_use]
-            pub fn cause(&self) -> Cause {
+            pub fn root_cause(&self) -> Cause {
                 self.diagnosis().0
             }
 
@@ -273,7 +273,7 @@ mod tests {
         let delay = Duration::from_millis(7);
         let busy = nested(NotProposed::Overloaded(Overload { limit: Limit::Proposals, retry_after: delay }));
         assert_eq!((busy.is_retryable(), busy.leader(), busy.retry_after()), (true, None, Some(delay)));
-        assert_eq!([redirect.cause(), busy.cause()], [Cause::NotLeader, Cause::Overloaded]);
+        assert_eq!([redirect.root_cause(), busy.root_cause()], [Cause::NotLeader, Cause::Overloaded]);
         assert!(!nested(NotProposed::ShuttingDown).is_retryable());
     }
 }

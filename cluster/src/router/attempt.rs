@@ -87,7 +87,7 @@ impl Router {
         };
         let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.own);
         let problem =
-            Problem::new(request_cause(error.cause(), is_from_peer), error).with_retry_after(error.retry_after());
+            Problem::new(request_cause(error.root_cause(), is_from_peer), error).with_retry_after(error.retry_after());
         Miss { kind, problem, leader: error.leader() }
     }
 
@@ -102,7 +102,7 @@ impl Router {
         let kind = if is_permanent { MissKind::Permanent } else { MissKind::Temporary };
         let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.own);
         let problem =
-            Problem::new(request_cause(error.cause(), is_from_peer), error).with_retry_after(error.retry_after());
+            Problem::new(request_cause(error.root_cause(), is_from_peer), error).with_retry_after(error.retry_after());
         Miss { kind, problem, leader: error.leader() }
     }
 }
@@ -112,7 +112,7 @@ const fn is_permanent(reason: NotHandled) -> bool {
 }
 
 pub(crate) fn unavailable_problem(reason: Unavailable) -> Problem {
-    Problem::new(request_cause(reason.cause(), false), reason).with_retry_after(reason.retry_after())
+    Problem::new(request_cause(reason.root_cause(), false), reason).with_retry_after(reason.retry_after())
 }
 
 /// Translates the cause of a group's error into the cause of a request, whose caller knows neither the group nor the node.

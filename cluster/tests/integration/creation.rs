@@ -225,10 +225,10 @@ fn a_request_to_a_node_that_waits_for_the_other_initial_nodes_has_that_cause() {
     explains(&cluster, "has not entered a cluster");
     for request in [cluster.propose("a", "x"), cluster.read("a", ""), cluster.propose_with_id("1", "a", "x")] {
         let error = request.wait().unwrap_err();
-        assert_eq!((error.cause(), error.retry_after()), (Cause::CatalogUnavailable, None), "{error}");
+        assert_eq!((error.root_cause(), error.retry_after()), (Cause::CatalogUnavailable, None), "{error}");
     }
     let late = cluster.propose_with_id("2", "a", "x");
     cluster.shutdown().unwrap();
     let error = late.wait().unwrap_err();
-    assert_eq!((error.cause(), error.is_retryable()), (Cause::Stopped, false), "{error}");
+    assert_eq!((error.root_cause(), error.is_retryable()), (Cause::Stopped, false), "{error}");
 }

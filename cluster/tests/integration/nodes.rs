@@ -41,7 +41,7 @@ fn a_removed_node_sends_its_clients_to_another_node() {
     let is_removed = |error| matches!(error, Some(RequestError::Failed(cause)) if cause.contains("was removed"));
     wait_until("node 4 knows of its removal", || is_removed(nodes[3].status().wait().err()));
     assert!(is_removed(nodes[3].propose("a", "x").wait().err()));
-    assert_eq!(nodes[3].read("a", "").wait().unwrap_err().cause(), Cause::NodeRemoved);
+    assert_eq!(nodes[3].read("a", "").wait().unwrap_err().root_cause(), Cause::NodeRemoved);
     nodes.remove(3).shutdown().unwrap();
     assert!(is_removed(open(&network, 4, &config, &stores[3]).read("a", "").wait().err()));
 }

@@ -23,7 +23,7 @@ fn bad_requests_get_a_typed_error_and_change_nothing() {
         assert_eq!(cluster.merge(left, right).wait().err(), rejected(Rejection::NotAdjacent));
     }
     let error = cluster.propose("a", vec![1; 1 << 20]).wait().unwrap_err();
-    assert!(matches!((&error, error.cause()), (RequestError::Failed(_), Cause::TooLarge)), "{error:?}");
+    assert!(matches!((&error, error.root_cause()), (RequestError::Failed(_), Cause::TooLarge)), "{error:?}");
     assert_eq!(cluster.local_partitions(), [first.clone(), second.clone(), third.clone()]);
 
     // A merge and a split at the same key restore the bounds, but not the generation.
@@ -140,7 +140,7 @@ fn a_command_whose_response_is_too_large_to_forward_is_not_retried() {
     let before = group.status().wait().unwrap().last_index.0;
     let result = nodes[1 - host].propose_exactly_once("a", "x").wait();
     assert!(matches!(result, Err(RequestError::Unknown(_))), "{result:?}");
-    assert_eq!(result.unwrap_err().cause(), Cause::TooLarge);
+    assert_eq!(result.unwrap_err().root_cause(), Cause::TooLarge);
     let appended = group.status().wait().unwrap().last_index.0 - before;
     assert!(appended <= 3, "{appended} entries");
 }
@@ -163,7 +163,7 @@ fn operations_fail_permanently_once_their_node_has_stopped() {
     cluster.shutdown().unwrap();
     let (status, split, merge) = (status.wait(), split.wait(), merge.wait());
     assert!(matches!(status, Err(RequestError::Failed(_))), "{status:?}");
-    assert_eq!(status.unwrap_err().cause(), Cause::Stopped);
+    assert_eq!(status.unwrap_err().root_cause(), Cause::Stopped);
     assert!(matches!(split, Err(OperationError::Request(RequestError::Failed(_)))), "{split:?}");
     assert!(matches!(merge, Err(OperationError::Request(RequestError::Failed(_)))), "{merge:?}");
 }
@@ -192,7 +192,7 @@ fn an_overloaded_partition_suggests_a_delay() {
     let _gate = store.gate.write().unwrap();
     let _blocked = cluster.propose("a", "slow").start();
     let error = cluster.propose("a", "2").wait().unwrap_err();
-    assert_eq!(error.cause(), Cause::Overloaded, "{error}");
+    assert_eq!(error.root_cause(), Cause::Overloaded, "{error}");
     assert!(error.is_retryable() && error.retry_after().is_some(), "{error}");
 }
 
@@ -206,5 +206,5 @@ fn a_partition_without_a_majority_has_no_leader() {
     let error =
         eventually("a retryable error", || nodes[0].read("a", "").wait().err().filter(RequestError::is_retryable));
     let causes = [Cause::NotLeader, Cause::LeaderChanged, Cause::NoLeader, Cause::Unreachable, Cause::TimedOut];
-    assert!(causes.contains(&error.cause()) && error.retry_after().is_none(), "{error}");
+    assert!(causes.contains(&error.root_cause()) && error.retry_after().is_none(), "{error}");
 }

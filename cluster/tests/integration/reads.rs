@@ -67,7 +67,7 @@ fn a_query_on_which_the_store_fails_runs_once_and_stops_no_replica() {
         for (query, cause) in [("error", "a block is corrupt"), ("panic", "the store panicked")] {
             let error = cluster.read("a", query).wait().unwrap_err();
             assert!(matches!(&error, RequestError::Failed(text) if text.contains(cause)), "{error:?}");
-            assert_eq!(error.cause(), Cause::MachineFailed);
+            assert_eq!(error.root_cause(), Cause::MachineFailed);
             assert_eq!(cluster.node().group(route(&cluster, "a").group()).status().wait().unwrap().failure, None);
         }
         assert_eq!(store.calls().queries, ["error", "panic"]);

@@ -68,12 +68,12 @@ pub enum BackupError {
 impl BackupError {
     /// Returns the cause of the error.
     #[must_use]
-    pub fn cause(&self) -> Cause {
+    pub fn root_cause(&self) -> Cause {
         match self {
             Self::File { error, .. } => io_cause(error, Cause::Storage),
             Self::Damaged { .. } => Cause::Storage,
-            Self::Create(error) => error.cause(),
-            Self::Snapshot(error) => error.cause(),
+            Self::Create(error) => error.root_cause(),
+            Self::Snapshot(error) => error.root_cause(),
         }
     }
 

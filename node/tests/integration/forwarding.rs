@@ -240,7 +240,7 @@ fn session_error_is_not_retryable_if_the_client_cannot_reach_the_leader() {
     let error = client.propose(TIMEOUT, "x").wait().expect_err("the client has no handle from node 1");
     assert_eq!(error, SessionProposeError::NotProposed(NotProposed::NotLeader { leader: Some(NodeId(1)) }));
     assert!(!error.is_retryable(), "the same call fails again immediately");
-    assert_eq!(error.cause(), Cause::NotLeader);
+    assert_eq!(error.root_cause(), Cause::NotLeader);
     assert_eq!(error.to_string(), "not proposed: node 1 leads, and this client cannot reach it");
 }
 

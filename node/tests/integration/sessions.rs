@@ -150,7 +150,7 @@ fn the_deadline_holds_while_the_core_is_stalled() {
     let stalled = fixture.gates[0].lock();
     let error = client.propose(Duration::from_millis(50), "increment").wait().expect_err("stalled");
     drop(stalled);
-    assert_eq!(error.cause(), Cause::TimedOut);
+    assert_eq!(error.root_cause(), Cause::TimedOut);
     assert_eq!(client.resume(LONG, unknown_command(error)).wait().expect("the core runs again").response, "2");
     assert_eq!(increment(&mut client), "3");
 }

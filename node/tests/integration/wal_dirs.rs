@@ -140,7 +140,7 @@ fn a_missing_swapped_or_foreign_drive_is_rejected() {
 
     host.assert_rejected("data", &["a", "foreign"], &["foreign: it contains the log log-1-"]);
     let error = host.assert_rejected("empty", &both, &["a: it contains the log log-0-", "does not belong"]);
-    assert_eq!(error.cause(), Cause::WrongData);
+    assert_eq!(error.root_cause(), Cause::WrongData);
     host.assert_rejected("empty", &["c"], &["c: there is no such directory"]);
     host.assert_intact(2, &both);
 }
@@ -151,7 +151,7 @@ fn a_copy_of_the_data_directory_cannot_open_logs_that_are_in_use() {
     let node = host.open("data", 2, &["a", "b"]).expect("startup succeeds");
     host.copy("-a", "data", "copy");
     let error = host.assert_rejected("copy", &[], &["/a/log-0-", "in use"]);
-    assert_eq!(error.cause(), Cause::InUse);
+    assert_eq!(error.root_cause(), Cause::InUse);
     node.shutdown().expect("the shutdown is clean");
 }
 
@@ -165,7 +165,7 @@ fn an_older_copy_of_one_drive_is_rejected() {
     host.rename("old", "b");
     host.assert_rejected("data", &both, &["/b/log-1-", "older copy"]);
     let error = host.assert_rejected("data", &[], &["/b/log-1-", "older copy"]);
-    assert_eq!(error.cause(), Cause::DataLost);
+    assert_eq!(error.root_cause(), Cause::DataLost);
 
     host.rename("b", "old");
     host.rename("current", "b");
@@ -206,7 +206,7 @@ fn directory_of_a_running_node_is_rejected_even_if_it_has_no_log_yet() {
     let host = Host::new();
     let first = host.open("data", 1, &["a", "b", "a/../b"]).expect("a node may list a directory twice");
     let error = host.open("other", 1, &["b"]).expect_err("the directory is in use");
-    assert_eq!(error.cause(), Cause::InUse);
+    assert_eq!(error.root_cause(), Cause::InUse);
     assert!(error.to_string().contains("in use by another node"), "{error}");
     first.shutdown().expect("the shutdown is clean");
     host.open("data", 1, &["a", "b"]).expect("the rejected node has left no log behind");

@@ -131,7 +131,7 @@ pub enum NoReply {
     #[error("node {0} sent a reply that this release does not understand")]
     Invalid(NodeId),
     /// This node shut down, or its write-ahead log failed, before the reply arrived.
-    #[error("this node stopped before the reply arrived")]
+    #[error("this node stopped, or its write-ahead log failed, before the reply arrived")]
     Stopped,
 }
 

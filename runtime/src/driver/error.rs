@@ -77,7 +77,7 @@ pub enum StartError {
 impl StartError {
     /// Returns the cause of the error.
     #[must_use]
-    pub fn cause(&self) -> Cause {
+    pub fn root_cause(&self) -> Cause {
         match self {
             Self::PortInUse { .. } => Cause::InUse,
             Self::Listen { error, .. } if error.kind() == io::ErrorKind::AddrInUse => Cause::InUse,
@@ -176,7 +176,7 @@ pub enum CoreLost {
 impl CoreLost {
     /// Returns the cause of the error.
     #[must_use]
-    pub fn cause(&self) -> Cause {
+    pub fn root_cause(&self) -> Cause {
         match self {
             Self::Panicked { .. } | Self::ThreadPanicked => Cause::Panicked,
             Self::Outdated { .. } => Cause::DataLost,

@@ -194,7 +194,7 @@ fn checked_import_rejects_the_wrong_file_and_then_accepts_the_right_one() {
     let import = |node: &Node, path| node.import_group_checked(cluster.group_of_all(NEW), path, checksum).wait();
     let rejected = import(&nodes[1], &wrong).expect_err("the members would differ");
     assert!(rejected.to_string().contains("the same file"), "{rejected}");
-    assert_eq!((rejected.cause(), rejected.is_retryable()), (Cause::WrongData, false));
+    assert_eq!((rejected.root_cause(), rejected.is_retryable()), (Cause::WrongData, false));
     assert!(nodes[1].group(NEW).status().wait().is_err(), "no group was created");
     nodes.iter().for_each(|node| import(node, &right).expect("created"));
     assert!(nodes.iter().all(|node| read(node, NEW) == "right"));

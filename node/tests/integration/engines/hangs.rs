@@ -89,7 +89,7 @@ fn startup_fails_with_the_name_of_the_group_whose_engine_hangs() {
     let gate = Arc::clone(&fixture.gate);
     let blocker = gate.lock.write();
     let error = fixture.open(|options| options.engine_open_timeout = 5 * SHORT).expect_err("the engine hangs");
-    assert_eq!(error.cause(), Cause::EngineTimedOut);
+    assert_eq!(error.root_cause(), Cause::EngineTimedOut);
     let error = error.to_string();
     assert!(error.starts_with("group 3 was not opened: the engine did not open"), "{error}");
     assert!(error.contains("engine_open_timeout"), "{error}");
@@ -109,7 +109,7 @@ fn shutdown_stops_waiting_for_an_engine_that_hangs_in_apply_or_in_drop() {
             wait_until("a blocked call", || gate.entered.load(Ordering::SeqCst) > entered);
         }
         let error = node.shutdown().expect_err("the engine hangs");
-        assert_eq!(error.cause(), Cause::EngineTimedOut);
+        assert_eq!(error.root_cause(), Cause::EngineTimedOut);
         // Released programs recognise the timeout in this way.
         assert!(matches!(&error, CoreLost::Ring { error, .. } if error.kind() == io::ErrorKind::TimedOut));
         let error = error.to_string();
@@ -127,6 +127,6 @@ fn removal_that_waits_for_an_engine_is_retryable() {
     let blocker = gate.lock.write();
     let error = node.remove_group_anyway(HUNG).wait().expect_err("the engine hangs");
     drop(blocker);
-    assert_eq!(error.cause(), Cause::RemovalDelayed);
+    assert_eq!(error.root_cause(), Cause::RemovalDelayed);
     assert!(error.is_retryable() && error.to_string().starts_with("the removal is delayed"), "{error}");
 }

@@ -168,7 +168,7 @@ fn certificates_can_be_rotated_at_run_time_but_must_match_the_node() {
     let (mut cluster, old, new) = (two_nodes(), Authority::new(), Authority::new());
     cluster.options_mut(1).tls = Some(old.tls(2));
     let rejected = cluster.open(1).expect_err("the certificate is for another node");
-    assert_eq!(rejected.cause(), Cause::Certificate);
+    assert_eq!(rejected.root_cause(), Cause::Certificate);
     let rejected = rejected.to_string();
     assert!(rejected.contains("node-1.cluster-1.raftyard") && !rejected.contains("listen"), "{rejected}");
     let tls = old.tls(1);
