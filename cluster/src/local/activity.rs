@@ -30,11 +30,19 @@ pub(crate) struct Activity {
     written: u64,
 }
 
+/// The number and the size of some requests to one group.
+pub(super) type Load = (GroupId, u64, u64);
+
+/// Maximum length of [`Activities::uncounted`].
+const UNCOUNTED_MAX: usize = 4096;
+
 #[derive(Debug, Default)]
 pub(crate) struct Activities {
     groups: FxHashMap<GroupId, Activity>,
     /// The groups that had requests in this window or in the last one.
     busy: BTreeSet<GroupId>,
+    /// The requests that have not been added to their groups yet. Adding many at once causes fewer cache misses.
+    uncounted: Vec<Load>,
     woken: BTreeSet<GroupId>,
     controller: Option<Waker>,
     /// One channel for each group whose election a request awaits. Nothing is sent: dropping a sender wakes all receivers.
@@ -84,6 +92,7 @@ impl Activities {
     /// Ends a window of load measurement. A leader is measured after `bytes_step` of writes, when its writes stop, and when its
     /// load is significant.
     pub(crate) fn end_window(&mut self, length: Duration, bytes_step: u64, load_step: u64) {
+        self.catch_up();
         for group in std::mem::take(&mut self.busy) {
             let Some(activity) = self.groups.get_mut(&group) else { continue };
             let (requests, before) = (std::mem::take(&mut activity.requests), activity.load);
@@ -111,11 +120,13 @@ impl Activities {
     }
 
     pub(crate) fn note_measured(&mut self, group: GroupId) {
+        self.catch_up();
         self.groups.entry(group).and_modify(|activity| (activity.needs_measuring, activity.written) = (false, 0));
     }
 
     /// The load before a split says nothing about either half. If the split has failed, the partition is measured again.
     pub(crate) fn note_split_attempt(&mut self, group: GroupId, is_done: bool) {
+        self.catch_up();
         self.groups.entry(group).and_modify(|activity| match is_done {
             true => (activity.load, activity.requests) = (0, 0),
             false => activity.needs_measuring = true,
@@ -126,8 +137,17 @@ impl Activities {
         self.groups.entry(group).and_modify(|activity| activity.parent = None);
     }
 
-    pub(super) fn count(&mut self, group: GroupId, requests: u64, bytes: u64) {
-        if let Some(activity) = self.groups.get_mut(&group).filter(|_| requests > 0) {
+    pub(super) fn count(&mut self, loads: impl IntoIterator<Item = Load>) {
+        self.uncounted.extend(loads);
+        if self.uncounted.len() >= UNCOUNTED_MAX {
+            self.catch_up();
+        }
+    }
+
+    /// Adds the uncounted requests to their groups. This must precede any use of `requests` or `written`.
+    fn catch_up(&mut self) {
+        for (group, requests, bytes) in self.uncounted.drain(..).filter(|(_, requests, _)| *requests > 0) {
+            let Some(activity) = self.groups.get_mut(&group) else { continue };
             if activity.requests == 0 {
                 self.busy.insert(group);
             }

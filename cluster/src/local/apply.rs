@@ -1,5 +1,6 @@
 //! Applies committed commands to partitions and to the catalog.
 
+use super::activity::Load;
 use super::{Hosted, Local, Transaction, invalid_request, no_record};
 use crate::catalog::{self, CATALOG};
 use crate::codec::{decode, encode, is_stray};
@@ -17,9 +18,6 @@ use std::collections::BTreeSet;
 use std::hint::black_box;
 use std::io;
 use std::sync::Arc;
-
-/// The number and the size of the application's commands in one part of a batch.
-type Load = (GroupId, u64, u64);
 
 pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<()> {
     // The core has written the commands, so they are not in this CPU's cache. Their cache misses overlap in this loop.
@@ -45,9 +43,7 @@ pub(super) fn apply(local: &Local, batch: &mut [GroupBatch<'_>]) -> io::Result<(
             apply_part(&mut transaction, part, hosted, &mut loads)?;
         }
     }
-    let mut activities = local.activities();
-    loads.into_iter().for_each(|(group, requests, bytes)| activities.count(group, requests, bytes));
-    drop(activities);
+    local.activities().count(loads);
     transaction.end()
 }
 

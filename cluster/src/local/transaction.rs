@@ -191,6 +191,8 @@ impl<'a> Transaction<'a> {
     /// Adds the records of all changed positions, and announces the changes to concurrent reads.
     fn prepare_table(&mut self) {
         let position_of = |hosted: &Option<Hosted>| hosted.as_ref().map(|hosted| hosted.position);
+        // Only applying commands has added positions so far, and that never decreases one.
+        let advanced = self.positions.len();
         self.positions.extend(self.partitions.iter().map(|(group, hosted)| (*group, position_of(hosted))));
         let (writer, mut table) = (&self.local.writer, self.local.table());
         self.partitions
@@ -199,7 +201,8 @@ impl<'a> Transaction<'a> {
             .for_each(|(group, hosted)| table.prepare(*group, hosted.as_ref()));
         let is_exclusive = matches!(self.access, Access::Exclusive { .. });
         let is_checkpoint = is_exclusive
-            && (writer.is_checkpoint_due() || self.positions.iter().any(|change| positions::decreases(&table, change)));
+            && (writer.is_checkpoint_due()
+                || self.positions[advanced..].iter().any(|change| positions::decreases(&table, change)));
         if !is_checkpoint && lock(&writer.deltas).try_store(&self.positions, &mut self.records) {
             return;
         }
@@ -218,6 +221,7 @@ impl<'a> Transaction<'a> {
 
     /// Stores the position of a partition that has no other change, and that is not used again before the next commit.
     pub(super) fn set_position(&mut self, group: GroupId, position: LogPosition) {
+        debug_assert!(!positions::decreases(&self.local.table(), &(group, Some(position))), "a command moves forward");
         self.positions.push((group, Some(position)));
     }
 
