@@ -150,6 +150,11 @@ impl DeferredRequests {
         self.0.is_empty()
     }
 
+    /// When the next request stops waiting.
+    pub(in crate::core) fn next_expiry(&self) -> Option<Instant> {
+        self.0.iter().map(|deferred| deferred.expires).min()
+    }
+
     /// Keeps a request that has to wait, and returns any other. The group accepts proposals while a transfer waits here.
     pub(in crate::core) fn defer(
         &mut self,

@@ -287,6 +287,7 @@ impl Core {
             self.host.log.seal_at,
             self.snapshots.next_deadline(&self.host.cx),
             self.next_disk_retry(),
+            self.deferred.next_expiry(),
             self.host.replicas.next_deadline(),
             self.host.links.next_deadline(),
         ];
