@@ -6,7 +6,7 @@
 
 use crate::progress::Mode;
 use crate::raft::{NO_REPLICA, Raft, State};
-use crate::types::{Instant, LogIndex, ReplicaId};
+use crate::types::{Instant, LogIndex, LogPosition, ReplicaId};
 
 impl Raft {
     /// Reports that a coalesced heartbeat from this replica's leader was received at the past time `at`. A coalesced
@@ -80,6 +80,12 @@ impl Raft {
             self.commit_to(last);
         }
         news
+    }
+
+    /// Reports that the entry at `position` is committed. Has no effect unless this replica's log has that entry, in which case it
+    /// also has all earlier committed entries (Raft paper, section 5.3). Returns whether the commit index advanced.
+    pub fn handle_committed(&mut self, position: LogPosition) -> bool {
+        self.commit < position.index && self.log.contains(position) && self.handle_all_committed(position.index)
     }
 
     /// Repeats this replica's pending requests to its leader and its disk, as every individual heartbeat does. Returns whether

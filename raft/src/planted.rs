@@ -170,4 +170,5 @@ pub enum Bug {
     ReadResultsInOrder = 223,
     ReadNotRevalidated = 230,
     ChangeNotAnnounced = 231,
+    NoticeBeforeCommit = 240,
 }

@@ -52,9 +52,9 @@ pub enum FrameKind {
     /// connection, a frame of this kind is a receipt (version 10).
     Heartbeats = 12,
     /// A leader's core asks to coalesce groups, which means to replace their individual heartbeats with the heartbeats
-    /// between the two cores.
+    /// between the two cores. With a [shorter body](super::NoticeHead), the frame has commit notices (version 10).
     CoalesceRequest = 13,
-    /// A follower's core accepts a coalescing request.
+    /// A follower's core accepts a coalescing request, or confirms commit notices.
     CoalesceAnswer = 14,
     /// A group is on another core of the sender's node.
     Redirect = 15,

@@ -198,11 +198,8 @@ fn put<const N: usize>(bytes: &mut Vec<u8>, numbers: [u64; N]) {
 }
 
 fn take<const N: usize>(bytes: &[u8]) -> [u64; N] {
-    let mut numbers = [0; N];
-    for (number, place) in numbers.iter_mut().zip(bytes.chunks_exact(8)) {
-        *number = place.iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
-    }
-    numbers
+    let (numbers, _) = bytes.as_chunks();
+    std::array::from_fn(|at| u64::from_le_bytes(numbers[at]))
 }
 
 #[cfg(test)]

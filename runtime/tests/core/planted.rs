@@ -44,6 +44,7 @@ const TESTS: &[(Bug, fn())] = &[
     (Bug::ToAndFro, crate::heartbeats::delays::redirects_for_a_removed_replica_do_not_loop),
     (Bug::AnswerBeforeCover, crate::heartbeats::reconnection::only_heartbeats_sent_after_a_coalescing_agreement_count),
     (Bug::DigestAcknowledges, crate::heartbeats::reconnection::only_heartbeats_sent_after_a_coalescing_agreement_count),
+    (Bug::NoticeBeforeCommit, crate::heartbeats::notices::an_entry_without_a_majority_is_not_announced),
     (Bug::StoreNotCompared, crate::lifecycle::data_loss::a_node_with_an_emptied_disk_cannot_vote),
     (Bug::SnapshotForgotten, crate::lifecycle::data_loss::a_lost_snapshot_is_sent_again),
     (Bug::AnsweredBeforeOut, crate::moves::crashes::the_loss_of_a_moved_group_is_detected_through_the_old_log),

@@ -90,6 +90,7 @@ pub const CLASSES: &[&str] = &[
     "coalescing ended",
     "heartbeat session ended",
     "group became idle",
+    "commit notices lost",
     "leader on a stalled disk resigned",
     "coalescing resumed by digest",
     "digest differed",

@@ -35,7 +35,7 @@ found_by_tests! {
         ToAndFro AnsweredBeforeOut InstalledOvertaken ReplacedCopied AnswerBeforeCover DigestAcknowledges
         MembersOfOldLog PlaceNotFree HelpNotAwaited AnsweredOnce CutUnderSnapshot WaitForgotten NoneForEver
         LateSnapshotHeard OfferedAtOnce UncommittedStay EndNotContained MoveAwaited SameReplacement OpenedTwice
-        HandedToFailed RemovedStays LearnerNotTold;
+        HandedToFailed RemovedStays LearnerNotTold NoticeBeforeCommit;
     "storage/tests/integration/moves.rs": MovedOutEarly BothReplicas CopyCounts RemovalForgotten;
     "storage/tests/integration/redistribution.rs": CopiedEarly PeersLeftBehind;
     "storage/tests/integration/checkpoints.rs": CheckpointEndsEarly CheckpointNamedEarly;
@@ -338,6 +338,8 @@ registry! {
     ReadNotRevalidated: simulator,
     /// A read stays valid until a split or a merge has returned, although the store has committed it earlier.
     ChangeNotAnnounced: simulator,
+    /// A leader sends a commit notice for its last entry although that entry may not be committed.
+    NoticeBeforeCommit: simulator,
 }
 
 #[cfg(test)]

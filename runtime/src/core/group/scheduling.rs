@@ -22,6 +22,28 @@ impl ReplicaTable {
         self.change(slot).schedule_at(at);
     }
 
+    /// Keeps the deadlines from `until` on out of the heap, unless the slot is already in the heap. The caller must call
+    /// [`end_deferral`](ReplicaTable::end_deferral) by that time.
+    #[inline]
+    pub(in crate::core) fn defer_deadlines(&mut self, slot: Slot, until: Instant) {
+        let replica = &mut self[slot];
+        if replica.scheduled == Instant::NEVER {
+            replica.scheduled = until;
+        }
+    }
+
+    /// Returns whether the slot's deadlines were still deferred. In that case, the caller must schedule the next deadline.
+    #[inline]
+    #[must_use]
+    pub(in crate::core) fn end_deferral(&mut self, slot: Slot, until: Instant) -> bool {
+        let replica = &mut self[slot];
+        let is_deferred = replica.scheduled == until;
+        if is_deferred {
+            replica.scheduled = Instant::NEVER;
+        }
+        is_deferred
+    }
+
     /// Removes and returns the next slot that is due at `now`. The caller must schedule the slot's next deadline.
     pub(in crate::core) fn pop_due(&mut self, now: Instant) -> Option<Slot> {
         while self.next_deadline()? <= now {

@@ -61,6 +61,8 @@ struct Audit {
     since: Instant,
     /// How many heartbeats the peer has acknowledged without finding the bucket equal.
     differs: u8,
+    /// The number of commit notices that the session had queued before the bucket. The digests may differ until they arrive.
+    notices: u64,
 }
 
 /// Groups with consecutive ids that are led here and followed by a peer's core.
@@ -276,7 +278,7 @@ impl Liveness<'_> {
             let Bucket { first, last, number, digest } = audit.bucket;
             let run = self.run(session_index, (first, last), usize::MAX, number, true);
             if run.digest == digest && !run.cut {
-                if acked >= audit.since {
+                if acked >= audit.since && session.notices.has_delivered(audit.notices) {
                     // The peer has acknowledged another heartbeat with this bucket, without finding it equal.
                     (audit.since, audit.differs) = (now, audit.differs + 1);
                 }
@@ -293,7 +295,8 @@ impl Liveness<'_> {
         let run = self.run(session_index, (first, GroupId(u64::MAX)), COMPARED_MAX, number, true);
         let bucket = Bucket { first, last: run.last, number, digest: run.digest };
         let next = run.next.unwrap_or(GroupId(1));
-        self.heartbeats.sessions[session_index].digests.audit = Some(Audit { bucket, next, since: now, differs: 0 });
+        let session = &mut self.heartbeats.sessions[session_index];
+        session.digests.audit = Some(Audit { bucket, next, since: now, differs: 0, notices: session.notices.queued() });
         Some(bucket)
     }
 

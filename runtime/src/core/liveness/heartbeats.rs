@@ -8,14 +8,17 @@
 
 use super::coalescing::FollowerLag;
 use super::digests::Digests;
-use super::{Heartbeats, IdleCheck, Liveness};
+use super::idling::IDLE_BATCH;
+use super::notices::Notices;
+use super::{Heartbeats, Liveness};
 use crate::core::group::prefetch::PREFETCH_MAX;
-use crate::core::group::replica::coalescing::HeartbeatListing;
 use crate::core::ids::{CoreId, LinkId, Slot};
 use crate::core::transport::accepted::{Received, RemoteCore};
 use crate::core::transport::error::LinkError;
 use crate::request::Unknown;
-use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, DrainLevel, Frame, FrameKind, HeartbeatPart};
+use crate::wire::{
+    Bucket, CoalescedGroup, CoreHeartbeat, DrainLevel, Frame, FrameKind, HeartbeatPart, NOTICES_VERSION, NoticeHead,
+};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Role, Sender, Settings};
 use std::time::Duration;
@@ -25,11 +28,6 @@ use std::time::Duration;
 const RELEASES_MAX: usize = 1 << 16;
 /// Maximum number of coalescing requests that are queued for, or from, one peer core.
 const REQUESTS_MAX: usize = 1 << 14;
-/// How often per interval the core checks for groups that may have become idle.
-const IDLE_CHECKS: u32 = 8;
-/// The core checks earlier if this many groups are due. A follower's core visits each requested group three times in one turn,
-/// so the groups of a request should fit into its cache.
-const IDLE_BATCH: usize = 64;
 /// Maximum number of groups that get individual heartbeats per interval. Groups that have waited for [`Liveness::patience`] are
 /// exempt. After a restart or a failure, sending heartbeats for all groups at once would delay the coalesced heartbeats until
 /// peers consider this core dead.
@@ -75,6 +73,7 @@ pub(in crate::core) struct HeartbeatSession {
     /// Coalescing requests that were received in this turn.
     requests_received: Vec<CoalescedGroup>,
     pub(super) digests: Digests,
+    pub(super) notices: Notices,
     /// The peer process that the session is with.
     boot: u64,
     /// The peer core's reason for avoiding leadership, and when that information expires.
@@ -113,6 +112,7 @@ impl Heartbeats {
                 requests_to_send: Vec::new(),
                 requests_received: Vec::new(),
                 digests: Digests::default(),
+                notices: Notices::default(),
                 boot: 0,
                 drain_level: Default::default(),
                 writers: Vec::new(),
@@ -123,6 +123,11 @@ impl Heartbeats {
 }
 
 impl HeartbeatSession {
+    /// This core's id for the session, and the peer's id.
+    pub(super) const fn ids(&self) -> (u64, u64) {
+        (self.own, self.peer)
+    }
+
     /// Builds the body of a frame. A heartbeat has to list all released groups, because it acknowledges the peer's
     /// heartbeats for all others.
     fn compose(&self, spoken: u64, groups: Vec<CoalescedGroup>, buckets: Vec<Bucket>) -> CoreHeartbeat {
@@ -177,6 +182,7 @@ impl Liveness<'_> {
     pub(in crate::core) fn begin_interval(&mut self, now: Instant) -> Option<Vec<HeartbeatPart>> {
         self.heartbeats.unmultiplexed += 1;
         self.heartbeats.intervals += 1;
+        self.schedule_overdue();
         let submitted = self.is_multiplexed();
         for session_index in 0..self.heartbeats.sessions.len() {
             let session = &self.heartbeats.sessions[session_index];
@@ -217,42 +223,13 @@ impl Liveness<'_> {
         }
     }
 
-    /// Checks coalesced groups that have been idle for an interval, and requests coalescing from followers that do not know the
-    /// commit index yet. Runs several times per interval to keep turns short. A continuously written group needs no request,
-    /// because its next append carries the commit index.
-    pub(in crate::core) fn check_idle_groups(&mut self) {
-        let (now, interval) = (self.cx.now, self.cx.config.heartbeat_interval);
-        let is_due = |idling: &IdleCheck| idling.since.after(interval) <= now;
-        let has_batch = self.heartbeats.idling.get(IDLE_BATCH - 1).is_some_and(is_due);
-        // A follower treats a coalescing request as a heartbeat, so a core that cannot write must send neither.
-        if (now < self.heartbeats.idle_at && !has_batch) || self.is_stalled {
-            return;
-        }
-        self.heartbeats.idle_at = now.after(interval / IDLE_CHECKS);
-        for looked in 0..self.heartbeats.idling.len() {
-            if looked % PREFETCH_MAX == 0 {
-                let next = self.heartbeats.idling.iter().take_while(|idling| is_due(idling));
-                self.replicas.prefetch(next.map(|idling| idling.slot));
-            }
-            let next = self.heartbeats.idling.pop_front_if(|idling| is_due(idling));
-            let Some(IdleCheck { slot, last, .. }) = next else { break };
-            let replica = &self.replicas[slot];
-            if replica.coalescing.listed != HeartbeatListing::Later {
-                continue;
-            }
-            if replica.is_replicating_since(last) {
-                self.heartbeats.idling.push_back(IdleCheck { since: now, slot, last: replica.raft.last().index });
-            } else {
-                self.heartbeat_group(now, slot);
-            }
-        }
-        for session_index in 0..self.heartbeats.sessions.len() {
-            let queued = &mut self.heartbeats.sessions[session_index].requests_to_send;
-            if !queued.is_empty() {
-                // The next check probably needs as many requests, so this saves growing the list in steps.
-                let requests = std::mem::replace(queued, Vec::with_capacity(queued.len().min(2 * IDLE_BATCH)));
-                self.send_in_session(session_index, FrameKind::CoalesceRequest, requests, Vec::new(), &[]);
-            }
+    /// Sends the coalescing requests that are queued in a session.
+    pub(super) fn send_requests(&mut self, session_index: usize) {
+        let queued = &mut self.heartbeats.sessions[session_index].requests_to_send;
+        if !queued.is_empty() {
+            // The next check probably needs as many requests, so this saves growing the list in steps.
+            let requests = std::mem::replace(queued, Vec::with_capacity(queued.len().min(2 * IDLE_BATCH)));
+            self.send_in_session(session_index, FrameKind::CoalesceRequest, requests, Vec::new(), &[]);
         }
     }
 
@@ -279,18 +256,18 @@ impl Liveness<'_> {
     }
 
     /// Returns whether the group needed an individual heartbeat.
-    fn heartbeat_group(&mut self, now: Instant, slot: Slot) -> bool {
-        let replica = &mut self.replicas[slot];
-        replica.coalescing.listed = HeartbeatListing::No;
+    pub(super) fn heartbeat_group(&mut self, now: Instant, slot: Slot) -> bool {
+        self.unlist(slot);
+        let replica = &self.replicas[slot];
         if !replica.runs() {
             return false;
         }
         let (leads, waits) = (replica.raft.role() == Role::Leader, replica.raft.is_waiting());
-        let mut behind = if leads { self.behind(slot) } else { FollowerLag::Nothing };
+        let mut behind = if leads && !self.announce_commit(slot) { self.behind(slot) } else { FollowerLag::Nothing };
         if behind == FollowerLag::Entries {
             // An acknowledged heartbeat may complete the operation that made the group active, such as a read.
             self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
-            behind = self.behind(slot);
+            behind = if self.announce_commit(slot) { FollowerLag::Nothing } else { self.behind(slot) };
         }
         if behind != FollowerLag::Nothing {
             self.request_coalescing(slot);
@@ -312,8 +289,7 @@ impl Liveness<'_> {
         } else if waits || behind != FollowerLag::Nothing {
             self.heartbeats.queue_for_heartbeat(self.cx, self.replicas, slot);
         } else {
-            self.replicas[slot].raft.shrink_to_fit();
-            self.cx.counters.groups_settled += u64::from(leads);
+            self.note_idle(slot);
         }
         needs_heartbeat
     }
@@ -354,7 +330,10 @@ impl Liveness<'_> {
             if self.is_current(session_index, link, from, heartbeat.own)
                 && heartbeat.heard == self.heartbeats.sessions[session_index].own
             {
-                self.heartbeats.sessions[session_index].up = true;
+                let session = &mut self.heartbeats.sessions[session_index];
+                if !std::mem::replace(&mut session.up, true) {
+                    session.notices.is_supported = self.links.supports(from.node, NOTICES_VERSION);
+                }
                 self.apply_heartbeat(now, session_index, heartbeat);
             }
         }
@@ -367,6 +346,9 @@ impl Liveness<'_> {
         remote: RemoteCore,
         frame: &Frame<'_>,
     ) -> Result<(), LinkError> {
+        if let Some(head) = NoticeHead::read(frame).filter(|_| self.links.uses(NOTICES_VERSION)) {
+            return self.handle_notices(remote, head, frame);
+        }
         let CoreHeartbeat { own, heard, groups, buckets, .. } = CoreHeartbeat::read(frame.body)?;
         if frame.kind == FrameKind::CoalesceAnswer {
             self.note_witnessed(remote.from.node, frame.payload);
@@ -512,6 +494,7 @@ impl Liveness<'_> {
             session.digests.end(session.used);
             (session.own, session.began, session.up, session.used) = (own, now, false, false);
             (session.missing, session.stuck) = (None, None);
+            session.notices = Notices::default();
             session.releases.clear();
             session.requests_to_send.clear();
             session.requests_received.clear();

@@ -4,7 +4,9 @@
 mod coalescing;
 mod digests;
 pub(super) mod heartbeats;
+mod idling;
 mod multiplexing;
+mod notices;
 pub(super) mod replicas;
 mod sync;
 #[cfg(test)]
@@ -18,17 +20,10 @@ use crate::core::ids::{CoreId, Slot};
 use crate::core::transport::handles::HeartbeatSender;
 use crate::wire::HeartbeatPart;
 use heartbeats::HeartbeatSession;
-use raftyard_raft::{GroupId, Instant, LogIndex, NodeId};
+use idling::IdleCheck;
+use raftyard_raft::{GroupId, Instant, NodeId};
 use raftyard_storage::wal::BatchSeq;
 use std::collections::{BTreeMap, VecDeque};
-
-/// A coalesced group that changed at `since`, when its log ended at `last`.
-#[derive(Clone, Copy, Debug)]
-struct IdleCheck {
-    since: Instant,
-    slot: Slot,
-    last: LogIndex,
-}
 
 /// The coalesced heartbeats of a core.
 #[derive(Debug)]
@@ -46,7 +41,9 @@ struct Heartbeats {
     /// Coalesced groups to check once they may be idle, each at most once. A group that moves to `active` leaves a
     /// stale entry here.
     idling: VecDeque<IdleCheck>,
-    /// The earliest time of the next check of `idling`. The check does not trigger a turn.
+    /// Like `idling`, for rarely written groups, which are checked as soon as their write has completed.
+    woken: VecDeque<IdleCheck>,
+    /// The earliest time of the next check of `idling` and `woken`. The check does not trigger a turn.
     idle_at: Instant,
     /// Intervals since the first core, which sends this core's heartbeats, last showed that it is alive.
     unmultiplexed: u32,
@@ -67,6 +64,7 @@ impl Heartbeats {
             generation: 0,
             active: VecDeque::new(),
             idling: VecDeque::new(),
+            woken: VecDeque::new(),
             idle_at: Instant(0),
             unmultiplexed: 0,
             intervals: 0,

@@ -1,8 +1,8 @@
 //! Applies pending heartbeats to one replica, and keeps the replica on the right lists after it has changed. Both
 //! [`Replicas`](super::replicas::Replicas) and [`Liveness`](super::Liveness) use these steps.
 
+use super::Heartbeats;
 use super::coalescing::members_at;
-use super::{Heartbeats, IdleCheck};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
@@ -30,30 +30,25 @@ impl Heartbeats {
         links: &Links,
         slot: Slot,
     ) -> bool {
-        let replica = &mut replicas[slot];
-        if replica.coalescing.synced_at == self.generation {
+        let Replica { raft, coalescing, .. } = &mut replicas[slot];
+        if std::mem::replace(&mut coalescing.synced_at, self.generation) == self.generation {
             return false;
         }
-        replica.coalescing.synced_at = self.generation;
-        if replica.coalescing.follows {
-            replica.raft.unlock(self.key).handle_leader_heard(self.sessions[replica.coalescing.session].heard);
-        } else if replica.coalescing.agreed != 0
-            && let Some(members) = replica.coalescing.members.clone()
+        let raft = raft.unlock(self.key);
+        if coalescing.follows {
+            raft.handle_leader_heard(self.sessions[coalescing.session].heard);
+        } else if coalescing.agreed != 0
+            && let Some(members) = &coalescing.members
         {
-            for member in members_at(&members, replica.coalescing.agreed) {
-                let Some(session_index) = self.session_with(replicas, links, member.node, slot) else { continue };
+            for member in members_at(members, coalescing.agreed) {
+                let Some(session_index) = self.session_for_group(links, member.node, raft.group()) else { continue };
                 let session = &self.sessions[session_index];
-                let replica = &mut replicas[slot];
-                if session.acked > replica.coalescing.since || planted(Bug::AnswerBeforeCover) {
-                    replica.raft.unlock(self.key).handle_heartbeat_acked(
-                        member.replica,
-                        session.acked,
-                        session.keeps_promises,
-                    );
+                if session.acked > coalescing.since || planted(Bug::AnswerBeforeCover) {
+                    raft.handle_heartbeat_acked(member.replica, session.acked, session.keeps_promises);
                 }
             }
             // The group may have been idle for a long time, so the period in which the leader must commit something starts now.
-            replicas[slot].raft.unlock(self.key).handle_deadline(cx.now);
+            raft.handle_deadline(cx.now);
         } else {
             return false;
         }
@@ -87,8 +82,7 @@ impl Heartbeats {
             return;
         }
         if replica.is_fully_coalesced() {
-            replica.coalescing.listed = HeartbeatListing::Later;
-            self.idling.push_back(IdleCheck { since: cx.now, slot, last: replica.raft.last().index });
+            self.queue_idle_check(cx, replicas, slot);
         } else {
             replica.coalescing.listed = HeartbeatListing::Next;
             self.active.push_back((cx.now, slot));
@@ -167,8 +161,13 @@ impl Heartbeats {
         node: NodeId,
         slot: Slot,
     ) -> Option<usize> {
-        let core = links.core_hosting(node, replicas[slot].raft.group())?;
-        self.find(node, core)
+        self.session_for_group(links, node, replicas[slot].raft.group())
+    }
+
+    /// Like [`session_with`](Heartbeats::session_with), for a caller that has borrowed the replica.
+    #[inline]
+    pub(super) fn session_for_group(&self, links: &Links, node: NodeId, group: GroupId) -> Option<usize> {
+        self.find(node, links.core_hosting(node, group)?)
     }
 
     /// The send time of the last coalesced heartbeat that `member` acknowledged for a group, or zero if the member is not

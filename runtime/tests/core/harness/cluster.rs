@@ -357,6 +357,11 @@ impl SimCluster {
             self.input(to, Input::Bytes { link, bytes: &bytes });
         }
     }
+
+    /// Ends the delay on a route, and drops its traffic without closing the connection.
+    pub(crate) fn lose_delayed(&mut self, from: CoreAddr, to: CoreAddr, traffic: Traffic) {
+        self.delays.end(from, to, traffic);
+    }
 }
 
 /// Disks.

@@ -5,7 +5,7 @@ use crate::harness::{CoreAddr, SimCluster, Traffic, groups_on_core, set_timing};
 use raftyard_raft::{GroupId, Instant, NodeId, Term};
 use raftyard_runtime::core::port::{CoreId, Input};
 use raftyard_runtime::request::{CampaignError, ReadMode, Request};
-use raftyard_runtime::wire::FrameKind;
+use raftyard_runtime::wire::{FrameKind, WIRE_VERSION_NEWEST};
 use std::time::Duration;
 
 /// The successor needs the follower's vote to replace the leader.
@@ -24,7 +24,17 @@ fn ms(millis: u64) -> Duration {
 
 /// Three idle nodes. The first node leads the last group.
 fn idle_cluster(groups: &[GroupId]) -> (SimCluster, GroupId) {
+    idle_cluster_on(WIRE_VERSION_NEWEST, groups)
+}
+
+/// Like `idle_cluster`, on a wire version without commit notices. A write is then followed by a coalescing request.
+fn idle_cluster_without_notices(groups: &[GroupId]) -> (SimCluster, GroupId) {
+    idle_cluster_on(9, groups)
+}
+
+fn idle_cluster_on(wire_version: u8, groups: &[GroupId]) -> (SimCluster, GroupId) {
     let mut cluster = SimCluster::with_config(3, |config| set_timing(config, ms(100), TIMEOUT));
+    cluster.cores.values_mut().for_each(|core| core.limit_wire_version(wire_version));
     groups.iter().for_each(|&group| cluster.create_group(group));
     cluster.advance(ms(3_000));
     let group = *groups.last().expect("some groups");
@@ -81,7 +91,7 @@ fn assert_old_leader_serves_no_stale_read(cluster: &mut SimCluster, group: Group
 /// from the leader's core and back, which ends the coalescing, and the leader requests it again.
 #[test]
 pub(crate) fn a_coalescing_agreement_from_before_a_move_is_ignored() {
-    let (mut cluster, group) = idle_cluster(&groups_on_core(0, 1));
+    let (mut cluster, group) = idle_cluster_without_notices(&groups_on_core(0, 1));
     write(&mut cluster, LEADER, group);
     cluster.delays.start(addr(FOLLOWER, 0), addr(LEADER, 0), Traffic::Messages);
     advance_until(&mut cluster, "no coalescing request was sent", |cluster| {
@@ -102,7 +112,7 @@ pub(crate) fn a_coalescing_agreement_from_before_a_move_is_ignored() {
 /// core assumes that the leader is still on that other core.
 #[test]
 pub(crate) fn a_follower_that_coalesces_with_another_core_notifies_the_previous_core() {
-    let (mut cluster, group) = idle_cluster(&groups_on_core(0, 1));
+    let (mut cluster, group) = idle_cluster_without_notices(&groups_on_core(0, 1));
     cluster.move_group(LEADER, group, CoreId(1));
     cluster.advance(ms(3_000));
     write(&mut cluster, LEADER, group);

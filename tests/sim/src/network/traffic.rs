@@ -3,7 +3,7 @@
 use crate::network::{Delivery, End, frames, hello_purpose, kind, payload_bytes};
 use crate::world::{Event, World};
 use raftyard_runtime::core::port::{Input, LinkId};
-use raftyard_runtime::wire::FrameKind;
+use raftyard_runtime::wire::{Frame, FrameKind, NoticeHead};
 
 impl World {
     pub(crate) fn dial(&mut self, from: End, to: usize, core: usize) {
@@ -109,7 +109,12 @@ impl World {
         };
         match delivery {
             Delivery::Arrives => self.send_frame(connection, side, frame),
-            Delivery::Lost => self.coverage.record("frame lost"),
+            Delivery::Lost => {
+                self.coverage.record("frame lost");
+                if has_commit_notices(frame) {
+                    self.coverage.record("commit notices lost");
+                }
+            }
             Delivery::Duplicated => {
                 self.coverage.record("frame duplicated");
                 self.send_frame(connection, side, frame);
@@ -196,4 +201,9 @@ impl World {
             self.after(delay, Event::Down { connection, side });
         }
     }
+}
+
+fn has_commit_notices(frame: &[u8]) -> bool {
+    kind(frame) == FrameKind::CoalesceRequest as u8
+        && matches!(Frame::parse(frame, usize::MAX), Ok(Some((frame, _))) if NoticeHead::read(&frame).is_some())
 }

@@ -4,7 +4,7 @@ use crate::network::{find_message, kind};
 use crate::world::World;
 use raftyard_raft::{GroupId, Member, NodeId, Raft, Role};
 use raftyard_runtime::wire::{
-    Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart, SnapshotAnswer, SnapshotBegin,
+    Bucket, CoalescedGroup, CoreHeartbeat, Frame, FrameKind, HeartbeatPart, NoticeHead, SnapshotAnswer, SnapshotBegin,
 };
 
 /// Maximum number of trace lines that are kept.
@@ -58,9 +58,12 @@ impl World {
                         .map(|HeartbeatPart { beat: heartbeat, .. }| describe_heartbeat("Heartbeat", heartbeat))
                         .collect()
                 }
-                FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => {
-                    describe_heartbeat(&format!("{kind:?}"), &CoreHeartbeat::read(frame.body).unwrap_or_default())
-                }
+                FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer => match NoticeHead::read(&frame) {
+                    Some(head) => format!("{head:?}, {len} B"),
+                    None => {
+                        describe_heartbeat(&format!("{kind:?}"), &CoreHeartbeat::read(frame.body).unwrap_or_default())
+                    }
+                },
                 _ => format!("{kind:?}, {len} B"),
             };
             return self.log(|_| format!("      {} -> {} {summary}", from + 1, to + 1));

@@ -28,7 +28,7 @@ pub(in crate::core) struct Coalescing {
     /// agreed (`agreed`).
     pub(in crate::core) asked: u32,
     pub(in crate::core) agreed: u32,
-    /// Leader: the members that know that everything up to `last` is committed.
+    /// Leader: the members that know that everything up to `last` is committed, or will learn it from a commit notice.
     pub(in crate::core) commit_known: u32,
     pub(in crate::core) last: LogIndex,
     /// Leader: only responses to heartbeats sent after this time count as acknowledgements.
@@ -43,6 +43,8 @@ pub(in crate::core) struct Coalescing {
     /// The value of `Heartbeats::generation` when heartbeats were last applied to the replica.
     pub(in crate::core) synced_at: u64,
     pub(in crate::core) listed: HeartbeatListing,
+    /// The low bits of `Heartbeats::intervals` when the group was last taken off a list.
+    pub(in crate::core) checked_in: u16,
 }
 
 impl Replica {
@@ -116,12 +118,12 @@ impl Replica {
         if current { self.coalescing.agreed & self.coalescing.commit_known } else { 0 }
     }
 
-    /// Notes that a follower knows all entries up to `last` to be committed.
-    pub(in crate::core) fn note_commit_known(&mut self, bit: u32, last: LogIndex) {
+    /// Notes that some followers, given as bits by member index, know all entries up to `last` to be committed.
+    pub(in crate::core) fn note_commit_known(&mut self, followers: u32, last: LogIndex) {
         let before = if self.coalescing.last == last { self.coalescing.commit_known } else { 0 };
         // A response for a shorter log does not cover the entries appended since.
         if last >= self.coalescing.last {
-            (self.coalescing.commit_known, self.coalescing.last) = (before | bit, last);
+            (self.coalescing.commit_known, self.coalescing.last) = (before | followers, last);
         }
     }
 }

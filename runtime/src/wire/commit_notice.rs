@@ -1,0 +1,89 @@
+//! Commit notices, with which a leader's core sends the commit indexes of many idle groups in one frame, and the confirmations of
+//! these frames.
+
+use super::frame::{Frame, FrameError, FrameKind};
+use raftyard_raft::{GroupId, LogIndex, LogPosition, Term};
+
+/// The first wire version with commit notices.
+pub(crate) const NOTICES_VERSION: u8 = 10;
+
+/// States that an entry of a group is committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct CommitNotice {
+    pub(crate) group: GroupId,
+    pub(crate) committed: LogPosition,
+}
+
+/// A [`CommitNotice`] as it appears in the payload of a frame.
+pub(crate) type EncodedNotice = [[u8; 8]; 3];
+
+impl CommitNotice {
+    pub(crate) fn encode(self) -> EncodedNotice {
+        [self.group.0, self.committed.index.0, self.committed.term.0].map(u64::to_le_bytes)
+    }
+
+    pub(crate) fn read(bytes: &EncodedNotice) -> CommitNotice {
+        let [group, index, term] = bytes.map(u64::from_le_bytes);
+        CommitNotice { group: GroupId(group), committed: LogPosition { index: LogIndex(index), term: Term(term) } }
+    }
+
+    /// Splits the payload of a frame into its notices.
+    pub(crate) fn split(payload: &[u8]) -> Result<&[EncodedNotice], FrameError> {
+        let (numbers, bytes_left) = payload.as_chunks();
+        match (numbers.as_chunks(), bytes_left) {
+            ((notices, []), []) => Ok(notices),
+            _ => Err(FrameError::Body("a frame ends in the middle of a commit notice")),
+        }
+    }
+}
+
+/// The body of a frame with commit notices, or of its confirmation. These frames have the kinds of a coalescing request and of an
+/// agreement, whose bodies are always longer. Since wire version 10.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NoticeHead {
+    /// The sender's id for the heartbeat session between the two cores.
+    pub own: u64,
+    /// The receiver's id for the session.
+    pub heard: u64,
+    /// The number of the session's notices that precede those in this frame. In a confirmation, it is the number of notices that
+    /// have arrived without a gap.
+    pub count: u64,
+}
+
+impl NoticeHead {
+    pub(crate) fn encode(self) -> [[u8; 8]; 3] {
+        [self.own, self.heard, self.count].map(u64::to_le_bytes)
+    }
+
+    /// Decodes the body of a frame. Returns `None` if the frame neither has commit notices nor confirms them.
+    #[must_use]
+    pub fn read(frame: &Frame<'_>) -> Option<NoticeHead> {
+        let (&[own, heard, count], []) = frame.body.as_chunks() else { return None };
+        let [own, heard, count] = [own, heard, count].map(u64::from_le_bytes);
+        matches!(frame.kind, FrameKind::CoalesceRequest | FrameKind::CoalesceAnswer).then_some(NoticeHead {
+            own,
+            heard,
+            count,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::CoreHeartbeat;
+
+    #[test]
+    fn encoding_matches_version_10() {
+        let notice = CommitNotice { group: GroupId(1), committed: LogPosition { index: LogIndex(2), term: Term(3) } };
+        let head = NoticeHead { own: 1, heard: 2, count: 3 };
+        let mut golden = [0; 24];
+        (golden[0], golden[8], golden[16]) = (1, 2, 3);
+        assert_eq!([notice.encode().as_flattened(), head.encode().as_flattened()], [golden; 2]);
+        assert_eq!(CommitNotice::split(&golden).map(|notices| CommitNotice::read(&notices[0])), Ok(notice));
+        assert!((1..24).all(|cut| CommitNotice::split(&golden[..cut]).is_err()));
+        let read = |body: &[u8]| NoticeHead::read(&Frame { kind: FrameKind::CoalesceRequest, payload: &[], body });
+        assert_eq!((read(&golden), read(&CoreHeartbeat::default().encode())), (Some(head), None));
+    }
+}

@@ -1,0 +1,142 @@
+//! Commit notices, which tell coalesced followers that the last write to a group is committed.
+
+use crate::harness::{CoreAddr, SimCluster, Traffic, group_configs, groups_on_core, set_timing, try_response, unknown};
+use raftyard_raft::{GroupId, NodeId};
+use raftyard_runtime::core::port::CoreId;
+use raftyard_runtime::request::{Request, Unknown};
+use raftyard_runtime::wire::{FrameKind, WIRE_VERSION_NEWEST};
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+const LEADER: CoreAddr = (NodeId(1), CoreId(1));
+const FOLLOWER: CoreAddr = (NodeId(2), CoreId(1));
+
+/// Creates `count` idle groups that [`LEADER`] leads. Only the node of [`FOLLOWER`] is limited to `wire_version`.
+fn idle_cluster(nodes: u64, count: usize, wire_version: u8) -> (SimCluster, Vec<GroupId>) {
+    let mut cluster = SimCluster::with_config(nodes, |config| set_timing(config, INTERVAL, INTERVAL * 20));
+    cluster.cores_of(FOLLOWER.0).for_each(|core| core.limit_wire_version(wire_version));
+    cluster.advance(INTERVAL);
+    let (groups, members) = (groups_on_core(1, count), Vec::from_iter(1..=nodes));
+    for node in cluster.nodes() {
+        let configs = group_configs(groups.iter().map(|group| group.0), &members);
+        drop(cluster.request((node, CoreId(1)), |reply| Request::CreateGroups { configs, reply }));
+    }
+    cluster.advance(INTERVAL * 60);
+    assert!(groups.iter().all(|&group| cluster.leader(group).is_some_and(|(node, _)| node == LEADER.0)));
+    (cluster, groups)
+}
+
+/// The number of entries in the logs of [`FOLLOWER`] that it does not know to be committed.
+fn uncommitted(cluster: &SimCluster) -> u64 {
+    cluster.cores[&FOLLOWER].replicas().map(|raft| raft.last().index.0 - raft.commit().0).sum()
+}
+
+/// Writes once to each group, and returns before the followers learn that the writes are committed.
+fn write(cluster: &mut SimCluster, groups: &[GroupId]) {
+    // The core has just checked for idle groups when it has sent its heartbeats.
+    cluster.network.bytes_sent = 0;
+    while cluster.network.bytes_sent == 0 {
+        cluster.advance(Duration::from_millis(1));
+    }
+    let proposals: Vec<_> = groups.iter().map(|&group| cluster.propose(LEADER.0, group)).collect();
+    cluster.advance(Duration::from_millis(1));
+    assert!(proposals.iter().all(|proposal| matches!(try_response(proposal), Some(Ok(_)))));
+    assert_eq!(uncommitted(cluster), groups.len() as u64);
+}
+
+/// Writes to a group, and holds back the notice for [`FOLLOWER`].
+fn write_and_delay_notice(cluster: &mut SimCluster, group: GroupId) {
+    write(cluster, &[group]);
+    cluster.delays.start(LEADER, FOLLOWER, Traffic::Messages);
+    cluster.advance(INTERVAL * 2);
+    assert!(cluster.delays.holds_frame(LEADER, FOLLOWER, FrameKind::CoalesceRequest));
+    assert_eq!(uncommitted(cluster), 1);
+}
+
+/// The bytes that two nodes exchange from the completion of one write per group until the groups are idle.
+fn bytes_until_idle(count: usize, wire_version: u8) -> usize {
+    let (mut cluster, groups) = idle_cluster(2, count, wire_version);
+    write(&mut cluster, &groups);
+    let [busy, idle] = [(); 2].map(|()| {
+        cluster.network.bytes_sent = 0;
+        cluster.advance(INTERVAL * 10);
+        assert_eq!(uncommitted(&cluster), 0);
+        cluster.network.bytes_sent
+    });
+    busy - idle
+}
+
+#[test]
+fn a_group_that_becomes_idle_costs_one_notice_and_no_response() {
+    let [few, many] = [10, 50].map(|count| bytes_until_idle(count, WIRE_VERSION_NEWEST));
+    assert_eq!(many - few, 40 * 24);
+}
+
+#[test]
+fn a_peer_on_wire_version_9_gets_requests_instead_of_notices() {
+    let [few, many] = [10, 50].map(|count| bytes_until_idle(count, 9));
+    assert_eq!(many - few, 40 * (40 + 40));
+}
+
+#[test]
+fn a_lost_notice_is_repeated_although_a_later_notice_arrives() {
+    let (mut cluster, groups) = idle_cluster(3, 2, WIRE_VERSION_NEWEST);
+    write_and_delay_notice(&mut cluster, groups[0]);
+    cluster.lose_delayed(LEADER, FOLLOWER, Traffic::Messages);
+    drop(cluster.propose(LEADER.0, groups[1]));
+    cluster.advance(INTERVAL * 5);
+    assert_eq!(uncommitted(&cluster), 0);
+    assert_eq!(cluster.cores[&LEADER].counters().sessions_ended, 0);
+}
+
+#[test]
+fn a_notice_that_is_lost_with_its_connection_is_replaced_by_a_request() {
+    let (mut cluster, groups) = idle_cluster(3, 2, WIRE_VERSION_NEWEST);
+    write_and_delay_notice(&mut cluster, groups[0]);
+    cluster.lose_delayed(LEADER, FOLLOWER, Traffic::Messages);
+    cluster.reset_second_core_connections();
+    cluster.advance(INTERVAL * 15);
+    assert_eq!(uncommitted(&cluster), 0);
+
+    // The new session numbers its notices from the start.
+    write_and_delay_notice(&mut cluster, groups[1]);
+    cluster.lose_delayed(LEADER, FOLLOWER, Traffic::Messages);
+    cluster.advance(INTERVAL * 5);
+    assert_eq!(uncommitted(&cluster), 0);
+}
+
+#[test]
+fn the_audit_does_not_mistake_a_delayed_notice_for_a_disagreement() {
+    let (mut cluster, groups) = idle_cluster(3, 1, WIRE_VERSION_NEWEST);
+    write_and_delay_notice(&mut cluster, groups[0]);
+    cluster.advance(INTERVAL * 15);
+    cluster.deliver_delayed(LEADER, FOLLOWER, Traffic::Messages);
+    cluster.advance(INTERVAL);
+    assert_eq!((uncommitted(&cluster), cluster.cores[&LEADER].counters().disagreements), (0, 0));
+}
+
+#[test]
+pub(crate) fn an_entry_without_a_majority_is_not_announced() {
+    let (mut cluster, groups) = idle_cluster(5, 1, WIRE_VERSION_NEWEST);
+    (3..=5).for_each(|node| cluster.delays.start(LEADER, (NodeId(node), CoreId(1)), Traffic::Messages));
+    let proposal = cluster.propose(LEADER.0, groups[0]);
+    cluster.advance(INTERVAL * 5);
+    assert_eq!((try_response(&proposal), uncommitted(&cluster)), (None, 1));
+}
+
+/// The check for idleness stands in for the group's timer, and a core with a stalled disk makes no such checks.
+#[test]
+fn a_write_to_an_idle_group_times_out_punctually_on_a_stalled_disk() {
+    let mut cluster = SimCluster::new(1);
+    let groups = groups_on_core(1, 2);
+    cluster.create_groups(LEADER.1, &groups);
+    cluster.advance(Duration::from_secs(3));
+    cluster.stalled_disk = Some(LEADER);
+    for group in groups {
+        let proposal = cluster.propose(LEADER.0, group);
+        cluster.advance(Duration::from_millis(995));
+        assert_eq!(try_response(&proposal), None);
+        cluster.advance(Duration::from_millis(10));
+        assert_eq!(try_response(&proposal), unknown(Unknown::TimedOut));
+    }
+}
