@@ -10,6 +10,7 @@ mod poll;
 mod recovery;
 mod replacement;
 mod requests;
+mod results;
 mod shutdown;
 mod steady;
 mod turn;

@@ -1,13 +1,11 @@
-//! Dispatches requests from other threads and the results of jobs.
+//! Dispatches requests from other threads.
 
 use super::Core;
 use crate::core::admission::proposals::ProposeReply;
 use crate::core::context::Phase;
 use crate::core::group::control::ChangeReply;
-use crate::core::jobs::{Done, Finished, Outcome};
 use crate::core::log::durable::Requester;
 use crate::core::log::handles::WalReader;
-use crate::core::machine::MachineFailed;
 use crate::core::operations::engines::close_engines;
 use crate::core::readers::Query;
 use crate::core::status::{handle_status_query_of, locate, status_of};
@@ -16,8 +14,6 @@ use crate::identity::GroupIdentity;
 use crate::request::{Answer, Request, Unavailable};
 use bytes::Bytes;
 use raftyard_raft::{GroupId, Instant, LogIndex};
-use raftyard_storage::prefetch::prefetch;
-use std::collections::VecDeque;
 
 impl Core {
     #[inline(never)]
@@ -226,70 +222,6 @@ impl Core {
                 self.snapshots.handle_compact(&mut self.host.snapshot_view(), group, index, reply)
             }
             _ => unreachable!("only transfers and compactions are deferred"),
-        }
-    }
-
-    /// Handles the results of several jobs, in order. This is faster than passing each of them as a [`Request::Done`].
-    pub fn handle_results(&mut self, now: Instant, results: &mut VecDeque<Done>) {
-        self.host.cx.now = now;
-        while !results.is_empty() {
-            let count = results.len().min(Self::PREFETCH_MAX);
-            results.iter().skip(count).take(count).filter_map(Done::work).for_each(prefetch);
-            let works = results.iter().take(count).filter_map(Done::work);
-            works.clone().flat_map(|work| work.entries.first()).for_each(prefetch);
-            self.host.replicas.prefetch_for_results(works.map(|work| work.slot));
-            for done in results.drain(..count) {
-                self.handle_done(done);
-                if !self.host.replicas.failed.is_empty() {
-                    self.clean_up_failed();
-                }
-            }
-        }
-    }
-
-    #[inline]
-    fn handle_done(&mut self, Done(finished): Done) {
-        self.host.cx.jobs.note_done();
-        let mut work = match finished {
-            Finished::Work(work) => work,
-            Finished::Other(outcome) => return self.handle_outcome(*outcome),
-        };
-        if !work.cell.as_ref().is_some_and(|cell| self.host.replicas.expects_result_from(work.slot, cell)) {
-            if let Some(snapshot) = work.other.and_then(|unwanted| unwanted.snapshot) {
-                self.host.cx.jobs.discard(work.group, snapshot);
-            }
-        } else if let Some(failed) = work.failure.take() {
-            self.fail_engine(work.slot, *failed);
-        } else {
-            self.host.handle_engine_result(work);
-        }
-    }
-
-    #[inline(never)]
-    fn handle_outcome(&mut self, outcome: Outcome) {
-        match outcome {
-            Outcome::Read { slot, claim, response } => {
-                self.host.cx.jobs.note_read_done();
-                self.host.replicas[slot].handle_read_result(&claim, response, &mut self.host.cx.outputs);
-                self.host.replicas.count_waiting(slot);
-            }
-            Outcome::Installed { slot, engine, result } => {
-                if self.host.replicas.expects_result_from(slot, &engine)
-                    && self.snapshots.engine_installed(&mut self.host.snapshot_view(), slot, result)
-                {
-                    self.host.readers.note_applied(&self.host.replicas, slot);
-                }
-            }
-            Outcome::Opened { id, group, result } => self.handle_engine_opened(id, *group, result),
-            Outcome::Destroyed { id, slot, result } => {
-                if let Err(MachineFailed { reason, .. }) = result {
-                    let group = self.host.replicas[slot].raft.group();
-                    tracing::warn!(%group, %reason, "the removed group's engine may not have deleted all of its data");
-                }
-                self.lifecycle.engine_destroyed(id, slot);
-            }
-            Outcome::Checksum(progress) => self.checks.take_progress(&mut self.host.check_view(), progress),
-            Outcome::Woken => {}
         }
     }
 
