@@ -42,6 +42,54 @@ impl Core {
             Request::Propose { group, data, reply } => self.handle_proposal(now, group, data, reply),
             Request::Call(call) => self.calls.handle_call(&mut self.host.call_view(), *call),
             Request::Served(call) => self.calls.handle_served(&mut self.host.call_view(), *call),
+            // A driver that has an executor intercepts this request.
+            Request::Spawn(task) => drop(task),
+            Request::Done(done) => self.handle_done(done),
+            Request::CreateGroup { .. }
+            | Request::AdoptGroup { .. }
+            | Request::CloseGroup { .. }
+            | Request::CheckMembers { .. }
+            | Request::CreateGroups { .. }
+            | Request::JoinGroup { .. }
+            | Request::JoinToImport { .. }
+            | Request::RemoveGroup { .. }
+            | Request::Restart { .. }
+            | Request::MoveGroup { .. }
+            | Request::Core(_)
+            | Request::Missed { .. } => self.handle_lifecycle_request(request),
+            Request::Read { .. }
+            | Request::ReadBarrier { .. }
+            | Request::ReadStale { .. }
+            | Request::Entries { .. }
+            | Request::Follow { .. }
+            | Request::FirstIndex { .. }
+            | Request::LastPosition { .. } => self.handle_read_request(now, request),
+            Request::ChangeMembership { .. }
+            | Request::ChangeMembershipIf { .. }
+            | Request::ForceMembership { .. }
+            | Request::Campaign { .. }
+            | Request::Verify { .. }
+            | Request::Export { .. }
+            | Request::Import { .. } => self.handle_operator_request(now, request),
+            Request::Met { .. }
+            | Request::Named { .. }
+            | Request::Retire { .. }
+            | Request::Drain { .. }
+            | Request::LimitSnapshots { .. }
+            | Request::Shutdown { .. } => self.handle_node_request(now, request),
+            Request::Status { .. }
+            | Request::ApplyStatus { .. }
+            | Request::Locate { .. }
+            | Request::Load { .. }
+            | Request::Health { .. }
+            | Request::StatusQuery { .. }
+            | Request::StatusQueryOf { .. } => self.handle_status_request(request),
+        }
+    }
+
+    /// Handles a request that creates, moves, restarts or removes replicas.
+    fn handle_lifecycle_request(&mut self, request: Request) {
+        match request {
             Request::CreateGroup { config, reply } => {
                 self.lifecycle.handle_create_group(&mut self.host.creation_view(), &config, Requester::Single(reply))
             }
@@ -64,6 +112,35 @@ impl Core {
             }
             Request::JoinToImport { joining, identity, reply } => self.handle_join_to_import(joining, identity, reply),
             Request::RemoveGroup { group, anyway, reply } => self.handle_remove(group, anyway, reply),
+            Request::Restart { group, reply } => {
+                self.lifecycle.handle_restart(&mut self.host.cx, &self.host.replicas, group, reply)
+            }
+            Request::MoveGroup { group, to, reply } => {
+                self.lifecycle.handle_move(&mut self.host.cx, &mut self.host.replicas, group, to, reply)
+            }
+            Request::Core(message) => {
+                self.lifecycle.handle_core_message(
+                    &mut self.host.cx,
+                    &mut self.host.replicas,
+                    &self.host.links,
+                    message,
+                );
+                self.run_move_steps();
+            }
+            Request::Missed { group, replica } => self.lifecycle.seek_missing_replica(
+                &self.host.cx,
+                &self.host.replicas,
+                &self.host.log.wal,
+                group,
+                replica,
+            ),
+            _ => unreachable!("`handle_request` passes no other request"),
+        }
+    }
+
+    /// Handles a request that reads a group's state or its log.
+    fn handle_read_request(&mut self, now: Instant, request: Request) {
+        match request {
             Request::Read { group, mode, query, reply } => {
                 self.host.requests().handle_read(now, group, mode, Some(query), reply)
             }
@@ -94,50 +171,39 @@ impl Core {
             }
             Request::FirstIndex { group, reply } => self.host.requests().handle_first_index(group, reply),
             Request::LastPosition { group, reply } => self.host.requests().handle_last_position(group, reply),
+            _ => unreachable!("`handle_request` passes no other request"),
+        }
+    }
+
+    /// Handles a request for a group's members, its leadership or a copy of its state.
+    fn handle_operator_request(&mut self, now: Instant, request: Request) {
+        match request {
             Request::ChangeMembership { group, changes, context, reply } => {
                 self.host.requests().handle_change(now, group, &changes, context, ChangeReply::Changed(reply));
             }
             Request::ChangeMembershipIf { group, expected, changes, context, reply } => {
                 self.host.requests().handle_change_if(now, group, expected, &changes, context, reply);
             }
+            Request::ForceMembership { group, learners, reply } => {
+                self.host.requests().handle_force(now, group, learners, reply)
+            }
+            Request::Campaign { group, reply } => self.host.requests().handle_campaign(now, group, reply),
             Request::Verify { group, timeout, reply } => {
                 self.checks.handle_verify(&mut self.host.check_view(), group, timeout, reply)
             }
-            Request::Campaign { group, reply } => self.host.requests().handle_campaign(now, group, reply),
             Request::Export { group, number, reply } => {
                 self.snapshots.handle_export(&mut self.host.cx, &self.host.replicas, group, number, reply)
             }
             Request::Import { group, number, step, reply } => {
                 self.snapshots.handle_import(&mut self.host.snapshot_view(), group, number, step, reply);
             }
-            Request::ForceMembership { group, learners, reply } => {
-                self.host.requests().handle_force(now, group, learners, reply)
-            }
-            Request::Restart { group, reply } => {
-                self.lifecycle.handle_restart(&mut self.host.cx, &self.host.replicas, group, reply)
-            }
-            Request::MoveGroup { group, to, reply } => {
-                self.lifecycle.handle_move(&mut self.host.cx, &mut self.host.replicas, group, to, reply)
-            }
-            Request::Core(message) => {
-                self.lifecycle.handle_core_message(
-                    &mut self.host.cx,
-                    &mut self.host.replicas,
-                    &self.host.links,
-                    message,
-                );
-                self.run_move_steps();
-            }
-            // A driver that has an executor intercepts this request.
-            Request::Spawn(task) => drop(task),
-            Request::Done(done) => self.handle_done(done),
-            Request::Missed { group, replica } => self.lifecycle.seek_missing_replica(
-                &self.host.cx,
-                &self.host.replicas,
-                &self.host.log.wal,
-                group,
-                replica,
-            ),
+            _ => unreachable!("`handle_request` passes no other request"),
+        }
+    }
+
+    /// Handles a request that concerns the whole core or its peers.
+    fn handle_node_request(&mut self, now: Instant, request: Request) {
+        match request {
             Request::Met { node, lineage } => {
                 self.host.links.learn_incarnation(&mut self.host.cx, &mut self.host.log.wal, node, *lineage)
             }
@@ -157,6 +223,21 @@ impl Core {
             Request::LimitSnapshots { bytes_per_second } => {
                 self.host.cx.config.snapshot_bytes_per_second = bytes_per_second;
             }
+            Request::Shutdown { reply } => {
+                if self.host.cx.phase == Phase::Running {
+                    self.host.cx.phase = Phase::Stopping;
+                } else if self.host.cx.phase == Phase::Failed {
+                    close_engines(&self.host.cx, &self.host.replicas);
+                }
+                self.shutdowns.push(reply);
+            }
+            _ => unreachable!("`handle_request` passes no other request"),
+        }
+    }
+
+    /// Handles a query about the status of groups or of the core.
+    fn handle_status_request(&mut self, request: Request) {
+        match request {
             Request::Status { group, reply } => {
                 let slot = self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup);
                 let status =
@@ -189,14 +270,7 @@ impl Core {
             Request::StatusQueryOf { group, only, reply } => {
                 handle_status_query_of(&mut self.host.status_view(), group, only, reply)
             }
-            Request::Shutdown { reply } => {
-                if self.host.cx.phase == Phase::Running {
-                    self.host.cx.phase = Phase::Stopping;
-                } else if self.host.cx.phase == Phase::Failed {
-                    close_engines(&self.host.cx, &self.host.replicas);
-                }
-                self.shutdowns.push(reply);
-            }
+            _ => unreachable!("`handle_request` passes no other request"),
         }
     }
 
