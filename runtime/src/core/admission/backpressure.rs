@@ -24,7 +24,13 @@ const CROWDED_GROUPS_MIN: usize = 32;
 
 impl Admission {
     pub(in crate::core) fn free_capacity(&self, cx: &Context, replicas: &ReplicaTable) -> usize {
-        cx.config.proposals_max.saturating_sub(replicas.proposals + self.backlog.len())
+        cx.config.proposals_max.saturating_sub(self.used_capacity(replicas))
+    }
+
+    /// The number of proposals that are appended or deferred.
+    #[inline(always)]
+    fn used_capacity(&self, replicas: &ReplicaTable) -> usize {
+        replicas.proposals + self.backlog.len()
     }
 
     /// Whether a group may have another proposal in flight.
@@ -32,7 +38,7 @@ impl Admission {
     pub(super) fn has_capacity_for(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let replica = &replicas[slot];
         let (own, max) = (replica.proposals() + self.backlog.of(replica.raft.group()), cx.config.proposals_max);
-        replicas.proposals + self.backlog.len() + own / SHARE + max / RESERVE_SHARE < max
+        self.used_capacity(replicas) + own / SHARE + max / RESERVE_SHARE < max
             || self.may_use_reserve(cx, replicas, own)
     }
 
@@ -40,7 +46,7 @@ impl Admission {
     #[inline(never)]
     fn may_use_reserve(&mut self, cx: &Context, replicas: &ReplicaTable, own: usize) -> bool {
         let (groups, free) = (replicas.first_proposals.count, self.free_capacity(cx, replicas));
-        let is_light = own * 2 * groups <= cx.config.proposals_max - free;
+        let is_light = own * 2 * groups <= self.used_capacity(replicas);
         let is_allowed = own < free.saturating_mul(SHARE) && (is_light || cx.now >= self.crowded_until);
         if !is_allowed {
             let is_crowded = groups >= CROWDED_GROUPS_MIN;
