@@ -198,7 +198,7 @@ impl Leadership {
 
     /// Returns how long the commit index has not advanced while there were entries to commit.
     fn stalled_for(&mut self, now: Instant, behind: bool) -> Duration {
-        let moved = core::mem::take(&mut self.committed);
+        let moved = core::mem::take(&mut self.has_progressed);
         if moved || !behind || self.progress_at == Instant(0) {
             self.progress_at = now.max(Instant(1));
         }

@@ -29,8 +29,8 @@ pub(crate) struct Leadership {
     /// The time of the last quorum check at which the commit index had advanced or nothing was waiting to commit. It is zero
     /// before the first check with the current configuration.
     pub(crate) progress_at: Instant,
-    /// Whether the commit index has advanced since the last quorum check.
-    pub(crate) committed: bool,
+    /// Whether the commit index has advanced since the last quorum check, or only waits for a slow channel that delivers data.
+    pub(crate) has_progressed: bool,
     /// No heartbeat of the last round was polled yet.
     pub(crate) round_unsent: bool,
     /// A peer was asked to campaign regardless of all promises, so the promises no longer support a lease.
@@ -68,7 +68,7 @@ impl Leadership {
             round: Instant(0),
             round_lead_nanos: 0,
             progress_at: Instant(0),
-            committed: false,
+            has_progressed: false,
             round_unsent: false,
             lease_ended: false,
         }
@@ -271,7 +271,7 @@ impl Raft {
             let bytes = self.log.bytes_between(self.commit, held) + self.take_evicted_uncommitted(held);
             self.commit = held;
             if let State::Leader(leadership) = &mut self.state {
-                leadership.committed = true;
+                leadership.has_progressed = true;
                 leadership.uncommitted_bytes -= bytes;
             }
             self.finish_change();

@@ -68,6 +68,6 @@ impl Raft {
             acknowledged |= u32::from(peer.is_none_or(|peer| peer.matched > commit)) << slot;
             waiting |= u32::from(peer.is_some_and(|peer| peer.waits_for_bulk() && has_delivered(member.node))) << slot;
         }
-        leadership.committed |= waiting != 0 && self.configuration.is_quorum(acknowledged | waiting);
+        leadership.has_progressed |= waiting != 0 && self.configuration.is_quorum(acknowledged | waiting);
     }
 }
