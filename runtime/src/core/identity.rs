@@ -19,10 +19,10 @@ use super::liveness::replicas::Replicas;
 use super::machine::MachineFailed;
 use super::operations::failure::fail_replica;
 use super::operations::identity::set_identity;
-use crate::core::log::handles::IdentityWriter;
-use crate::core::transport::handles::MessageSender;
+use crate::core::transport::outbox::Outbox;
 use crate::identity::GroupIdentity;
 use raftyard_raft::{Body, GroupId, Instant, LogIndex, LogPosition, Message, NodeId, ReplicaId};
+use raftyard_storage::wal::Wal;
 use rustc_hash::FxHashMap;
 
 /// For how many election timeouts a leader of another history must claim a replica before the replica stops. A leader
@@ -50,8 +50,8 @@ struct Conflict {
 pub(in crate::core) struct IdentityView<'a> {
     pub(in crate::core) cx: &'a mut Context,
     pub(in crate::core) replicas: &'a mut Replicas,
-    pub(in crate::core) wal: IdentityWriter<'a>,
-    pub(in crate::core) links: MessageSender<'a>,
+    pub(in crate::core) wal: &'a mut Wal,
+    pub(in crate::core) links: Outbox<'a>,
 }
 
 impl Conflicts {
@@ -78,7 +78,7 @@ impl Conflicts {
             let must_adopt = from_leader && message.term >= replica.raft.term();
             // A replica from an earlier release already has entries, and can store the identity with a later message.
             let can_wait = replica.raft.last() != LogPosition::default();
-            return !must_adopt || set_identity(view.replicas, &mut view.wal, slot, identity, false) || can_wait;
+            return !must_adopt || set_identity(view.replicas, view.wal, slot, identity, false) || can_wait;
         }
         if !replica.identity.conflicts_with(identity) {
             return true;
@@ -148,7 +148,7 @@ impl Conflicts {
 fn stop_outlier(
     cx: &mut Context,
     replicas: &mut Replicas,
-    links: &mut MessageSender<'_>,
+    links: &mut Outbox<'_>,
     slot: Slot,
     other: GroupIdentity,
     cause: &str,

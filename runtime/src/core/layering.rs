@@ -29,14 +29,14 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("log", &["group"]),
     ("transport", &["group", "log"]),
     ("liveness", &["group", "transport"]),
-    ("operations", &["group", "log", "transport", "liveness"]),
+    ("operations", &["group", "transport", "liveness"]),
     ("calls", &["group", "transport"]),
     ("readers", &["group", "log", "transport", "liveness"]),
     ("apply", &["group", "log", "transport", "liveness"]),
     ("requests", &["group", "transport", "liveness", "operations"]),
     ("admission", &["group", "transport", "liveness", "operations"]),
     ("consistency", &["group", "transport", "liveness", "operations"]),
-    ("identity", &["group", "log", "transport", "liveness", "operations"]),
+    ("identity", &["group", "transport", "liveness", "operations"]),
     ("lifecycle", &["group", "log", "transport", "liveness", "operations"]),
     ("snapshot", &["group", "log", "transport", "liveness", "operations"]),
     ("leadership", &["group", "transport", "liveness", "apply"]),
@@ -57,58 +57,8 @@ const RESTRICTED: &[(&str, &[&str])] = &[
 /// The modules that may borrow a type mutably, apart from [`TOP`]. An entry includes its submodules.
 const MUTABLE_BORROWS: &[(&str, &[&str])] = &[
     ("Links", &["transport"]),
-    (
-        "Wal",
-        &[
-            "log",
-            "transport",
-            "lifecycle::arrival",
-            "snapshot::views",
-            "snapshot::saving",
-            "snapshot::receiving::install",
-        ],
-    ),
-    (
-        "Log",
-        &[
-            "log",
-            "transport",
-            "lifecycle::arrival",
-            "lifecycle::creation",
-            "lifecycle::failure",
-            "lifecycle::rereplication",
-        ],
-    ),
-];
-
-/// The modules that may name a handle, or a view that can send snapshots or append them to the WAL, apart from [`TOP`]. An entry
-/// includes its submodules.
-const HANDLES: &[(&str, &[&str])] = &[
-    ("MessageSender", &["transport", "operations", "identity", "lifecycle::former_members"]),
-    (
-        "FrameSender",
-        &[
-            "transport",
-            "apply",
-            "calls",
-            "consistency",
-            "leadership",
-            "lifecycle::recreation",
-            "lifecycle::replacement",
-        ],
-    ),
-    ("HeartbeatSender", &["transport", "liveness"]),
-    ("Dialler", &["transport", "leadership::campaigns"]),
-    ("SnapshotControl", &["transport", "snapshot"]),
-    ("SnapshotSender", &["transport", "snapshot::views", "snapshot::sending"]),
-    ("WalReader", &["log", "readers", "lifecycle::restoring"]),
-    ("RestoreLog", &["log", "lifecycle::restoring"]),
-    ("DepartureLog", &["log", "lifecycle"]),
-    ("IdentityWriter", &["log", "operations::identity", "identity"]),
-    ("SnapshotDiscarder", &["log", "snapshot"]),
-    ("SendingView", &["snapshot::views", "snapshot::sending"]),
-    ("ReceivingView", &["snapshot::views", "snapshot::receiving"]),
-    ("CompactionView", &["snapshot::views", "snapshot::compaction", "snapshot::saving", "snapshot::expiry"]),
+    ("Wal", &["log", "transport", "operations::identity", "identity", "lifecycle::arrival", "snapshot"]),
+    ("Log", &["log", "transport", "lifecycle"]),
 ];
 
 /// Paths that lead to I/O, threads or a clock. Grouped imports from `std` and `crate` are listed because they would hide such a path.
@@ -218,18 +168,11 @@ fn only_listed_modules_borrow_the_links_or_the_log_mutably() {
         let borrowers: Vec<_> = sources.iter().filter(|source| borrows_mutably(source, name)).collect();
         assert!(!borrowers.is_empty(), "no module borrows `{name}` mutably; update the table");
         for source in borrowers {
-            assert!(is_top_or_in(source, modules), "{} must take a handle instead of `&mut {name}`", source.name());
-        }
-    }
-}
-
-#[test]
-fn only_listed_modules_name_a_handle() {
-    let sources = sources();
-    for (name, modules) in HANDLES {
-        assert!(sources.iter().any(|source| source.defines(name)), "`{name}` no longer exists; update the table");
-        for source in sources.iter().filter(|source| !is_top_or_in(source, modules)) {
-            assert!(source.words().all(|word| word != *name), "{} must not use `{name}`", source.name());
+            assert!(
+                is_top_or_in(source, modules),
+                "{} must take an `Outbox`, a `WalReader` or a shared reference instead of `&mut {name}`",
+                source.name()
+            );
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use crate::request::{Answer, Limit, Reply, Request, TransferError, Unavailable};
 use crate::wire::ApplyReport;
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Role};
@@ -49,7 +49,7 @@ impl ApplyTracker {
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
-        links: &mut FrameSender<'_>,
+        links: &mut Outbox<'_>,
         group: GroupId,
         reply: StatusReply,
     ) {

@@ -18,7 +18,7 @@ use crate::core::group::lagging::LaggingFollowers;
 use crate::core::group::replica::Replica;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::liveness::replicas::Replicas;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use backlog::ApplyBacklog;
 use deferred::StatusRequest;
 use leading::LeaderApplyState;
@@ -65,7 +65,7 @@ struct WatchedReplica {
 pub(super) struct ApplyView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a mut Replicas,
-    pub(super) links: FrameSender<'a>,
+    pub(super) links: Outbox<'a>,
 }
 
 impl ApplyTracker {

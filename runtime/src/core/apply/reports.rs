@@ -10,7 +10,7 @@ use crate::core::ids::{CoreId, Slot};
 use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::error::LinkError;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use crate::wire::{ApplyReport, FrameKind};
 use raftyard_raft::{NodeId, Role};
 
@@ -102,7 +102,7 @@ impl ApplyTracker {
     }
 
     /// Sends the queued reports. They arrive before the Raft messages that are polled later in this turn.
-    pub(super) fn flush_reports(&mut self, links: &mut FrameSender<'_>) {
+    pub(super) fn flush_reports(&mut self, links: &mut Outbox<'_>) {
         while let Some(((node, core), records)) = self.outbox.pop_first() {
             for body in records.chunks(FRAME_REPORTS_MAX * ApplyReport::BYTES) {
                 links.send_to_core(node, core, FrameKind::ApplyReports, &[], body);

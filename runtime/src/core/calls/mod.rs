@@ -14,7 +14,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::LinkId;
 use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use crate::request::Unavailable;
 use crate::wire::call::{CALL_BATCH_VERSION, batch_of, read_call, read_reply, take_batched};
 use crate::wire::{Frame, FrameError, FrameKind};
@@ -40,7 +40,7 @@ pub(super) struct Calls {
 pub(super) struct CallView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a ReplicaTable,
-    pub(super) links: FrameSender<'a>,
+    pub(super) links: Outbox<'a>,
 }
 
 /// A call from this node to itself. It takes the same path as any other call, except that it is not encoded.

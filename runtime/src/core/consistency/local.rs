@@ -159,7 +159,7 @@ impl LocalCheck {
 
     fn fail_replica(&self, view: &mut CheckView<'_>, failed: MachineFailed) -> Stage {
         if find(view.cx, view.replicas, &self.request) == Some(self.slot) {
-            fail_replica(view.cx, view.replicas, &mut view.links.messages(), self.slot, failed);
+            fail_replica(view.cx, view.replicas, &mut view.links, self.slot, failed);
         }
         Stage::Done(ChecksumOutcome::Unavailable)
     }

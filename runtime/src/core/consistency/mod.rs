@@ -12,7 +12,7 @@ use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::checksum::Progress;
 use crate::core::operations::identity::identity_payload;
 use crate::core::transport::accepted::RemoteCore;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use crate::identity::GroupIdentity;
 use crate::request::{Answer, Limit, Reply, Unavailable};
 use crate::wire::{ChecksumReply, ChecksumRequest, Frame, FrameError, FrameKind};
@@ -47,7 +47,7 @@ struct Check {
 pub(super) struct CheckView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a mut Replicas,
-    pub(super) links: FrameSender<'a>,
+    pub(super) links: Outbox<'a>,
 }
 
 impl Checks {
@@ -152,7 +152,7 @@ impl Checks {
     fn reply(
         &mut self,
         cx: &Context,
-        links: &mut FrameSender<'_>,
+        links: &mut Outbox<'_>,
         to: CheckRequester,
         request: &ChecksumRequest,
         outcome: ChecksumOutcome,
@@ -177,7 +177,7 @@ impl Checks {
 }
 
 fn send_request(
-    links: &mut FrameSender<'_>,
+    links: &mut Outbox<'_>,
     to: NodeId,
     request: &ChecksumRequest,
     identity: &[u8],

@@ -65,7 +65,7 @@ impl Core {
         self.snapshots.resend_responses(
             &mut self.host.cx,
             &mut self.host.replicas,
-            &mut self.host.links.snapshot_control(),
+            &mut self.host.links.outbox(),
             now,
             node,
             core,

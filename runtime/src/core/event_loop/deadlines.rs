@@ -3,7 +3,7 @@
 use super::Core;
 use crate::core::context::Phase;
 use crate::core::log::disk::RETRY_INTERVAL;
-use crate::core::log::handles::WalReader;
+use crate::core::log::reader::WalReader;
 use crate::core::snapshot::taking::drop_forgotten_snapshots;
 use raftyard_raft::{GroupId, Instant};
 
@@ -50,11 +50,11 @@ impl Core {
             }
             self.host.flush_heartbeats();
             self.host.links.adapt_windows();
-            self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links.frames(), now);
+            self.lifecycle.request_replacements(&self.host.cx, &self.host.replicas, &mut self.host.links.outbox(), now);
             self.lifecycle.query_membership_of_failed(
                 &self.host.cx,
                 &self.host.replicas,
-                &mut self.host.links.messages(),
+                &mut self.host.links.outbox(),
                 now,
             );
             self.lifecycle.expire_discards(&mut self.host.cx, &mut self.host.replicas, now);
@@ -89,7 +89,7 @@ impl Core {
             &self.host.cx,
             &self.host.log.wal,
             &self.host.replicas,
-            &mut self.host.links.frames(),
+            &mut self.host.links.outbox(),
         );
         let begun = self.leadership.balance(&mut self.host.cx, &mut self.host.replicas, &self.host.links, now);
         self.hold_proposals(now, begun);

@@ -2,7 +2,6 @@
 
 use super::Core;
 use crate::core::ids::{LinkId, Slot};
-use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::operations::reads::{reject_reads_before_snapshot, reject_unservable_read};
 use crate::core::operations::removal::{is_from_former_member, note_removal};
 use crate::core::transport::accepted::RemoteCore;
@@ -134,7 +133,7 @@ impl Core {
                         &mut self.host.cx,
                         &mut self.host.replicas,
                         &self.host.log.wal,
-                        &mut self.host.links.frames(),
+                        &mut self.host.links.outbox(),
                         from.node,
                         &request,
                     );
@@ -231,7 +230,7 @@ impl Core {
                     if !self.admits(slot, from.node, GroupIdentity::read(frame.payload), &begin.message())
                         || is_from_former_member(
                             &self.host.replicas,
-                            &mut self.host.links.messages(),
+                            &mut self.host.links.outbox(),
                             slot,
                             from.node,
                             &begin.message(),
@@ -262,7 +261,7 @@ impl Core {
             FrameKind::SnapshotAbort => self.snapshots.handle_snapshot_abort(
                 &self.host.cx,
                 &self.host.replicas,
-                &mut SnapshotDiscarder::new(&mut self.host.log.wal),
+                &mut self.host.log.wal,
                 link,
                 TransferId::read(frame.body)?,
             ),
@@ -324,8 +323,7 @@ impl Core {
                 message,
             );
         }
-        if is_from_former_member(&self.host.replicas, &mut self.host.links.messages(), slot, remote.from.node, message)
-        {
+        if is_from_former_member(&self.host.replicas, &mut self.host.links.outbox(), slot, remote.from.node, message) {
             return;
         }
         if let Body::NotMember { index } = message.body {
@@ -334,7 +332,7 @@ impl Core {
         if let Body::ReadRequest { id } = message.body
             && reject_unservable_read(
                 &self.host.replicas,
-                &mut self.host.links.messages(),
+                &mut self.host.links.outbox(),
                 slot,
                 Member { replica: message.from, node: remote.from.node },
                 id,

@@ -9,7 +9,6 @@ use crate::core::lifecycle::creation::{check_removable, restore_replica};
 use crate::core::lifecycle::opening::OpenReason;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::{Creation, Requester};
-use crate::core::log::handles::IdentityWriter;
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineError, check_matches_log, open_machine_with};
 use crate::core::machine::{Contained, Machine, MachineFailed, NoMachine, OpenedMachine};
@@ -168,13 +167,7 @@ impl Core {
             CreateGroupError::Exists(group)
         } else if has_state || replica.raft.leader().is_some() {
             CreateGroupError::Machine { group, error: RestoreError::OtherHistory }
-        } else if set_identity(
-            &mut self.host.replicas,
-            &mut IdentityWriter::new(&mut self.host.log.wal),
-            slot,
-            identity,
-            true,
-        ) {
+        } else if set_identity(&mut self.host.replicas, &mut self.host.log.wal, slot, identity, true) {
             // A snapshot that is being received belongs to the previous identity.
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
             CreateGroupError::Exists(group)

@@ -195,7 +195,7 @@ impl Core {
             &self.host.cx,
             &mut self.host.replicas,
             &self.host.log.wal,
-            &mut self.host.links.snapshot_control(),
+            &mut self.host.links.outbox(),
             slot,
         );
         if self.host.replicas[slot].stored.queued {
@@ -248,7 +248,7 @@ impl Core {
                         tracer.note_applied(&self.host.replicas[slot].raft, before);
                     }
                 }
-                report_changes(&mut self.host.cx, &self.host.replicas, &mut self.host.links.messages(), slot, notified);
+                report_changes(&mut self.host.cx, &self.host.replicas, &mut self.host.links.outbox(), slot, notified);
             }
             Err(failed) => self.fail_group(slot, failed),
         }

@@ -8,7 +8,7 @@ use crate::core::lifecycle::creation::restore_replica;
 use crate::core::lifecycle::opening::OpenReason;
 use crate::core::lifecycle::restoring::ChunkOutcome;
 use crate::core::log::disk::Loss;
-use crate::core::log::handles::{RestoreLog, WalReader};
+use crate::core::log::reader::WalReader;
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::opening::{MachineMismatch, check_matches_log, open_machine_with};
 use crate::core::machine::{Machine, MachineFailed, OpenedMachine};
@@ -23,7 +23,7 @@ use std::time::Duration;
 impl Core {
     /// Stops one group on this node because its state machine failed.
     pub(super) fn fail_group(&mut self, slot: Slot, failed: MachineFailed) {
-        fail_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.messages(), slot, failed);
+        fail_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), slot, failed);
         self.clean_up_failed();
     }
 
@@ -33,7 +33,7 @@ impl Core {
         self.lifecycle.check_not_replacing(group)?;
         let slot = *self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
         if self.host.replicas[slot].runs() {
-            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.messages(), slot);
+            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), slot);
             self.clean_up_failed();
         } else if !matches!(self.host.replicas[slot].state, ReplicaState::Failed(_))
             || self.lifecycle.is_restarting(slot)
@@ -135,8 +135,8 @@ impl Core {
         let result = self.lifecycle.handle_move_fetch(&mut self.host.departure_view(), id, result);
         self.run_move_steps();
         let Some(result) = result else { return };
-        let mut log = RestoreLog::new(&mut self.host.log);
-        match self.snapshot_loader.take_chunk(&self.host.cx, &mut self.host.replicas, &mut log, id, result) {
+        let log = &mut self.host.log;
+        match self.snapshot_loader.take_chunk(&self.host.cx, &mut self.host.replicas, log, id, result) {
             ChunkOutcome::Taken => {}
             ChunkOutcome::Last(slot, recovered, bytes) => {
                 self.reopen_machine(slot, self.host.cx.now, *recovered, Some(bytes))

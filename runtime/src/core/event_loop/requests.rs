@@ -5,7 +5,7 @@ use crate::core::admission::proposals::ProposeReply;
 use crate::core::context::Phase;
 use crate::core::group::control::ChangeReply;
 use crate::core::log::durable::Requester;
-use crate::core::log::handles::WalReader;
+use crate::core::log::reader::WalReader;
 use crate::core::operations::engines::close_engines;
 use crate::core::readers::Query;
 use crate::core::status::{handle_status_query_of, locate, status_of};
@@ -217,7 +217,7 @@ impl Core {
                     &self.host.cx,
                     &self.host.log.wal,
                     &self.host.replicas,
-                    &mut self.host.links.frames(),
+                    &mut self.host.links.outbox(),
                 );
             }
             Request::LimitSnapshots { bytes_per_second } => {
@@ -247,7 +247,7 @@ impl Core {
             Request::ApplyStatus { group, reply } => self.host.watch.handle_apply_status(
                 &mut self.host.cx,
                 &self.host.replicas,
-                &mut self.host.links.frames(),
+                &mut self.host.links.outbox(),
                 group,
                 reply,
             ),

@@ -3,7 +3,6 @@
 use super::Core;
 use crate::core::context::Phase;
 use crate::core::log::durable::Waiting;
-use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::machine::Machine;
 use crate::core::operations::engines::{close_engines, close_remaining_engines};
 use crate::core::port::{Notice, Output};
@@ -34,11 +33,7 @@ impl Core {
         }
         self.host.readers.fail_all(&mut self.host.cx);
         self.calls.fail_all(&mut self.host.cx, Unavailable::WalFailed);
-        self.snapshots.drop_all_snapshots(
-            &mut self.host.cx,
-            &mut SnapshotDiscarder::new(&mut self.host.log.wal),
-            Unavailable::WalFailed,
-        );
+        self.snapshots.drop_all_snapshots(&mut self.host.cx, &mut self.host.log.wal, Unavailable::WalFailed);
         self.lifecycle.fail_restarts(&mut self.host.cx, Unavailable::WalFailed);
         self.fail_unrecorded(Unavailable::WalFailed, CreateGroupError::WalFailed);
         self.lifecycle.fail_openings(&mut self.host.cx);
@@ -96,11 +91,7 @@ impl Core {
             && finished();
         if self.is_flushing && (self.host.log.wal.is_idle() || self.host.log.wal.awaits_room()) {
             self.host.cx.phase = Phase::Closing;
-            self.snapshots.drop_all_snapshots(
-                &mut self.host.cx,
-                &mut SnapshotDiscarder::new(&mut self.host.log.wal),
-                Unavailable::Stopped,
-            );
+            self.snapshots.drop_all_snapshots(&mut self.host.cx, &mut self.host.log.wal, Unavailable::Stopped);
             self.lifecycle.fail_restarts(&mut self.host.cx, Unavailable::Stopped);
             self.calls.fail_all(&mut self.host.cx, Unavailable::Stopped);
             self.host.links.close_all(&mut self.host.cx.outputs);

@@ -3,7 +3,7 @@
 use super::Core;
 use crate::core::context::Phase;
 use crate::core::log::durable::Waiting;
-use crate::core::log::handles::WalReader;
+use crate::core::log::reader::WalReader;
 use crate::core::port::Notice;
 use crate::event::Event;
 use crate::request::Answer;
@@ -51,7 +51,7 @@ impl Core {
             if !self.is_flushing {
                 self.run_steps_that_record();
                 self.admission.serve_blocked(&mut self.host.admission_view());
-                self.snapshots.send_snapshots(&mut self.host.sending_view());
+                self.snapshots.send_snapshots(&mut self.host.snapshot_view());
                 self.host.log.evict(&self.host.cx, &mut self.host.replicas);
             }
             self.host.liveness().respond_to_requests();
@@ -117,14 +117,14 @@ impl Core {
         }
         self.host.liveness().check_idle_groups();
         self.host.log.wal.select_share(Share::ReceivedSnapshots);
-        for slot in self.snapshots.receive_snapshots(&mut self.host.receiving_view()) {
+        for slot in self.snapshots.receive_snapshots(&mut self.host.snapshot_view()) {
             self.host.readers.note_applied(&self.host.replicas, slot);
         }
         self.host.log.wal.select_share(Share::Entries);
         self.poll_groups();
         self.host.log.wal.select_share(Share::Moves);
         self.advance_moves();
-        self.lifecycle.respond_to_replacements(&self.host.replicas, &mut self.host.links.frames());
+        self.lifecycle.respond_to_replacements(&self.host.replicas, &mut self.host.links.outbox());
         self.host.log.wal.select_share(Share::Compactions);
         self.snapshots.compact_logs(&mut self.host.compaction_view());
         self.host.log.wal.select_share(Share::Immediate);

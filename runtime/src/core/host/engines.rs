@@ -41,7 +41,7 @@ impl Host {
             self.replicas[slot].note_completed(&mut self.cx, completed);
         }
         self.readers.note_applied(&self.replicas, slot);
-        report_members(&mut self.cx, &self.replicas, &mut self.links.messages(), slot, applied);
+        report_members(&mut self.cx, &self.replicas, &mut self.links.outbox(), slot, applied);
     }
 
     /// Submits a replica's pending work to its engine.
@@ -51,6 +51,6 @@ impl Host {
         if self.replicas[slot].engine.as_ref().is_some_and(|engine| !engine.is_idle()) {
             self.watch.watch_replica(&mut self.replicas, slot);
         }
-        report_changes(&mut self.cx, &self.replicas, &mut self.links.messages(), slot, notified);
+        report_changes(&mut self.cx, &self.replicas, &mut self.links.outbox(), slot, notified);
     }
 }

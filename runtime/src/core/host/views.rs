@@ -10,9 +10,8 @@ use crate::core::leadership::HandoverView;
 use crate::core::leadership::campaigns::CampaignView;
 use crate::core::lifecycle::{CreationView, DepartureView};
 use crate::core::liveness::Liveness;
-use crate::core::log::handles::{DepartureLog, IdentityWriter, SnapshotDiscarder};
 use crate::core::requests::Requests;
-use crate::core::snapshot::views::{CompactionView, ReceivingView, SendingView, SnapshotView};
+use crate::core::snapshot::views::{CompactionView, SnapshotView};
 use crate::core::status::StatusView;
 
 impl Host {
@@ -20,7 +19,7 @@ impl Host {
     pub(in crate::core) fn liveness(&mut self) -> Liveness<'_> {
         let Host { cx, replicas, log, links, .. } = self;
         let is_stalled = log.is_stalled(cx);
-        replicas.liveness(cx, links.heartbeats(), log.wal.released(), is_stalled)
+        replicas.liveness(cx, links.outbox(), log.wal.released(), is_stalled)
     }
 
     #[inline]
@@ -44,31 +43,31 @@ impl Host {
     #[inline]
     pub(in crate::core) fn watch_and_view(&mut self) -> (&mut ApplyTracker, ApplyView<'_>) {
         let Host { cx, replicas, links, watch, .. } = self;
-        (watch, ApplyView { cx, replicas, links: links.frames() })
+        (watch, ApplyView { cx, replicas, links: links.outbox() })
     }
 
     #[inline]
     pub(in crate::core) fn check_view(&mut self) -> CheckView<'_> {
         let Host { cx, replicas, links, .. } = self;
-        CheckView { cx, replicas, links: links.frames() }
+        CheckView { cx, replicas, links: links.outbox() }
     }
 
     #[inline]
     pub(in crate::core) fn call_view(&mut self) -> CallView<'_> {
         let Host { cx, replicas, links, .. } = self;
-        CallView { cx, replicas, links: links.frames() }
+        CallView { cx, replicas, links: links.outbox() }
     }
 
     #[inline]
     pub(in crate::core) fn identity_view(&mut self) -> IdentityView<'_> {
         let Host { cx, replicas, log, links, .. } = self;
-        IdentityView { cx, replicas, wal: IdentityWriter::new(&mut log.wal), links: links.messages() }
+        IdentityView { cx, replicas, wal: &mut log.wal, links: links.outbox() }
     }
 
     #[inline]
     pub(in crate::core) fn campaign_view(&mut self) -> CampaignView<'_> {
         let Host { cx, replicas, links, watch, log, .. } = self;
-        CampaignView { is_stalled: log.is_stalled(cx), cx, replicas, links: links.dialler(), watch }
+        CampaignView { is_stalled: log.is_stalled(cx), cx, replicas, links: links.outbox(), watch }
     }
 
     #[inline]
@@ -86,25 +85,13 @@ impl Host {
     #[inline]
     pub(in crate::core) fn departure_view(&mut self) -> DepartureView<'_> {
         let Host { cx, replicas, log, links, .. } = self;
-        DepartureView { cx, replicas, log: DepartureLog::new(log), links }
+        DepartureView { cx, replicas, log, links }
     }
 
     #[inline]
     pub(in crate::core) fn snapshot_view(&mut self) -> SnapshotView<'_> {
         let Host { cx, replicas, log, links, .. } = self;
-        SnapshotView { cx, replicas, wal: SnapshotDiscarder::new(&mut log.wal), links: links.snapshot_control() }
-    }
-
-    #[inline]
-    pub(in crate::core) fn sending_view(&mut self) -> SendingView<'_> {
-        let Host { cx, replicas, log, links, .. } = self;
-        SendingView { cx, replicas, wal: SnapshotDiscarder::new(&mut log.wal), links: links.snapshot_sender() }
-    }
-
-    #[inline]
-    pub(in crate::core) fn receiving_view(&mut self) -> ReceivingView<'_> {
-        let Host { cx, replicas, log, links, .. } = self;
-        ReceivingView { cx, replicas, wal: &mut log.wal, links: links.snapshot_control() }
+        SnapshotView { cx, replicas, wal: &mut log.wal, links: links.outbox() }
     }
 
     #[inline]
@@ -116,7 +103,7 @@ impl Host {
             wal: &mut log.wal,
             durable: &mut log.durable,
             meter: &log.meter,
-            links: links.snapshot_control(),
+            links: links.outbox(),
         }
     }
 }

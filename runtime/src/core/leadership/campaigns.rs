@@ -10,7 +10,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::{Replicas, Update};
-use crate::core::transport::handles::Dialler;
+use crate::core::transport::outbox::Outbox;
 use raftyard_raft::{GroupId, Instant, Role};
 use raftyard_storage::wal::BatchSeq;
 use std::cmp::Reverse;
@@ -40,7 +40,7 @@ pub(super) struct Campaigns {
 pub(in crate::core) struct CampaignView<'a> {
     pub(in crate::core) cx: &'a mut Context,
     pub(in crate::core) replicas: &'a mut Replicas,
-    pub(in crate::core) links: Dialler<'a>,
+    pub(in crate::core) links: Outbox<'a>,
     pub(in crate::core) watch: &'a mut ApplyTracker,
     /// Whether the log has failed or makes no progress.
     pub(in crate::core) is_stalled: bool,
@@ -155,7 +155,7 @@ impl Leadership {
 }
 
 /// Whether this core is connected to a quorum in both directions.
-fn could_win(replicas: &ReplicaTable, links: &mut Dialler<'_>, slot: Slot) -> bool {
+fn could_win(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot) -> bool {
     let raft = &replicas[slot].raft;
     raft.configuration().members().iter().for_each(|member| links.connect(member.node, raft.group()));
     let reachable = raft.configuration().members().iter().enumerate().filter(|(_, member)| {

@@ -16,7 +16,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use crate::group::PeerStatus;
 use crate::wire::{CoreHeartbeat, DrainLevel, FrameKind};
 use raftyard_raft::planted::{Bug, planted};
@@ -70,7 +70,7 @@ impl Draining {
 
     /// Notifies the peers if this core does not want to lead. Also reports to each core with a full disk which nodes can write,
     /// because that core may be unable to reach them.
-    pub(super) fn notify_peers(&self, cx: &Context, replicas: &Replicas, links: &mut FrameSender<'_>) {
+    pub(super) fn notify_peers(&self, cx: &Context, replicas: &Replicas, links: &mut Outbox<'_>) {
         let full = replicas.sessions().iter().filter(|session| session.drain_level(cx.now) == DrainLevel::DiskFull);
         let full: Vec<_> = full.map(|session| (session.node, session.core)).collect();
         if self.drain_level == DrainLevel::Willing && full.is_empty() {

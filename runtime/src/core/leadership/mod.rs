@@ -10,7 +10,7 @@ use crate::core::context::Context;
 use crate::core::group::replica::members::LeaderState;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use balancing::Balancing;
 use campaigns::Campaigns;
 use draining::Draining;
@@ -37,13 +37,7 @@ impl Leadership {
     }
 
     /// Re-evaluates whether this core should transfer its leaders away.
-    pub(super) fn update_draining(
-        &mut self,
-        cx: &Context,
-        wal: &Wal,
-        replicas: &Replicas,
-        links: &mut FrameSender<'_>,
-    ) {
+    pub(super) fn update_draining(&mut self, cx: &Context, wal: &Wal, replicas: &Replicas, links: &mut Outbox<'_>) {
         self.draining.update(cx, wal, self.balancing.led > 0);
         self.draining.notify_peers(cx, replicas, links);
     }

@@ -25,6 +25,7 @@ use crate::core::ids::{CoreId, Slot};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
+use crate::core::log::durable::Waiting;
 use crate::core::operations::engines::resume_engine;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
@@ -343,11 +344,11 @@ impl Lifecycle {
             Some(MoveStep::Arrived) if view.log.wal.has_room_for(0) => {
                 hosted.state = ReplicaState::Moving(MoveStep::Leaving);
                 let replica = hosted.raft.replica();
-                let seq = view.log.record_moved_out(group, replica, epoch, WalId(to.0));
+                let seq = view.log.wal.record_moved_out(group, replica, epoch, WalId(to.0));
                 if planted(Bug::AnsweredBeforeOut) {
                     return self.moved_out(view.replicas, group);
                 }
-                view.log.complete_when_durable(seq, group);
+                view.log.durable.push(seq, Waiting::MovedOut(group));
             }
             _ => {}
         }
@@ -376,7 +377,7 @@ impl Lifecycle {
         }
         if known.snapshot.is_some_and(|(_, bytes)| departure.snapshot_copied < bytes) {
             departure.busy = true;
-            let read = view.log.reader().fetch_chunk(group, departure.snapshot_copied);
+            let read = view.log.wal.fetch_chunk(group, departure.snapshot_copied);
             self.moves.reading.insert(read, id);
             return;
         }
@@ -389,11 +390,11 @@ impl Lifecycle {
         if !paused && (copied == last || (copied > known.base.index && copied >= departure.ended)) {
             return self.moves.next.push_back(PendingStep::Stop(group));
         }
-        if paused && !is_drained(view.replicas, &view.log, slot) {
+        if paused && !is_drained(view.replicas, view.log, slot) {
             return;
         }
         if copied < last {
-            let read = view.log.reader().fetch(group, copied.next(), last, COPY_BYTES_MAX);
+            let read = view.log.wal.fetch(group, copied.next(), last, COPY_BYTES_MAX);
             self.moves.reading.insert(read, id);
             let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
             departure.busy = true;

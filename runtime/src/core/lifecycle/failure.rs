@@ -186,7 +186,7 @@ mod tests {
         fail_replica(
             &mut host.parts.cx,
             &mut host.parts.replicas,
-            &mut host.parts.links.messages(),
+            &mut host.parts.links.outbox(),
             0,
             MachineFailed { reason: "it can't".to_owned(), at: Some(LogIndex(at)) },
         );

@@ -10,7 +10,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::operations::removal::send_as_replica;
-use crate::core::transport::handles::MessageSender;
+use crate::core::transport::outbox::Outbox;
 use raftyard_raft::{Body, DiskLoss, GroupId, Instant, LogPosition, Member, NodeId, ReplicaId, Term};
 use rustc_hash::FxHashMap;
 use std::collections::VecDeque;
@@ -47,7 +47,7 @@ impl Lifecycle {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        links: &mut MessageSender<'_>,
+        links: &mut Outbox<'_>,
         now: Instant,
     ) {
         for _ in 0..QUESTIONS_MAX {
@@ -66,7 +66,7 @@ impl Lifecycle {
 
 /// Sends a pre-vote for an empty log. It changes no state, and every released version responds with `NotMember` if the sender
 /// was removed.
-fn ask_for_membership(replicas: &ReplicaTable, links: &mut MessageSender<'_>, slot: Slot) {
+fn ask_for_membership(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot) {
     let raft = &replicas[slot].raft;
     if raft.is_removed() || raft.limit() == DiskLoss::Amnesia || raft.term() == Term::MAX {
         return;
@@ -86,7 +86,7 @@ fn ask_for_membership(replicas: &ReplicaTable, links: &mut MessageSender<'_>, sl
 }
 
 /// Notifies a node that has lost its replica that it is not a member of the group. The lost replica's id is not known here.
-pub(super) fn notify_lost_replica(replicas: &ReplicaTable, links: &mut MessageSender<'_>, slot: Slot, node: NodeId) {
+pub(super) fn notify_lost_replica(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot, node: NodeId) {
     let raft = &replicas[slot].raft;
     if links.supports(node, 7) {
         let (term, index) = (raft.term(), raft.configuration_index());

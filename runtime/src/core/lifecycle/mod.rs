@@ -16,8 +16,8 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
+use crate::core::log::Log;
 use crate::core::log::durable::{Creation, Requester, Waiting};
-use crate::core::log::handles::DepartureLog;
 use crate::core::transport::Links;
 use crate::request::{RemoveError, Reply, Unavailable};
 use creation::BulkCreation;
@@ -71,7 +71,7 @@ pub(super) struct CreationView<'a> {
 pub(super) struct DepartureView<'a> {
     pub(super) cx: &'a mut Context,
     pub(super) replicas: &'a mut Replicas,
-    pub(super) log: DepartureLog<'a>,
+    pub(super) log: &'a mut Log,
     pub(super) links: &'a Links,
 }
 

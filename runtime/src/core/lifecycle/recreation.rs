@@ -30,7 +30,7 @@ use crate::core::operations::identity::identity_payload;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
 use crate::core::transport::Links;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use crate::request::Request;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use raftyard_raft::planted::{Bug, planted};
@@ -191,7 +191,7 @@ impl Lifecycle {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        links: &mut FrameSender<'_>,
+        links: &mut Outbox<'_>,
         now: Instant,
     ) {
         for _ in 0..REQUESTS_MAX {
@@ -287,7 +287,7 @@ mod tests {
 
     fn questions(lifecycle: &mut Lifecycle, host: &mut TestHost) -> Vec<ReplacementRequest> {
         let now = host.cx.now;
-        lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links.frames(), now);
+        lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links.outbox(), now);
         let read = |frame: SentFrame| ReplacementRequest::read(&frame.body).expect("the frame is well-formed");
         host.sent().into_iter().map(read).collect()
     }

@@ -9,7 +9,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::{Replicas, Update};
 use crate::core::operations::limits::slot_for_proposal;
-use crate::core::transport::handles::FrameSender;
+use crate::core::transport::outbox::Outbox;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use bytes::Bytes;
 use raftyard_raft::{ConfigurationEntry, GroupId, Member, MemberChange, NodeId, ReadState, ReadTicket};
@@ -35,7 +35,7 @@ impl Lifecycle {
         cx: &mut Context,
         replicas: &mut Replicas,
         wal: &Wal,
-        links: &mut FrameSender<'_>,
+        links: &mut Outbox<'_>,
         node: NodeId,
         request: &ReplacementRequest,
     ) {
@@ -51,7 +51,7 @@ impl Lifecycle {
         cx: &mut Context,
         replicas: &mut Replicas,
         wal: &Wal,
-        links: &mut FrameSender<'_>,
+        links: &mut Outbox<'_>,
         update: &Update,
         (node, request): (NodeId, &ReplacementRequest),
     ) -> bool {
@@ -67,7 +67,7 @@ impl Lifecycle {
         // A node that was removed from the group is not added back.
         let Some(member) = configuration.member_on(node).filter(|member| member.replica != newcomer) else {
             if newcomer.0 == 0 {
-                notify_lost_replica(replicas, &mut links.messages(), slot, node);
+                notify_lost_replica(replicas, links, slot, node);
             }
             return false;
         };
@@ -83,7 +83,7 @@ impl Lifecycle {
     }
 
     /// Responds to each pending request once a quorum has confirmed this leader after its arrival.
-    pub(in crate::core) fn respond_to_replacements(&mut self, replicas: &ReplicaTable, links: &mut FrameSender<'_>) {
+    pub(in crate::core) fn respond_to_replacements(&mut self, replicas: &ReplicaTable, links: &mut Outbox<'_>) {
         self.replacements.retain(|pending| {
             let replica = &replicas[pending.slot];
             if !replica.runs() || replica.raft.group() != pending.group {
@@ -147,11 +147,11 @@ mod tests {
             &mut host.parts.cx,
             &mut host.parts.replicas,
             &host.parts.log.wal,
-            &mut host.parts.links.frames(),
+            &mut host.parts.links.outbox(),
             NodeId(node),
             &request,
         );
-        lifecycle.respond_to_replacements(&host.parts.replicas, &mut host.parts.links.frames());
+        lifecycle.respond_to_replacements(&host.parts.replicas, &mut host.parts.links.outbox());
         let highest = |body: &[u8]| ReplacementAnswer::read(body).expect("the frame is well-formed").highest.0;
         let told = host.sent().iter().map(|frame| highest(&frame.body)).collect();
         (told, host.replicas[0].raft.configuration().members().iter().map(|member| member.replica.0).collect())

@@ -4,8 +4,9 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
+use crate::core::log::Log;
 use crate::core::log::disk::Loss;
-use crate::core::log::handles::{RestoreLog, WalReader};
+use crate::core::log::reader::WalReader;
 use raftyard_raft::LogIndex;
 use raftyard_storage::wal::{FetchError, FetchId, FetchedData, RecoveredGroup};
 use rustc_hash::FxHashMap;
@@ -68,7 +69,7 @@ impl SnapshotLoader {
         &mut self,
         cx: &Context,
         replicas: &mut ReplicaTable,
-        log: &mut RestoreLog<'_>,
+        log: &mut Log,
         id: FetchId,
         result: Result<FetchedData, FetchError>,
     ) -> ChunkOutcome {
@@ -95,13 +96,13 @@ impl SnapshotLoader {
             }
             // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.
             _ => {
-                log.report_loss(slot, group, replica, Loss::From(LogIndex(0)));
+                log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
                 return ChunkOutcome::Taken;
             }
         }
         let read = restoring.bytes.len() as u64;
         if read < total {
-            self.read_next_chunk(&mut log.reader(), restoring);
+            self.read_next_chunk(&mut WalReader::new(&mut log.wal), restoring);
             return ChunkOutcome::Taken;
         }
         ChunkOutcome::Last(slot, Box::new(restoring.recovered), restoring.bytes)

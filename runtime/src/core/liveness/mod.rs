@@ -17,7 +17,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::protocol::ProtocolKey;
 use crate::core::ids::{CoreId, Slot};
-use crate::core::transport::handles::HeartbeatSender;
+use crate::core::transport::outbox::Outbox;
 use crate::wire::HeartbeatPart;
 use heartbeats::HeartbeatSession;
 use idling::IdleCheck;
@@ -83,7 +83,7 @@ pub(super) struct Liveness<'a> {
     heartbeats: &'a mut Heartbeats,
     replicas: &'a mut ReplicaTable,
     cx: &'a mut Context,
-    links: HeartbeatSender<'a>,
+    links: Outbox<'a>,
     /// The newest durable batch of the log.
     released: BatchSeq,
     /// Whether the log has failed or makes no progress.

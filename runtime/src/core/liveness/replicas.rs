@@ -15,7 +15,7 @@ use crate::core::group::replica::Replica;
 use crate::core::group::state::{MoveStep, ReplicaState};
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
-use crate::core::transport::handles::HeartbeatSender;
+use crate::core::transport::outbox::Outbox;
 use crate::request::Unknown;
 use raftyard_raft::{NodeId, Raft, Receipt, Role};
 use raftyard_storage::wal::BatchSeq;
@@ -54,7 +54,7 @@ impl Replicas {
     pub(in crate::core) fn liveness<'a>(
         &'a mut self,
         cx: &'a mut Context,
-        links: HeartbeatSender<'a>,
+        links: Outbox<'a>,
         released: BatchSeq,
         is_stalled: bool,
     ) -> Liveness<'a> {

@@ -2,9 +2,9 @@
 
 pub(super) mod disk;
 pub(super) mod durable;
-pub(super) mod handles;
 pub(super) mod mark;
 pub(super) mod meter;
+pub(super) mod reader;
 mod stall;
 
 use crate::core::context::Context;

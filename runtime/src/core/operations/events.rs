@@ -5,7 +5,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Notified;
 use crate::core::ids::Slot;
-use crate::core::transport::handles::MessageSender;
+use crate::core::transport::outbox::Outbox;
 use crate::event::Event;
 use raftyard_raft::LogIndex;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 pub(in crate::core) fn report_changes(
     cx: &mut Context,
     replicas: &ReplicaTable,
-    links: &mut MessageSender<'_>,
+    links: &mut Outbox<'_>,
     slot: Slot,
     before: Notified,
 ) {
@@ -37,7 +37,7 @@ fn report_leader(cx: &mut Context, replicas: &ReplicaTable, slot: Slot) {
 pub(in crate::core) fn report_members(
     cx: &mut Context,
     replicas: &ReplicaTable,
-    links: &mut MessageSender<'_>,
+    links: &mut Outbox<'_>,
     slot: Slot,
     before: LogIndex,
 ) {
@@ -47,13 +47,7 @@ pub(in crate::core) fn report_members(
 }
 
 #[cold]
-fn report_new_members(
-    cx: &mut Context,
-    replicas: &ReplicaTable,
-    links: &mut MessageSender<'_>,
-    slot: Slot,
-    before: LogIndex,
-) {
+fn report_new_members(cx: &mut Context, replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot, before: LogIndex) {
     let raft = &replicas[slot].raft;
     let (configuration, index) = raft.committed_configuration();
     if index > before && index <= replicas[slot].applied_index() && !configuration.is_joint() {

@@ -7,7 +7,7 @@ use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
-use crate::core::transport::handles::MessageSender;
+use crate::core::transport::outbox::Outbox;
 use crate::request::Unknown;
 use raftyard_raft::{LogIndex, ReplicaId};
 
@@ -16,7 +16,7 @@ use raftyard_raft::{LogIndex, ReplicaId};
 pub(in crate::core) fn fail_replica(
     cx: &mut Context,
     replicas: &mut Replicas,
-    links: &mut MessageSender<'_>,
+    links: &mut Outbox<'_>,
     slot: Slot,
     failed: MachineFailed,
 ) -> bool {
@@ -35,12 +35,7 @@ pub(in crate::core) fn fail_replica(
 }
 
 /// Stops a running replica at the application's request. Its status is that of a failed replica.
-pub(in crate::core) fn close_replica(
-    cx: &mut Context,
-    replicas: &mut Replicas,
-    links: &mut MessageSender<'_>,
-    slot: Slot,
-) {
+pub(in crate::core) fn close_replica(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox<'_>, slot: Slot) {
     let group = replicas[slot].raft.group();
     replicas.failing.insert(group, FailingEntry { index: LogIndex(0), times: 1, witnesses: 0 });
     stop_and_resign(
@@ -52,13 +47,7 @@ pub(in crate::core) fn close_replica(
     );
 }
 
-fn stop_and_resign(
-    cx: &mut Context,
-    replicas: &mut Replicas,
-    links: &mut MessageSender<'_>,
-    slot: Slot,
-    reason: String,
-) {
+fn stop_and_resign(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox<'_>, slot: Slot, reason: String) {
     replicas.stop(cx, links, slot, ReplicaState::Failed(Box::new(reason)), Unknown::GroupFailed);
     // Transfer leadership immediately to the most up-to-date voter. If that fails, the others elect a leader after an
     // election timeout.

@@ -2,16 +2,16 @@
 
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
-use crate::core::log::handles::IdentityWriter;
 use crate::core::transport::Links;
 use crate::identity::GroupIdentity;
 use raftyard_raft::GroupId;
+use raftyard_storage::wal::{StateChange, Wal};
 
 /// Records a new identity of a replica. The record precedes all entries and snapshots that the replica accepts under
 /// that identity. Returns false, and changes nothing, if the record cannot be written now.
 pub(in crate::core) fn set_identity(
     replicas: &mut ReplicaTable,
-    wal: &mut IdentityWriter<'_>,
+    wal: &mut Wal,
     slot: Slot,
     identity: GroupIdentity,
     imports: bool,
@@ -22,7 +22,8 @@ pub(in crate::core) fn set_identity(
         return false;
     }
     (replica.identity, replica.imports) = (identity, imports);
-    let seq = wal.record_identity(replica.raft.group(), replica.raft.replica(), identity, imports);
+    let change = StateChange { identity: Some(identity.stored(imports)), ..StateChange::default() };
+    let seq = wal.record_state(replica.raft.group(), replica.raft.replica(), change);
     replicas.note_recorded(slot, seq, 0);
     true
 }

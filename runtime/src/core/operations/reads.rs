@@ -5,7 +5,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
-use crate::core::transport::handles::MessageSender;
+use crate::core::transport::outbox::Outbox;
 use crate::request::ReadError;
 use raftyard_raft::{Body, Member, Message, Raft, ReplicaId};
 
@@ -18,7 +18,7 @@ pub(in crate::core) fn needs_snapshot(raft: &Raft, peer: ReplicaId) -> bool {
 /// waits for a snapshot. Returns whether the request is settled.
 pub(in crate::core) fn reject_unservable_read(
     replicas: &ReplicaTable,
-    links: &mut MessageSender<'_>,
+    links: &mut Outbox<'_>,
     slot: Slot,
     from: Member,
     id: u64,

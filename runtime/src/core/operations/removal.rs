@@ -3,7 +3,7 @@
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
-use crate::core::transport::handles::MessageSender;
+use crate::core::transport::outbox::Outbox;
 use crate::event::Event;
 use raftyard_raft::{Body, DiskLoss, LogIndex, Member, Message, NodeId, ReplicaId, Role, Term};
 
@@ -37,12 +37,7 @@ pub(in crate::core) fn handle_removal_of_failed(
 }
 
 /// Notifies the replicas that the committed configuration at `index` has removed, if this replica leads.
-pub(super) fn notify_former_members(
-    replicas: &ReplicaTable,
-    links: &mut MessageSender<'_>,
-    slot: Slot,
-    index: LogIndex,
-) {
+pub(super) fn notify_former_members(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot, index: LogIndex) {
     let raft = &replicas[slot].raft;
     let Some(before) = raft.base_at(index.previous()).filter(|_| raft.role() == Role::Leader) else { return };
     for member in before.configuration.members() {
@@ -51,12 +46,7 @@ pub(super) fn notify_former_members(
 }
 
 /// Notifies a replica if its removal from the group is committed. Returns whether the removal is committed.
-pub(super) fn notify_if_removed(
-    replicas: &ReplicaTable,
-    links: &mut MessageSender<'_>,
-    slot: Slot,
-    peer: Member,
-) -> bool {
+pub(super) fn notify_if_removed(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot, peer: Member) -> bool {
     let raft = &replicas[slot].raft;
     let (members, index) = raft.committed_configuration();
     let is_removed = members.member_index(peer.replica).is_none() && peer.replica <= members.highest_replica();
@@ -74,7 +64,7 @@ pub(super) fn notify_if_removed(
 #[inline]
 pub(in crate::core) fn is_from_former_member(
     replicas: &ReplicaTable,
-    links: &mut MessageSender<'_>,
+    links: &mut Outbox<'_>,
     slot: Slot,
     node: NodeId,
     message: &Message<'_>,
@@ -91,7 +81,7 @@ pub(in crate::core) fn is_from_former_member(
 /// Sends a message on behalf of a replica. The message must not depend on anything being durable.
 pub(in crate::core) fn send_as_replica(
     replicas: &ReplicaTable,
-    links: &mut MessageSender<'_>,
+    links: &mut Outbox<'_>,
     slot: Slot,
     to: Member,
     term: Term,

@@ -9,7 +9,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
-use crate::core::log::handles::WalReader;
+use crate::core::log::reader::WalReader;
 use crate::core::transport::Links;
 use crate::identity::{GroupIdentity, HistoryPin};
 use crate::request::{Answer, EntriesError, Limit, Request, Unavailable};

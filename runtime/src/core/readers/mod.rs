@@ -9,7 +9,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
-use crate::core::log::handles::WalReader;
+use crate::core::log::reader::WalReader;
 use crate::group::LogEntry;
 use crate::request::{Answer, EntriesError, Limit, Reply, Request, Unavailable, Unknown};
 use raftyard_raft::{Entry, GroupId, LogIndex};

@@ -17,7 +17,7 @@ use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
 use crate::core::snapshot::views::{CompactionView, SnapshotView};
-use crate::core::transport::handles::SnapshotControl;
+use crate::core::transport::outbox::Outbox;
 use crate::request::{Answer, CompactError, Limit, Unavailable};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, LogIndex, LogPosition};
@@ -36,7 +36,7 @@ impl Snapshots {
         cx: &Context,
         replicas: &mut ReplicaTable,
         wal: &Wal,
-        links: &mut SnapshotControl<'_>,
+        links: &mut Outbox<'_>,
         slot: Slot,
     ) {
         let full = wal.is_full();
@@ -55,7 +55,7 @@ impl Snapshots {
         cx: &Context,
         replicas: &ReplicaTable,
         wal: &Wal,
-        links: &mut SnapshotControl<'_>,
+        links: &mut Outbox<'_>,
         slot: Slot,
     ) -> bool {
         let Some(floor) = self.witness_floor(cx, replicas, wal, links, slot) else {
@@ -325,7 +325,7 @@ mod tests {
             &host.parts.cx,
             &mut host.parts.replicas,
             &host.parts.log.wal,
-            &mut host.parts.links.snapshot_control(),
+            &mut host.parts.links.outbox(),
             0,
         );
         for _ in 0..3 {

@@ -32,19 +32,19 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::{CoreId, LinkId, Slot};
 use crate::core::liveness::replicas::Replicas;
-use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::machine::MachineFailed;
 use crate::core::operations::events::report_members;
 use crate::core::permits::Permit;
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::Links;
-use crate::core::transport::handles::SnapshotControl;
+use crate::core::transport::outbox::Outbox;
 use crate::event::Event;
 use crate::wire::{SnapshotAnswer, SnapshotBegin, TransferId, TransferState};
 use bytes::Bytes;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, LogPosition, NodeId, Raft, Sender};
 use raftyard_storage::wal::BatchSeq;
+use raftyard_storage::wal::Wal;
 use reservations::Reservations;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -134,7 +134,7 @@ struct Installing {
 fn note_installed(
     cx: &mut Context,
     replicas: &ReplicaTable,
-    links: &mut SnapshotControl<'_>,
+    links: &mut Outbox<'_>,
     slot: Slot,
     sender: Sender,
     begin: &SnapshotBegin,
@@ -143,7 +143,7 @@ fn note_installed(
     cx.counters.snapshots_installed += 1;
     let (group, from, index) = (begin.group, sender.node, begin.base.position.index);
     cx.report(Event::SnapshotInstalled { group, from, index });
-    report_members(cx, replicas, &mut links.messages(), slot, before);
+    report_members(cx, replicas, links, slot, before);
 }
 
 /// The final response to a transfer that has ended.
@@ -188,7 +188,7 @@ impl Receiving {
     }
 
     /// Rejects the request for a slot that a leader has made for a group.
-    pub(super) fn reject_request(&mut self, links: &mut SnapshotControl<'_>, slot: Slot) {
+    pub(super) fn reject_request(&mut self, links: &mut Outbox<'_>, slot: Slot) {
         self.reservations.reject(links, slot);
     }
 
@@ -229,7 +229,7 @@ impl Snapshots {
     fn send_final_response(
         &mut self,
         cx: &mut Context,
-        links: &mut SnapshotControl<'_>,
+        links: &mut Outbox<'_>,
         sender: Sender,
         begin: SnapshotBegin,
         said: TransferState,
@@ -255,7 +255,7 @@ impl Snapshots {
         &mut self,
         cx: &mut Context,
         replicas: &mut Replicas,
-        links: &mut SnapshotControl<'_>,
+        links: &mut Outbox<'_>,
         now: Instant,
         node: NodeId,
         core: Option<CoreId>,
@@ -332,18 +332,12 @@ impl Snapshots {
     }
 
     fn abort_receiving(&mut self, view: &mut SnapshotView<'_>, index: usize, said: TransferState) {
-        let Incoming { sender, begin, .. } = self.end_receiving(view.cx, view.replicas, &mut view.wal, index);
+        let Incoming { sender, begin, .. } = self.end_receiving(view.cx, view.replicas, view.wal, index);
         self.send_final_response(view.cx, &mut view.links, sender, begin, said);
     }
 
     /// Drops a partially received snapshot. The state machine and its log are unchanged.
-    fn end_receiving(
-        &mut self,
-        cx: &Context,
-        replicas: &ReplicaTable,
-        wal: &mut SnapshotDiscarder<'_>,
-        index: usize,
-    ) -> Incoming {
+    fn end_receiving(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &mut Wal, index: usize) -> Incoming {
         let incoming = self.receiving.incoming.swap_remove(index);
         wal.abandon_snapshot(incoming.begin.group);
         // Otherwise each new attempt would get another window of chunks past the rate limit.
@@ -354,7 +348,7 @@ impl Snapshots {
         incoming
     }
 
-    fn send_status(&mut self, cx: &mut Context, links: &mut SnapshotControl<'_>, index: usize, said: TransferState) {
+    fn send_status(&mut self, cx: &mut Context, links: &mut Outbox<'_>, index: usize, said: TransferState) {
         let incoming = &self.receiving.incoming[index];
         let (sender, group) = (incoming.sender, incoming.begin.group);
         let answer = SnapshotAnswer { transfer: incoming.begin.transfer, said };
@@ -391,7 +385,7 @@ fn notify_protocol(
 
 fn send_snapshot_answer(
     cx: &mut Context,
-    links: &mut SnapshotControl<'_>,
+    links: &mut Outbox<'_>,
     imports: &mut Imports,
     sender: Sender,
     group: GroupId,
@@ -404,12 +398,7 @@ fn send_snapshot_answer(
 }
 
 /// Sends a report to the core of `node` that hosts `group`. A lost report is repeated, or its transfer times out.
-pub(super) fn send_snapshot_report(
-    links: &mut SnapshotControl<'_>,
-    node: NodeId,
-    group: GroupId,
-    answer: &SnapshotAnswer,
-) {
+pub(super) fn send_snapshot_report(links: &mut Outbox<'_>, node: NodeId, group: GroupId, answer: &SnapshotAnswer) {
     let mut body = Vec::new();
     answer.write(&mut body);
     links.send_report(node, group, &[], &body);

@@ -8,7 +8,6 @@ use crate::core::context::Context;
 use crate::core::group::replica::Snapshot;
 use crate::core::ids::Slot;
 use crate::core::log::durable::{CompactReply, Waiting};
-use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::machine::envelope::envelope;
 use crate::core::machine::{Contained, MachineFailed, contain};
 use crate::core::snapshot::views::{CompactionView, SnapshotView};
@@ -160,13 +159,13 @@ impl Snapshots {
                     self.stalls.insert(view.cx, view.replicas, saving.slot);
                     let replica = &mut view.replicas[saving.slot];
                     replica.stored.refused_at = replica.raft.applied();
-                    end_saving(view.cx, &mut SnapshotDiscarder::new(view.wal), saving, CompactError::NoSnapshot);
+                    end_saving(view.cx, view.wal, saving, CompactError::NoSnapshot);
                 }
                 Ok(false) => self.saving.push(saving),
                 Ok(true) => self.commit_snapshot(view, saving),
                 Err(failed) => {
                     let slot = saving.slot;
-                    end_saving(view.cx, &mut SnapshotDiscarder::new(view.wal), saving, Unavailable::GroupFailed.into());
+                    end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
                     self.fail(&mut view.narrow(), slot, failed);
                 }
             }
@@ -222,7 +221,7 @@ fn record_chunks(cx: &Context, wal: &mut Wal, saving: &mut Saving, budget: &mut 
 }
 
 /// Aborts a snapshot that is being saved in the log.
-pub(super) fn end_saving(cx: &mut Context, wal: &mut SnapshotDiscarder<'_>, saving: Saving, why: CompactError) {
+pub(super) fn end_saving(cx: &mut Context, wal: &mut Wal, saving: Saving, why: CompactError) {
     wal.abandon_snapshot(saving.group);
     for request in saving.requests {
         cx.answer(Answer::Compact(request.reply, Err(why)));

@@ -22,12 +22,11 @@ use crate::core::config::CoreConfig;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
-use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::machine::{Contained, MachineFailed};
 use crate::core::operations::failure::fail_replica;
 use crate::core::permits::{Permit, Ticket};
 use crate::core::snapshot::views::SnapshotView;
-use crate::core::transport::handles::SnapshotControl;
+use crate::core::transport::outbox::Outbox;
 use crate::event::Event;
 use crate::group::SnapshotSource;
 use crate::request::{Answer, Unavailable};
@@ -37,6 +36,7 @@ use frames::abort_transfer;
 use holding::CatchingUp;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId, ReplicaId, Role, Term};
+use raftyard_storage::wal::Wal;
 use requests::SlotRequest;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -222,14 +222,14 @@ impl Sending {
     }
 
     /// Ends the requests, transfers and retries for some peers, and frees the slots that these peers hold for them.
-    fn cancel(&mut self, links: &mut SnapshotControl<'_>, matches: impl Fn(&Receiver) -> bool) {
+    fn cancel(&mut self, links: &mut Outbox<'_>, matches: impl Fn(&Receiver) -> bool) {
         self.requests.iter().filter(|request| matches(&request.receiver)).for_each(|request| request.withdraw(links));
         self.requests.retain(|request| !matches(&request.receiver));
         self.outgoing.extract_if(.., |out| matches(&out.receiver)).for_each(|out| abort_transfer(links, &out));
         self.due.retain(|due| !matches(&due.receiver));
     }
 
-    fn forget(&mut self, links: &mut SnapshotControl<'_>, slot: Slot) {
+    fn forget(&mut self, links: &mut Outbox<'_>, slot: Slot) {
         self.cancel(links, |receiver| receiver.slot == slot);
         self.wanted.retain(|(of, _), _| *of != slot);
         self.failures.retain(|(of, _), _| *of != slot);
@@ -352,7 +352,7 @@ impl Snapshots {
     /// Handles a state machine failure during snapshot work. Returns whether the group was running. A group that is paused for a
     /// move is not failed now. It may resume, and fails then.
     pub(super) fn fail(&mut self, view: &mut SnapshotView<'_>, slot: Slot, failed: MachineFailed) -> bool {
-        let ran = fail_replica(view.cx, view.replicas, &mut view.links.messages(), slot, failed);
+        let ran = fail_replica(view.cx, view.replicas, &mut view.links, slot, failed);
         if ran {
             self.drop_snapshots(view, slot);
         }
@@ -366,19 +366,14 @@ impl Snapshots {
         self.receiving.reject_request(&mut view.links, slot);
         while let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
             let saving = self.saving.swap_remove(index);
-            end_saving(view.cx, &mut view.wal, saving, Unavailable::GroupFailed.into());
+            end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
         }
         self.end_receiving_of(view, slot);
         self.end_exports(view.cx, Unavailable::GroupFailed.into(), |of| of == slot);
     }
 
     /// Ends all transfers and saves, because the core stops or its log failed.
-    pub(in crate::core) fn drop_all_snapshots(
-        &mut self,
-        cx: &mut Context,
-        wal: &mut SnapshotDiscarder<'_>,
-        why: Unavailable,
-    ) {
+    pub(in crate::core) fn drop_all_snapshots(&mut self, cx: &mut Context, wal: &mut Wal, why: Unavailable) {
         self.sending = Sending::new(self.sending.next);
         while let Some(saving) = self.saving.pop() {
             end_saving(cx, wal, saving, why.into());

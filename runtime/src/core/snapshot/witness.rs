@@ -14,7 +14,7 @@ use crate::core::group::ReplicaTable;
 use crate::core::ids::Slot;
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::Links;
-use crate::core::transport::handles::SnapshotControl;
+use crate::core::transport::outbox::Outbox;
 use crate::wire::{SnapshotAnswer, TransferId, TransferState};
 use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, Role};
 use raftyard_storage::wal::Wal;
@@ -75,13 +75,7 @@ impl Snapshots {
     }
 
     /// Asks the leader for the floor, at most once per heartbeat interval.
-    pub(super) fn ask_for_floor(
-        &mut self,
-        cx: &Context,
-        replicas: &ReplicaTable,
-        links: &mut SnapshotControl<'_>,
-        slot: Slot,
-    ) {
+    pub(super) fn ask_for_floor(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot) {
         let (replica, floor) = (&replicas[slot], self.floors.known.entry(slot).or_default());
         if let Some(leader) = replica.raft.leader().filter(|leader| leader.node != cx.config.node)
             && floor.ask_at <= cx.now
@@ -98,7 +92,7 @@ impl Snapshots {
     pub(super) fn handle_floor_query(
         &self,
         replicas: &ReplicaTable,
-        links: &mut SnapshotControl<'_>,
+        links: &mut Outbox<'_>,
         witness: NodeId,
         group: GroupId,
         base: LogIndex,
@@ -116,7 +110,7 @@ impl Snapshots {
         let from_leader = view.replicas[slot].raft.leader().is_some_and(|leader| leader.node == from);
         if let Some(floor) = self.floors.known.get_mut(&slot).filter(|_| from_leader) {
             floor.index = index;
-            self.check_log_length(view.cx, view.replicas, &view.wal, &mut view.links, slot);
+            self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, slot);
         }
     }
 
@@ -146,7 +140,7 @@ impl Snapshots {
         self.floors.sweep_at = view.cx.now.after(SWEEP_INTERVAL);
         for slot in slots {
             if view.replicas[slot].runs() && view.replicas[slot].is_long(&view.cx.config, false) {
-                self.check_log_length(view.cx, view.replicas, &view.wal, &mut view.links, slot);
+                self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, slot);
             } else {
                 self.floors.forget(slot);
             }

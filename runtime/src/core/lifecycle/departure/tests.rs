@@ -139,7 +139,7 @@ fn replacement_request_resumes_after_an_aborted_move() {
     lifecycle.check_membership(&host.parts.cx, &host.parts.replicas, 0);
     depart(&mut lifecycle, &mut host);
     let now = host.cx.now;
-    lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links.frames(), now);
+    lifecycle.request_replacements(&host.parts.cx, &host.parts.replicas, &mut host.parts.links.outbox(), now);
     assert!(!lifecycle.has_request_for(GROUP), "a paused replica asks nothing");
     let id = lifecycle.moves.departures[&GROUP].id;
     lifecycle.handle_move_response(

@@ -67,7 +67,7 @@ impl Snapshots {
         if let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
             // The log accepts one snapshot per group at a time, and the received snapshot is newer.
             let saving = self.saving.swap_remove(index);
-            end_saving(view.cx, &mut view.wal, saving, crate::request::CompactError::Overtaken);
+            end_saving(view.cx, view.wal, saving, crate::request::CompactError::Overtaken);
         }
         let head = envelope(&begin.base);
         let envelope_bytes = head.len() as u64;
@@ -145,7 +145,7 @@ impl Snapshots {
         reserved: Option<Permit>,
     ) -> Result<Option<Permit>, TransferState> {
         let imported = sender.node == view.cx.config.node;
-        if self.is_blocked(view.replicas, &view.wal, slot) {
+        if self.is_blocked(view.replicas, view.wal, slot) {
             return Err(TransferState::Busy);
         }
         if reserved.is_some() {

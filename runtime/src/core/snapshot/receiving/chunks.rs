@@ -3,15 +3,15 @@
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::ids::{LinkId, Slot};
-use crate::core::log::handles::SnapshotDiscarder;
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::saving::{CHUNK_BYTES_MAX, TURN_BYTES_MAX, chunk_bytes_max};
 use crate::core::snapshot::sending::WINDOW_CHUNKS;
-use crate::core::snapshot::views::{ReceivingView, SnapshotView};
+use crate::core::snapshot::views::SnapshotView;
 use crate::store::Declined;
 use crate::wire::{SnapshotChunk, SnapshotEnd, TransferId, TransferState};
 use bytes::Bytes;
 use raftyard_raft::Instant;
+use raftyard_storage::wal::Wal;
 
 impl Snapshots {
     pub(in crate::core) fn handle_snapshot_chunk(
@@ -73,7 +73,7 @@ impl Snapshots {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        wal: &mut SnapshotDiscarder<'_>,
+        wal: &mut Wal,
         link: LinkId,
         transfer: TransferId,
     ) {
@@ -85,7 +85,7 @@ impl Snapshots {
 
     /// Records chunks until the batch is full, and installs the snapshots that are complete. Returns the replicas whose
     /// state machines have been replaced.
-    pub(in crate::core) fn receive_snapshots(&mut self, view: &mut ReceivingView<'_>) -> Vec<Slot> {
+    pub(in crate::core) fn receive_snapshots(&mut self, view: &mut SnapshotView<'_>) -> Vec<Slot> {
         self.stalls.update(view.cx, view.replicas);
         let mut budget = TURN_BYTES_MAX;
         for incoming in &mut self.receiving.incoming {
@@ -101,14 +101,14 @@ impl Snapshots {
                 budget = budget.saturating_sub(chunk.len());
             }
         }
-        self.acknowledge_written(&mut view.narrow());
+        self.acknowledge_written(view);
         self.record_members(view.replicas, view.wal);
         self.imports.finish(view.cx, view.replicas, view.wal);
         let (released, mut installed) = (view.wal.released(), Vec::new());
         while let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.is_ready(released)) {
             let incoming = self.receiving.incoming.swap_remove(index);
             let slot = incoming.slot;
-            installed.extend(self.install(&mut view.narrow(), incoming).then_some(slot));
+            installed.extend(self.install(view, incoming).then_some(slot));
         }
         self.grant_reservations(view.cx, view.wal, &mut view.links);
         installed

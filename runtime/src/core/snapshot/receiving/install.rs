@@ -9,7 +9,7 @@ use crate::core::machine::envelope::empty_envelope;
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::streams::Sink;
 use crate::core::snapshot::views::SnapshotView;
-use crate::core::transport::handles::SnapshotControl;
+use crate::core::transport::outbox::Outbox;
 use crate::wire::{SnapshotAnswer, TransferState};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Base, Instant};
@@ -112,7 +112,7 @@ impl Snapshots {
     }
 
     /// Notifies the senders that their snapshots are still being installed.
-    pub(super) fn remind_senders(&mut self, cx: &mut Context, links: &mut SnapshotControl<'_>, now: Instant) {
+    pub(super) fn remind_senders(&mut self, cx: &mut Context, links: &mut Outbox<'_>, now: Instant) {
         let interval = reminder_interval(&cx.config);
         for installing in &mut self.receiving.installing {
             if installing.reminded_at.after(interval) <= now {

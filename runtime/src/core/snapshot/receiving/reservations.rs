@@ -12,7 +12,7 @@ use crate::core::operations::reads::reject_reads_before_snapshot;
 use crate::core::permits::{Permit, Ticket};
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::views::SnapshotView;
-use crate::core::transport::handles::SnapshotControl;
+use crate::core::transport::outbox::Outbox;
 use crate::wire::{SnapshotAnswer, SnapshotBegin, TransferId, TransferState};
 use raftyard_raft::{DiskLoss, GroupId, Instant, LogIndex, NodeId, Term};
 use raftyard_storage::wal::Wal;
@@ -54,13 +54,13 @@ impl Entry {
         self.node == node && self.request.is_some_and(|own| (own.transfer, own.group) == (begin.transfer, begin.group))
     }
 
-    fn report(&self, links: &mut SnapshotControl<'_>, said: TransferState) {
+    fn report(&self, links: &mut Outbox<'_>, said: TransferState) {
         if let Some(SlotRequest { group, transfer, .. }) = self.request {
             send_snapshot_report(links, self.node, group, &SnapshotAnswer { transfer, said });
         }
     }
 
-    fn report_state(&self, links: &mut SnapshotControl<'_>) {
+    fn report_state(&self, links: &mut Outbox<'_>) {
         self.report(links, if self.reserved.is_some() { TransferState::Reserved } else { TransferState::Queued });
     }
 }
@@ -104,14 +104,14 @@ impl Reservations {
     }
 
     /// Rejects the request for a group, if there is one.
-    pub(super) fn reject(&mut self, links: &mut SnapshotControl<'_>, slot: Slot) {
+    pub(super) fn reject(&mut self, links: &mut Outbox<'_>, slot: Slot) {
         for entry in self.queue.extract_if(.., |entry| entry.request.is_some_and(|own| own.slot == slot)) {
             entry.report(links, TransferState::Failed);
         }
     }
 
     /// LogThrottle the reports to a node that is reachable again.
-    pub(super) fn resend_reports(&self, links: &mut SnapshotControl<'_>, node: NodeId) {
+    pub(super) fn resend_reports(&self, links: &mut Outbox<'_>, node: NodeId) {
         self.queue.iter().filter(|entry| entry.node == node).for_each(|entry| entry.report_state(links));
     }
 }
@@ -128,7 +128,7 @@ impl Snapshots {
         let SnapshotBegin { group, term, transfer, .. } = *begin;
         Self::reject_reads(view.cx, view.replicas, begin);
         let known = self.receiving.reservations.queue.iter().position(|entry| entry.is_for(node, begin));
-        let slot = match self.check_slot_request(view.cx, view.replicas, &view.wal, begin, known.is_some()) {
+        let slot = match self.check_slot_request(view.cx, view.replicas, view.wal, begin, known.is_some()) {
             Ok(slot) => slot,
             Err(said) => {
                 self.receiving.reservations.queue.retain(|entry| !entry.is_for(node, begin));
@@ -192,7 +192,7 @@ impl Snapshots {
     }
 
     /// Drops the entries that have expired, and reserves the free slots for the oldest entries.
-    pub(super) fn grant_reservations(&mut self, cx: &Context, wal: &Wal, links: &mut SnapshotControl<'_>) {
+    pub(super) fn grant_reservations(&mut self, cx: &Context, wal: &Wal, links: &mut Outbox<'_>) {
         let super::Receiving { reservations, incoming, budget, .. } = &mut self.receiving;
         let mut ticket = reservations.ticket.take();
         if reservations.queue.is_empty() {

@@ -44,7 +44,7 @@ fn end(snapshots: &mut Snapshots, host: &mut TestHost, link: LinkId, whole: &[u8
         link,
         &SnapshotEnd { transfer, bytes: whole.len() as u64, checksum },
     );
-    snapshots.receive_snapshots(&mut host.receiving_view());
+    snapshots.receive_snapshots(&mut host.snapshot_view());
     let Ok(Snapshot::OnCore(_, mut source)) =
         host.replicas[0].snapshot(Base::initial(Arc::new(Configuration::joining())))
     else {
@@ -64,7 +64,7 @@ fn complete_snapshot_replaces_the_state_machine() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
-    snapshots.receive_snapshots(&mut host.receiving_view());
+    snapshots.receive_snapshots(&mut host.snapshot_view());
     assert_eq!(said(&mut host), [TransferState::Taken(3)]);
     // The sender has not seen the acknowledgement, and resends the chunk.
     piece(&mut snapshots, &mut host, link, 0, b"one");
@@ -119,7 +119,7 @@ fn sender_is_notified_when_its_snapshot_is_not_installed() {
     piece(&mut snapshots, &mut host, link, 0, b"one");
     let (now, transfer, checksum) = (host.cx.now, TransferId(2), crc32c::crc32c(b"one"));
     snapshots.handle_snapshot_end(&mut host.snapshot_view(), now, link, &SnapshotEnd { transfer, bytes: 3, checksum });
-    snapshots.receive_snapshots(&mut host.receiving_view());
+    snapshots.receive_snapshots(&mut host.snapshot_view());
     assert_eq!(said(&mut host), [TransferState::Taken(3), TransferState::Failed]);
 }
 
@@ -135,7 +135,7 @@ fn final_response_is_kept_until_the_sender_would_time_out() {
     snapshots.resend_responses(
         &mut host.parts.cx,
         &mut host.parts.replicas,
-        &mut host.parts.links.snapshot_control(),
+        &mut host.parts.links.outbox(),
         now,
         NodeId(2),
         Some(CoreId(0)),
@@ -160,7 +160,7 @@ fn transfer_resumes_on_a_new_connection() {
     let (mut snapshots, mut host) = follower(1);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);
     piece(&mut snapshots, &mut host, link, 0, b"one");
-    snapshots.receive_snapshots(&mut host.receiving_view());
+    snapshots.receive_snapshots(&mut host.snapshot_view());
     said(&mut host);
     snapshots.handle_transfers_down(link);
     let link = begin(&mut snapshots, &mut host, 1, 2, 1);

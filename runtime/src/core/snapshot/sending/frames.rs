@@ -8,16 +8,11 @@ use crate::core::machine::{MachineFailed, contain};
 use crate::core::operations::identity::identity_payload;
 use crate::core::snapshot::budget::Budget;
 use crate::core::snapshot::saving::chunk_bytes_max;
-use crate::core::transport::handles::{SnapshotControl, SnapshotSender};
+use crate::core::transport::outbox::Outbox;
 use crate::wire::{SnapshotBegin, SnapshotChunk, SnapshotEnd, TransferId};
 use bytes::Bytes;
 
-pub(super) fn begin_transfer(
-    replicas: &ReplicaTable,
-    links: &mut SnapshotSender<'_>,
-    link: LinkId,
-    begin: &SnapshotBegin,
-) {
+pub(super) fn begin_transfer(replicas: &ReplicaTable, links: &mut Outbox<'_>, link: LinkId, begin: &SnapshotBegin) {
     let mut body = Vec::new();
     begin.write(&mut body);
     // Raft messages to an older peer carry no identity, so its snapshots carry none either.
@@ -30,7 +25,7 @@ pub(super) fn begin_transfer(
 pub(super) fn resume_transfer(
     cx: &mut Context,
     replicas: &ReplicaTable,
-    links: &mut SnapshotSender<'_>,
+    links: &mut Outbox<'_>,
     out: &mut Outgoing,
     budget: &mut Budget,
 ) {
@@ -52,13 +47,13 @@ pub(super) fn resume_transfer(
     }
 }
 
-fn send_chunk(links: &mut SnapshotSender<'_>, link: LinkId, transfer: TransferId, offset: u64, chunk: &Bytes) {
+fn send_chunk(links: &mut Outbox<'_>, link: LinkId, transfer: TransferId, offset: u64, chunk: &Bytes) {
     let mut body = Vec::new();
     SnapshotChunk { transfer, offset }.write(&mut body);
     links.send_chunk(link, chunk, &body);
 }
 
-fn end_transfer(links: &mut SnapshotSender<'_>, link: LinkId, end: &SnapshotEnd) {
+fn end_transfer(links: &mut Outbox<'_>, link: LinkId, end: &SnapshotEnd) {
     let mut body = Vec::new();
     end.write(&mut body);
     links.send_end(link, &body);
@@ -67,7 +62,7 @@ fn end_transfer(links: &mut SnapshotSender<'_>, link: LinkId, end: &SnapshotEnd)
 /// Sends as many chunks as the window and the transfer's share of the rate limit allow.
 pub(super) fn send_chunks(
     cx: &Context,
-    links: &mut SnapshotSender<'_>,
+    links: &mut Outbox<'_>,
     out: &mut Outgoing,
     budget: &mut Budget,
 ) -> Result<(), MachineFailed> {
@@ -103,13 +98,13 @@ pub(super) fn send_chunks(
 }
 
 /// Notifies the peer that no more chunks will follow.
-pub(super) fn abort_transfer(links: &mut SnapshotControl<'_>, out: &Outgoing) {
+pub(super) fn abort_transfer(links: &mut Outbox<'_>, out: &Outgoing) {
     if let Some(link) = out.link {
         send_abort(links, link, out.begin.transfer);
     }
 }
 
-pub(super) fn send_abort(links: &mut SnapshotControl<'_>, link: LinkId, transfer: TransferId) {
+pub(super) fn send_abort(links: &mut Outbox<'_>, link: LinkId, transfer: TransferId) {
     let mut body = Vec::new();
     transfer.write(&mut body);
     links.send_abort(link, &body);

@@ -16,9 +16,9 @@ use crate::core::permits::Permit;
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::streams::EngineSource;
 use crate::core::snapshot::taking::request_snapshot;
-use crate::core::snapshot::views::SendingView;
+use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::Links;
-use crate::core::transport::handles::{SnapshotControl, SnapshotSender};
+use crate::core::transport::outbox::Outbox;
 use crate::group::SnapshotSource;
 use crate::wire::{SnapshotBegin, TransferId};
 use raftyard_raft::planted::{Bug, planted};
@@ -85,7 +85,7 @@ impl SlotRequest {
     }
 
     /// Removes the request from the receiver's queue, or returns its reservation.
-    pub(super) fn withdraw(&self, links: &mut SnapshotControl<'_>) {
+    pub(super) fn withdraw(&self, links: &mut Outbox<'_>) {
         if self.is_sent() {
             send_abort(links, self.link, self.transfer);
         }
@@ -101,7 +101,7 @@ impl SlotRequest {
     }
 
     /// Sends the request for the first time, or renews it, if either is due.
-    fn send(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut SnapshotSender<'_>) {
+    fn send(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Outbox<'_>) {
         let now = cx.now;
         if self.stage == Stage::Unsent && (self.has_slot() || !self.slot_first) {
             (self.stage, self.heard_at) = (Stage::Queued, now);
@@ -122,11 +122,11 @@ impl SlotRequest {
 
 impl Snapshots {
     /// Advances all requests, oldest first.
-    pub(super) fn advance_requests(&mut self, view: &mut SendingView<'_>) {
+    pub(super) fn advance_requests(&mut self, view: &mut SnapshotView<'_>) {
         let mut lacks_permit = false;
         for _ in 0..self.sending.requests.len() {
             let Some(mut request) = self.sending.requests.pop_front() else { break };
-            if !self.check_request(view.cx, view.replicas, &mut view.links.snapshot_control(), &mut request) {
+            if !self.check_request(view.cx, view.replicas, &mut view.links, &mut request) {
                 continue;
             }
             if (request.is_admitted() || request.slot_first)
@@ -151,7 +151,7 @@ impl Snapshots {
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
-        links: &mut SnapshotControl<'_>,
+        links: &mut Outbox<'_>,
         request: &mut SlotRequest,
     ) -> bool {
         let (now, timeout, receiver) = (cx.now, cx.config.snapshot_timeout, request.receiver);
@@ -183,7 +183,7 @@ impl Snapshots {
     }
 
     /// Asks the state machine for a snapshot and starts to send it. Returns false if the request has to wait.
-    fn start_transfer(&mut self, view: &mut SendingView<'_>, request: &mut SlotRequest) -> bool {
+    fn start_transfer(&mut self, view: &mut SnapshotView<'_>, request: &mut SlotRequest) -> bool {
         let (receiver, raft) = (request.receiver, &view.replicas[request.receiver.slot].raft);
         let (slot, group) = (receiver.slot, raft.group());
         let Some(base) = raft.base_at(raft.applied()) else { return false };
@@ -212,15 +212,15 @@ impl Snapshots {
             }
             Ok(Snapshot::None) => {
                 tracing::warn!(%group, replica = %receiver.to, "a peer needs a snapshot, but the state machine returned none");
-                request.withdraw(&mut view.links.snapshot_control());
+                request.withdraw(&mut view.links);
                 if !planted(Bug::NoneForEver) {
                     self.fail_sending(view.cx, view.replicas, receiver, view.cx.now, BACKOFF_MAX);
                 }
                 return true;
             }
             Err(failed) => {
-                request.withdraw(&mut view.links.snapshot_control());
-                self.fail(&mut view.narrow(), slot, failed);
+                request.withdraw(&mut view.links);
+                self.fail(view, slot, failed);
                 return true;
             }
         };

@@ -9,8 +9,8 @@ use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::snapshot::Snapshots;
-use crate::core::snapshot::views::{SendingView, SnapshotView};
-use crate::core::transport::handles::SnapshotSender;
+use crate::core::snapshot::views::SnapshotView;
+use crate::core::transport::outbox::Outbox;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{NodeId, Raft, ReplicaId, Term};
 use std::ops::Bound;
@@ -40,19 +40,19 @@ impl Snapshots {
     }
 
     /// Starts the transfers that can start, and sends more chunks of the transfers and exports in progress.
-    pub(in crate::core) fn send_snapshots(&mut self, view: &mut SendingView<'_>) {
+    pub(in crate::core) fn send_snapshots(&mut self, view: &mut SnapshotView<'_>) {
         self.make_requests(view.cx, view.replicas, &mut view.links);
         self.advance_requests(view);
         let shares = self.sending.outgoing.iter_mut().map(|out| &mut out.share);
         self.sending.budget.distribute(view.cx, shares);
-        self.export_snapshots(&mut view.narrow());
+        self.export_snapshots(view);
         for out in std::mem::take(&mut self.sending.outgoing) {
             self.advance_transfer(view, out);
         }
     }
 
     /// Turns waiting peers into requests, in round-robin order.
-    fn make_requests(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut SnapshotSender<'_>) {
+    fn make_requests(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Outbox<'_>) {
         for _ in 0..self.sending.wanted.len().min(CHECKED_MAX) {
             let free = self.sending.free_slots(&cx.config);
             if free == 0 {
@@ -73,7 +73,7 @@ impl Snapshots {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        links: &mut SnapshotSender<'_>,
+        links: &mut Outbox<'_>,
         receiver: Receiver,
         free_slots: usize,
     ) -> bool {
@@ -101,21 +101,21 @@ impl Snapshots {
         self.stalls.contains(replicas, receiver.slot) || awaits_addition(&replicas[receiver.slot].raft, receiver.to)
     }
 
-    fn advance_transfer(&mut self, view: &mut SendingView<'_>, mut out: Outgoing) {
+    fn advance_transfer(&mut self, view: &mut SnapshotView<'_>, mut out: Outgoing) {
         let slot = out.receiver.slot;
         if !still_leads(view.replicas, out.receiver) {
             // The new leader sends the peer what it needs.
             view.cx.counters.snapshots_failed += 1;
-            return abort_transfer(&mut view.links.snapshot_control(), &out);
+            return abort_transfer(&mut view.links, &out);
         }
         if !needs_snapshot(view.replicas, out.receiver) {
             // The peer's report is late or lost, or the peer installed an earlier snapshot after all.
-            abort_transfer(&mut view.links.snapshot_control(), &out);
+            abort_transfer(&mut view.links, &out);
             return self.finish_sending(view.cx, view.replicas, &out);
         }
         if !out.ended && is_compacted_past(view.replicas, slot, out.begin.base.position.index) {
             view.cx.counters.snapshots_failed += 1;
-            abort_transfer(&mut view.links.snapshot_control(), &out);
+            abort_transfer(&mut view.links, &out);
             return self.back_off_after_outrun(view.cx, view.replicas, out.receiver);
         }
         resume_transfer(view.cx, view.replicas, &mut view.links, &mut out, &mut self.sending.budget);
@@ -123,8 +123,8 @@ impl Snapshots {
         match send_chunks(view.cx, &mut view.links, &mut out, &mut self.sending.budget) {
             Ok(()) => self.sending.outgoing.push(out),
             Err(failed) => {
-                abort_transfer(&mut view.links.snapshot_control(), &out);
-                if !self.fail(&mut view.narrow(), slot, failed) {
+                abort_transfer(&mut view.links, &out);
+                if !self.fail(view, slot, failed) {
                     self.fail_sending(view.cx, view.replicas, out.receiver, view.cx.now, BACKOFF_MAX);
                 }
             }

@@ -30,7 +30,7 @@ fn request_snapshot(mut host: TestHost) -> (Snapshots, TestHost) {
 
 /// Runs one sending step. Returns the transfers that were started or resumed, and the number of payload bytes sent.
 fn send(snapshots: &mut Snapshots, host: &mut TestHost) -> (Vec<TransferId>, u64) {
-    snapshots.send_snapshots(&mut host.sending_view());
+    snapshots.send_snapshots(&mut host.snapshot_view());
     let sent = host.sent();
     let begun = sent.iter().filter(|frame| frame.kind == FrameKind::SnapshotBegin);
     let begun =

@@ -1,7 +1,4 @@
-//! Handles that lend a few operations of [`Links`] to a component.
-//!
-//! Each handle wraps one reference, and dereferences to `&Links` for reading. No handle can close a connection, or admit or
-//! forget a peer. As with `Links` itself, sending to a core that has no connection yet schedules a dial.
+//! Lends the sending side of [`Links`] to a component.
 
 use super::Links;
 use crate::core::ids::{CoreId, LinkId};
@@ -11,65 +8,27 @@ use raftyard_raft::{GroupId, Message, NodeId};
 use raftyard_storage::incarnations::LogMark;
 use std::ops::Deref;
 
+/// Sends and dials, and dereferences to `&Links` for reading. It cannot close a connection, or admit or forget a peer. As with
+/// `Links` itself, sending to a core that has no connection yet schedules a dial.
+pub(in crate::core) struct Outbox<'a>(&'a mut Links);
+
 impl Links {
     #[inline]
-    pub(in crate::core) fn messages(&mut self) -> MessageSender<'_> {
-        MessageSender(self)
-    }
-
-    #[inline]
-    pub(in crate::core) fn frames(&mut self) -> FrameSender<'_> {
-        FrameSender(self)
-    }
-
-    #[inline]
-    pub(in crate::core) fn heartbeats(&mut self) -> HeartbeatSender<'_> {
-        HeartbeatSender(self)
-    }
-
-    #[inline]
-    pub(in crate::core) fn snapshot_control(&mut self) -> SnapshotControl<'_> {
-        SnapshotControl(self)
-    }
-
-    #[inline]
-    pub(in crate::core) fn snapshot_sender(&mut self) -> SnapshotSender<'_> {
-        SnapshotSender(self)
-    }
-
-    #[inline]
-    pub(in crate::core) fn dialler(&mut self) -> Dialler<'_> {
-        Dialler(self)
+    pub(in crate::core) fn outbox(&mut self) -> Outbox<'_> {
+        Outbox(self)
     }
 }
 
-/// Sends Raft messages.
-pub(in crate::core) struct MessageSender<'a>(&'a mut Links);
+impl Outbox<'_> {
+    #[inline]
+    pub(in crate::core) fn reborrow(&mut self) -> Outbox<'_> {
+        Outbox(self.0)
+    }
 
-impl MessageSender<'_> {
     /// See [`Links::send`].
     #[inline]
     pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
         self.0.send(node, identity, message)
-    }
-}
-
-impl Deref for MessageSender<'_> {
-    type Target = Links;
-
-    #[inline]
-    fn deref(&self) -> &Links {
-        self.0
-    }
-}
-
-/// Sends Raft messages, and other frames on the connections that carry messages.
-pub(in crate::core) struct FrameSender<'a>(&'a mut Links);
-
-impl FrameSender<'_> {
-    #[inline]
-    pub(in crate::core) fn messages(&mut self) -> MessageSender<'_> {
-        MessageSender(self.0)
     }
 
     /// See [`Links::connected_core`].
@@ -132,39 +91,6 @@ impl FrameSender<'_> {
     ) -> bool {
         self.0.send_to_core(node, core, kind, payload, body)
     }
-}
-
-impl Deref for FrameSender<'_> {
-    type Target = Links;
-
-    #[inline]
-    fn deref(&self) -> &Links {
-        self.0
-    }
-}
-
-/// Sends heartbeats, Raft messages and frames, and notes the log marks that arrive with heartbeats.
-pub(in crate::core) struct HeartbeatSender<'a>(&'a mut Links);
-
-impl HeartbeatSender<'_> {
-    /// See [`Links::send`].
-    #[inline]
-    pub(in crate::core) fn send(&mut self, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        self.0.send(node, identity, message)
-    }
-
-    /// See [`Links::send_to_core`].
-    #[inline]
-    pub(in crate::core) fn send_to_core(
-        &mut self,
-        node: NodeId,
-        core: CoreId,
-        kind: FrameKind,
-        payload: &[u8],
-        body: &[u8],
-    ) -> bool {
-        self.0.send_to_core(node, core, kind, payload, body)
-    }
 
     /// See [`Links::send_heartbeats_to`].
     #[inline]
@@ -177,31 +103,6 @@ impl HeartbeatSender<'_> {
     pub(in crate::core) fn note_mark(&mut self, node: NodeId, mark: LogMark) {
         self.0.note_mark(node, mark);
     }
-}
-
-impl Deref for HeartbeatSender<'_> {
-    type Target = Links;
-
-    #[inline]
-    fn deref(&self) -> &Links {
-        self.0
-    }
-}
-
-/// Reports on snapshot transfers and aborts them, but cannot send a snapshot's data. It also sends Raft messages, because a
-/// replica resigns when its state machine fails during a snapshot.
-pub(in crate::core) struct SnapshotControl<'a>(&'a mut Links);
-
-impl SnapshotControl<'_> {
-    #[inline]
-    pub(in crate::core) fn reborrow(&mut self) -> SnapshotControl<'_> {
-        SnapshotControl(self.0)
-    }
-
-    #[inline]
-    pub(in crate::core) fn messages(&mut self) -> MessageSender<'_> {
-        MessageSender(self.0)
-    }
 
     /// Sends an encoded `SnapshotAnswer`, and a store's reply to the header, to the core that hosts a group. The frame may be dropped.
     #[inline]
@@ -212,25 +113,6 @@ impl SnapshotControl<'_> {
     #[inline]
     pub(in crate::core) fn send_abort(&mut self, link: LinkId, body: &[u8]) {
         self.0.send_snapshot(link, FrameKind::SnapshotAbort, &[], body);
-    }
-}
-
-impl Deref for SnapshotControl<'_> {
-    type Target = Links;
-
-    #[inline]
-    fn deref(&self) -> &Links {
-        self.0
-    }
-}
-
-/// Sends snapshots on the connections for snapshots.
-pub(in crate::core) struct SnapshotSender<'a>(&'a mut Links);
-
-impl SnapshotSender<'_> {
-    #[inline]
-    pub(in crate::core) fn snapshot_control(&mut self) -> SnapshotControl<'_> {
-        SnapshotControl(self.0)
     }
 
     /// See [`Links::snapshot_link`].
@@ -253,21 +135,7 @@ impl SnapshotSender<'_> {
     pub(in crate::core) fn send_end(&mut self, link: LinkId, body: &[u8]) {
         self.0.send_snapshot(link, FrameKind::SnapshotEnd, &[], body);
     }
-}
 
-impl Deref for SnapshotSender<'_> {
-    type Target = Links;
-
-    #[inline]
-    fn deref(&self) -> &Links {
-        self.0
-    }
-}
-
-/// Schedules dials, but cannot send.
-pub(in crate::core) struct Dialler<'a>(&'a mut Links);
-
-impl Dialler<'_> {
     /// See [`Links::connect`].
     #[inline]
     pub(in crate::core) fn connect(&mut self, node: NodeId, group: GroupId) {
@@ -275,7 +143,7 @@ impl Dialler<'_> {
     }
 }
 
-impl Deref for Dialler<'_> {
+impl Deref for Outbox<'_> {
     type Target = Links;
 
     #[inline]
