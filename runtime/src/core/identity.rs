@@ -73,14 +73,14 @@ impl Conflicts {
             return true;
         }
         let addressed = message.to == replica.raft.replica();
-        let can_adopt = !replica.identity.is_known() || replica.has_no_history();
+        let can_adopt = !replica.identity().is_known() || replica.has_no_history();
         if addressed && can_adopt && replica.runs() {
             let must_adopt = from_leader && message.term >= replica.raft.term();
             // A replica from an earlier release already has entries, and can store the identity with a later message.
             let can_wait = replica.raft.last() != LogPosition::default();
             return !must_adopt || set_identity(view.replicas, view.wal, slot, identity, false) || can_wait;
         }
-        if !replica.identity.conflicts_with(identity) {
+        if !replica.identity().conflicts_with(identity) {
             return true;
         }
         view.cx.counters.messages_refused += 1;
@@ -153,7 +153,7 @@ fn stop_outlier(
     other: GroupIdentity,
     cause: &str,
 ) {
-    let own = replicas[slot].identity;
+    let own = replicas[slot].identity();
     let reason = format!(
         "this replica has stopped because it belongs to another history of the group: its group identity (a hash \
          of the initial members and state) is {own}, but the identity of {cause} is {other}. Either this replica \

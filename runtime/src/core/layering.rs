@@ -61,6 +61,9 @@ const MUTABLE_BORROWS: &[(&str, &[&str])] = &[
     ("Log", &["log", "transport", "lifecycle"]),
 ];
 
+/// The fields of `Replica` that code outside `group` may name. The type of each field keeps its own state private.
+const OPEN_FIELDS: &[&str] = &["raft", "reads", "wal_hint", "stored"];
+
 /// Paths that lead to I/O, threads or a clock. Grouped imports from `std` and `crate` are listed because they would hide such a path.
 const IMPURE: &[&str] = &[
     "crate::driver",
@@ -175,6 +178,17 @@ fn only_listed_modules_borrow_the_links_or_the_log_mutably() {
             );
         }
     }
+}
+
+#[test]
+fn replica_opens_only_the_fields_that_guard_themselves() {
+    let sources = sources();
+    let replica = sources.iter().find(|source| source.name() == "group::replica").expect("the module exists");
+    let (_, fields) = replica.code.split_once("struct Replica {").expect("the module defines the struct");
+    let fields = fields.lines().take_while(|line| *line != "}");
+    let open: Vec<&str> =
+        fields.filter_map(|line| line.trim().strip_prefix("pub(in crate::core) ")).map(first_word).collect();
+    assert_eq!(open, OPEN_FIELDS, "give `Replica` a method for the change instead of opening a field");
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl Requests<'_> {
     ) {
         self.handle_read_with(now, group, Some(query), reply, |replica| {
             let (raft, reads) = replica.raft_and_reads();
-            reads.freshness.get_or_insert_default().begin_read(raft, now, staleness_max)
+            reads.begin_stale_read(raft, now, staleness_max)
         });
     }
 
@@ -68,7 +68,7 @@ impl Requests<'_> {
             Ok(slot) => slot,
             Err(error) => return self.cx.answer(Answer::Read(reply, Err(error.into()))),
         };
-        let begin = |replica: &mut SyncedReplica<'_>| match replica.is_witness {
+        let begin = |replica: &mut SyncedReplica<'_>| match replica.is_witness() {
             true => Err(raftyard_raft::ReadError::NotLeader { leader: replica.other_leader() }),
             false => begin(replica),
         };

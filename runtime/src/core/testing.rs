@@ -169,7 +169,7 @@ impl TestHost {
     /// Ends the turn for one replica: makes its records durable, and applies its committed entries.
     pub(in crate::core) fn settle(&mut self, slot: Slot) {
         let Host { replicas, log, .. } = &mut self.parts;
-        replicas[slot].share_used = 0;
+        replicas[slot].reset_share();
         let raft = &mut replicas[slot].raft;
         let (group, replica) = (raft.group(), raft.replica());
         if let Some(persist) = raft.poll_persist(usize::MAX) {

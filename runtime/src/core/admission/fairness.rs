@@ -172,8 +172,8 @@ impl Admission {
             let leader = slot.filter(|slot| view.replicas[*slot].raft.role() == Role::Leader);
             let is_blocked = leader.is_some_and(|slot| exceeded_window(view.cx, view.replicas, slot, units).is_some());
             // Reviews may be too rare to find a proposal that has too little time left.
-            let needed =
-                leader.map_or(0, |slot| time_needed(view.cx, view.replicas[slot].throughput.target(&view.cx.targets)));
+            let needed = leader
+                .map_or(0, |slot| time_needed(view.cx, view.replicas[slot].throughput().target(&view.cx.targets)));
             let is_late = view.cx.now.after(duration_of(needed)) >= next.expires;
             let has_room = !(is_blocked || (is_late && leader.is_some()))
                 && slot.is_none_or(|slot| !has_used_share(view.cx, view.replicas, view.wal, slot));
@@ -202,11 +202,11 @@ impl Admission {
 /// exceed its window by at most the window's size.
 #[inline(always)]
 fn joins_fast_turn(replica: &Replica, units: u32) -> bool {
-    replica.share_used > 0 && replica.throughput.is_fast_with(u32::from(replica.share_used) + units)
+    replica.share_used() > 0 && replica.throughput().is_fast_with(u32::from(replica.share_used()) + units)
 }
 
 fn has_used_share(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> bool {
-    usize::from(replicas[slot].share_used) >= share_of(cx, replicas, wal, slot)
+    usize::from(replicas[slot].share_used()) >= share_of(cx, replicas, wal, slot)
 }
 
 /// The units that a group may use of one turn, and of one batch.
@@ -219,7 +219,7 @@ fn share_of(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usi
 /// How many more bytes of a group's entries the current batch may take. A single entry may exceed this, whatever
 /// its size.
 pub(in crate::core) fn free_bytes_in_batch(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usize {
-    let taken = replicas[slot].bytes_in(wal.active_batch());
+    let taken = replicas[slot].stored.bytes_in(wal.active_batch());
     (share_of(cx, replicas, wal, slot) * UNIT_BYTES).saturating_sub(taken)
 }
 
@@ -233,13 +233,6 @@ pub(in crate::core) fn fits_smallest_share(cx: &Context, bytes: usize) -> bool {
 #[inline]
 pub(in crate::core) fn smallest_share_bytes(cx: &Context) -> usize {
     usize::from(cx.config.turn_share) * UNIT_BYTES
-}
-
-/// Charges a proposal to its group's share of the turn.
-#[inline]
-pub(super) fn charge_share(replica: &mut Replica, units: u32) {
-    let units = u16::try_from(units).unwrap_or(u16::MAX);
-    replica.share_used = replica.share_used.saturating_add(units);
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! Appends an admitted proposal to its replica.
 
-use super::fairness::charge_share;
 use crate::core::context::Context;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::{Replicas, SyncedReplica};
@@ -17,7 +16,7 @@ pub(in crate::core) type ProposeReply = Reply<Result<Applied, ProposeError>>;
 /// Proposes a command. A witness rejects it, because it has no state machine that could produce a response.
 #[inline(always)]
 fn propose(replica: &mut SyncedReplica<'_>, data: Bytes) -> Result<LogPosition, raftyard_raft::ProposeError> {
-    if replica.is_witness && !planted(Bug::WitnessAnswers) {
+    if replica.is_witness() && !planted(Bug::WitnessAnswers) {
         return Err(raftyard_raft::ProposeError::NotLeader { leader: replica.other_leader() });
     }
     replica.raft_mut().propose(data)
@@ -43,7 +42,7 @@ pub(in crate::core) fn append_proposal(
         |replica, cx| match propose(replica, data) {
             Ok(position) => {
                 replica.wait(cx, (position, units), expires, reply);
-                charge_share(replica, units);
+                replica.charge_share(units);
                 if let Some(tracer) = &mut cx.tracer {
                     tracer.note_proposed(&replica.raft);
                 }

@@ -62,7 +62,7 @@ pub(super) fn exceeded_window(cx: &Context, replicas: &ReplicaTable, slot: Slot,
 
 #[inline(always)]
 fn fits_group(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now: Tick, units: u32) -> bool {
-    let throughput = &replica.throughput;
+    let throughput = replica.throughput();
     let Some((in_flight, age)) = replica.work_in_flight(now) else {
         // The entries of proposals that have timed out may still be ahead in the log.
         return !throughput.has_timed_out() || replica.applied_index() >= replica.raft.last().index;
@@ -92,7 +92,7 @@ fn fits_busy_core(cx: &Context, replicas: &ReplicaTable, replica: &Replica, now:
     let ahead = replicas.first_proposals.units.min(groups * u64::from(units));
     let is_untested = !cx.throughput.is_slow() && ahead < CORE_WINDOW_MIN && groups < BUSY_GROUPS_MIN + window;
     let is_exempt = |(window, speed)| speed == Speed::Fast && units <= replica.initial_window().max(window);
-    ahead <= window || is_untested || replica.throughput.current(now, &cx.targets).is_some_and(is_exempt)
+    ahead <= window || is_untested || replica.throughput().current(now, &cx.targets).is_some_and(is_exempt)
 }
 
 impl WaitingTime {
@@ -101,7 +101,7 @@ impl WaitingTime {
     pub(super) fn rejection(&mut self, cx: &Context, replica: &Replica, window: Window) -> Option<NotProposed> {
         let is_overloaded = match window {
             Window::Group => {
-                let (throughput, now) = (&replica.throughput, Tick::of(cx.now));
+                let (throughput, now) = (replica.throughput(), Tick::of(cx.now));
                 let is_stuck = throughput.has_timed_out()
                     || replica.work_in_flight(now).is_some_and(|(_, age)| age > cx.targets.latency);
                 throughput.is_overloaded() && (is_stuck || throughput.current(now, &cx.targets).is_some())
@@ -146,13 +146,14 @@ impl WaitingTime {
 
 /// Reviews the proposals that wait for their group's window.
 fn review_group(cx: &mut Context, replica: &mut Replica, backlog: &mut Backlog) {
-    let target = replica.throughput.target(&cx.targets);
-    let measured = replica.throughput.current(Tick::of(cx.now), &cx.targets).filter(|(_, speed)| *speed >= Speed::Slow);
+    let target = replica.throughput().target(&cx.targets);
+    let measured =
+        replica.throughput().current(Tick::of(cx.now), &cx.targets).filter(|(_, speed)| *speed >= Speed::Slow);
     let slow_reviews = backlog.note_review(replica.raft.group(), measured.is_some());
     let window = measured.filter(|_| slow_reviews >= SLOW_REVIEWS_MIN).map(|(window, _)| u64::from(window));
     let wait = |units: u64| window.map_or(0, |window| units * u64::from(target) / window);
     if reject_late(cx, replica, backlog, target, wait) {
-        replica.throughput.note_overloaded();
+        replica.note_overloaded();
     }
 }
 
@@ -184,6 +185,6 @@ pub(super) const fn time_needed(cx: &Context, target: u32) -> u32 {
 fn overloaded(cx: &Context, replica: &Replica) -> NotProposed {
     let age = replica.work_in_flight(Tick::of(cx.now)).map_or(cx.targets.latency, |(_, age)| age);
     let latency =
-        duration_of(age).max(cx.response_time.mean()).min(duration_of(replica.throughput.target(&cx.targets)));
+        duration_of(age).max(cx.response_time.mean()).min(duration_of(replica.throughput().target(&cx.targets)));
     NotProposed::Overloaded(Overload { limit: Limit::Proposals, retry_after: retry_after(latency / 2) })
 }

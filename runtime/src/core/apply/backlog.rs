@@ -25,7 +25,7 @@ pub(super) struct PendingWork {
 impl PendingWork {
     pub(super) fn of(replica: &Replica) -> PendingWork {
         let index = replica.raft.commit().min(replica.raft.durable());
-        PendingWork { index, jobs: replica.engine.as_ref().map_or(0, |engine| engine.jobs_given()) }
+        PendingWork { index, jobs: replica.engine().map_or(0, |engine| engine.jobs_given()) }
     }
 
     /// This mark, extended by the next job that the engine is given.
@@ -35,13 +35,13 @@ impl PendingWork {
 
     /// This mark, reduced to the entries up to `index` and to `jobs` more jobs than the engine has completed.
     pub(super) fn reduced(self, replica: &Replica, index: LogIndex, jobs: u64) -> PendingWork {
-        let completed = replica.engine.as_ref().map_or(0, |engine| engine.jobs_completed());
+        let completed = replica.engine().map_or(0, |engine| engine.jobs_completed());
         PendingWork { index: self.index.min(index), jobs: self.jobs.min(completed + jobs) }
     }
 
     pub(super) fn is_reached(self, replica: &Replica) -> bool {
         replica.applied_index() >= self.index
-            && replica.engine.as_ref().is_none_or(|engine| engine.jobs_completed() >= self.jobs)
+            && replica.engine().is_none_or(|engine| engine.jobs_completed() >= self.jobs)
     }
 }
 
@@ -92,7 +92,7 @@ impl ApplyBacklog {
     }
 
     pub(super) fn sample(&mut self, replica: &Replica, now: Instant, stall_timeout: Duration) {
-        let done = (replica.applied_index(), replica.engine.as_ref().map_or(0, |engine| engine.jobs_completed()));
+        let done = (replica.applied_index(), replica.engine().map_or(0, |engine| engine.jobs_completed()));
         self.progress = self.progress.filter(|(before, _)| *before == done).or(Some((done, now)));
         let state_after = |waited: Duration| match waited {
             _ if waited >= stall_timeout => ApplyState::Stalled,
@@ -104,7 +104,7 @@ impl ApplyBacklog {
                 round.waited = now.since(round.began);
                 // Without the grace, each leader in turn would hand over before its slow `snapshot` or
                 // `on_leader_change` call has returned, and the group would never get the result.
-                let expected = replica.engine.as_ref().map_or(Duration::ZERO, |engine| engine.expected_leader_work());
+                let expected = replica.engine().map_or(Duration::ZERO, |engine| engine.expected_leader_work());
                 round.grace = round.grace.max(expected.saturating_mul(2)).min(stall_timeout.saturating_mul(GRACE_MAX));
                 self.state = self.state.max(state_after(round.waited));
                 return;

@@ -127,9 +127,9 @@ fn refresh_durable(
     let slot = replicas.available(cx, group).ok()?;
     let replica = &mut replicas[slot];
     let (applied, mark) = (replica.raft.applied(), PendingWork::of(replica).with_next_job());
-    let engine = replica.engine.as_mut()?;
+    let engine = replica.engine()?;
     engine.durable.as_ref().filter(|durable| durable.position.index < index && index <= applied)?;
-    engine.ask_to_sync();
+    replica.ask_engine_to_sync();
     replicas.poll_again(cx, links, slot);
     Some(mark)
 }

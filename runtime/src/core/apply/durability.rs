@@ -69,11 +69,11 @@ impl DurabilityChecks {
 /// Asks an engine that has applied more than it last reported as durable. Returns whether it was asked. A busy engine reports
 /// its position anyway, but a store syncs only when it is asked.
 fn ask_engine(cx: &Context, replicas: &mut ReplicaTable, slot: Slot) -> bool {
-    let Some(engine) = &mut replicas[slot].engine else { return false };
+    let Some(engine) = replicas[slot].engine() else { return false };
     let is_unsynced = engine.durable.as_ref().is_some_and(|durable| durable.position.index < engine.applied);
     let asks = is_unsynced && (engine.is_idle() || cx.jobs.has_store());
     if asks {
-        engine.ask_to_sync();
+        replicas[slot].ask_engine_to_sync();
     }
     asks
 }

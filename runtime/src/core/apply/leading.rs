@@ -158,7 +158,7 @@ impl ApplyTracker {
             return None;
         }
         // Until their reports arrive, a new leader would mistake all its followers for current.
-        if now.since(view.replicas[slot].leading.since) < view.cx.config.heartbeat_interval * REPORTED_AFTER {
+        if now.since(view.replicas[slot].leading().since) < view.cx.config.heartbeat_interval * REPORTED_AFTER {
             return None;
         }
         let (group, timeout) = (raft.group(), view.cx.settings.election_timeout_max);

@@ -36,7 +36,7 @@ const SAMPLED_MAX: usize = 8192;
 pub(super) struct ApplyTracker {
     /// The number of leadership transfers that were started because the leader's state machine was stalled.
     pub(super) handovers: u64,
-    /// The slots whose replicas have `watched` set, each once.
+    /// The slots whose replicas are watched, each once.
     list: VecDeque<Slot>,
     /// The replicas that still needed watching when they were last sampled. At most one entry per slot.
     entries: FxHashMap<Slot, WatchedReplica>,
@@ -100,7 +100,7 @@ impl ApplyTracker {
     /// Like [`watch_replica`](Self::watch_replica), for a caller that has borrowed the replica.
     #[inline]
     pub(super) fn watch(&mut self, replica: &mut Replica, slot: Slot) {
-        if !std::mem::replace(&mut replica.watched, true) {
+        if replica.join_watch_list() {
             self.list.push_back(slot);
         }
     }
@@ -112,10 +112,10 @@ impl ApplyTracker {
         for _ in 0..self.list.len().min(SAMPLED_MAX) {
             let Some(slot) = self.list.pop_front() else { break };
             // A replica that is paused for a move may resume on this core.
-            if view.replicas[slot].state.moves().is_some() || self.sample_replica(view, slot, &mut handed_over) {
+            if view.replicas[slot].state().moves().is_some() || self.sample_replica(view, slot, &mut handed_over) {
                 self.list.push_back(slot);
             } else {
-                view.replicas[slot].watched = false;
+                view.replicas[slot].leave_watch_list();
             }
         }
         self.flush_reports(&mut view.links);

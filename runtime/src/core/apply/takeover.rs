@@ -51,7 +51,7 @@ impl ApplyTracker {
         let from_leader =
             replica.raft.leader().is_some_and(|leader| (leader.replica, leader.node) == (from, sender.node));
         let unapplied = replica.raft.commit().0.saturating_sub(replica.applied_index().0);
-        let may_lag = replica.engine.is_some() || unapplied > if replica.watched { 0 } else { UNAPPLIED_MAX };
+        let may_lag = replica.has_engine() || unapplied > if replica.is_watched() { 0 } else { UNAPPLIED_MAX };
         if !replica.runs() || !from_leader || replica.raft.term() != term || !may_lag {
             return false;
         }
@@ -67,8 +67,8 @@ impl ApplyTracker {
         let expires = now.after(patience.max(view.cx.settings.election_timeout_min));
         let mut mark = PendingWork::of(replica);
         view.replicas.update(view.cx, &view.links, slot, |replica, _| {
-            if let Some(engine) = replica.engine.as_mut().filter(|engine| engine.is_idle()) {
-                engine.ask();
+            if replica.engine().is_some_and(|engine| engine.is_idle()) {
+                replica.ask_engine();
                 mark = mark.with_next_job();
             }
         });

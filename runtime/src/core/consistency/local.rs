@@ -61,7 +61,7 @@ impl LocalChecks {
         }
         let slot = find(view.cx, view.replicas, &request).filter(|_| self.checks.len() < LOCAL_CHECKS_MAX);
         let slot = slot.ok_or(ChecksumOutcome::Unavailable)?;
-        if view.replicas[slot].is_witness {
+        if view.replicas[slot].is_witness() {
             return Err(ChecksumOutcome::Witness);
         }
         self.started += 1;
@@ -114,7 +114,7 @@ impl LocalChecks {
 impl LocalCheck {
     /// Only one step per turn runs on the core itself. `may_compute` is true while that step is still available.
     fn advance(&mut self, view: &mut CheckView<'_>, may_compute: &mut bool) {
-        let (group, is_engine) = (self.request.group, view.replicas[self.slot].engine.is_some());
+        let (group, is_engine) = (self.request.group, view.replicas[self.slot].has_engine());
         let abandoned = if find(view.cx, view.replicas, &self.request) != Some(self.slot) {
             Some(ChecksumOutcome::Unavailable)
         } else {
@@ -143,7 +143,7 @@ impl LocalCheck {
             None => Stage::Done(ChecksumOutcome::NotOffered),
         };
         let replica = &mut view.replicas[self.slot];
-        match replica.engine.as_ref().map(|engine| engine.cell.clone()) {
+        match replica.engine().map(|engine| engine.cell.clone()) {
             Some(cell) => {
                 self.in_job(view.cx, move || cell.call(|engine| contain(|| engine.checksum())).map(computing))
             }

@@ -127,7 +127,7 @@ impl Core {
                     true => self.host.note_hosting_core(remote, request.group),
                     false => self.host.links.redirect(&self.host.cx, &self.host.log.wal, remote, request.group),
                 }
-                let own = self.host.replicas.index.get(&request.group).map(|&slot| self.host.replicas[slot].identity);
+                let own = self.host.replicas.index.get(&request.group).map(|&slot| self.host.replicas[slot].identity());
                 if !own.is_some_and(|own| own.conflicts_with(GroupIdentity::read(frame.payload))) {
                     self.lifecycle.handle_replacement_request(
                         &mut self.host.cx,
@@ -273,12 +273,12 @@ impl Core {
     /// Whether a replica may act on a message from a replica with this identity.
     #[inline]
     fn admits(&mut self, slot: Slot, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        let own = self.host.replicas[slot].identity;
+        let own = self.host.replicas[slot].identity();
         if identity == own {
             return true;
         }
         let admitted = self.conflicts.admit(&mut self.host.identity_view(), slot, (node, identity), message);
-        if own.is_known() && own != self.host.replicas[slot].identity {
+        if own.is_known() && own != self.host.replicas[slot].identity() {
             // A snapshot that is being received belongs to the previous identity.
             self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
         }

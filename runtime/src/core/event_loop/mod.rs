@@ -321,7 +321,7 @@ impl Core {
         let replica = all.map(|(_, slot)| &self.host.replicas[slot]);
         // The replica of a group that is being moved is paused, and its invariants hold too.
         let whole = replica.filter(|replica| {
-            matches!(replica.state, ReplicaState::Running | ReplicaState::Moving(_) | ReplicaState::Stranded(_))
+            matches!(replica.state(), ReplicaState::Running | ReplicaState::Moving(_) | ReplicaState::Stranded(_))
         });
         whole.map(|replica| &*replica.raft)
     }
@@ -337,7 +337,7 @@ impl Core {
     /// Returns the groups that have failed on this core, with the cause of each failure.
     pub fn failures(&self) -> impl Iterator<Item = (GroupId, String)> {
         let all = self.host.replicas.index.between(GroupId(0), GroupId(u64::MAX));
-        all.filter_map(|(group, slot)| Some((group, self.host.replicas[slot].state.failure()?.into_owned())))
+        all.filter_map(|(group, slot)| Some((group, self.host.replicas[slot].state().failure()?.into_owned())))
     }
 
     /// Lets the core measure how long state machines take to apply entries. The figures appear in

@@ -3,7 +3,6 @@
 use super::Core;
 use crate::core::group::handoff::{LiveReplica, MoveMessage};
 use crate::core::group::replica::Replica;
-use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::jobs::Lane;
 use crate::core::lifecycle::creation::restore_replica;
@@ -68,7 +67,7 @@ impl Core {
     /// results.
     fn stop_to_move(&mut self, group: GroupId) {
         let slot = self.lifecycle.departing(group);
-        let installed = self.host.replicas[slot].stored.reset_due && !planted(Bug::InstalledOvertaken);
+        let installed = self.host.replicas[slot].stored.is_reset_due() && !planted(Bug::InstalledOvertaken);
         let (now, stall_timeout) = (self.host.cx.now, self.host.cx.stall_timeout());
         if installed || self.snapshots.is_busy_with(slot) {
             resume_engine(&mut self.host.cx, &mut self.host.replicas, &self.host.links, slot);
@@ -84,8 +83,8 @@ impl Core {
             return;
         }
         // The replica keeps running while its engine finishes, because the group may need it for a majority.
-        if let Some(engine) = self.host.replicas[slot].engine.as_mut().filter(|engine| !engine.may_leave_core()) {
-            if engine.quiesce(now) >= stall_timeout {
+        if let Some(quiesced_for) = self.host.replicas[slot].quiesce_engine(now) {
+            if quiesced_for >= stall_timeout {
                 self.lifecycle.abort_move(
                     &mut self.host.cx,
                     &mut self.host.replicas,
@@ -121,7 +120,7 @@ impl Core {
         let mut vacant =
             restore_replica(&self.host.cx, &self.host.log.wal, vacant, no_machine, Duration::ZERO, self.host.cx.now)
                 .expect("a fresh replica can be made");
-        vacant.state = ReplicaState::Vacant;
+        vacant.vacate();
         let held = self.exchange(slot, vacant);
         self.host.cx.jobs.leave(Lane::of(group));
         self.host.replicas.free.push(slot);
@@ -132,13 +131,11 @@ impl Core {
     fn enter(&mut self, mut hosted: Replica) {
         let group = hosted.raft.group();
         hosted.arrive();
-        if let Some(engine) = &mut hosted.engine {
+        if let Some(engine) = hosted.engine() {
             self.host.cx.jobs.enter(Lane::of(group), engine.core);
-            // The requester of the snapshot stayed on the other core.
-            if let Some(snapshot) = engine.drop_snapshot() {
-                self.host.cx.jobs.discard(group, snapshot);
-            }
         }
+        // The requester of the snapshot stayed on the other core.
+        hosted.drop_engine_snapshot(&self.host.cx.jobs);
         let slot = self.host.replicas.take_free_slot();
         self.host.replicas.index.insert(group, slot);
         self.put(slot, hosted);

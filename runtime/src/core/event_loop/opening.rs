@@ -66,7 +66,7 @@ impl Core {
         let slot = self.restore(group, opened, promise, now);
         let slot = slot.map_err(|error| OpenError::Restore { group: id, error })?;
         // The loss must be durable before the replica responds to any peer.
-        self.host.replicas[slot].last_batch = lost;
+        self.host.replicas[slot].stored.note_recorded(lost, 0);
         let raft = &self.host.replicas[slot].raft;
         if raft.vote() == Some(raft.replica()) {
             self.leadership.campaign_first(&self.host.replicas, slot);
@@ -134,7 +134,7 @@ impl Core {
         let slot = slot.expect("a fresh replica with a fresh machine fits");
         if preferred {
             let hosted = &mut self.host.replicas[slot];
-            hosted.raft.set_priority(hosted.election_priority().max(u8::from(!hosted.is_witness)));
+            hosted.raft.set_priority(hosted.election_priority().max(u8::from(!hosted.is_witness())));
             self.leadership.campaign_first(&self.host.replicas, slot);
         }
         let alone = self.host.replicas[slot].raft.is_alone();
@@ -163,7 +163,7 @@ impl Core {
         };
         let replica = &self.host.replicas[slot];
         let has_state = !replica.raft.configuration().is_empty() || replica.raft.last().index > LogIndex(0);
-        let error = if replica.identity == identity || has_state && !replica.identity.is_known() {
+        let error = if replica.identity() == identity || has_state && !replica.identity().is_known() {
             CreateGroupError::Exists(group)
         } else if has_state || replica.raft.leader().is_some() {
             CreateGroupError::Machine { group, error: RestoreError::OtherHistory }
@@ -198,7 +198,7 @@ impl Core {
                 self.host.replicas.index.remove(&group);
                 self.lifecycle.forget_request(group);
                 let failed = !self.host.replicas[slot].runs();
-                let has_engine = self.host.replicas[slot].engine.is_some();
+                let has_engine = self.host.replicas[slot].has_engine();
                 self.stop_replica(slot, ReplicaState::Vacant, Unknown::GroupRemoved);
                 self.note_leader(slot);
                 self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
@@ -209,7 +209,7 @@ impl Core {
                     return self.lifecycle.destroy_engine(&self.host.cx, &self.host.replicas, slot, reply);
                 }
                 let machines = Arc::clone(&self.host.cx.machines);
-                let fresh = (failed && !self.host.replicas[slot].is_witness).then_some(|| machines.open(group));
+                let fresh = (failed && !self.host.replicas[slot].is_witness()).then_some(|| machines.open(group));
                 if let Err(MachineFailed { reason, .. }) = self.host.replicas[slot].destroy_machine(fresh) {
                     tracing::warn!(%group, %reason, "the removed group's state machine may not have deleted all of its data");
                 }
@@ -264,7 +264,7 @@ impl Core {
         let mut before = self.host.replicas.exchange(slot, replica);
         self.host.watch.forget(slot);
         self.snapshots.forget_expiry(slot);
-        self.leadership.exchange(&mut before.leading, &mut self.host.replicas[slot].leading);
+        self.leadership.forget(&mut before);
         before
     }
 }

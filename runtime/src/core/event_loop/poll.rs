@@ -3,7 +3,6 @@
 
 use super::Core;
 use crate::core::admission::fairness::{free_bytes_in_batch, smallest_share_bytes};
-use crate::core::group::replica::Replica;
 use crate::core::host::Host;
 use crate::core::ids::Slot;
 use crate::core::leadership::witness::hand_over_as_witness;
@@ -42,8 +41,10 @@ impl Core {
     /// Spends the turn's cost budget on the groups that have waited longest.
     fn poll_postponed(&mut self, turn: &mut Turn) {
         for _ in 0..POLLED_MAX {
-            let Some(slot) = self.host.replicas.postponed.pop_front_if(|_| !turn.budget.is_zero()) else { break };
-            self.host.replicas[slot].postponed = false;
+            if turn.budget.is_zero() {
+                return;
+            }
+            let Some(slot) = self.host.replicas.pop_postponed() else { return };
             self.poll_group(slot, turn);
         }
     }
@@ -55,19 +56,16 @@ impl Core {
             if !self.can_poll_unrecorded() {
                 break;
             }
-            let slot = self.host.replicas.unrecorded.pop().expect("a group is waiting");
-            let bytes = self.bytes_of_next_record(slot);
-            if !self.host.replicas.unrecorded.put_back_if_grown(slot, bytes) {
-                self.host.replicas[slot].waits_for_batch = false;
+            let bytes_max = self.record_bytes_max();
+            if let Some(slot) = self.host.replicas.pop_unrecorded(bytes_max) {
                 self.poll_group(slot, turn);
             }
         }
     }
 
-    /// The bytes of entries that a replica would record in an empty batch.
-    fn bytes_of_next_record(&self, slot: Slot) -> usize {
-        let bytes_max = smallest_share_bytes(&self.host.cx).min(self.host.log.wal.config().batch_bytes_max);
-        self.host.replicas[slot].raft.bytes_to_persist(bytes_max)
+    /// The maximum bytes of entries that a replica would record in an empty batch.
+    fn record_bytes_max(&self) -> usize {
+        smallest_share_bytes(&self.host.cx).min(self.host.log.wal.config().batch_bytes_max)
     }
 
     /// Lets the leaders that have waited for a link send their next appends.
@@ -83,7 +81,7 @@ impl Core {
 
     fn can_poll_unrecorded(&self) -> bool {
         let wal = &self.host.log.wal;
-        !self.host.replicas.unrecorded.is_empty() && (wal.is_confined() || wal.has_room_in(Share::Entries))
+        self.host.replicas.has_unrecorded() && (wal.is_confined() || wal.has_room_in(Share::Entries))
     }
 
     /// Whether polling the groups in another turn could make progress.
@@ -91,7 +89,7 @@ impl Core {
         let (replicas, wal) = (&self.host.replicas, &self.host.log.wal);
         // On a full disk, the groups whose records do not fit stay on the list of changed groups.
         let has_changed = !replicas.dirty.is_empty() && (!wal.is_confined() || wal.has_room_in(Share::Entries));
-        has_changed || !replicas.postponed.is_empty() || self.can_poll_unrecorded() || self.host.links.can_resume()
+        has_changed || replicas.has_postponed() || self.can_poll_unrecorded() || self.host.links.can_resume()
     }
 
     #[inline(never)]
@@ -102,7 +100,7 @@ impl Core {
             allows_shortcuts: self.allows_shortcuts(),
             has_room: self.host.log.wal.has_room(),
         };
-        if !self.host.replicas.unrecorded.is_empty() {
+        if self.host.replicas.has_unrecorded() {
             self.poll_unrecorded(&mut turn);
         }
         if self.host.links.has_paused() {
@@ -146,13 +144,13 @@ impl Core {
         if !group.runs() {
             return;
         }
-        group.share_used = 0;
+        group.reset_share();
         if group.raft.may_persist() {
             self.poll_persist(slot);
         }
         self.poll_messages(slot);
         let group = &self.host.replicas[slot];
-        if group.engine.is_some() {
+        if group.has_engine() {
             self.host.feed_engine(slot);
         } else if group.may_apply() {
             self.apply(slot, &mut turn.budget);
@@ -166,7 +164,7 @@ impl Core {
         if group.runs() {
             evict_applied(group, |entry| self.host.links.reader.recycle(entry.data));
             let needs_maintenance = group.needs_log_maintenance(&self.host.cx.config, turn.is_disk_full);
-            if group.engine.is_some() {
+            if group.has_engine() {
                 group.update_quietness(needs_maintenance);
             }
             if needs_maintenance {
@@ -177,7 +175,7 @@ impl Core {
         self.host.replicas.end_poll(&self.host.cx, slot);
         let group = &self.host.replicas[slot];
         if group.has_leadership_changed()
-            || group.is_witness
+            || group.is_witness()
             || group.is_former_member()
             || self.host.watch.has_takeovers()
         {
@@ -198,7 +196,7 @@ impl Core {
             &mut self.host.links.outbox(),
             slot,
         );
-        if self.host.replicas[slot].stored.queued {
+        if self.host.replicas[slot].stored.is_queued() {
             self.durability.note_long_log(self.host.cx.now, slot);
         }
     }
@@ -208,7 +206,7 @@ impl Core {
     #[cold]
     fn update_role(&mut self, slot: Slot) {
         self.note_leader(slot);
-        if self.host.replicas[slot].is_witness {
+        if self.host.replicas[slot].is_witness() {
             hand_over_as_witness(&mut self.host.cx, &mut self.host.replicas, &self.host.links, slot);
         }
         self.host.watch.resume_takeover(
@@ -266,13 +264,13 @@ impl Core {
     }
 
     fn postpone_if_exhausted(&mut self, slot: Slot, budget: Duration) {
-        if budget.is_zero() && !std::mem::replace(&mut self.host.replicas[slot].postponed, true) {
-            self.host.replicas.postponed.push_back(slot);
+        if budget.is_zero() {
+            self.host.replicas.postpone(slot);
         }
     }
 
     fn poll_persist(&mut self, slot: Slot) {
-        if self.host.replicas[slot].engine.as_ref().is_some_and(|engine| engine.installing) {
+        if self.host.replicas[slot].engine().is_some_and(|engine| engine.installing) {
             // The log must not be reset to a snapshot that the engine does not hold durably yet.
             return;
         }
@@ -290,16 +288,14 @@ impl Core {
                 let base = base.map(|b| (b.position, (*b.configuration).clone(), b.configuration_index));
                 // An installed snapshot replaced the log and takes effect with this record, so the record refers to it. In all
                 // other cases the log already knows the snapshot.
-                let snapshot = group.stored.snapshot().filter(|_| reset);
+                let snapshot = if reset { group.stored.record_reset() } else { None };
                 let change = StateChange { base, reset, hard_state, limit, snapshot, identity: None };
                 self.host.log.wal.record_state(id, replica, change);
-                group.stored.reset_due &= !reset;
             }
             let bytes = match entries {
                 ([only], []) => only.cost(),
                 (left, right) => left.iter().chain(right).map(Entry::cost).sum(),
             } as u64;
-            group.stored.entry_bytes += bytes;
             self.admission.note_bytes(id, bytes);
             self.host.log.meter.note_appended(entries.0.len() + entries.1.len(), bytes);
             let (wal, checksums) = (&mut self.host.log.wal, &mut self.host.links.checksums);
@@ -327,9 +323,9 @@ impl Core {
         if log.wal.is_confined() {
             // A full disk may still have space for small records, so no group may wait behind another.
             replicas.poll_again(cx, links, slot);
-        } else if !std::mem::replace(&mut replicas[slot].waits_for_batch, true) {
-            let bytes = self.bytes_of_next_record(slot);
-            self.host.replicas.unrecorded.push(slot, bytes);
+        } else {
+            let bytes_max = self.record_bytes_max();
+            self.host.replicas.wait_for_batch(slot, bytes_max);
         }
     }
 
@@ -349,8 +345,9 @@ impl Core {
     fn poll_messages(&mut self, slot: Slot) {
         let released = self.host.log.wal.released();
         let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
-        let Replica { raft, identity, last_batch, .. } = &mut self.host.replicas[slot];
-        let held_until = (*last_batch > released && !planted(Bug::AnswerBeforeDurable)).then_some(*last_batch);
+        let replica = &mut self.host.replicas[slot];
+        let (identity, last_batch, raft) = (replica.identity(), replica.stored.last_batch(), &mut replica.raft);
+        let held_until = (last_batch > released && !planted(Bug::AnswerBeforeDurable)).then_some(last_batch);
         let (group, links) = (raft.group(), &mut self.host.links);
         while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(slot, group, offer)) {
             let Outgoing { message, node, durability } = outgoing;
@@ -363,7 +360,7 @@ impl Core {
                 continue;
             }
             let to = message.to;
-            if !links.send_on(channel, node, *identity, &message) {
+            if !links.send_on(channel, node, identity, &message) {
                 // The message is lost. Mark the peer, so that only one append at a time is sent until a response shows its
                 // progress.
                 raft.handle_unreachable(to);

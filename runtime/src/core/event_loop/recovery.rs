@@ -35,7 +35,7 @@ impl Core {
         if self.host.replicas[slot].runs() {
             close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), slot);
             self.clean_up_failed();
-        } else if !matches!(self.host.replicas[slot].state, ReplicaState::Failed(_))
+        } else if !matches!(self.host.replicas[slot].state(), ReplicaState::Failed(_))
             || self.lifecycle.is_restarting(slot)
         {
             return Err(Unavailable::GroupFailed);
@@ -155,7 +155,7 @@ impl Core {
     /// Reopens a replica. `snapshot` is the state machine's snapshot from the log, if there is one.
     fn reopen_machine(&mut self, slot: Slot, now: Instant, recovered: RecoveredGroup, snapshot: Option<Vec<u8>>) {
         if self.host.cx.has_engines() {
-            let cell = self.host.replicas[slot].engine.as_ref().map(|engine| engine.cell.clone()).unwrap_or_default();
+            let cell = self.host.replicas[slot].engine().map(|engine| engine.cell.clone()).unwrap_or_default();
             return self.lifecycle.open_engine(&self.host.cx, OpenReason::Reopen(slot), cell, recovered, snapshot);
         }
         self.host.replicas[slot].discard_machine();
@@ -218,7 +218,7 @@ impl Core {
             }
             Err(reason) => {
                 tracing::error!(%group, %reason, "the group can't be opened again on this node");
-                self.host.replicas[slot].state = ReplicaState::Failed(Box::new(reason));
+                self.host.replicas[slot].stay_stopped(reason);
                 self.lifecycle.finish_restart(
                     &mut self.host.cx,
                     &self.host.replicas,

@@ -53,7 +53,7 @@ impl Core {
             if self.lifecycle.is_opening(group) {
                 return;
             }
-            let engine = slot.and_then(|slot| self.host.replicas[slot].engine.as_ref());
+            let engine = slot.and_then(|slot| self.host.replicas[slot].engine());
             let cell = engine.map(|engine| engine.cell.clone()).unwrap_or_default();
             if let Some(slot) = slot {
                 // The next engine opens in the same cell, so the current engine must receive no further work.
@@ -93,7 +93,7 @@ impl Core {
                         self.fail_group(slot, MachineFailed { reason, at: None });
                     }
                     Some(slot) => {
-                        self.host.replicas[slot].state = ReplicaState::Failed(Box::new(reason));
+                        self.host.replicas[slot].stay_stopped(reason);
                         self.lifecycle.finish_restart(
                             &mut self.host.cx,
                             &self.host.replicas,
@@ -124,7 +124,7 @@ impl Core {
         }
         let (preferred, requester) = (false, Requester::Core);
         // The new replica may continue with the state machine of the old one, so it belongs to the same history.
-        let identity = slot.map_or(0, |slot| self.host.replicas[slot].identity.stored(false));
+        let identity = slot.map_or(0, |slot| self.host.replicas[slot].identity().stored(false));
         let creation =
             Creation { group, replica, configuration, identity, preferred, machine, replaces: slot, requester };
         self.lifecycle.enqueue_creation(creation);

@@ -51,7 +51,8 @@ impl Core {
                 let commands = if let CompactMessage::Append(_, commands) = &message { commands.len() } else { 0 };
                 replicas.get(slot).is_some_and(|replica| !tracer.may_stamp(&replica.raft, commands))
             });
-        let applies = |replica: &Replica| replica.runs() && !replica.is_witness && replica.identity == head.identity();
+        let applies =
+            |replica: &Replica| replica.runs() && !replica.is_witness() && replica.identity() == head.identity();
         match message {
             CompactMessage::Acceptance(_) => replicas.try_message(
                 cx,
@@ -94,13 +95,13 @@ impl Core {
     pub(super) fn poll_steady_group(&mut self, slot: Slot, turn: &mut Turn) -> bool {
         let Host { cx, replicas, log, links, readers, .. } = &mut self.host;
         let mut changing = replicas.change(slot);
-        changing.replica.dirty = false;
+        changing.replica.leave_poll_list();
         let may_start = turn.allows_shortcuts && !turn.budget.is_zero();
         if !may_start || !record_and_send(cx, log, links, &mut self.admission, (slot, turn.has_room), &mut changing) {
             return false;
         }
         let replica = &mut *changing.replica;
-        if replica.engine.is_some() {
+        if replica.has_engine() {
             self.end_steady_engine_poll(slot, turn);
             return true;
         }
@@ -153,7 +154,7 @@ impl Core {
         let Host { cx, replicas, links, watch, .. } = &mut self.host;
         let mut changing = replicas.change(slot);
         let replica = &mut *changing.replica;
-        if !replica.engine.as_ref().is_some_and(|engine| engine.is_quiet()) {
+        if !replica.engine().is_some_and(|engine| engine.is_quiet()) {
             self.host.feed_engine(slot);
             return self.end_poll(slot, turn);
         }
@@ -184,11 +185,12 @@ fn record_and_send(
         return false;
     }
     let (group, id, batch) = (replica.raft.group(), replica.raft.replica(), log.wal.active_batch());
-    let Replica { raft, identity, wal_hint, stored, last_batch, share_used, .. } = &mut **replica;
+    replica.reset_share();
+    let identity = replica.identity();
+    let Replica { raft, wal_hint, stored, .. } = &mut **replica;
     let Some(mut raft) = raft.steady() else { return false };
-    *share_used = 0;
     if let Some(entries) = raft.entries_to_persist() {
-        let taken = if *last_batch == batch { stored.batch_bytes as usize } else { 0 };
+        let taken = stored.bytes_in(batch);
         let (count, bytes) = match entries {
             // A single entry may exceed both the share and the space in the batch.
             ([only], []) if fits_smallest_share(cx, taken + 1) => (1, only.cost()),
@@ -203,7 +205,7 @@ fn record_and_send(
         if !has_room || links.checksums.covers_any(entries, bytes) {
             return false;
         }
-        stored.entry_bytes += bytes as u64;
+        stored.note_recorded(batch, bytes);
         admission.note_bytes(group, bytes as u64);
         log.meter.note_appended(count, bytes as u64);
         log.wal.record_hinted(wal_hint, group, id, None, entries);
@@ -211,7 +213,6 @@ fn record_and_send(
             tracer.note_recorded(batch, group, entries);
         }
         recorded.note(slot, batch);
-        (stored.batch_bytes, *last_batch) = (u32::try_from(taken + bytes).unwrap_or(u32::MAX), batch);
         let receipt = raft.hand_out_entries();
         if !planted(Bug::AnswerBeforeDurable)
             && let Some((node, message)) = raft.poll_acceptance()
@@ -229,6 +230,6 @@ fn record_and_send(
     }
     raft.offer_appends(
         #[inline(always)]
-        |offer, message| links.try_send_append(*identity, offer, message),
+        |offer, message| links.try_send_append(identity, offer, message),
     )
 }

@@ -8,6 +8,7 @@ mod index;
 pub(super) mod lagging;
 pub(super) mod prefetch;
 pub(super) mod protocol;
+mod queues;
 pub(super) mod reads;
 mod removed;
 pub(super) mod replica;
@@ -87,9 +88,9 @@ pub(super) struct ReplicaTable {
     /// Groups to poll at the end of the turn; each at most once.
     pub(super) dirty: Vec<Slot>,
     /// Groups whose costly commands or reads wait for the budget of a later turn; each at most once.
-    pub(super) postponed: VecDeque<Slot>,
+    postponed: VecDeque<Slot>,
     /// Groups whose records wait for space in a batch of the log; each at most once.
-    pub(super) unrecorded: FairQueue<Slot>,
+    unrecorded: FairQueue<Slot>,
     /// The deadlines of the slots, including stale ones. See `scheduling`.
     deadlines: BinaryHeap<Reverse<(Instant, Slot)>>,
     /// Groups that have just failed, and whose state the other components of the core have yet to drop.
@@ -173,6 +174,7 @@ impl ReplicaTable {
         after.waits_for_batch = std::mem::take(&mut before.waits_for_batch);
         after.waits_to_campaign = std::mem::take(&mut before.waits_to_campaign);
         after.coalescing.listed = std::mem::take(&mut before.coalescing).listed;
+        after.inherit_misplaced_listing(&mut before);
         before
     }
 
@@ -189,12 +191,10 @@ impl ReplicaTable {
         if self[slot].runs() { Ok(slot) } else { Err(Unavailable::GroupFailed) }
     }
 
-    /// Notes how many bytes were recorded for a group, and in which batch.
+    /// Notes how many bytes of entries were recorded for a group, and in which batch.
     pub(super) fn note_recorded(&mut self, slot: Slot, seq: BatchSeq, bytes: usize) {
         self.recorded.note(slot, seq);
-        let group = &mut self[slot];
-        (group.stored.batch_bytes, group.last_batch) =
-            (u32::try_from(group.bytes_in(seq) + bytes).unwrap_or(u32::MAX), seq);
+        self[slot].stored.note_recorded(seq, bytes);
     }
 
     /// Why a replica has stopped, if the reason is a failure.

@@ -35,13 +35,23 @@ struct WaitingRead {
 pub(in crate::core) struct Reads {
     waiting: Vec<WaitingRead>,
     /// Allocated on the first stale read. Most groups have none.
-    pub(in crate::core) freshness: Option<Box<Freshness>>,
+    pub(super) freshness: Option<Box<Freshness>>,
 }
 
 impl Reads {
     /// The number of waiting reads.
     pub(in crate::core) fn len(&self) -> usize {
         self.waiting.len()
+    }
+
+    /// Starts a read that may be stale by at most `staleness_max`.
+    pub(in crate::core) fn begin_stale_read(
+        &mut self,
+        raft: &mut Raft,
+        now: Instant,
+        staleness_max: Duration,
+    ) -> Result<Wait, raftyard_raft::ReadError> {
+        self.freshness.get_or_insert_default().begin_read(raft, now, staleness_max)
     }
 
     /// Records a leader's response about this replica's age. The protocol discards that response when the replica loses its

@@ -4,6 +4,8 @@ mod apply;
 pub(in crate::core) mod coalescing;
 mod concurrent_reads;
 mod engine;
+mod lifecycle;
+mod lists;
 pub(in crate::core) mod members;
 pub(in crate::core) mod proposals;
 pub(in crate::core) mod retention;
@@ -34,29 +36,31 @@ use std::sync::Arc;
 
 /// One group on its core.
 ///
+/// Other parts of the core change a replica only through its methods, or through the few fields whose types guard their own state.
+///
 /// A write reads nearly every field, and a core with many groups has to load them from memory first. The struct is therefore
 /// limited to the size of nine cache lines. Box any state that a write does not need, as `control`, `options` and `engine` do.
 /// The struct is not aligned to a line, because the system allocator would then copy the whole table whenever it grows.
 pub(in crate::core) struct Replica {
     pub(in crate::core) raft: Protocol,
     /// The history that the replica belongs to.
-    pub(in crate::core) identity: GroupIdentity,
+    identity: GroupIdentity,
     /// Whether the replica was created for an import.
-    pub(in crate::core) imports: bool,
+    imports: bool,
     /// Whether subscribers were notified that the replica is no longer a member.
-    pub(in crate::core) removal_reported: bool,
+    removal_reported: bool,
     /// Whether the replica's own leader has notified it of its removal.
-    pub(in crate::core) removed_by_leader: bool,
+    removed_by_leader: bool,
     /// The state machine, if it runs on this core.
     pub(super) machine: Contained<dyn StateMachine>,
     /// The engine, if the group uses one instead. An engine runs outside the core.
-    pub(in crate::core) engine: Option<Box<HostedEngine>>,
+    pub(super) engine: Option<Box<HostedEngine>>,
     /// Whether this node is a witness of the group. A witness has neither a state machine nor an engine.
-    pub(in crate::core) is_witness: bool,
+    is_witness: bool,
     /// Invariant: indexes rise from front to back.
     pub(super) pending: VecDeque<Pending>,
     /// How fast the proposals complete while this replica leads.
-    pub(in crate::core) throughput: GroupThroughput,
+    throughput: GroupThroughput,
     pub(in crate::core) reads: Reads,
     pub(super) control: Option<Box<Control>>,
     /// The leader and the term of which the state machine was last notified. A busy engine is notified later.
@@ -65,19 +69,17 @@ pub(in crate::core) struct Replica {
     /// Otherwise [`Instant::NEVER`].
     pub(super) scheduled: Instant,
     /// Whether it is on the core's list of groups to poll.
-    pub(in crate::core) dirty: bool,
+    pub(super) dirty: bool,
     /// Whether it is on the core's list of groups that wait for the budget of a later turn.
-    pub(in crate::core) postponed: bool,
+    pub(super) postponed: bool,
     /// Whether it is in the core's queue of groups that wait for space in a batch.
-    pub(in crate::core) waits_for_batch: bool,
+    pub(super) waits_for_batch: bool,
     /// Whether it is on the core's list of replicas whose apply progress is sampled.
-    pub(in crate::core) watched: bool,
+    pub(super) watched: bool,
     /// How much of its share of this turn the group has used, in units.
-    pub(in crate::core) share_used: u16,
+    share_used: u16,
     /// Whether it is on the core's list of replicas that wait for their turn to campaign.
-    pub(in crate::core) waits_to_campaign: bool,
-    /// The last batch of the log with a record of this group.
-    pub(in crate::core) last_batch: BatchSeq,
+    pub(super) waits_to_campaign: bool,
     /// Where the log keeps its state for this group.
     pub(in crate::core) wal_hint: GroupHint,
     /// [`Raft::log_bytes`] when it was last added to the core's total.
@@ -90,14 +92,14 @@ pub(in crate::core) struct Replica {
     /// The group's state in the on-disk log.
     pub(in crate::core) stored: StoredLog,
     /// Per-group options, if any.
-    pub(in crate::core) options: Option<Box<GroupOptions>>,
+    options: Option<Box<GroupOptions>>,
     /// The core's state for this replica while it leads.
-    pub(in crate::core) leading: LeaderState,
+    leading: LeaderState,
     /// How the group's heartbeats are coalesced.
-    pub(in crate::core) coalescing: Coalescing,
-    pub(in crate::core) state: ReplicaState,
+    pub(super) coalescing: Coalescing,
+    pub(super) state: ReplicaState,
     /// Whether the group is being moved to another core. It may be paused for that or still running.
-    pub(in crate::core) is_departing: bool,
+    is_departing: bool,
 }
 
 const _: () = assert!(size_of::<Replica>() <= 9 * 64, "box the fields that a write does not need");
@@ -134,7 +136,6 @@ impl Replica {
             watched: false,
             share_used: 0,
             waits_to_campaign: false,
-            last_batch: BatchSeq(0),
             wal_hint: GroupHint::default(),
             log_bytes_counted: 0,
             reads_counted: 0,
@@ -153,11 +154,6 @@ impl Replica {
     pub(in crate::core) fn election_priority(&self) -> u8 {
         let given = self.options.as_ref().map_or(0, |options| options.election_priority);
         if given == 0 { 0 } else { given.saturating_add(1) }
-    }
-
-    /// Whether the replica takes part in its group.
-    pub(in crate::core) const fn runs(&self) -> bool {
-        self.state.runs()
     }
 
     /// Prefetches the replica's heap allocations into the CPU caches. See [`Raft::visit_allocations`].
@@ -179,12 +175,7 @@ impl Replica {
 
     /// Whether all of the replica's state is durable. `released` is the newest durable batch of the log.
     pub(in crate::core) fn is_durable(&self, released: BatchSeq) -> bool {
-        self.last_batch <= released && !self.raft.has_to_persist()
-    }
-
-    /// Bytes of the group's entries in the current batch.
-    pub(in crate::core) fn bytes_in(&self, filling: BatchSeq) -> usize {
-        if self.last_batch == filling { self.stored.batch_bytes as usize } else { 0 }
+        self.stored.last_batch() <= released && !self.raft.has_to_persist()
     }
 
     /// Whether polling the replica may have an effect: it has output, or reads or an operator's request wait.
@@ -270,19 +261,6 @@ impl Replica {
     #[cold]
     pub(in crate::core) fn fail_proposals(&mut self, why: Unknown, answers: &mut impl Extend<Answer>) {
         answers.extend(self.pending.drain(..).map(|lost| Answer::Propose(lost.reply, Err(ProposeError::Unknown(why)))));
-    }
-
-    /// Prepares a replica that moved here from another core. Resets the state that refers to the old core's log and lists.
-    pub(in crate::core) fn arrive(&mut self) {
-        self.state = ReplicaState::Running;
-        self.is_departing = false;
-        // The consistency checks that set a limit stay on the other core.
-        self.raft.limit_apply(None);
-        self.last_batch = BatchSeq(0);
-        self.stored.queued = false;
-        if let Some(engine) = &mut self.engine {
-            engine.resume();
-        }
     }
 
     /// Drops the state machine before another one is opened, because both may use the same files.

@@ -12,8 +12,7 @@ impl Host {
     pub(in crate::core) fn handle_engine_result(&mut self, mut work: Box<EngineWork>) {
         let (now, slot) = (self.cx.now, work.slot);
         let replica = &mut self.replicas[slot];
-        let (applied, is_quiet) =
-            (replica.applied_index(), replica.engine.as_ref().is_some_and(|engine| engine.is_quiet()));
+        let (applied, is_quiet) = (replica.applied_index(), replica.engine().is_some_and(|engine| engine.is_quiet()));
         if !work.entries.is_empty() {
             self.cx.latencies.applies.record(now.since(work.submitted_at));
         }
@@ -48,7 +47,7 @@ impl Host {
     pub(in crate::core) fn feed_engine(&mut self, slot: Slot) {
         let notified = self.replicas[slot].notified();
         self.replicas[slot].feed_engine(self.cx.now, slot, &self.cx.config, &self.cx.jobs, &mut self.cx.outputs);
-        if self.replicas[slot].engine.as_ref().is_some_and(|engine| !engine.is_idle()) {
+        if self.replicas[slot].engine().is_some_and(|engine| !engine.is_idle()) {
             self.watch.watch_replica(&mut self.replicas, slot);
         }
         report_changes(&mut self.cx, &self.replicas, &mut self.links.outbox(), slot, notified);

@@ -52,7 +52,7 @@ impl Host {
         }
         let group = &self.replicas[slot];
         let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
-        if group.is_witness {
+        if group.is_witness() {
             self.liveness().identify_as_witness(remote, &message.with_entries(entries));
         }
         self.note_hosting_core(remote, message.group);
@@ -78,7 +78,7 @@ impl Host {
                     _ if *seq > released => break,
                     Waiting::Receipt(slot, receipt) => replicas.update_durable(cx, links, *slot, *receipt),
                     Waiting::Acceptance(slot, held) => {
-                        let identity = replicas[*slot].identity;
+                        let identity = replicas[*slot].identity();
                         replicas.update_durable(cx, links, *slot, held.receipt);
                         if !links.send_inline(held.leader.node, identity, &held.message()) {
                             replicas[*slot].raft.handle_unreachable(held.leader.replica);
@@ -96,7 +96,7 @@ impl Host {
     }
 
     pub(in crate::core) fn send_held(&mut self, slot: Slot, held: HeldMessage) {
-        if !self.links.send(held.node, self.replicas[slot].identity, &held.message()) {
+        if !self.links.send(held.node, self.replicas[slot].identity(), &held.message()) {
             self.replicas[slot].raft.handle_unreachable(held.to);
         }
     }

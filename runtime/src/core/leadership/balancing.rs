@@ -107,11 +107,10 @@ impl Balancing {
         Balancing { began: now, ..Balancing::default() }
     }
 
-    /// Stops counting a group that is no longer led here, or that leaves the core.
-    pub(in crate::core) fn forget(&mut self, led: &mut LeaderState) {
+    /// Stops counting a group whose leadership has changed, or that leaves the core.
+    pub(super) fn uncount(&mut self, led: &LeaderState) {
         self.led -= usize::from(led.since != Instant(0));
         self.misplaced -= usize::from(led.misplaced);
-        *led = LeaderState { listed: led.listed, ..LeaderState::default() };
     }
 }
 
@@ -121,7 +120,7 @@ fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot, t
     let replica = &replicas[slot];
     let raft = &replica.raft;
     let timeout = cx.settings.election_timeout_max;
-    if waited < timeout * HEALTHY_AFTER || replica.is_departing || has_change_in_progress(raft) {
+    if waited < timeout * HEALTHY_AFTER || replica.is_departing() || has_change_in_progress(raft) {
         return false;
     }
     if replicas.lagging.report(slot, to.replica).is_some() {
@@ -159,27 +158,18 @@ impl Leadership {
     #[cold]
     fn note_change(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot, leads: bool) {
         let replica = &mut replicas[slot];
-        let members = replica.raft.configuration_index();
-        let since = if replica.leading.since == Instant(0) { cx.now.max(Instant(1)) } else { replica.leading.since };
-        let witnesses = if members == replica.leading.members {
-            replica.leading.witnesses
-        } else {
-            replica.witnesses_after_change()
-        };
-        self.balancing.forget(&mut replica.leading);
+        self.balancing.uncount(replica.leading());
         if !leads {
-            replica.throughput = Default::default();
+            replica.forget_leadership();
+            replica.forget_throughput();
             return;
         }
         let first = preferred_leaders(replica.raft.group(), replica.raft.configuration()).next();
         // A witness transfers its leadership separately, in `hand_over_as_witness`.
-        let misplaced = first.is_some_and(|node| node != cx.config.node) && !replica.is_witness;
+        let misplaced = first.is_some_and(|node| node != cx.config.node) && !replica.is_witness();
         self.balancing.led += 1;
         self.balancing.misplaced += usize::from(misplaced);
-        let listed = replica.leading.listed;
-        replica.leading =
-            LeaderState { since, misplaced, members, witnesses, stale: false, listed: listed || misplaced };
-        if misplaced && !listed {
+        if replica.note_leadership(cx.now, misplaced) {
             self.balancing.list.push_front(slot);
             self.balancing.unchecked += 1;
         } else if misplaced {
@@ -214,9 +204,7 @@ impl Leadership {
             self.balancing.unchecked -= 1;
             let verdict = self.evaluate_handover(cx, replicas, links, now, slot);
             if matches!(verdict, Verdict::Done) {
-                let led = &mut replicas[slot].leading;
-                self.balancing.misplaced -= usize::from(std::mem::take(&mut led.misplaced));
-                led.listed = false;
+                self.balancing.misplaced -= usize::from(replicas[slot].leave_misplaced_list());
                 continue;
             }
             self.balancing.list.push_back(slot);
@@ -330,7 +318,7 @@ impl Leadership {
 
     fn evaluate_handover(&self, cx: &Context, replicas: &Replicas, links: &Links, now: Instant, slot: Slot) -> Verdict {
         let replica = &replicas[slot];
-        if !replica.leading.misplaced {
+        if !replica.leading().misplaced {
             return Verdict::Done;
         }
         let (group, configuration) = (replica.raft.group(), replica.raft.configuration());
@@ -347,7 +335,7 @@ impl Leadership {
             match (self.health(cx, now, session, node), configuration.member_on(node), session) {
                 (Health::Healthy, Some(member), Some(session)) => {
                     let waited =
-                        now.since(replica.leading.since).min(session.uninterrupted_duration(now, &cx.settings));
+                        now.since(replica.leading().since).min(session.uninterrupted_duration(now, &cx.settings));
                     let can = can_hand_over(cx, replicas, links, slot, member, waited);
                     return if can { Verdict::To(member) } else { Verdict::Later };
                 }

@@ -73,7 +73,7 @@ impl Leadership {
         }
         while !self.campaigns.waiting.is_empty() && self.may_start_campaign(view, view.cx.now) {
             let Some((.., slot)) = self.campaigns.waiting.pop() else { return };
-            view.replicas[slot].waits_to_campaign = false;
+            view.replicas[slot].leave_campaign_queue();
             self.begin_campaign(view, slot);
         }
     }
@@ -111,10 +111,10 @@ impl Leadership {
         if campaigns && !room {
             view.replicas.raft_mut(update).postpone_election(now);
             let replica = &mut view.replicas[slot];
-            if !std::mem::replace(&mut replica.waits_to_campaign, true) {
+            if replica.join_campaign_queue() {
                 let timeouts =
                     now.0 / u64::try_from(view.cx.settings.election_timeout_min.as_nanos()).unwrap_or(u64::MAX).max(1);
-                self.campaigns.waiting.push((Reverse(timeouts), replica.last_batch, slot));
+                self.campaigns.waiting.push((Reverse(timeouts), replica.stored.last_batch(), slot));
             }
             return;
         }

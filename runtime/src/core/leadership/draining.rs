@@ -192,7 +192,7 @@ impl Draining {
     fn successor(&self, view: &HandoverView<'_>, slot: Slot) -> Option<Member> {
         let hosted = &view.replicas[slot];
         let (raft, group) = (&hosted.raft, hosted.raft.group());
-        if raft.transferee().is_some() || hosted.is_departing {
+        if raft.transferee().is_some() || hosted.is_departing() {
             return None;
         }
         let configuration = raft.configuration();

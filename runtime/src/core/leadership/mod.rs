@@ -7,7 +7,7 @@ pub(super) mod witness;
 
 use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
-use crate::core::group::replica::members::LeaderState;
+use crate::core::group::replica::Replica;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
@@ -47,9 +47,9 @@ impl Leadership {
         (self.balancing.led, self.balancing.misplaced)
     }
 
-    /// Updates the counts when a slot gets another replica. If the slot is on the list of misplaced leaders, it stays there.
-    pub(super) fn exchange(&mut self, before: &mut LeaderState, after: &mut LeaderState) {
-        self.balancing.forget(before);
-        after.listed = std::mem::take(&mut before.listed);
+    /// Stops counting a replica that has left its slot.
+    pub(super) fn forget(&mut self, replica: &mut Replica) {
+        self.balancing.uncount(replica.leading());
+        replica.forget_leadership();
     }
 }

@@ -14,7 +14,7 @@ use std::cmp::Reverse;
 pub(in crate::core) fn hand_over_as_witness(cx: &mut Context, replicas: &mut Replicas, links: &Links, slot: Slot) {
     let hosted = &replicas[slot];
     let (raft, group) = (&hosted.raft, hosted.raft.group());
-    if !hosted.is_witness || !hosted.leads() || raft.transferee().is_some() {
+    if !hosted.is_witness() || !hosted.leads() || raft.transferee().is_some() {
         return;
     }
     // Until the leader has committed an entry in its term, it does not know which peers have the newest entries.

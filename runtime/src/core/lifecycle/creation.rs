@@ -429,9 +429,9 @@ pub(in crate::core) fn may_have_had_other_replica(replicas: &ReplicaTable, slot:
     let is_empty = all_in_memory && left.iter().chain(right).all(|entry| entry.kind != EntryKind::Command);
     let is_just_adopted = || {
         raft.last() == base.position
-            && replica.identity == GroupIdentity::imported(&base.configuration, base.position, 0)
+            && replica.identity() == GroupIdentity::imported(&base.configuration, base.position, 0)
     };
-    matches!(replica.state, ReplicaState::Running | ReplicaState::Failed(_))
+    matches!(replica.state(), ReplicaState::Running | ReplicaState::Failed(_))
         && raft.limit() == DiskLoss::None
         && raft.configuration().member_on(peer).is_some()
         && (is_empty || is_just_adopted())
@@ -503,18 +503,10 @@ pub(in crate::core) fn restore_replica(
     let settings = Arc::clone(&cx.settings);
     let raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
     let mut replica = Replica::new(raft, machine);
-    replica.identity = GroupIdentity::from_bits(group.identity);
-    replica.imports = GroupIdentity::marks_import(group.identity);
-    replica.options = options_of(&*cx.machines, group.group);
-    replica.raft.set_priority(replica.election_priority());
-    if let Some(engine) = &mut replica.engine {
-        engine.core = cx.jobs.core_of(Lane::of(group.group));
-    }
-    replica.stored.base = replica.raft.base().position.index;
-    replica.stored.entry_bytes = wal.entry_bytes(group.group);
-    replica.stored.set_snapshot(group.snapshot);
-    // If the state machine is ahead of the log, the log is reset to continue from the state machine's position.
-    replica.stored.reset_due = replica.raft.base().position != group.base;
+    replica.adopt_identity(GroupIdentity::from_bits(group.identity), GroupIdentity::marks_import(group.identity));
+    replica.configure(options_of(&*cx.machines, group.group));
+    replica.note_engine_core(|| cx.jobs.core_of(Lane::of(group.group)));
+    replica.stored.recover(replica.raft.base().position, group.base, wal.entry_bytes(group.group), group.snapshot);
     Ok(replica)
 }
 

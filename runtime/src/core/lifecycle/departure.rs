@@ -104,13 +104,13 @@ pub(super) struct Moves {
 impl Moves {
     /// Whether no move is in progress. Moves whose other core was lost do not count, because only a restart resolves them.
     pub(in crate::core) fn is_empty(&self, groups: &ReplicaTable) -> bool {
-        let stranded = |departure: &Departure| matches!(groups[departure.slot].state, ReplicaState::Stranded(_));
+        let stranded = |departure: &Departure| matches!(groups[departure.slot].state(), ReplicaState::Stranded(_));
         self.departures.values().all(stranded) && self.arrivals.values().all(|arrival| arrival.lost)
     }
 
     /// Whether a move is waiting for space in a batch.
     pub(in crate::core) fn has_work(&self, groups: &ReplicaTable) -> bool {
-        let arrived = |departure: &Departure| groups[departure.slot].state.moves() == Some(MoveStep::Arrived);
+        let arrived = |departure: &Departure| groups[departure.slot].state().moves() == Some(MoveStep::Arrived);
         self.departures.values().any(arrived) || self.arrivals.values().any(Arrival::needs_batch_space)
     }
 
@@ -173,7 +173,7 @@ impl Lifecycle {
                     requests: Vec::new(),
                 };
                 self.moves.departures.insert(group, departure);
-                replicas[slot].is_departing = true;
+                replicas[slot].start_departure();
             }
         }
     }
@@ -220,7 +220,7 @@ impl Lifecycle {
         let moves = &mut self.moves;
         let Some(group) = request.group() else { return Some(request) };
         let departing = moves.departures.get_mut(&group);
-        let departing = departing.filter(|departure| replicas[departure.slot].state.moves().is_some());
+        let departing = departing.filter(|departure| replicas[departure.slot].state().moves().is_some());
         let arriving = moves.arrivals.get_mut(&group);
         let lost = arriving.as_ref().is_some_and(|arrival| arrival.lost);
         let requests =
@@ -250,7 +250,7 @@ impl Lifecycle {
         let waits = waits.chain(arrivals.values_mut().map(|arrival| &mut arrival.requests));
         let late: Vec<_> = waits.flat_map(|requests| requests.extract_if(.., |(until, _)| *until <= now)).collect();
         let slots = departures.values().map(|departure| departure.slot);
-        for slot in slots.filter(|slot| replicas[*slot].state.moves().is_some()).collect::<Vec<_>>() {
+        for slot in slots.filter(|slot| replicas[*slot].state().moves().is_some()).collect::<Vec<_>>() {
             replicas[slot].expire(now, &mut cx.outputs);
             replicas.count_waiting(slot);
         }
@@ -268,7 +268,7 @@ impl Lifecycle {
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
         let (slot, until) = (departure.slot, view.cx.now.after(view.cx.config.proposal_timeout));
         departure.requests.extend(waiting.into_iter().map(|request| (until, request)));
-        view.replicas[slot].stored.is_held_for_move = false;
+        view.replicas[slot].stored.end_hold_for_move();
         view.replicas.pause(view.cx, view.links, slot, MoveStep::Copying);
         view.log.forget_fetches(view.replicas, slot);
         self.copy(view, group);
@@ -287,12 +287,12 @@ impl Lifecycle {
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
         departure.busy = true;
         departure.copied = entries.last().map_or(departure.copied, Entry::position);
-        let state = &mut replicas[departure.slot].state;
-        let paused = state.moves().is_some();
+        let replica = &mut replicas[departure.slot];
+        let paused = replica.state().moves().is_some();
         let all = known.as_ref().filter(|known| paused && departure.copied == known.last);
         let end = all.map(|known| FinalState { hard_state: known.hard_state, limit: known.limit });
         if end.is_some() {
-            *state = ReplicaState::Moving(MoveStep::Copied);
+            replica.reach_move_step(MoveStep::Copied);
         }
         let (to, id) = (departure.to, departure.id);
         send_to_core_of_node(cx, to, id, MoveMessage::Entries(entries, end));
@@ -302,16 +302,14 @@ impl Lifecycle {
     pub(in crate::core) fn fail_moves(&mut self, cx: &mut Context, replicas: &mut ReplicaTable) {
         for departure in std::mem::take(&mut self.moves.departures).into_values() {
             let begun = departure.attempts > 0;
-            let state = &mut replicas[departure.slot].state;
-            let body = match state {
+            let replica = &mut replicas[departure.slot];
+            let body = match replica.state() {
                 ReplicaState::Moving(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving)
                 | ReplicaState::Stranded(_) => MoveMessage::Lost,
                 _ => MoveMessage::Abandoned,
             };
-            if state.moves().is_some() {
-                *state = ReplicaState::Failed(Box::new(
-                    "this core's log failed while the group was moving; restart the node".into(),
-                ));
+            if replica.state().moves().is_some() {
+                replica.stay_stopped("this core's log failed while the group was moving; restart the node".into());
             }
             if begun {
                 send_to_core_of_node(cx, departure.to, departure.id, body);
@@ -331,8 +329,8 @@ impl Lifecycle {
         };
         let here = view.replicas.index.get(&group) == Some(&slot);
         let hosted = &mut view.replicas[slot];
-        match hosted.state.moves() {
-            None if matches!(hosted.state, ReplicaState::Stranded(_)) => {}
+        match hosted.state().moves() {
+            None if matches!(hosted.state(), ReplicaState::Stranded(_)) => {}
             None if stops => self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::Stopped.into()),
             None if !here => {
                 self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::NoSuchGroup.into())
@@ -342,7 +340,7 @@ impl Lifecycle {
             }
             None | Some(MoveStep::Copying) if !busy => self.copy(view, group),
             Some(MoveStep::Arrived) if view.log.wal.has_room_for(0) => {
-                hosted.state = ReplicaState::Moving(MoveStep::Leaving);
+                hosted.reach_move_step(MoveStep::Leaving);
                 let replica = hosted.raft.replica();
                 let seq = view.log.wal.record_moved_out(group, replica, epoch, WalId(to.0));
                 if planted(Bug::AnsweredBeforeOut) {
@@ -371,7 +369,8 @@ impl Lifecycle {
             if departure.attempts > 1 && view.replicas[slot].runs() {
                 // A busy group's log would be compacted during every attempt. The hold is short, because this attempt pauses the
                 // group once the present entries are copied.
-                (view.replicas[slot].stored.is_held_for_move, departure.ended) = (true, known.last.index);
+                view.replicas[slot].stored.hold_for_move();
+                departure.ended = known.last.index;
             }
             return send_to_core_of_node(view.cx, to, id, MoveMessage::Begin(Box::new(known), epoch));
         }
@@ -386,7 +385,7 @@ impl Lifecycle {
             departure.copied = known.base;
         }
         let (copied, last) = (departure.copied.index, known.last.index);
-        let paused = view.replicas[slot].state.moves().is_some();
+        let paused = view.replicas[slot].state().moves().is_some();
         if !paused && (copied == last || (copied > known.base.index && copied >= departure.ended)) {
             return self.moves.next.push_back(PendingStep::Stop(group));
         }
@@ -398,7 +397,7 @@ impl Lifecycle {
             self.moves.reading.insert(read, id);
             let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
             departure.busy = true;
-            if !view.replicas[slot].stored.is_held_for_move {
+            if !view.replicas[slot].stored.is_held_for_move() {
                 departure.ended = last;
             }
             return;
@@ -459,7 +458,7 @@ impl Lifecycle {
             MoveMessage::Ack => departure.busy = false,
             MoveMessage::MovedIn(epoch) => {
                 departure.epoch = *epoch;
-                replicas[departure.slot].state = ReplicaState::Moving(MoveStep::Arrived);
+                replicas[departure.slot].reach_move_step(MoveStep::Arrived);
             }
             MoveMessage::Refused(why) => self.abort_move(cx, replicas, links, group, (*why).into()),
             MoveMessage::Lost => self.strand(cx, replicas, links, group),
@@ -489,11 +488,11 @@ impl Lifecycle {
             cx.answer(Answer::MoveGroup(reply, Err(why)));
         }
         if replicas.index.get(&group) == Some(&slot) {
-            (replicas[slot].is_departing, replicas[slot].stored.is_held_for_move) = (false, false);
+            replicas[slot].cancel_departure();
             resume_engine(cx, replicas, links, slot);
         }
-        if replicas[slot].state.moves().is_some() {
-            replicas.update(cx, links, slot, |replica, _| replica.state = ReplicaState::Running);
+        if replicas[slot].state().moves().is_some() {
+            replicas.update(cx, links, slot, |replica, _| replica.resume());
             // If the replica had a pending replacement request, that request was dropped during the pause.
             self.check_membership(cx, replicas, slot);
             if let Some(loss) = self.take_loss(slot) {
@@ -508,8 +507,8 @@ impl Lifecycle {
     fn strand(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links, group: GroupId) {
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
         let replica = &mut replicas[departure.slot];
-        match replica.state.moves() {
-            None if matches!(replica.state, ReplicaState::Stranded(_)) => return,
+        match replica.state().moves() {
+            None if matches!(replica.state(), ReplicaState::Stranded(_)) => return,
             None | Some(MoveStep::Copying) => {
                 return self.abort_move(cx, replicas, links, group, Unavailable::WalFailed.into());
             }
@@ -530,7 +529,7 @@ impl Lifecycle {
     pub(in crate::core) fn moved_out(&mut self, replicas: &ReplicaTable, group: GroupId) {
         // If the destination core was lost meanwhile, the group stays stopped.
         let moves = &mut self.moves;
-        let leaves = |departure: &Departure| replicas[departure.slot].state.moves() == Some(MoveStep::Leaving);
+        let leaves = |departure: &Departure| replicas[departure.slot].state().moves() == Some(MoveStep::Leaving);
         if !moves.departures.get(&group).is_some_and(leaves) {
             return;
         }
@@ -575,8 +574,8 @@ pub(in crate::core) fn send_to_core_of_node(cx: &mut Context, core: CoreId, id: 
 /// Whether all records of a paused group are durable, its engine is idle, and no action still waits for those records.
 fn is_drained(replicas: &ReplicaTable, log: &Log, slot: Slot) -> bool {
     let replica = &replicas[slot];
-    replica.last_batch <= log.wal.released()
-        && replica.engine.as_ref().is_none_or(|engine| engine.may_leave_core())
+    replica.stored.last_batch() <= log.wal.released()
+        && replica.engine().is_none_or(|engine| engine.may_leave_core())
         && !log.durable.holds(slot)
 }
 

@@ -165,7 +165,6 @@ impl Lifecycle {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::group::state::ReplicaState;
     use crate::core::machine::MachineFailed;
     use crate::core::operations::failure::fail_replica;
     use crate::core::status::status_of;
@@ -182,7 +181,7 @@ mod tests {
     }
 
     fn fail(host: &mut TestHost, at: u64) -> u32 {
-        host.replicas[0].state = ReplicaState::Running;
+        host.replicas[0].resume();
         fail_replica(
             &mut host.parts.cx,
             &mut host.parts.replicas,

@@ -53,7 +53,7 @@ impl Lifecycle {
         for _ in 0..QUESTIONS_MAX {
             let Some((_, group)) = self.failed.due.pop_front_if(|(due, _)| *due <= now) else { return };
             let slot = replicas.index.get(&group).copied();
-            match slot.filter(|&slot| matches!(replicas[slot].state, ReplicaState::Failed(_))) {
+            match slot.filter(|&slot| matches!(replicas[slot].state(), ReplicaState::Failed(_))) {
                 Some(slot) => {
                     ask_for_membership(replicas, links, slot);
                     self.failed.due.push_back((now.after(cx.settings.election_timeout_max), group));

@@ -112,7 +112,7 @@ impl Lifecycle {
             Some(slot) => {
                 let hosted = &replicas[slot];
                 replicas.index.get(&group) == Some(&slot)
-                    && matches!(hosted.state, ReplicaState::Reopening)
+                    && matches!(hosted.state(), ReplicaState::Reopening)
                     && hosted.raft.replica() < replica
             }
         }
@@ -131,7 +131,7 @@ impl Lifecycle {
         slot: Slot,
         reply: RemoveReply,
     ) {
-        let cell = replicas[slot].engine.as_ref().expect("the caller has checked for an engine").cell.clone();
+        let cell = replicas[slot].engine().expect("the caller has checked for an engine").cell.clone();
         let id = self.openings.next_id();
         self.openings.destroying.insert(id, (slot, Some(reply)));
         start_destroy_job(cx, replicas, id, slot, cell.clone(), self.openings.waits.begin(id, cell, cx.now));

@@ -232,7 +232,7 @@ pub(super) fn pending_member(cx: &Context, replicas: &ReplicaTable, slot: Slot) 
         None
     } else if raft.limit() == DiskLoss::Amnesia {
         Some(ReplicaId(0))
-    } else if replica.imports && raft.configuration().is_empty() {
+    } else if replica.imports() && raft.configuration().is_empty() {
         // The replica is an initial member of a new, imported group. Any leader that added it would be leading an older
         // group.
         None

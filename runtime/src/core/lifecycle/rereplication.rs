@@ -53,7 +53,7 @@ impl Lifecycle {
         let is_needed = votes.contains(&true) && raft.last().index > LogIndex(0);
         // Without a failure, the core is reopening the replica because its log is not intact.
         let failed_at =
-            self.failed.since(raft.group()).filter(|_| matches!(replicas[slot].state, ReplicaState::Failed(_)));
+            self.failed.since(raft.group()).filter(|_| matches!(replicas[slot].state(), ReplicaState::Failed(_)));
         let Some(failed_at) = failed_at.filter(|_| is_needed) else { return discard_log(replicas, log, slot) };
         let timeout = cx.settings.election_timeout_max;
         let (counts_from, expires) = (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
@@ -71,7 +71,7 @@ impl Lifecycle {
         message: &Message<'_>,
     ) {
         let replica = &replicas[slot];
-        if message.to != replica.raft.replica() || !matches!(replica.state, ReplicaState::Failed(_)) {
+        if message.to != replica.raft.replica() || !matches!(replica.state(), ReplicaState::Failed(_)) {
             return;
         }
         let is_evidence = |discard: &PendingDiscard| {
@@ -110,7 +110,7 @@ impl Lifecycle {
                  again"
             );
             tracing::error!(%group, %reason, "the group was not restarted");
-            replicas[slot].state = ReplicaState::Failed(Box::new(reason));
+            replicas[slot].stay_stopped(reason);
             self.finish_restart(cx, replicas, slot, Err(RestartError::NotOpened));
         }
     }

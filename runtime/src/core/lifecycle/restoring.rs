@@ -2,7 +2,6 @@
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
@@ -91,7 +90,7 @@ impl SnapshotLoader {
             }
             Err(FetchError::Io(error)) => {
                 tracing::error!(%group, %error, "cannot read the group's snapshot from the log");
-                replicas[slot].state = ReplicaState::Failed(Box::new(error.to_string()));
+                replicas[slot].stay_stopped(error.to_string());
                 return ChunkOutcome::Refused(slot);
             }
             // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.

@@ -8,12 +8,10 @@
 //! Each side can release a group. Its heartbeats repeat every release until the peer has acknowledged it.
 
 use super::Liveness;
-use crate::core::group::replica::Replica;
 use crate::core::ids::Slot;
 use crate::wire::CoalescedGroup;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, DiskLoss, Instant, Member, NodeId, Role};
-use std::sync::Arc;
 
 /// What a leader's followers are missing, from least to most.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +30,7 @@ impl Liveness<'_> {
     pub(super) fn behind(&self, slot: Slot) -> FollowerLag {
         let replica = &self.replicas[slot];
         let (settled, members) = (replica.raft.caught_up(), replica.raft.configuration());
-        let (coalesced, commit_known) = (replica.coalescing.agreed, replica.commit_known());
+        let (coalesced, commit_known) = (replica.coalescing().agreed, replica.commit_known());
         let (mut heard, mut behind) = (0, FollowerLag::Nothing);
         for (index, member) in members.members().iter().enumerate() {
             let (bit, itself) = (1 << index, member.replica == replica.raft.replica());
@@ -81,24 +79,16 @@ impl Liveness<'_> {
     pub(super) fn note_requested(&mut self, slot: Slot, session_index: usize, index: usize, number: u64) {
         self.heartbeats.revalidate(self.cx, self.replicas, &self.links, slot);
         self.heartbeats.sessions[session_index].used = true;
-        let Replica { raft, coalescing, .. } = &mut self.replicas[slot];
-        if coalescing.asked == 0 {
-            coalescing.members = Some(Arc::clone(raft.configuration()));
-            // If the group was on this core before, an agreement from that time may still be in flight.
-            if !planted(Bug::AgreementFromBefore) {
-                coalescing.after = coalescing.after.max(number.saturating_sub(1));
-            }
-        }
-        (coalescing.term, coalescing.asked) = (raft.term(), coalescing.asked | 1 << index);
+        self.replicas[slot].note_requested(index, number);
     }
 
     /// Treats a leader's coalescing request as a heartbeat. The request also implies that all entries up to `last` are committed.
     pub(super) fn receive_request(&mut self, session_index: usize, request: &CoalescedGroup) {
         let Some(&slot) = self.replicas.index.get(&request.group) else { return };
         let node = self.heartbeats.sessions[session_index].node;
-        let Replica { raft, state, .. } = &mut self.replicas[slot];
+        let (runs, raft) = (self.replicas[slot].runs(), &mut self.replicas[slot].raft);
         let follows = raft.leader().is_some_and(|leader| leader.node == node) && raft.term() == request.term;
-        let able = state.runs() && raft.replica() == request.replica;
+        let able = runs && raft.replica() == request.replica;
         if !follows || !able {
             return;
         }
@@ -128,7 +118,7 @@ impl Liveness<'_> {
     pub(super) fn may_coalesce(&self, slot: Slot, session_index: usize, number: u64) -> bool {
         let session = &self.heartbeats.sessions[session_index];
         let replica = &self.replicas[slot];
-        let Replica { raft, coalescing, state, .. } = replica;
+        let (raft, coalescing) = (&replica.raft, replica.coalescing());
         // A request is late if the leader's core sent it before releasing a group (possibly this group), or if it is not newer
         // than the current agreement. If the leader still wants the group coalesced, it sends another request.
         let again = coalescing.follows && coalescing.session == session_index && number <= coalescing.number;
@@ -136,7 +126,7 @@ impl Liveness<'_> {
         let follows = raft.role() == Role::Follower && raft.leader().is_some_and(|leader| leader.node == session.node);
         // The request may be a late one, from a core that the leader has moved away from.
         let there = self.links.core_hosting(session.node, raft.group()) == Some(session.core);
-        let able = state.runs() && raft.limit() == DiskLoss::None && there;
+        let able = replica.runs() && raft.limit() == DiskLoss::None && there;
         !late && follows && able && replica.is_durable(self.released)
     }
 
@@ -145,15 +135,13 @@ impl Liveness<'_> {
     /// keep counting this core's acknowledgements.
     pub(super) fn coalesce(&mut self, slot: Slot, session_index: usize, number: u64) {
         self.heartbeats.sessions[session_index].used = true;
-        let Replica { raft, coalescing, .. } = &self.replicas[slot];
+        let (raft, coalescing) = (&self.replicas[slot].raft, self.replicas[slot].coalescing());
         let (group, replica, term, before) = (raft.group(), raft.replica(), coalescing.term, coalescing.session);
         if coalescing.follows && before != session_index && !planted(Bug::FirstCoreNotTold) {
             self.heartbeats.send_release(self.cx, before, group, replica, term);
         }
-        let Replica { raft, coalescing, .. } = &mut self.replicas[slot];
-        (coalescing.follows, coalescing.session, coalescing.number, coalescing.term) =
-            (true, session_index, number, raft.term());
-        if raft.is_waiting() {
+        self.replicas[slot].follow_session(session_index, number);
+        if self.replicas[slot].raft.is_waiting() {
             self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         }
     }
@@ -162,7 +150,7 @@ impl Liveness<'_> {
     pub(super) fn handle_coalesced(&mut self, now: Instant, session_index: usize, answer: &CoalescedGroup) {
         let Some(&slot) = self.replicas.index.get(&answer.group) else { return };
         let node = self.heartbeats.sessions[session_index].node;
-        let coalescing = &self.replicas[slot].coalescing;
+        let coalescing = self.replicas[slot].coalescing();
         let index = coalescing.members.as_ref().and_then(|members| member_index_on(members, answer, node));
         let Some(bit) = index.map(|index| 1 << index).filter(|bit| coalescing.asked & bit != 0) else { return };
         if coalescing.term != answer.term || answer.number <= coalescing.after {
@@ -174,10 +162,8 @@ impl Liveness<'_> {
         // Only heartbeats sent after `since` count, and adding a follower advances `since` for all followers. So first apply the
         // acknowledgements that the other followers have already sent.
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
-        let coalescing = &mut self.replicas[slot].coalescing;
-        if coalescing.asked & bit != 0 {
-            (coalescing.agreed, coalescing.since) = (coalescing.agreed | bit, now);
-            self.replicas[slot].note_commit_known(bit, answer.last);
+        if self.replicas[slot].coalescing().asked & bit != 0 {
+            self.replicas[slot].note_agreed(now, bit, answer.last);
             self.cx.counters.groups_covered += 1;
         }
     }
@@ -190,14 +176,11 @@ impl Liveness<'_> {
             return self.release_follower(slot, session_index, release.number);
         }
         let node = self.heartbeats.sessions[session_index].node;
-        let members = self.replicas[slot].coalescing.members.clone();
+        let members = self.replicas[slot].coalescing().members.clone();
         let Some(index) = members.and_then(|members| member_index_on(&members, release, node)) else { return };
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
-        let after = self.heartbeats.number;
         let replica = &mut self.replicas[slot];
-        replica.coalescing.agreed &= !(1 << index);
-        replica.coalescing.commit_known &= !(1 << index);
-        replica.coalescing.after = after;
+        replica.drop_agreements(1 << index, self.heartbeats.number);
         // The follower may have been reopened with a shorter log, so the leader probes it.
         replica.raft.handle_unreachable(release.replica);
         self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
@@ -205,12 +188,12 @@ impl Liveness<'_> {
 
     /// The leader's core has released this follower. Ignored if the follower has agreed to a later request since.
     fn release_follower(&mut self, slot: Slot, session_index: usize, number: u64) {
-        let coalescing = &self.replicas[slot].coalescing;
+        let coalescing = self.replicas[slot].coalescing();
         if !coalescing.follows || coalescing.session != session_index || number <= coalescing.number {
             return;
         }
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
-        self.replicas[slot].coalescing.follows = false;
+        self.replicas[slot].stop_following_session();
         self.replicas.schedule(slot);
     }
 
@@ -219,10 +202,10 @@ impl Liveness<'_> {
     pub(super) fn leave_sessions(&mut self, slot: Slot, node: NodeId, only: Option<usize>) {
         let role = self.replicas[slot].raft.role();
         self.heartbeats.apply_heartbeats(self.cx, self.replicas, &self.links, slot);
-        let coalescing = &mut self.replicas[slot].coalescing;
+        let coalescing = self.replicas[slot].coalescing();
         let ends = coalescing.follows && self.heartbeats.sessions[coalescing.session].node == node;
         if ends && only.is_none_or(|only| only == coalescing.session) && !planted(Bug::VoterUnwatched) {
-            coalescing.follows = false;
+            self.replicas[slot].stop_following_session();
             self.replicas.schedule(slot);
         }
         if !planted(Bug::SessionKept) {
@@ -246,7 +229,7 @@ impl Liveness<'_> {
         if session.is_none() || only.is_some_and(|only| session != Some(only)) {
             return;
         }
-        self.forget_coalesced(slot, node);
+        self.replicas[slot].drop_requests_to(node, self.heartbeats.number);
         for replica in there {
             self.replicas[slot].raft.handle_unreachable(replica);
         }
@@ -258,12 +241,12 @@ impl Liveness<'_> {
     pub(in crate::core) fn leave_core(&mut self, slot: Slot, node: NodeId) {
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
         self.release_followers_on(slot, node);
-        self.forget_coalesced(slot, node);
+        self.replicas[slot].drop_requests_to(node, self.heartbeats.number);
     }
 
     /// Releases the followers on a node to which this leader has sent coalescing requests.
     fn release_followers_on(&mut self, slot: Slot, node: NodeId) {
-        let coalescing = &self.replicas[slot].coalescing;
+        let coalescing = self.replicas[slot].coalescing();
         let (term, asked, members) = (coalescing.term, coalescing.asked, coalescing.members.clone());
         let asked = members.iter().flat_map(|members| members_at(members, asked));
         self.heartbeats.send_releases(
@@ -274,20 +257,6 @@ impl Liveness<'_> {
             term,
             asked.filter(|member| member.node == node),
         );
-    }
-
-    /// Drops a local leader's agreements with its followers on `node`.
-    fn forget_coalesced(&mut self, slot: Slot, node: NodeId) {
-        let after = self.heartbeats.number;
-        let coalescing = &mut self.replicas[slot].coalescing;
-        if let Some(members) = &coalescing.members {
-            let of_node = members.members().iter().enumerate().filter(|(_, member)| member.node == node);
-            let lost: u32 = of_node.map(|(index, _)| 1 << index).sum();
-            coalescing.agreed &= !lost;
-            coalescing.asked &= !lost;
-            coalescing.commit_known &= !lost;
-        }
-        coalescing.after = after;
     }
 }
 

@@ -223,9 +223,9 @@ impl Liveness<'_> {
         }
         for slot in agreed {
             let replica = &self.replicas[slot];
-            if replica.is_witness && witnessed.len() < WITNESSED_MAX {
+            if replica.is_witness() && witnessed.len() < WITNESSED_MAX {
                 witnessed.push(replica.raft.group());
-            } else if replica.is_witness {
+            } else if replica.is_witness() {
                 let session = &self.heartbeats.sessions[session_index];
                 self.announce_witness(session.node, session.core, replica.raft.group());
             }
@@ -319,7 +319,7 @@ impl Liveness<'_> {
             }
             let replica = &self.replicas[slot];
             let idle = replica.raft.commit() == replica.raft.last().index && replica.is_durable(self.released);
-            if replica.coalescing.follows && replica.coalescing.session == session_index && idle {
+            if replica.coalescing().follows && replica.coalescing().session == session_index && idle {
                 digest = digest.wrapping_add(hash(&replica.raft, replica.raft.replica(), bucket.number));
             }
         }

@@ -275,7 +275,7 @@ impl Liveness<'_> {
         let replica = &self.replicas[slot];
         // A new leader's voters already know it, and a follower treats a coalescing request as a heartbeat. But the leader needs
         // responses to individual heartbeats to confirm that it has a quorum.
-        let silent = now.since(replica.raft.round().max(replica.leading.since)) >= self.patience();
+        let silent = now.since(replica.raft.round().max(replica.leading().since)) >= self.patience();
         let needs_heartbeat = match behind {
             FollowerLag::Entries => !replica.raft.waits_for_bulk() || self.is_due_on_slow_link(slot, silent),
             FollowerLag::Coalescing => silent,
@@ -299,7 +299,7 @@ impl Liveness<'_> {
     fn is_due_on_slow_link(&self, slot: Slot, is_silent: bool) -> bool {
         let replica = &self.replicas[slot];
         let is_uncovered = |(index, member): (usize, &Member)| {
-            replica.coalescing.agreed & 1 << index == 0
+            replica.coalescing().agreed & 1 << index == 0
                 && member.replica != replica.raft.replica()
                 && self.links.reaches(member.node, replica.raft.group())
         };
@@ -449,7 +449,7 @@ impl Liveness<'_> {
             let mut witnessed = Vec::new();
             agreed.retain(|request| {
                 let slot = if stalled { None } else { self.accept_request(session_index, request) };
-                witnessed.extend(slot.filter(|slot| self.replicas[*slot].is_witness).map(|_| request.group));
+                witnessed.extend(slot.filter(|slot| self.replicas[*slot].is_witness()).map(|_| request.group));
                 slot.is_some()
             });
             if !agreed.is_empty() {
@@ -521,7 +521,7 @@ impl Liveness<'_> {
             self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
             let replica = &mut self.replicas[slot];
             if let Some(outgoing) = replica.raft.unlock(self.heartbeats.key).resign(self.cx.now) {
-                self.links.send(outgoing.node, replica.identity, &outgoing.message);
+                self.links.send(outgoing.node, replica.identity(), &outgoing.message);
             }
             // The other replicas may still commit the pending proposals, but this replica cannot find out until its disk
             // recovers.

@@ -43,7 +43,7 @@ impl IdleCheck {
     /// Whether a rarely written group has completed its write, or there is no reason to wait for that any longer.
     fn is_ready(&self, cx: &Context, replicas: &ReplicaTable) -> bool {
         let replica = &replicas[self.slot];
-        let is_complete = !replica.dirty && replica.proposals() == 0 && replica.raft.needed_by_none() >= self.last;
+        let is_complete = !replica.is_dirty() && replica.proposals() == 0 && replica.raft.needed_by_none() >= self.last;
         is_complete || replica.raft.last().index != self.last || self.is_due(cx)
     }
 }
@@ -53,10 +53,10 @@ impl Heartbeats {
     pub(super) fn queue_idle_check(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
         let replica = &mut replicas[slot];
         let check = IdleCheck { since: cx.now, slot, last: replica.raft.last().index };
-        let is_rare = (self.intervals as u16).wrapping_sub(replica.coalescing.checked_in) >= RARE_INTERVALS;
+        let is_rare = (self.intervals as u16).wrapping_sub(replica.coalescing().checked_in) >= RARE_INTERVALS;
         let list = if is_rare && replica.raft.role() == Role::Leader { &mut self.woken } else { &mut self.idling };
         list.push_back(check);
-        replica.coalescing.listed = HeartbeatListing::Later;
+        replica.join_heartbeat_list(HeartbeatListing::Later);
         replicas.defer_deadlines(slot, check.latest(cx));
     }
 }
@@ -130,7 +130,7 @@ impl Liveness<'_> {
     #[inline(always)]
     fn run_check(&mut self, check: IdleCheck, examine: impl FnOnce(&mut Self, Slot)) {
         let was_deferred = self.replicas.end_deferral(check.slot, check.latest(self.cx));
-        if self.replicas[check.slot].coalescing.listed == HeartbeatListing::Later {
+        if self.replicas[check.slot].coalescing().listed == HeartbeatListing::Later {
             examine(self, check.slot);
         }
         if was_deferred {
@@ -153,8 +153,7 @@ impl Liveness<'_> {
 
     /// Takes a group off its list, because it is being checked.
     pub(super) fn unlist(&mut self, slot: Slot) {
-        let coalescing = &mut self.replicas[slot].coalescing;
-        (coalescing.listed, coalescing.checked_in) = (HeartbeatListing::No, self.heartbeats.intervals as u16);
+        self.replicas[slot].leave_heartbeat_list(self.heartbeats.intervals);
     }
 
     /// Frees the memory that a group needs only while it is written.

@@ -81,7 +81,7 @@ impl Liveness<'_> {
         }
         let (group, committed) = (replica.raft.group(), replica.raft.last());
         let notice = CommitNotice { group, committed }.encode();
-        let (ready, mut informed, mut followers) = (caught_up & replica.coalescing.agreed, replica.commit_known(), 0);
+        let (ready, mut informed, mut followers) = (caught_up & replica.coalescing().agreed, replica.commit_known(), 0);
         for (index, member) in replica.raft.configuration().members().iter().enumerate() {
             let bit = u32::from(member.replica != replica.raft.replica()) << index;
             followers |= bit;
@@ -159,7 +159,7 @@ impl Liveness<'_> {
     fn receive_notice(&mut self, session_index: usize, notice: CommitNotice) {
         let Some(&slot) = self.replicas.index.get(&notice.group) else { return };
         let replica = &mut self.replicas[slot];
-        let follows = replica.coalescing.follows && replica.coalescing.session == session_index;
+        let follows = replica.coalescing().follows && replica.coalescing().session == session_index;
         if follows && replica.raft.unlock(self.heartbeats.key).handle_committed(notice.committed) {
             self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         }

@@ -105,7 +105,7 @@ impl Replicas {
     /// The first half of [`update`](Replicas::update), for a change that involves other state of the core too.
     #[inline(always)]
     pub(in crate::core) fn begin_update(&mut self, cx: &mut Context, links: &Links, slot: Slot) -> Update {
-        let synced = self.table[slot].coalescing.synced_at != self.heartbeats.generation
+        let synced = self.table[slot].coalescing().synced_at != self.heartbeats.generation
             && self.heartbeats.apply_heartbeats(cx, &mut self.table, links, slot);
         if synced {
             self.heartbeats.revalidate(cx, &mut self.table, links, slot);
@@ -167,7 +167,7 @@ impl Replicas {
         handle: impl FnOnce(&mut SyncedReplica<'_>) -> Option<bool>,
     ) -> bool {
         let Some(replica) = self.table.get(slot).filter(|replica| applies(replica)) else { return false };
-        if replica.coalescing.synced_at != self.heartbeats.generation {
+        if replica.coalescing().synced_at != self.heartbeats.generation {
             self.heartbeats.sync_heartbeats(cx, &mut self.table, links, slot);
         }
         let mut changing = self.table.change(slot);
@@ -256,8 +256,7 @@ impl Replicas {
         why: Unknown,
     ) {
         let replica = &mut self.table[slot];
-        replica.state = state;
-        replica.fail_pending(why, &mut cx.outputs);
+        replica.stop(state, why, &mut cx.outputs);
         let (group, id, members) = (replica.raft.group(), replica.raft.replica(), replica.raft.configuration());
         if why == Unknown::GroupRemoved {
             let members = Arc::clone(members);
@@ -272,7 +271,7 @@ impl Replicas {
     /// confirmations.
     pub(in crate::core) fn pause(&mut self, cx: &mut Context, links: &Links, slot: Slot, step: MoveStep) {
         self.heartbeats.sync_heartbeats(cx, &mut self.table, links, slot);
-        self.table[slot].state = ReplicaState::Moving(step);
+        self.table[slot].reach_move_step(step);
         self.heartbeats.revalidate(cx, &mut self.table, links, slot);
     }
 }

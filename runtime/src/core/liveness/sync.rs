@@ -5,7 +5,6 @@ use super::Heartbeats;
 use super::coalescing::members_at;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::group::replica::Replica;
 use crate::core::group::replica::coalescing::HeartbeatListing;
 use crate::core::ids::Slot;
 use crate::core::transport::Links;
@@ -30,10 +29,7 @@ impl Heartbeats {
         links: &Links,
         slot: Slot,
     ) -> bool {
-        let Replica { raft, coalescing, .. } = &mut replicas[slot];
-        if std::mem::replace(&mut coalescing.synced_at, self.generation) == self.generation {
-            return false;
-        }
+        let Some((raft, coalescing)) = replicas[slot].start_sync(self.generation) else { return false };
         let raft = raft.unlock(self.key);
         if coalescing.follows {
             raft.handle_leader_heard(self.sessions[coalescing.session].heard);
@@ -84,7 +80,7 @@ impl Heartbeats {
         if replica.is_fully_coalesced() {
             self.queue_idle_check(cx, replicas, slot);
         } else {
-            replica.coalescing.listed = HeartbeatListing::Next;
+            replica.join_heartbeat_list(HeartbeatListing::Next);
             self.active.push_back((cx.now, slot));
         }
     }
@@ -99,17 +95,14 @@ impl Heartbeats {
 
     #[cold]
     fn release_group(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
-        let Replica { raft, coalescing, .. } = &mut replicas[slot];
+        let (raft, coalescing) = (&replicas[slot].raft, replicas[slot].coalescing());
         let (group, replica, term) = (raft.group(), raft.replica(), coalescing.term);
         if coalescing.follows {
-            coalescing.follows = false;
-            let session_index = coalescing.session;
-            self.send_release(cx, session_index, group, replica, term);
+            self.send_release(cx, coalescing.session, group, replica, term);
+            replicas[slot].stop_following_session();
             return replicas.schedule(slot);
         }
-        let asked = std::mem::take(&mut coalescing.asked);
-        (coalescing.agreed, coalescing.commit_known, coalescing.last) = (0, 0, LogIndex(0));
-        let members = coalescing.members.take();
+        let (members, asked) = (&coalescing.members, coalescing.asked);
         self.send_releases(
             cx,
             replicas,
@@ -118,7 +111,7 @@ impl Heartbeats {
             term,
             members.iter().flat_map(|members| members_at(members, asked)),
         );
-        replicas[slot].coalescing.after = self.number;
+        replicas[slot].drop_all_requests(self.number);
     }
 
     /// Releases followers that were sent a coalescing request.
@@ -179,7 +172,7 @@ impl Heartbeats {
         slot: Slot,
         member: Member,
     ) -> Instant {
-        let coalescing = &replicas[slot].coalescing;
+        let coalescing = replicas[slot].coalescing();
         let index = coalescing.members.as_ref().and_then(|members| members.member_index(member.replica));
         let session = index.filter(|index| coalescing.agreed & (1 << index) != 0);
         let session = session.and_then(|_| self.session_with(replicas, links, member.node, slot));

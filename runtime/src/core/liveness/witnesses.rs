@@ -51,7 +51,7 @@ impl Liveness<'_> {
         for group in payload.as_chunks().0 {
             let Some(&slot) = self.replicas.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
             let replica = &mut self.replicas[slot];
-            replica.leading.witnesses |= replica.followers_on(node);
+            replica.note_witness(node);
             let (group, members) = (replica.raft.group(), replica.raft.configuration());
             let index = members.member_on(node).and_then(|member| members.member_index(member.replica));
             if let Some(index) = index.filter(|_| !replica.runs())

@@ -175,9 +175,9 @@ impl Log {
     /// A core whose memory is full accepts neither proposals nor appends. If entries could be evicted only after a quorum had
     /// them, full cores would deadlock, and a group without a quorum would block all other groups on its core.
     fn evict_stuck(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
-        let Replica { raft, engine, .. } = &mut replicas[slot];
+        let (has_engine, raft) = (replicas[slot].has_engine(), &mut replicas[slot].raft);
         // Committed entries that a slow engine has not consumed can be evicted too. They are read back when the engine is ready.
-        let (now, commit) = (cx.now, if engine.is_some() { raft.applied() } else { raft.commit() });
+        let (now, commit) = (cx.now, if has_engine { raft.applied() } else { raft.commit() });
         if raft.last().index == raft.applied() || planted(Bug::UncommittedStay) {
             self.evicting.stuck.remove(&slot);
             return;

@@ -8,14 +8,14 @@ use crate::core::transport::Links;
 
 /// Lets an engine take new work again after it was quiesced for a move.
 pub(in crate::core) fn resume_engine(cx: &mut Context, replicas: &mut Replicas, links: &Links, slot: Slot) {
-    if replicas[slot].engine.as_mut().is_some_and(|engine| engine.resume()) {
+    if replicas[slot].resume_engine() {
         replicas.poll_again(cx, links, slot);
     }
 }
 
 /// Closes the engine of a replica, if it has one.
 pub(in crate::core) fn close_engine(cx: &Context, replicas: &ReplicaTable, slot: Slot) {
-    if let Some(engine) = &replicas[slot].engine {
+    if let Some(engine) = replicas[slot].engine() {
         cx.jobs.close_engine(replicas[slot].raft.group(), engine.cell.clone());
     }
 }
@@ -28,7 +28,7 @@ pub(in crate::core) fn close_engines(cx: &Context, replicas: &ReplicaTable) {
 /// Closes the engines that were opened after [`close_engines`]. No job may be running, because the core would
 /// have to wait for its engine.
 pub(in crate::core) fn close_remaining_engines(cx: &Context, replicas: &ReplicaTable) {
-    let is_open = |&slot: &Slot| replicas[slot].engine.as_ref().is_some_and(|held| held.cell.open().is_some());
+    let is_open = |&slot: &Slot| replicas[slot].engine().is_some_and(|held| held.cell.open().is_some());
     let open: Vec<Slot> = replicas.slots().filter(is_open).collect();
     open.into_iter().for_each(|slot| close_engine(cx, replicas, slot));
 }

@@ -2,7 +2,6 @@
 
 use crate::core::context::Context;
 use crate::core::group::FailingEntry;
-use crate::core::group::replica::Replica;
 use crate::core::group::state::ReplicaState;
 use crate::core::ids::Slot;
 use crate::core::liveness::replicas::Replicas;
@@ -52,9 +51,9 @@ fn stop_and_resign(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox
     // Transfer leadership immediately to the most up-to-date voter. If that fails, the others elect a leader after an
     // election timeout.
     let lagging: Vec<ReplicaId> = replicas.lagging.replicas(slot).collect();
-    let Replica { raft, identity, .. } = &mut replicas[slot];
+    let (identity, raft) = (replicas[slot].identity(), &mut replicas[slot].raft);
     if let Some(outgoing) = raft.resign_preferring(cx.now, |replica| !lagging.contains(&replica)) {
-        links.send(outgoing.node, *identity, &outgoing.message);
+        links.send(outgoing.node, identity, &outgoing.message);
     }
     replicas.failed.push(slot);
 }

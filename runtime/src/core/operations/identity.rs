@@ -18,10 +18,10 @@ pub(in crate::core) fn set_identity(
 ) -> bool {
     let replica = &mut replicas[slot];
     // The log of the destination core already has the old identity of a replica that is moving.
-    if replica.is_departing || !wal.has_room_for(0) {
+    if replica.is_departing() || !wal.has_room_for(0) {
         return false;
     }
-    (replica.identity, replica.imports) = (identity, imports);
+    replica.adopt_identity(identity, imports);
     let change = StateChange { identity: Some(identity.stored(imports)), ..StateChange::default() };
     let seq = wal.record_state(replica.raft.group(), replica.raft.replica(), change);
     replicas.note_recorded(slot, seq, 0);
@@ -30,7 +30,7 @@ pub(in crate::core) fn set_identity(
 
 /// The payload that carries a group's identity in a frame other than a batch of messages. Older releases ignore it.
 pub(in crate::core) fn identity_payload(replicas: &ReplicaTable, links: &Links, group: GroupId) -> Vec<u8> {
-    let identity = replicas.index.get(&group).map(|&slot| replicas[slot].identity);
+    let identity = replicas.index.get(&group).map(|&slot| replicas[slot].identity());
     let identity = identity.filter(|identity| identity.is_known() && links.uses(7));
     identity.map_or_else(Vec::new, |identity| identity.to_bytes().into())
 }

@@ -22,7 +22,7 @@ pub(in crate::core) fn note_removal(
         // The protocol ignores all messages for a lost replica.
         return handle_removal_of_failed(cx, replicas, slot, index);
     }
-    replica.removed_by_leader |= message.to == replica.raft.replica() && replica.raft.is_led_by(message.from);
+    replica.note_not_member(message);
 }
 
 /// Handles a notice to a failed or lost replica that the configuration at `index` does not contain it.
@@ -89,7 +89,7 @@ pub(in crate::core) fn send_as_replica(
 ) {
     let replica = &replicas[slot];
     let message = Message { group: replica.raft.group(), from: replica.raft.replica(), to: to.replica, term, body };
-    links.send(to.node, replica.identity, &message);
+    links.send(to.node, replica.identity(), &message);
 }
 
 /// Reports, once, that a replica has learned of its removal.
@@ -103,7 +103,7 @@ pub(in crate::core) fn report_former_member(cx: &mut Context, replicas: &mut Rep
 #[cold]
 fn report_removal(cx: &mut Context, replicas: &mut ReplicaTable, slot: Slot) {
     let hosted = &mut replicas[slot];
-    if !std::mem::replace(&mut hosted.removal_reported, true) {
+    if hosted.claim_removal_report() {
         let (group, replica) = (hosted.raft.group(), hosted.raft.replica());
         cx.report(Event::ReplicaRemoved { group, replica });
     }

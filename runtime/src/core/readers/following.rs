@@ -47,10 +47,10 @@ impl Following {
         };
         let replica = &replicas[slot];
         // A replica without any state may still adopt the identity of its leader.
-        let has_history = replica.imports || replica.raft.applied() > LogIndex(0);
-        if !pin.admits(if has_history { replica.identity } else { GroupIdentity::UNKNOWN }, replica.imports) {
+        let has_history = replica.imports() || replica.raft.applied() > LogIndex(0);
+        if !pin.admits(if has_history { replica.identity() } else { GroupIdentity::UNKNOWN }, replica.imports()) {
             reject(cx, replicas, slot, query);
-        } else if !replica.imports || query.first <= replica.raft.last().index.next() {
+        } else if !replica.imports() || query.first <= replica.raft.last().index.next() {
             readers.handle_entries(cx, replicas, wal, query);
         } else if self.unconfirmed.len() < UNCONFIRMED_MAX {
             self.unconfirmed.push((query, pin, None));

@@ -41,9 +41,9 @@ impl Snapshots {
     ) {
         let full = wal.is_full();
         let group = &replicas[slot];
-        let long = group.runs() && !group.stored.queued && group.is_long(&cx.config, full);
+        let long = group.runs() && !group.stored.is_queued() && group.is_long(&cx.config, full);
         if long && (full || !self.is_held(cx, replicas, wal, links, slot)) {
-            replicas[slot].stored.queued = true;
+            replicas[slot].stored.join_compaction_list();
             self.compactions.push_back(slot);
         }
     }
@@ -62,7 +62,7 @@ impl Snapshots {
             return self.blocks_compaction(cx, replicas, slot);
         };
         self.ask_for_floor(cx, replicas, links, slot);
-        floor <= replicas[slot].stored.base
+        floor <= replicas[slot].stored.base()
     }
 
     /// Compacts logs until the batch is full.
@@ -103,9 +103,9 @@ impl Snapshots {
             }
             let Some(slot) = self.compactions.pop_front() else { return };
             let group = &mut view.replicas[slot];
-            group.stored.queued = false;
+            group.stored.leave_compaction_list();
             if group.runs() && !self.compact_log(view, slot) {
-                view.replicas[slot].stored.queued = true;
+                view.replicas[slot].stored.join_compaction_list();
                 self.compactions.push_back(slot);
             }
         }
@@ -115,9 +115,9 @@ impl Snapshots {
     #[cold]
     fn expire_entries(&mut self, view: &mut CompactionView<'_>) {
         for slot in self.expiry.sweep(view) {
-            view.replicas[slot].stored.has_expired = true;
+            view.replicas[slot].stored.note_expired();
             self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, slot);
-            if view.replicas[slot].engine.is_some() {
+            if view.replicas[slot].has_engine() {
                 // If the engine's durable position holds the log back, the poll starts to watch that position.
                 view.replicas.poll_again(view.cx, &view.links, slot);
             }
@@ -128,7 +128,7 @@ impl Snapshots {
     fn compact_log(&mut self, view: &mut CompactionView<'_>, slot: Slot) -> bool {
         let group = &view.replicas[slot];
         let applied = group.raft.applied();
-        if group.stored.reset_due {
+        if group.stored.is_reset_due() {
             return false;
         }
         match group.durable() {
@@ -141,10 +141,10 @@ impl Snapshots {
             Ok(None) => {
                 let saved = group.stored.snapshot().map_or(LogIndex(0), |(position, _)| position.index);
                 let full = view.wal.is_full();
-                let covers_expired = group.stored.has_expired
+                let covers_expired = group.stored.has_expired()
                     && saved >= self.expiry.discardable(view, slot)
                     && !group.exceeds_retention(&view.cx.config);
-                if (full && saved > group.stored.base) || (!full && covers_expired) {
+                if (full && saved > group.stored.base()) || (!full && covers_expired) {
                     self.compact_entries(view, slot, saved, None, LogIndex(0));
                 } else if planted(Bug::CompactedUnsaved) {
                     self.compact_entries(view, slot, applied, None, LogIndex(0));
@@ -175,14 +175,16 @@ impl Snapshots {
         let floor = self.witness_floor(view.cx, view.replicas, view.wal, &view.links, slot).unwrap_or(held);
         let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(view, slot) };
         let Replica { raft, stored, .. } = &mut view.replicas[slot];
-        stored.has_expired &= held < expired;
+        if held >= expired {
+            stored.forget_expired();
+        }
         assert!(held <= raft.applied() && held <= raft.durable(), "only applied and durable entries are compacted");
         let last = raft.last().index;
         let index = LogIndex(held.0.saturating_sub(retained)).max(expired.min(held)).min(floor);
-        let index = index.max(at_least).max(stored.base).min(held.max(stored.base));
+        let index = index.max(at_least).max(stored.base()).min(held.max(stored.base()));
         // The members at `index` may be known only later in the log.
         let later = || raft.base_at(held).filter(|_| !keeps && held <= floor);
-        let base = raft.base_at(index).or_else(later).filter(|base| base.position.index > stored.base);
+        let base = raft.base_at(index).or_else(later).filter(|base| base.position.index > stored.base());
         if base.is_none() && snapshot.is_none() {
             return None;
         }
@@ -209,7 +211,7 @@ impl Snapshots {
     ) {
         let checked = self.check_compact(view, group, index);
         match checked {
-            Ok(slot) if index == view.replicas[slot].stored.base => view.cx.answer(Answer::Compact(reply, Ok(()))),
+            Ok(slot) if index == view.replicas[slot].stored.base() => view.cx.answer(Answer::Compact(reply, Ok(()))),
             Ok(slot) => self.requests.push_back(CompactionRequest { slot, group, index, reply }),
             Err(error) => view.cx.answer(Answer::Compact(reply, Err(error))),
         }
@@ -223,7 +225,7 @@ impl Snapshots {
     ) -> Result<Slot, CompactError> {
         let slot = view.replicas.available(view.cx, group)?;
         let Replica { raft, stored, .. } = &view.replicas[slot];
-        let (applied, base) = (raft.applied(), stored.base);
+        let (applied, base) = (raft.applied(), stored.base());
         if index > applied {
             return Err(CompactError::NotApplied { index, applied });
         }
@@ -239,9 +241,9 @@ impl Snapshots {
                 Err(Unavailable::GroupFailed.into())
             }
             Ok(Some(durable)) if index > durable.position.index => {
-                if let Some(engine) = &mut view.replicas[slot].engine {
+                if view.replicas[slot].has_engine() {
                     // The engine's durable position may have advanced. Refresh it for the next request.
-                    engine.ask_to_sync();
+                    view.replicas[slot].ask_engine_to_sync();
                     view.replicas.poll_again(view.cx, &view.links, slot);
                 }
                 Err(CompactError::NotDurable { index, durable: durable.position.index })
@@ -280,11 +282,11 @@ impl Snapshots {
                 return view.cx.answer(Answer::Compact(request.reply, Err(Unavailable::GroupFailed.into())));
             }
         };
-        if group.engine.as_ref().is_some_and(|engine| engine.installing) {
+        if group.engine().is_some_and(|engine| engine.installing) {
             // The engine may take arbitrarily long, and the snapshot replaces the log anyway.
             return view.cx.answer(Answer::Compact(request.reply, Err(CompactError::Overtaken)));
         }
-        if group.stored.reset_due {
+        if group.stored.is_reset_due() {
             return self.requests.push_back(request);
         }
         if held < index {
@@ -316,7 +318,8 @@ mod tests {
         }
         host.settle(0);
         // Normally the end of a turn updates this.
-        host.replicas[0].stored.entry_bytes = entries * 100;
+        let stored = &mut host.replicas[0].stored;
+        stored.recover(LogPosition::default(), LogPosition::default(), entries * 100, None);
         (Snapshots::new(1), host)
     }
 
@@ -346,7 +349,7 @@ mod tests {
     #[test]
     fn manual_compaction_discards_only_the_requested_entries() {
         let (mut snapshots, mut host) = leader(100);
-        host.replicas[0].options = Some(Box::new(GroupOptions { compact_by_hand: true, ..GroupOptions::default() }));
+        host.replicas[0].configure(Some(Box::new(GroupOptions { compact_by_hand: true, ..GroupOptions::default() })));
         snapshots.handle_compact(&mut host.snapshot_view(), GroupId(1), LogIndex(10), oneshot::channel().0);
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(10));
     }
@@ -362,9 +365,9 @@ mod tests {
     #[test]
     fn declined_snapshot_is_retried_after_the_retained_number_of_entries() {
         let (mut snapshots, mut host) = leader(100);
-        host.replicas[0].stored.refused_at = LogIndex(91);
+        host.replicas[0].stored.note_refused(LogIndex(91));
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(0));
-        host.replicas[0].stored.refused_at = LogIndex(90);
+        host.replicas[0].stored.note_refused(LogIndex(90));
         assert_eq!(base_after(&mut snapshots, &mut host), LogIndex(90));
     }
 }

@@ -110,8 +110,8 @@ impl Expiry {
         let expired = if is_tight { self.marks[slot as usize].applied } else { LogIndex(0) };
         self.marks[slot as usize] = Mark { applied: replica.raft.applied(), expired };
         let (upto, stored) = (self.discardable(view, slot), &replica.stored);
-        let entries = (replica.raft.last().index.0.saturating_sub(stored.base.0)).max(1);
-        let gain = (stored.entry_bytes / entries).saturating_mul(upto.0.saturating_sub(stored.base.0));
+        let entries = (replica.raft.last().index.0.saturating_sub(stored.base().0)).max(1);
+        let gain = (stored.entry_bytes() / entries).saturating_mul(upto.0.saturating_sub(stored.base().0));
         let snapshot_bytes =
             stored.snapshot().filter(|(position, _)| position.index < upto).map_or(0, |(_, bytes)| bytes);
         let gain_min =
@@ -126,7 +126,7 @@ impl Expiry {
         let raft = &view.replicas[slot].raft;
         // A leader of an earlier release does not tell a witness which entries the other voters still need.
         let is_old = |node| node != view.cx.config.node && !view.links.supports(node, TransferState::FLOOR_VERSION);
-        if view.replicas[slot].is_witness && raft.leader().is_some_and(|leader| is_old(leader.node)) {
+        if view.replicas[slot].is_witness() && raft.leader().is_some_and(|leader| is_old(leader.node)) {
             return LogIndex(0);
         }
         if expired == LogIndex(0) || self.is_index_full(view.wal) {

@@ -163,7 +163,7 @@ impl Snapshots {
         export: &mut Export,
     ) -> Result<Option<Exported>, SnapshotError> {
         let Export { slot, group, number, .. } = *export;
-        if view.replicas.index.get(&group) != Some(&slot) || view.replicas[slot].state.failure().is_some() {
+        if view.replicas.index.get(&group) != Some(&slot) || view.replicas[slot].state().failure().is_some() {
             return Err(Unavailable::GroupFailed.into());
         }
         if export.source.is_none() {

@@ -74,14 +74,14 @@ impl Imports {
         for group in installed.collect::<Vec<_>>() {
             match replicas.index.get(&group).map(|&slot| &replicas[slot]) {
                 None => self.end(cx, group, Err(Unavailable::NoSuchGroup.into())),
-                Some(replica) if replica.state.failure().is_some() => {
+                Some(replica) if replica.state().failure().is_some() => {
                     self.end(cx, group, Err(Unavailable::GroupFailed.into()));
                 }
-                Some(replica) if replica.stored.reset_due => {}
+                Some(replica) if replica.stored.is_reset_due() => {}
                 Some(replica) => {
                     // Remember the batch, because the group may keep writing and `last_batch` might then never be durable.
                     let import = self.steps.get_mut(&group).expect("it was found there");
-                    if *import.recorded_in.get_or_insert(replica.last_batch) <= released {
+                    if *import.recorded_in.get_or_insert(replica.stored.last_batch()) <= released {
                         self.end(cx, group, Ok(true));
                     }
                 }
@@ -93,7 +93,7 @@ impl Imports {
     fn expire(&mut self, cx: &mut Context, replicas: &ReplicaTable) {
         let (now, wait_max) = (cx.now, cx.config.snapshot_timeout * INSTALL_TIMEOUTS);
         let installs = |group| {
-            let engine = replicas.index.get(group).and_then(|&slot| replicas[slot].engine.as_ref());
+            let engine = replicas.index.get(group).and_then(|&slot| replicas[slot].engine());
             engine.is_some_and(|engine| engine.installing)
         };
         let imports = self.steps.iter();

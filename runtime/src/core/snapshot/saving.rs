@@ -110,7 +110,7 @@ impl Snapshots {
             }
             Ok(Snapshot::None) => {
                 let hosted = &mut view.replicas[slot];
-                hosted.stored.refused_at = hosted.raft.applied();
+                hosted.stored.note_refused(hosted.raft.applied());
                 reject_request(view.cx, request, CompactError::NoSnapshot);
                 return true;
             }
@@ -158,7 +158,7 @@ impl Snapshots {
                     tracing::warn!(group = %saving.group, "the state machine returned no snapshot data within snapshot_timeout");
                     self.stalls.insert(view.cx, view.replicas, saving.slot);
                     let replica = &mut view.replicas[saving.slot];
-                    replica.stored.refused_at = replica.raft.applied();
+                    replica.stored.note_refused(replica.raft.applied());
                     end_saving(view.cx, view.wal, saving, CompactError::NoSnapshot);
                 }
                 Ok(false) => self.saving.push(saving),

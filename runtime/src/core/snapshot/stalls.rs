@@ -30,7 +30,7 @@ impl Stalls {
     /// machine that runs on the core.
     pub(super) fn insert(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) {
         let replica = &replicas[slot];
-        if replica.engine.is_some() && !self.contains(replicas, slot) {
+        if replica.has_engine() && !self.contains(replicas, slot) {
             let (group, probe) = (replica.raft.group(), Arc::new(()));
             cx.jobs.discard(group, Arc::clone(&probe));
             self.probes.insert(group, probe);
@@ -46,7 +46,7 @@ impl Stalls {
         for (group, _) in self.probes.extract_if(.., |_, probe| Arc::strong_count(probe) == 1) {
             let Some(&slot) = replicas.index.get(&group) else { continue };
             // A late snapshot is tracked again, so that it is dropped if no caller claims it.
-            let pending = replicas[slot].engine.as_ref().is_some_and(|engine| engine.keeps_snapshot(now, timeout));
+            let pending = replicas[slot].engine().is_some_and(|engine| engine.keeps_snapshot(now, timeout));
             if pending && !replicas.snapshots.contains(&slot) {
                 replicas.snapshots.push(slot);
             }
@@ -54,7 +54,7 @@ impl Stalls {
         let before = std::mem::take(&mut self.taking);
         for slot in replicas.snapshots.clone() {
             // With a zero timeout, a snapshot that is ready does not count.
-            if !replicas[slot].engine.as_ref().is_some_and(|engine| engine.keeps_snapshot(now, Duration::ZERO)) {
+            if !replicas[slot].engine().is_some_and(|engine| engine.keeps_snapshot(now, Duration::ZERO)) {
                 continue;
             }
             let since = before.iter().find(|(of, _)| *of == slot).map_or(now, |(_, since)| *since);

@@ -139,7 +139,7 @@ pub(super) enum Sink {
 impl Sink {
     /// The sink for a replica's next state machine, or `None` if the state machine does not restore snapshots.
     pub(super) fn of(replica: &mut Replica, jobs: &Jobs) -> Result<Option<Sink>, MachineFailed> {
-        match &replica.engine {
+        match replica.engine() {
             Some(engine) => Ok(Some(Sink::OfEngine(EngineWriter::new(&engine.cell, replica.raft.group(), jobs)))),
             None => Ok(replica.restore()?.map(Sink::OnCore)),
         }

@@ -16,7 +16,7 @@ pub(super) fn request_snapshot(
     base: Base,
 ) -> Result<Snapshot, MachineFailed> {
     let asked = replicas.snapshots.contains(&slot);
-    if replicas[slot].engine.is_some() && !asked && replicas.snapshots.len() >= cx.config.snapshots_max {
+    if replicas[slot].has_engine() && !asked && replicas.snapshots.len() >= cx.config.snapshots_max {
         return Ok(Snapshot::Later { begins: false });
     }
     let snapshot = replicas[slot].snapshot(base)?;
@@ -34,12 +34,10 @@ pub(in crate::core) fn drop_forgotten_snapshots(cx: &Context, replicas: &mut Rep
 
     for slot in std::mem::take(&mut replicas.snapshots) {
         let replica = &mut replicas[slot];
-        let (runs, group) = (replica.runs(), replica.raft.group());
-        let Some(engine) = &mut replica.engine else { continue };
-        if runs && engine.keeps_snapshot(now, timeout) {
+        if replica.runs() && replica.engine().is_some_and(|engine| engine.keeps_snapshot(now, timeout)) {
             replicas.snapshots.push(slot);
-        } else if let Some(source) = engine.drop_snapshot() {
-            cx.jobs.discard(group, source);
+        } else {
+            replica.drop_engine_snapshot(&cx.jobs);
         }
     }
 }

@@ -61,12 +61,12 @@ impl Snapshots {
         slot: Slot,
     ) -> Option<LogIndex> {
         let (replica, own) = (&replicas[slot], cx.config.node);
-        if !replica.is_witness || wal.is_full() {
+        if !replica.is_witness() || wal.is_full() {
             return None;
         }
         match replica.raft.leader().map(|leader| leader.node) {
             _ if replica.raft.role() == Role::Leader => {
-                Some(self.floor_as_leader(replicas, slot, own, replica.stored.base))
+                Some(self.floor_as_leader(replicas, slot, own, replica.stored.base()))
             }
             // An older leader never reports a floor, and the log must not grow for as long as that node leads.
             Some(leader) if !links.supports(leader, TransferState::FLOOR_VERSION) => None,
@@ -83,7 +83,7 @@ impl Snapshots {
         {
             floor.ask_at = cx.now.after(cx.config.heartbeat_interval);
             let group = replica.raft.group();
-            let said = TransferState::FloorQuery { group, base: replica.stored.base };
+            let said = TransferState::FloorQuery { group, base: replica.stored.base() };
             send_snapshot_report(links, leader.node, group, &SnapshotAnswer { transfer: TransferId(0), said });
         }
     }

@@ -46,7 +46,7 @@ impl HealthCount {
 
     pub(super) fn count(&mut self, view: &StatusView<'_>, slot: Slot) {
         let replica = &view.replicas[slot];
-        let problem = if replica.state.failure().is_some() {
+        let problem = if replica.state().failure().is_some() {
             self.0.groups.failed += 1;
             Some(GroupProblem::Failed)
         } else if replica.is_former_member() {

@@ -50,7 +50,7 @@ impl TestHost {
         self.parts.log.note_progress(&self.parts.cx);
         self.liveness().check_idle_groups();
         for slot in std::mem::take(&mut self.replicas.dirty) {
-            self.replicas[slot].dirty = false;
+            self.replicas[slot].leave_poll_list();
             self.settle(slot);
             let Host { replicas, links, .. } = &mut self.parts;
             while let Some(outgoing) = raftyard_raft::Raft::poll_message(&mut replicas[slot].raft) {

@@ -67,7 +67,7 @@ impl Links {
         self.swept = (now, absent);
         let has_welcomed = |node: &NodeId| self.peers.get(node).is_some_and(|peer| peer.has_welcomed);
         unused.retain(|node| !cx.config.peers.contains(node) || has_welcomed(node));
-        for replica in replicas.iter().filter(|replica| !matches!(replica.state, ReplicaState::Vacant)) {
+        for replica in replicas.iter().filter(|replica| !matches!(replica.state(), ReplicaState::Vacant)) {
             if unused.is_empty() {
                 return;
             }

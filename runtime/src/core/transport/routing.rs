@@ -80,10 +80,10 @@ mod tests {
         host.links.set_cores(NodeId(2), 2);
         host.replicas.dirty.clear();
         let mut polled = |core| {
-            host.replicas[slot].dirty = false;
+            host.replicas[slot].leave_poll_list();
             host.handle_redirect(NodeId(2), Redirect { group: GroupId(1), core: CoreId(core) }, false);
             assert_eq!(host.links.core_hosting(NodeId(2), GroupId(1)), Some(CoreId(core)));
-            host.replicas[slot].dirty
+            host.replicas[slot].is_dirty()
         };
         assert!(polled(0) || polled(1));
         assert!(!polled(0) && !polled(1));

@@ -1,9 +1,10 @@
-//! A replica's record of whether the heartbeats between cores replace its individual heartbeats. `liveness` maintains this
-//! record.
+//! A replica's record of whether the heartbeats between cores replace its individual heartbeats. `liveness` decides on every
+//! change to this record.
 
 use super::Replica;
+use crate::core::group::protocol::Protocol;
 use raftyard_raft::planted::{Bug, planted};
-use raftyard_raft::{Configuration, DiskLoss, Instant, LogIndex, Role, Term};
+use raftyard_raft::{Configuration, DiskLoss, Instant, LogIndex, NodeId, Role, Term};
 use std::sync::Arc;
 
 /// Whether a group is on one of the lists that the core checks with its heartbeats.
@@ -48,6 +49,83 @@ pub(in crate::core) struct Coalescing {
 }
 
 impl Replica {
+    #[inline(always)]
+    pub(in crate::core) const fn coalescing(&self) -> &Coalescing {
+        &self.coalescing
+    }
+
+    /// Notes that the heartbeats up to `generation` are being applied. Returns the state that they need, or `None` if they were
+    /// already applied.
+    #[inline(always)]
+    pub(in crate::core) fn start_sync(&mut self, generation: u64) -> Option<(&mut Protocol, &Coalescing)> {
+        let is_new = std::mem::replace(&mut self.coalescing.synced_at, generation) != generation;
+        is_new.then_some((&mut self.raft, &self.coalescing))
+    }
+
+    /// Notes that the group was put on one of the lists that the core checks with its heartbeats.
+    #[inline(always)]
+    pub(in crate::core) const fn join_heartbeat_list(&mut self, list: HeartbeatListing) {
+        self.coalescing.listed = list;
+    }
+
+    /// Notes that the group was taken off its list in the heartbeat interval with this number.
+    pub(in crate::core) const fn leave_heartbeat_list(&mut self, interval: u64) {
+        (self.coalescing.listed, self.coalescing.checked_in) = (HeartbeatListing::No, interval as u16);
+    }
+
+    /// Notes that this follower has agreed to request `number` of a session.
+    pub(in crate::core) fn follow_session(&mut self, session: usize, number: u64) {
+        let coalescing = &mut self.coalescing;
+        (coalescing.follows, coalescing.session, coalescing.number, coalescing.term) =
+            (true, session, number, self.raft.term());
+    }
+
+    /// Ends this follower's agreement. The caller must schedule its election deadline.
+    pub(in crate::core) const fn stop_following_session(&mut self) {
+        self.coalescing.follows = false;
+    }
+
+    /// Notes that request `number` was sent to the member at `index`, which may consider itself coalesced from now on.
+    pub(in crate::core) fn note_requested(&mut self, index: usize, number: u64) {
+        let Replica { raft, coalescing, .. } = self;
+        if coalescing.asked == 0 {
+            coalescing.members = Some(Arc::clone(raft.configuration()));
+            // If the group was on this core before, an agreement from that time may still be in flight.
+            if !planted(Bug::AgreementFromBefore) {
+                coalescing.after = coalescing.after.max(number.saturating_sub(1));
+            }
+        }
+        (coalescing.term, coalescing.asked) = (raft.term(), coalescing.asked | 1 << index);
+    }
+
+    /// Notes the agreement of the follower with this bit, whose request named `last`. Only heartbeats after `now` count from here on.
+    pub(in crate::core) fn note_agreed(&mut self, now: Instant, bit: u32, last: LogIndex) {
+        (self.coalescing.agreed, self.coalescing.since) = (self.coalescing.agreed | bit, now);
+        self.note_commit_known(bit, last);
+    }
+
+    /// Drops the agreements of some followers, given as bits. From now on, only agreements to requests after `number` count.
+    pub(in crate::core) const fn drop_agreements(&mut self, followers: u32, number: u64) {
+        self.coalescing.agreed &= !followers;
+        self.coalescing.commit_known &= !followers;
+        self.coalescing.after = number;
+    }
+
+    /// Like [`drop_agreements`](Replica::drop_agreements) for the followers on `node`, which no longer count as asked either.
+    pub(in crate::core) fn drop_requests_to(&mut self, node: NodeId, number: u64) {
+        let members = self.coalescing.members.iter().flat_map(|members| members.members()).enumerate();
+        let followers: u32 = members.filter(|(_, member)| member.node == node).map(|(index, _)| 1 << index).sum();
+        self.coalescing.asked &= !followers;
+        self.drop_agreements(followers, number);
+    }
+
+    /// Drops all requests and agreements of a leader. From now on, only agreements to requests after `number` count.
+    pub(in crate::core) fn drop_all_requests(&mut self, number: u64) {
+        let coalescing = &mut self.coalescing;
+        (coalescing.members, coalescing.asked, coalescing.last) = (None, 0, LogIndex(0));
+        self.drop_agreements(u32::MAX, number);
+    }
+
     /// Whether the replica is still in the state in which it was coalesced, or is not coalesced.
     #[inline]
     pub(in crate::core) fn is_coalescing_valid(&self) -> bool {

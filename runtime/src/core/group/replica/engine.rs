@@ -154,18 +154,6 @@ impl HostedEngine {
         snapshot.into_iter().chain(self.takeover.map(|_| self.takeover_took)).sum()
     }
 
-    /// Stops submitting new work until [`resume`](Self::resume). Returns how long the engine has been quiesced.
-    pub(in crate::core) fn quiesce(&mut self, now: Instant) -> Duration {
-        self.is_quiet = false;
-        now.since(*self.quiesced.get_or_insert(now))
-    }
-
-    /// Allows new work again. Returns whether work was held back, in which case the caller must poll the replica.
-    pub(in crate::core) const fn resume(&mut self) -> bool {
-        self.is_quiet = false;
-        self.quiesced.take().is_some()
-    }
-
     pub(super) fn reads(&self) -> usize {
         if self.is_quiet { 0 } else { self.awaited + self.concurrent_reads.len() }
     }
@@ -195,24 +183,6 @@ impl HostedEngine {
         self.awaited = 0;
     }
 
-    /// Requests a fresh report of the engine's durable position.
-    pub(in crate::core) const fn ask(&mut self) {
-        (self.asks, self.is_quiet) = (true, false);
-    }
-
-    /// Like [`ask`](Self::ask), but a store syncs first. The report is the result of the next job.
-    pub(in crate::core) const fn ask_to_sync(&mut self) {
-        (self.asks, self.needs_sync, self.is_quiet) = (true, true, false);
-    }
-
-    /// Cancels the snapshot request, and returns the snapshot if it was already produced.
-    pub(in crate::core) fn drop_snapshot(&mut self) -> Option<Contained<dyn SnapshotSource + Send>> {
-        match std::mem::replace(&mut self.snapshot, EngineSnapshot::Unwanted) {
-            EngineSnapshot::Made(_, _, source) => source,
-            EngineSnapshot::Unwanted | EngineSnapshot::Wanted | EngineSnapshot::Begun(..) => None,
-        }
-    }
-
     /// Whether a snapshot is requested, in progress, or was produced less than `timeout` ago.
     pub(in crate::core) fn keeps_snapshot(&self, now: Instant, timeout: Duration) -> bool {
         match self.snapshot {
@@ -240,6 +210,70 @@ impl HostedEngine {
 }
 
 impl Replica {
+    /// The engine, if the group uses one instead of a state machine on the core.
+    #[inline(always)]
+    pub(in crate::core) fn engine(&self) -> Option<&HostedEngine> {
+        self.engine.as_deref()
+    }
+
+    #[inline(always)]
+    pub(in crate::core) const fn has_engine(&self) -> bool {
+        self.engine.is_some()
+    }
+
+    /// Notes on which core the engine of a new replica was opened.
+    pub(in crate::core) fn note_engine_core(&mut self, core: impl FnOnce() -> CoreId) {
+        if let Some(engine) = &mut self.engine {
+            engine.core = core();
+        }
+    }
+
+    /// Stops submitting new work to an engine that keeps its group from leaving the core. Returns how long the engine has been
+    /// quiesced, or `None` if the group can leave.
+    pub(in crate::core) fn quiesce_engine(&mut self, now: Instant) -> Option<Duration> {
+        let engine = self.engine.as_mut().filter(|engine| !engine.may_leave_core())?;
+        engine.is_quiet = false;
+        Some(now.since(*engine.quiesced.get_or_insert(now)))
+    }
+
+    /// Allows new work again. Returns whether work was held back, in which case the caller must poll the replica.
+    pub(in crate::core) fn resume_engine(&mut self) -> bool {
+        let Some(engine) = &mut self.engine else { return false };
+        engine.is_quiet = false;
+        engine.quiesced.take().is_some()
+    }
+
+    /// Requests a fresh report of the engine's durable position.
+    pub(in crate::core) fn ask_engine(&mut self) {
+        if let Some(engine) = &mut self.engine {
+            (engine.asks, engine.is_quiet) = (true, false);
+        }
+    }
+
+    /// Like [`ask_engine`](Self::ask_engine), but a store syncs first. The report is the result of the next job.
+    pub(in crate::core) fn ask_engine_to_sync(&mut self) {
+        if let Some(engine) = &mut self.engine {
+            (engine.asks, engine.needs_sync, engine.is_quiet) = (true, true, false);
+        }
+    }
+
+    /// Cancels the request for a snapshot of the engine, and discards the snapshot if it was already produced.
+    pub(in crate::core) fn drop_engine_snapshot(&mut self, jobs: &Jobs) {
+        let Some(engine) = &mut self.engine else { return };
+        if let EngineSnapshot::Made(_, _, Some(source)) =
+            std::mem::replace(&mut engine.snapshot, EngineSnapshot::Unwanted)
+        {
+            jobs.discard(self.raft.group(), source);
+        }
+    }
+
+    /// Notes that the engine starts to install a snapshot.
+    pub(in crate::core) fn start_installation(&mut self) {
+        if let Some(engine) = &mut self.engine {
+            engine.installing = true;
+        }
+    }
+
     /// Submits pending work to the engine: committed entries, the reads that those entries unblock, and a snapshot request.
     pub(in crate::core) fn feed_engine(
         &mut self,

@@ -17,16 +17,61 @@ pub(in crate::core) struct LeaderState {
     pub(in crate::core) since: Instant,
     /// Whether another node is the preferred leader, according to the configuration at index `members`.
     pub(in crate::core) misplaced: bool,
-    pub(in crate::core) members: LogIndex,
+    members: LogIndex,
     /// The members that have identified themselves as witnesses, as bits by member index in the configuration at `members`.
-    pub(in crate::core) witnesses: u32,
+    witnesses: u32,
     /// Set when a member may no longer be a witness, so `misplaced` must be recomputed.
-    pub(in crate::core) stale: bool,
+    stale: bool,
     /// Whether the group is on the list of misplaced leaders. It may be led by the right node by now.
-    pub(in crate::core) listed: bool,
+    listed: bool,
 }
 
 impl Replica {
+    /// Whether this node is a witness of the group. A witness has neither a state machine nor an engine.
+    #[inline(always)]
+    pub(in crate::core) const fn is_witness(&self) -> bool {
+        self.is_witness
+    }
+
+    /// The core's state for this replica while it leads.
+    #[inline(always)]
+    pub(in crate::core) const fn leading(&self) -> &LeaderState {
+        &self.leading
+    }
+
+    /// Brings the [`LeaderState`] up to date for a leader, which is `misplaced` if it should hand over to another node. Returns
+    /// whether the caller has to add it to the list of misplaced leaders.
+    pub(in crate::core) fn note_leadership(&mut self, now: Instant, misplaced: bool) -> bool {
+        let (known, members) = (&self.leading, self.raft.configuration_index());
+        let since = if known.since == Instant(0) { now.max(Instant(1)) } else { known.since };
+        let witnesses = if members == known.members { known.witnesses } else { self.witnesses_after_change() };
+        let was_listed = known.listed;
+        self.leading =
+            LeaderState { since, misplaced, members, witnesses, stale: false, listed: was_listed || misplaced };
+        misplaced && !was_listed
+    }
+
+    /// Resets the [`LeaderState`] of a replica that no longer leads on this core. Its slot stays on the list of misplaced leaders.
+    pub(in crate::core) fn forget_leadership(&mut self) {
+        self.leading = LeaderState { listed: self.leading.listed, ..LeaderState::default() };
+    }
+
+    /// Notes that the replica was taken off the list of misplaced leaders. Returns whether it counted as misplaced.
+    pub(in crate::core) fn leave_misplaced_list(&mut self) -> bool {
+        self.leading.listed = false;
+        std::mem::take(&mut self.leading.misplaced)
+    }
+
+    /// Takes the place of the slot's previous replica on the list of misplaced leaders.
+    pub(in crate::core::group) fn inherit_misplaced_listing(&mut self, before: &mut Replica) {
+        self.leading.listed = std::mem::take(&mut before.leading.listed);
+    }
+
+    /// Notes that the followers on `node` are witnesses.
+    pub(in crate::core) fn note_witness(&mut self, node: NodeId) {
+        self.leading.witnesses |= self.followers_on(node);
+    }
+
     /// Whether the replica runs and is the leader of its group.
     #[inline]
     pub(in crate::core) fn leads(&self) -> bool {
@@ -48,7 +93,7 @@ impl Replica {
     }
 
     /// The known witnesses as bits of the current configuration, while `LeaderState::witnesses` still refers to an earlier one.
-    pub(in crate::core) fn witnesses_after_change(&self) -> u32 {
+    fn witnesses_after_change(&self) -> u32 {
         if self.leading.witnesses == 0 {
             return 0;
         }

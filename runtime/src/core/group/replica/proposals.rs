@@ -2,7 +2,7 @@
 
 use super::Replica;
 use crate::core::context::Context;
-use crate::core::throughput::{Bounds, Sample, Tick};
+use crate::core::throughput::{Bounds, GroupThroughput, Sample, Tick};
 use crate::request::{Answer, Applied, ProposeError, Reply, Unknown};
 use raftyard_raft::{Instant, LogPosition};
 
@@ -106,6 +106,40 @@ impl Replica {
     #[inline(always)]
     pub(in crate::core) const fn initial_window(&self) -> u32 {
         if self.engine.is_some() { INITIAL_ENGINE_WINDOW } else { INITIAL_WINDOW }
+    }
+
+    /// How fast the proposals complete while this replica leads.
+    #[inline(always)]
+    pub(in crate::core) const fn throughput(&self) -> &GroupThroughput {
+        &self.throughput
+    }
+
+    /// Notes that proposals were rejected because they would have waited too long.
+    pub(in crate::core) fn note_overloaded(&mut self) {
+        self.throughput.note_overloaded();
+    }
+
+    /// Forgets the measurements of a replica that no longer leads.
+    pub(in crate::core) fn forget_throughput(&mut self) {
+        self.throughput = GroupThroughput::default();
+    }
+
+    /// The units that the group has proposed since it was last polled.
+    #[inline(always)]
+    pub(in crate::core) const fn share_used(&self) -> u16 {
+        self.share_used
+    }
+
+    /// Charges a proposal to the group's share of the turn.
+    #[inline(always)]
+    pub(in crate::core) fn charge_share(&mut self, units: u32) {
+        self.share_used = self.share_used.saturating_add(u16::try_from(units).unwrap_or(u16::MAX));
+    }
+
+    /// Gives the group a new share, because it is being polled.
+    #[inline(always)]
+    pub(in crate::core) const fn reset_share(&mut self) {
+        self.share_used = 0;
     }
 
     /// Updates the measurements of this group and of its core.

@@ -4,6 +4,7 @@ use super::Replica;
 use crate::core::config::CoreConfig;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{LogIndex, LogPosition};
+use raftyard_storage::wal::BatchSeq;
 
 /// A log may always grow by this much while it is held for a snapshot, even if `retain_bytes` is smaller.
 const HELD_BYTES_MIN: u64 = 1 << 20;
@@ -12,32 +13,137 @@ const HELD_BYTES_MIN: u64 = 1 << 20;
 #[derive(Debug, Default)]
 pub(in crate::core) struct StoredLog {
     /// The index that precedes the first entry of the log.
-    pub(in crate::core) base: LogIndex,
+    base: LogIndex,
     /// Approximate bytes of its entries in the log.
-    pub(in crate::core) entry_bytes: u64,
-    /// Bytes of its entries in the last batch that has a record of the group.
-    pub(in crate::core) batch_bytes: u32,
+    entry_bytes: u64,
+    /// The last batch with a record of the group, and the bytes of its entries in that batch.
+    last_batch: BatchSeq,
+    batch_bytes: u32,
     /// The position and size of the snapshot. They are boxed, because a write does not read them.
     snapshot: Option<Box<(LogPosition, u64)>>,
     /// The state machine holds a snapshot that replaces the log, and this is not recorded yet. Until it is, the log
     /// must not be compacted.
-    pub(in crate::core) reset_due: bool,
+    reset_due: bool,
     /// Whether the group is on the list of logs to compact.
-    pub(in crate::core) queued: bool,
+    queued: bool,
     /// Whether the log is due for compaction because it has entries that the core's budget no longer covers.
-    pub(in crate::core) has_expired: bool,
+    has_expired: bool,
     /// Whether compaction waits until the log is copied to another core, unless the disk is full.
-    pub(in crate::core) is_held_for_move: bool,
+    is_held_for_move: bool,
     /// The applied index at which the state machine last declined to produce a snapshot, or zero if it produced one. It is asked
     /// again once the log has grown by the number of entries that are retained for lagging peers.
-    pub(in crate::core) refused_at: LogIndex,
+    refused_at: LogIndex,
 }
 
 impl StoredLog {
+    /// Starts from what the log has recovered. If the protocol's `base` differs from the `recorded` base, the state machine is ahead
+    /// of the log, and the log is reset to continue from the state machine's position.
+    pub(in crate::core) fn recover(
+        &mut self,
+        base: LogPosition,
+        recorded: LogPosition,
+        entry_bytes: u64,
+        snapshot: Option<(LogPosition, u64)>,
+    ) {
+        (self.base, self.entry_bytes, self.reset_due) = (base.index, entry_bytes, base != recorded);
+        self.set_snapshot(snapshot);
+    }
+
+    /// Forgets the state that refers to the log and the lists of the core that the replica has left.
+    pub(super) const fn arrive(&mut self) {
+        (self.last_batch, self.queued) = (BatchSeq(0), false);
+    }
+
+    /// The index that precedes the first entry of the log.
+    pub(in crate::core) const fn base(&self) -> LogIndex {
+        self.base
+    }
+
+    /// Approximate bytes of the group's entries in the log.
+    pub(in crate::core) const fn entry_bytes(&self) -> u64 {
+        self.entry_bytes
+    }
+
+    /// The last batch with a record of the group.
+    #[inline(always)]
+    pub(in crate::core) const fn last_batch(&self) -> BatchSeq {
+        self.last_batch
+    }
+
+    /// Bytes of the group's entries in the batch that is being filled.
+    #[inline(always)]
+    pub(in crate::core) fn bytes_in(&self, filling: BatchSeq) -> usize {
+        if self.last_batch == filling { self.batch_bytes as usize } else { 0 }
+    }
+
+    /// Notes that `batch` has a record of the group with this many bytes of entries.
+    #[inline(always)]
+    pub(in crate::core) fn note_recorded(&mut self, batch: BatchSeq, bytes: usize) {
+        self.entry_bytes += bytes as u64;
+        (self.batch_bytes, self.last_batch) = (u32::try_from(self.bytes_in(batch) + bytes).unwrap_or(u32::MAX), batch);
+    }
+
+    /// Whether a snapshot has replaced the log, and this is not recorded yet.
+    pub(in crate::core) const fn is_reset_due(&self) -> bool {
+        self.reset_due
+    }
+
+    /// Notes that the replacement of the log is being recorded. Returns the snapshot to which that record must refer.
+    pub(in crate::core) fn record_reset(&mut self) -> Option<(LogPosition, u64)> {
+        self.reset_due = false;
+        self.snapshot()
+    }
+
+    /// Whether the group is on the list of logs to compact.
+    pub(in crate::core) const fn is_queued(&self) -> bool {
+        self.queued
+    }
+
+    pub(in crate::core) const fn join_compaction_list(&mut self) {
+        self.queued = true;
+    }
+
+    pub(in crate::core) const fn leave_compaction_list(&mut self) {
+        self.queued = false;
+    }
+
+    /// Whether the log has entries that the core's budget no longer covers.
+    pub(in crate::core) const fn has_expired(&self) -> bool {
+        self.has_expired
+    }
+
+    pub(in crate::core) const fn note_expired(&mut self) {
+        self.has_expired = true;
+    }
+
+    /// Notes that a compaction covers all expired entries.
+    pub(in crate::core) const fn forget_expired(&mut self) {
+        self.has_expired = false;
+    }
+
+    pub(in crate::core) const fn is_held_for_move(&self) -> bool {
+        self.is_held_for_move
+    }
+
+    /// Holds back compaction while the log is copied to another core, unless the disk is full.
+    pub(in crate::core) const fn hold_for_move(&mut self) {
+        self.is_held_for_move = true;
+    }
+
+    pub(in crate::core) const fn end_hold_for_move(&mut self) {
+        self.is_held_for_move = false;
+    }
+
+    /// Notes that the state machine has declined to produce a snapshot at its index `applied`.
+    pub(in crate::core) const fn note_refused(&mut self, applied: LogIndex) {
+        self.refused_at = applied;
+    }
+
     /// Notes that an installed snapshot replaces the log. The replacement is not recorded yet.
     pub(in crate::core) fn reset_to(&mut self, base: LogIndex, snapshot: Option<(LogPosition, u64)>) {
         let snapshot = snapshot.map(Box::new);
-        *self = StoredLog { base, snapshot, reset_due: true, queued: self.queued, ..StoredLog::default() };
+        let StoredLog { queued, last_batch, .. } = *self;
+        *self = StoredLog { base, snapshot, reset_due: true, queued, last_batch, ..StoredLog::default() };
     }
 
     /// Position and size in bytes of the current snapshot of the group's state machine. Only in-memory state machines have a
@@ -66,7 +172,7 @@ impl StoredLog {
 /// How much of a log is retained for lagging peers.
 struct Retention {
     bytes: u64,
-    pub(in crate::core) entries: u64,
+    entries: u64,
 }
 
 impl Retention {

@@ -115,7 +115,7 @@ fn fully_copied_group_does_not_resume_if_the_destination_is_lost() {
         let (mut lifecycle, mut host) = host();
         let moved = depart(&mut lifecycle, &mut host);
         let waits = propose(&mut lifecycle, &mut host).expect("it waits");
-        host.replicas[0].state = ReplicaState::Moving(step);
+        host.replicas[0].reach_move_step(step);
         let id = lifecycle.moves.departures[&GROUP].id;
         lifecycle.handle_move_response(
             &mut host.parts.cx,

@@ -35,7 +35,7 @@ impl Replicas {
         let peers = hosted.raft.peers().map(|peer| {
             // A new leader has received nothing yet from some members. It counts their silence from its election,
             // because it does not know of contacts before that.
-            let since = if hosted.leading.since.0 == 0 { cx.now } else { hosted.leading.since };
+            let since = if hosted.leading().since.0 == 0 { cx.now } else { hosted.leading().since };
             // Coalesced heartbeats are applied to an idle replica lazily, so the session's last contact counts too.
             let last_contact =
                 peer.acked.max(self.heartbeats.last_coalesced_ack(&self.table, links, slot, peer.member));

@@ -1,7 +1,7 @@
 //! Which coalescing requests a follower accepts, and which agreements a leader counts.
 
 use super::pair::{FOLLOWER, LEADER, Pair, heartbeat, receive, session};
-use crate::core::group::state::{MoveStep, ReplicaState};
+use crate::core::group::state::MoveStep;
 use crate::core::ids::CoreId;
 use crate::core::lifecycle::creation::restore_replica;
 use crate::core::machine::{Contained, Machine, OpenedMachine};
@@ -47,7 +47,7 @@ fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() 
 fn request_to_a_paused_replica_is_neither_accepted_nor_a_heartbeat() {
     let mut pair = Pair::released();
     let promise = pair.promise();
-    pair.follower.replicas[0].state = ReplicaState::Moving(MoveStep::Copying);
+    pair.follower.replicas[0].reach_move_step(MoveStep::Copying);
     pair.tick();
     let request = pair.request();
     assert!(!pair.follower_agrees_to(request));

@@ -56,9 +56,9 @@ fn keep_writing(pair: &mut Pair, intervals: usize) {
 fn continuously_written_group_needs_no_coalescing_requests() {
     let mut pair = Pair::coalesced();
     let round = pair.leader.replicas[0].raft.round();
-    let last_request = pair.follower.replicas[0].coalescing.number;
+    let last_request = pair.follower.replicas[0].coalescing().number;
     keep_writing(&mut pair, 20);
-    assert_eq!(pair.follower.replicas[0].coalescing.number, last_request);
+    assert_eq!(pair.follower.replicas[0].coalescing().number, last_request);
     assert_eq!(pair.leader.replicas[0].raft.round(), round, "there was no individual heartbeat either");
     pair.run(2);
     assert_eq!(pair.follower.replicas[0].raft.commit(), pair.leader.replicas[0].raft.last().index);

@@ -129,7 +129,7 @@ impl Pair {
     }
 
     pub(super) fn follower_is_coalesced(&self) -> bool {
-        self.follower.replicas[0].coalescing.follows
+        self.follower.replicas[0].coalescing().follows
     }
 
     /// The time until which the follower would reject a vote request that arrived now.

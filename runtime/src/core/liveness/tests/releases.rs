@@ -74,7 +74,7 @@ fn release_is_repeated_until_it_is_acknowledged() {
 fn duplicated_release_does_not_end_a_later_agreement() {
     let mut pair = Pair::coalesced();
     pair.follower.pause(0, MoveStep::Copying);
-    pair.follower.replicas[0].state = ReplicaState::Running;
+    pair.follower.replicas[0].resume();
     let release = pair.heartbeat_and_reply();
     receive(&mut pair.leader, FOLLOWER, release.clone());
     pair.run(10);

@@ -245,7 +245,7 @@ fn audit_repairs_a_disagreement_about_an_idle_group() {
     let mut pair = Pair::coalesced();
     pair.run(30);
     assert_eq!(pair.leader.cx.counters.disagreements, 0);
-    pair.follower.replicas[0].coalescing.follows = false;
+    pair.follower.replicas[0].stop_following_session();
     pair.run(30);
     assert_eq!(pair.leader.cx.counters.disagreements, 1);
     assert!(pair.follower_is_coalesced());

@@ -73,7 +73,7 @@ impl Snapshots {
         let envelope_bytes = head.len() as u64;
         let log = in_memory.then(|| LogProgress { waiting: VecDeque::from([head]), recorded: 0, envelope_bytes });
         let (link, begin, members_in) = (Some(link), begin.clone(), None);
-        let without_data = view.replicas[slot].is_witness && !imported;
+        let without_data = view.replicas[slot].is_witness() && !imported;
         let (received, acknowledged, checksum, complete, progress_at) = (0, 0, 0, without_data, now);
         Ok(Incoming {
             slot,
@@ -172,7 +172,7 @@ impl Snapshots {
 
     /// Whether a replica could not receive a snapshot now even with a slot.
     pub(super) fn is_blocked(&self, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> bool {
-        replicas[slot].stored.reset_due || wal.is_full() || self.stalls.contains(replicas, slot)
+        replicas[slot].stored.is_reset_due() || wal.is_full() || self.stalls.contains(replicas, slot)
     }
 
     /// If no slot is free, ends one transfer whose connection broke. Its sender may never reconnect.

@@ -33,7 +33,7 @@ impl Snapshots {
                 replicas[slot].stored.set_snapshot(snapshot);
                 replicas.note_recorded(slot, seq, 0);
             }
-            self.receiving.incoming[index].members_in = Some(replicas[slot].last_batch);
+            self.receiving.incoming[index].members_in = Some(replicas[slot].stored.last_batch());
         }
     }
 
@@ -54,9 +54,7 @@ impl Snapshots {
             let sink = match sink {
                 Sink::OnCore(sink) => sink,
                 Sink::OfEngine(writer) => {
-                    if let Some(engine) = &mut group.engine {
-                        engine.installing = true;
-                    }
+                    group.start_installation();
                     group.note_snapshot_installed(&begin.base, &mut view.cx.outputs);
                     writer.install(slot, begin.base.clone());
                     let reminded_at = view.cx.now;

@@ -52,7 +52,7 @@ impl Snapshots {
             let doublings = outruns.get(&(slot, to)).map_or(0, |times| DOUBLINGS_MAX.min(*times));
             bytes.saturating_mul(1 << doublings)
         });
-        let fits = |allowance| replica.stored.entry_bytes <= replica.held_bytes_max(&cx.config, allowance);
+        let fits = |allowance| replica.stored.entry_bytes() <= replica.held_bytes_max(&cx.config, allowance);
         let allowance = allowances.max().or_else(|| self.prepares_snapshot(cx, replicas, slot).then_some(0));
         allowance.is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
     }
@@ -61,7 +61,7 @@ impl Snapshots {
     /// backlog right after the snapshot, which must not compact the log before the transfer has started.
     fn prepares_snapshot(&self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
         let Sending { wanted, requests, .. } = &self.sending;
-        let engine = replicas[slot].engine.as_ref();
+        let engine = replicas[slot].engine();
         engine.is_some_and(|engine| engine.keeps_snapshot(cx.now, cx.config.snapshot_timeout))
             && (requests.iter().any(|request| request.receiver.slot == slot)
                 || wanted.range((slot, ReplicaId(0))..=(slot, ReplicaId(u64::MAX))).next().is_some())

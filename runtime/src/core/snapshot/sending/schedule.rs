@@ -78,7 +78,8 @@ impl Snapshots {
         free_slots: usize,
     ) -> bool {
         let group = &replicas[receiver.slot];
-        if matches!(group.state, ReplicaState::Moving(_) | ReplicaState::Stranded(_)) && !planted(Bug::WaitForgotten) {
+        if matches!(group.state(), ReplicaState::Moving(_) | ReplicaState::Stranded(_)) && !planted(Bug::WaitForgotten)
+        {
             // The group is paused for a move to another core. It stays here if the move is abandoned.
             return false;
         }

@@ -71,7 +71,8 @@ fn copy_ends_only_when_the_last_record_is_durable() {
     let (mut lifecycle, mut host) = follower();
     let _moved = pause(&mut lifecycle, &mut host);
     let voted = HardState { term: Term(4), vote: Some(ReplicaId(2)) };
-    host.replicas[0].last_batch = host.log.wal.record_group(GROUP, ReplicaId(1), Some(voted), (&[], &[]));
+    let batch = host.log.wal.record_group(GROUP, ReplicaId(1), Some(voted), (&[], &[]));
+    host.replicas[0].stored.note_recorded(batch, 0);
     assert!(advance(&mut lifecycle, &mut host).is_empty());
     host.write();
     assert_eq!(end_of(&advance(&mut lifecycle, &mut host)).hard_state, voted);
@@ -162,7 +163,7 @@ fn failed_source_abandons_only_an_incomplete_copy() {
     for step in [MoveStep::Copying, MoveStep::Copied, MoveStep::Arrived, MoveStep::Leaving] {
         let (mut lifecycle, mut host) = follower();
         let moved = pause(&mut lifecycle, &mut host);
-        host.replicas[0].state = ReplicaState::Moving(step);
+        host.replicas[0].reach_move_step(step);
         lifecycle.fail_moves(&mut host.parts.cx, &mut host.parts.replicas);
         match messages(&mut host)[..] {
             [MoveMessage::Abandoned] => assert_eq!(step, MoveStep::Copying),
