@@ -136,7 +136,7 @@ impl Log {
         disk.completions(|id, result| wal.handle_io(id, result))?;
         match self.wal.failure() {
             Some(failure) => Err(failure.to_string().into()),
-            None => Ok(self.wal.released()),
+            None => Ok(self.wal.last_stable()),
         }
     }
 

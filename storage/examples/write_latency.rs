@@ -37,7 +37,7 @@ fn measure(root: PathBuf, mode: WriteMode) -> Result<Vec<u128>, Box<dyn Error>> 
     for round in 0..ROUNDS {
         let sequence = wal.record_peer(NodeId(1), StoreId(round as u128));
         let start = Instant::now();
-        while wal.released() < sequence {
+        while wal.last_stable() < sequence {
             turn(&mut wal, &mut disk)?;
         }
         micros.push(start.elapsed().as_micros());

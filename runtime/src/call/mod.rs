@@ -193,7 +193,7 @@ pub(crate) struct CallId {
     pub(crate) number: u64,
 }
 
-/// The information that a core needs to reply to a call and to release the call's share of its limits.
+/// The information that a core needs to reply to a call and to give back the call's share of its limits.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticket {
     pub(crate) id: CallId,

@@ -47,9 +47,9 @@ impl Tracer {
     }
 
     #[cold]
-    pub(super) fn note_released(&mut self, released: BatchSeq) {
+    pub(super) fn note_stable(&mut self, stable: BatchSeq) {
         let mut now = None;
-        while let Some((_, group, index)) = self.recorded.pop_front_if(|(seq, ..)| *seq <= released) {
+        while let Some((_, group, index)) = self.recorded.pop_front_if(|(seq, ..)| *seq <= stable) {
             self.trace.push(group, index, self.node, TracePoint::Durable, *now.get_or_insert_with(self.clock));
         }
     }

@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_posted_request_releases_held_proposals() {
+    fn a_posted_request_lets_through_held_proposals() {
         let mailbox = Mailbox::new(64, usize::MAX, || {});
         mailbox.send(proposal(1)).expect("there is free space");
         assert!(proposals_taken(&mailbox).is_empty());
@@ -443,7 +443,7 @@ mod tests {
 
     #[test]
     #[cfg(feature = "executor")]
-    fn a_request_from_a_task_or_a_thread_releases_the_held_proposals_of_both() {
+    fn a_request_from_a_task_or_a_thread_lets_through_the_held_proposals_of_both() {
         for send in [super::super::local::send, Mailbox::send] {
             let mailbox = Mailbox::new(64, usize::MAX, || {});
             super::super::local::send(&mailbox, proposal(1)).expect("there is free space");

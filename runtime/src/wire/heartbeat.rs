@@ -19,7 +19,7 @@ pub struct CoreHeartbeat {
     /// Acknowledges the last heartbeat from the other core by repeating that heartbeat's `sent` value. The time is therefore
     /// on the other core's clock. It is zero if no heartbeat has arrived since the other core chose its current session id.
     pub answered: Instant,
-    /// The highest sequence number of a release that has arrived from the other core. A release is a notice that ends the
+    /// The highest sequence number of a revocation that has arrived from the other core. A revocation is a notice that ends the
     /// coalescing of a group.
     pub taken: u64,
     /// The number of bytes that the sender has sent so far on its message connection to the receiver.
@@ -35,7 +35,7 @@ pub struct CoreHeartbeat {
     pub buckets: Vec<Bucket>,
 }
 
-/// Identifies one follower of one group in a coalescing request, a reply or a release.
+/// Identifies one follower of one group in a coalescing request, a reply or a revocation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CoalescedGroup {
     /// The group.
@@ -44,11 +44,11 @@ pub struct CoalescedGroup {
     pub replica: ReplicaId,
     /// The leader's term.
     pub term: Term,
-    /// The sequence number of the request or release. It increases with each request or release that a core sends. A
+    /// The sequence number of the request or revocation. It increases with each request or revocation that a core sends. A
     /// reply repeats the number of its request.
     pub number: u64,
     /// The leader's last index, which is committed. By accepting the request, the follower confirms that it has this entry
-    /// and knows that the entry is committed. The field is zero in a release.
+    /// and knows that the entry is committed. The field is zero in a revocation.
     pub last: LogIndex,
 }
 
@@ -167,7 +167,7 @@ impl HeartbeatPart {
 
     /// Appends the encoded part to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let len = u32::try_from(self.beat.bytes()).expect("a session closes before its releases reach 4 GiB");
+        let len = u32::try_from(self.beat.bytes()).expect("a session closes before its revocations reach 4 GiB");
         out.extend_from_slice(&self.from.0.to_le_bytes());
         out.extend_from_slice(&self.to.0.to_le_bytes());
         out.extend_from_slice(&len.to_le_bytes());

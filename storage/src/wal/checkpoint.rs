@@ -48,7 +48,7 @@ pub(super) struct Checkpoints {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conditions<'a> {
     pub(super) space: Space<'a>,
-    pub(super) released: BatchSeq,
+    pub(super) stable: BatchSeq,
     pub(super) is_closing: bool,
     pub(super) is_disk_full: bool,
 }
@@ -141,9 +141,10 @@ impl Checkpoints {
         self.written += bytes;
     }
 
-    pub(super) fn handle_released(&mut self, released: BatchSeq) {
+    pub(super) fn handle_stable(&mut self, stable: BatchSeq) {
         let early = planted(Bug::CheckpointNamedEarly);
-        let done = |in_progress: &mut InProgress| matches!(in_progress.stage, Stage::Written(last) if last <= released || early);
+        let done =
+            |in_progress: &mut InProgress| matches!(in_progress.stage, Stage::Written(last) if last <= stable || early);
         if let Some(made) = self.in_progress.take_if(done) {
             self.size = made.bytes;
             self.complete = [made.begin, self.complete[0]];
@@ -213,7 +214,7 @@ impl InProgress {
         // The last part must not start with the remainder of a split item, and it needs the location of the first part.
         if items.is_empty() && self.stage == Stage::Last {
             let ends =
-                |begin: &BatchPlace| begin.sequence <= conditions.released.next() || planted(Bug::CheckpointEndsEarly);
+                |begin: &BatchPlace| begin.sequence <= conditions.stable.next() || planted(Bug::CheckpointEndsEarly);
             let begin = self.begin.filter(ends)?;
             last_items(recorder.index(), begin, previous, &mut items);
             self.did_not_fit = !recorder.batch().is_empty() && items.len() > bytes_max;

@@ -1,10 +1,10 @@
 //! The running write-ahead log of one core.
 //!
-//! Records are added to the active batch, and each batch becomes one write. A batch is *released* once it and all
-//! earlier batches are durable. Only released records may be acknowledged.
+//! Records are added to the active batch, and each batch becomes one write. A batch is *stable* once it and all
+//! earlier batches are durable. Only stable records may be acknowledged.
 //!
 //! The log owns the active batch, the writes in flight, the segments, and the index of live records. A running log
-//! never blocks, reads a clock or decides what a group records. After a failed operation, it never releases another
+//! never blocks, reads a clock or decides what a group records. After a failed operation, it never marks as stable another
 //! batch.
 //!
 //! A core uses the log in four steps:

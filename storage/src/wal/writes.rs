@@ -1,4 +1,4 @@
-//! Tracks the writes of batches until they are released. A batch is released when it and all earlier batches are
+//! Tracks the writes of batches until they are stable. A batch is stable when it and all earlier batches are
 //! durable.
 //!
 //! Some filesystems need free space even to overwrite existing blocks, because they copy on write or journal data. On
@@ -11,8 +11,8 @@
 //! log permanently.
 //!
 //! For a write with `RWF_DSYNC`, the kernel does not report whether the write or the sync failed. Every batch that the
-//! kernel may have dropped is therefore written again. That means all unreleased batches, even if their own write
-//! succeeded, because only the first of two concurrent syncs gets the error. Released batches were synced successfully.
+//! kernel may have dropped is therefore written again. That means all unstable batches, even if their own write
+//! succeeded, because only the first of two concurrent syncs gets the error. Stable batches were synced successfully.
 //! The repeated writes use a separate fsync, so that its failure can be distinguished from a failed write.
 
 use crate::aligned::AlignedBuf;
@@ -24,7 +24,7 @@ use crate::wal::segments::Extent;
 use raftyard_raft::planted::{Bug, planted};
 use std::collections::VecDeque;
 
-/// A batch that is not released yet.
+/// A batch that is not stable yet.
 #[derive(Debug)]
 struct Submitted {
     sequence: BatchSeq,
@@ -40,31 +40,31 @@ struct Submitted {
     buffer: Option<AlignedBuf>,
 }
 
-/// The unreleased batches, and the sequence number of the last released batch.
+/// The unstable batches, and the sequence number of the last stable batch.
 #[derive(Debug)]
 pub(super) struct Writes {
     /// Ordered by sequence number. Invariant: there are at most `WalConfig::depth` batches.
     submitted: VecDeque<Submitted>,
-    released: BatchSeq,
-    /// The `durable_upto` value for the next batch. It equals `released` unless fsync is disabled.
+    stable: BatchSeq,
+    /// The `durable_upto` value for the next batch. It equals `stable` unless fsync is disabled.
     durable_upto: BatchSeq,
-    /// Whether the write of an unreleased batch ran out of disk space.
+    /// Whether the write of an unstable batch ran out of disk space.
     out_of_space: bool,
     /// Buffers that the next batches can reuse.
     buffers: Vec<AlignedBuf>,
-    /// Whether the last released batch held a huge entry.
+    /// Whether the last stable batch held a huge entry.
     last_was_huge: bool,
     /// The total size of the submitted batches.
     submitted_bytes: u64,
 }
 
 impl Writes {
-    /// Creates the tracker for a log whose batches up to `released` are durable.
-    pub(super) fn new(released: BatchSeq, depth: usize) -> Writes {
+    /// Creates the tracker for a log whose batches up to `stable` are durable.
+    pub(super) fn new(stable: BatchSeq, depth: usize) -> Writes {
         Writes {
             submitted: VecDeque::with_capacity(depth),
-            released,
-            durable_upto: released,
+            stable,
+            durable_upto: stable,
             out_of_space: false,
             buffers: Vec::with_capacity(depth + 1),
             last_was_huge: false,
@@ -72,20 +72,20 @@ impl Writes {
         }
     }
 
-    pub(super) fn released(&self) -> BatchSeq {
-        self.released
+    pub(super) fn last_stable(&self) -> BatchSeq {
+        self.stable
     }
 
     pub(super) fn durable_upto(&self) -> BatchSeq {
         self.durable_upto
     }
 
-    /// How many batches are not released.
+    /// How many batches are not stable.
     pub(super) fn count(&self) -> usize {
         self.submitted.len()
     }
 
-    /// Returns the segment and byte offset of the first unreleased batch.
+    /// Returns the segment and byte offset of the first unstable batch.
     pub(super) fn first_start(&self) -> Option<(u32, u32)> {
         self.submitted.front().map(|batch| batch.starts)
     }
@@ -149,19 +149,19 @@ impl Writes {
         batch
     }
 
-    /// Releases each durable batch whose predecessors are all durable too.
-    pub(super) fn release(&mut self, config: &WalConfig) {
-        // Batches must be released in order, because recovery truncates the log at the first gap.
+    /// Marks as stable each durable batch whose predecessors are all durable too.
+    pub(super) fn advance_stable(&mut self, config: &WalConfig) {
+        // Batches must become stable in order, because recovery truncates the log at the first gap.
         while let Some(first) = self.submitted.pop_front_if(|first| first.complete) {
-            assert_eq!(first.sequence, self.released.next(), "batches are released in the order of their sequence");
-            self.released = first.sequence;
+            assert_eq!(first.sequence, self.stable.next(), "batches become stable in the order of their sequence");
+            self.stable = first.sequence;
             if let Some(buffer) = first.buffer {
                 self.reuse(buffer, config);
             }
         }
         self.out_of_space &= !self.submitted.is_empty();
         if config.mode != WriteMode::Volatile {
-            self.durable_upto = self.released;
+            self.durable_upto = self.stable;
         }
     }
 
@@ -176,7 +176,7 @@ impl Writes {
         }
     }
 
-    /// Handles a write that ran out of disk space. Marks all unreleased batches to be written again, even if their own
+    /// Handles a write that ran out of disk space. Marks all unstable batches to be written again, even if their own
     /// write succeeds.
     pub(super) fn handle_out_of_space(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         self.out_of_space = true;
@@ -206,7 +206,7 @@ impl Writes {
         self.submitted.retain(|batch| batch.sequence != sequence);
     }
 
-    /// Forgets all batches without a write in flight. The log has failed, so nothing more will be released or written.
+    /// Forgets all batches without a write in flight. The log has failed, so nothing more will be written or become stable.
     pub(super) fn handle_failure(&mut self) {
         self.submitted.retain(|batch| batch.buffer.is_none());
         self.out_of_space = false;

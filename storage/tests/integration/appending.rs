@@ -1,4 +1,4 @@
-//! Tests a running log: recovery of records, segment rollover, the order of releases, and permanent failures.
+//! Tests a running log: recovery of records, segment rollover, the order in which batches become stable, and permanent failures.
 
 use raftyard_raft::{GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId, Term};
 use raftyard_storage::format::record::RecordFault;
@@ -24,11 +24,11 @@ fn recorded_data_is_recovered() {
         settle(&mut wal, &mut disk);
         assert!(wal.is_idle());
     }
-    let released = wal.released();
+    let stable = wal.last_stable();
     for _ in 0..3 {
         let (_, recovered) = open(&mut disk, true).unwrap();
         assert!(recovered.stats.tear.is_none());
-        model.check(&mut disk, released);
+        model.check(&mut disk, stable);
     }
 }
 
@@ -38,17 +38,17 @@ fn segments_roll_over_and_restarts_remove_obsolete_spare_files() {
     let mut model = Model::default();
     let mut random = Rng::new(2);
     let (mut wal, _) = open(&mut disk, false).unwrap();
-    let mut released = BatchSeq(0);
+    let mut stable = BatchSeq(0);
     for _ in 0..4 {
         for _ in 0..120 {
             let step = model.next_step(&mut random, 6000);
             model.record(&mut wal, step);
             settle(&mut wal, &mut disk);
         }
-        assert!(wal.released() > released);
-        released = wal.released();
+        assert!(wal.last_stable() > stable);
+        stable = wal.last_stable();
         let (reopened, recovered) = open(&mut disk, true).unwrap();
-        model.check(&mut disk, released);
+        model.check(&mut disk, stable);
         assert!(reopened.segment().name > wal.segment().name, "{:?}", recovered.stats);
         wal = reopened;
     }
@@ -100,15 +100,15 @@ fn batch_waits_until_the_next_segment_is_ready() {
 }
 
 #[test]
-fn batches_are_released_in_order_even_if_writes_complete_out_of_order() {
+fn batches_become_stable_in_order_even_if_writes_complete_out_of_order() {
     let mut disk = SimDisk::new();
     let (mut wal, ids) = second_write_completed_first(&mut disk);
-    let before = wal.released();
+    let before = wal.last_stable();
     let result = disk.complete(ids[0]);
     wal.handle_io(ids[0], result);
-    assert_eq!(wal.released(), before.next().next(), "the first write releases both batches");
+    assert_eq!(wal.last_stable(), before.next().next(), "the first write makes both batches stable");
     settle(&mut wal, &mut disk);
-    assert_eq!(wal.released(), before.next().next().next());
+    assert_eq!(wal.last_stable(), before.next().next().next());
 }
 
 #[test]
@@ -117,15 +117,15 @@ fn intact_batch_after_a_torn_batch_is_not_recovered() {
     let (wal, _) = second_write_completed_first(&mut disk);
     disk.crash(&mut || 0);
     let (_, recovered) = open(&mut disk, true).unwrap();
-    assert_eq!((recovered.stats.last, recovered.peers), (wal.released(), vec![]));
+    assert_eq!((recovered.stats.last, recovered.peers), (wal.last_stable(), vec![]));
     assert_eq!(recovered.stats.tear, Some((segment(1), 3 * 4096)), "the intact batch is not part of the log");
 }
 
-/// Three batches at depth 2: the first is being written, the second is durable, the third waits. None is released.
+/// Three batches at depth 2: the first is being written, the second is durable, the third waits. None is stable.
 /// Returns the writes of the first two.
 fn second_write_completed_first(disk: &mut SimDisk) -> (Wal, Vec<IoId>) {
     let (mut wal, _) = Wal::open(disk, WalConfig { depth: 2, ..config(false) }, 1).unwrap();
-    let before = wal.released();
+    let before = wal.last_stable();
     for number in 1..=3 {
         wal.record_peer(NodeId(number), StoreId(u128::from(number)));
         wal.submit();
@@ -139,7 +139,7 @@ fn second_write_completed_first(disk: &mut SimDisk) -> (Wal, Vec<IoId>) {
     }
     let result = disk.complete(ids[1]);
     wal.handle_io(ids[1], result);
-    assert_eq!(wal.released(), before, "the second is durable, the first is not: neither is released");
+    assert_eq!(wal.last_stable(), before, "the second is durable, the first is not: neither is stable");
     (wal, ids)
 }
 
@@ -183,24 +183,24 @@ fn failed_write_or_fsync_stops_the_log_permanently() {
         }
         let failure = wal.failure().unwrap().to_string();
         assert!(failure.contains("wal-0/segment-") && failure.contains("os error 5"), "{failure}");
-        let released = wal.released();
+        let stable = wal.last_stable();
         wal.record_peer(NodeId(1), StoreId(1));
         settle(&mut wal, &mut disk);
         wal.submit();
         assert!(wal.poll_io().is_none(), "nothing is written after a failure");
         assert!(!wal.has_room() && wal.is_idle());
-        assert_eq!(wal.released(), released, "nothing is released after a failure");
+        assert_eq!(wal.last_stable(), stable, "nothing becomes stable after a failure");
         let (_, recovered) = open(&mut disk, true).unwrap();
-        assert!(recovered.stats.last >= released);
+        assert!(recovered.stats.last >= stable);
     }
 }
 
 #[test]
-fn successful_batch_after_a_failed_batch_is_not_released() {
+fn successful_batch_after_a_failed_batch_is_not_stable() {
     let mut disk = SimDisk::new();
     let config = WalConfig { depth: 2, ..config(false) };
     let (mut wal, _) = Wal::open(&mut disk, config, 1).unwrap();
-    let before = wal.released();
+    let before = wal.last_stable();
     wal.record_peer(NodeId(1), StoreId(1));
     wal.submit();
     wal.record_peer(NodeId(2), StoreId(2));
@@ -213,7 +213,7 @@ fn successful_batch_after_a_failed_batch_is_not_released() {
         wal.handle_io(id, result);
     }
     assert!(wal.failure().is_some() && wal.is_idle());
-    assert_eq!(wal.released(), before);
+    assert_eq!(wal.last_stable(), before);
 }
 
 #[test]

@@ -32,7 +32,7 @@ fn records_between_the_parts_of_a_split_item_are_recovered() {
             }
         }
         settle(&mut wal, &mut disk);
-        let recovered = model.check(&mut disk, wal.released());
+        let recovered = model.check(&mut disk, wal.last_stable());
         assert!(recovered.stats.checkpoint.is_some(), "seed {seed}");
     }
     assert!(amid > 500, "{amid}");
@@ -70,7 +70,7 @@ fn run_with_slow_write(seed: u64) {
             ends += 1;
             let mut image = disk.copy();
             image.crash(&mut || 0);
-            let recovered = model.check(&mut image, wal.released());
+            let recovered = model.check(&mut image, wal.last_stable());
             assert_eq!(recovered.damage, [], "seed {seed}, end {ends}");
         }
         let result = disk.complete(done);

@@ -1,5 +1,5 @@
 //! Injects power failures and process kills at every operation, both while a log is opening and while it is running.
-//! Any subset of the unsynced data may survive. Every released batch must be recovered, and the recovered log must be a
+//! Any subset of the unsynced data may survive. Every stable batch must be recovered, and the recovered log must be a
 //! prefix of the written log.
 //!
 //! To show that these tests are effective, each kind of missing fsync is also planted and must be detected.
@@ -29,7 +29,7 @@ enum Sabotage {
     /// Batches are written without being made durable.
     NoDurableWrite,
     /// A batch counts as durable as soon as its write is submitted.
-    EarlyRelease,
+    StableTooEarly,
 }
 
 /// A simulated node and its disk, across several crashes.
@@ -45,7 +45,7 @@ struct Run {
     /// Whether the power never fails.
     only_killed: bool,
     model: Model,
-    released: BatchSeq,
+    stable: BatchSeq,
     initialised: bool,
     /// The files that were opened and not created, which are the files that recovery keeps.
     kept: BTreeSet<FileId>,
@@ -104,7 +104,7 @@ impl Run {
             collects_eagerly: false,
             only_killed: false,
             model: Model { churns: seed % 2 == 1, ..Model::default() },
-            released: BatchSeq(0),
+            stable: BatchSeq(0),
             initialised: false,
             kept: BTreeSet::new(),
             left: 0,
@@ -148,7 +148,7 @@ impl Run {
                 self.seen.clean += u64::from(recovered.stats.clean);
                 self.seen.given_up += u64::from(recovered.stats.first_segment.0 > 1);
                 self.seen.tears += u64::from(recovered.stats.tear.is_some());
-                self.released = wal.released();
+                self.stable = wal.last_stable();
                 self.initialised = true;
                 self.work(&mut wal);
             }
@@ -157,14 +157,14 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the recovered state matches the log up to some batch, at or after the last released batch. This may
+    /// Checks that the recovered state matches the log up to some batch, at or after the last stable batch. This may
     /// not be recovery's last batch, because an interrupted startup may have reused the sequence numbers of torn
     /// batches.
     fn check_recovery(&mut self, recovered: &Recovered) -> Result<(), String> {
-        let mut candidates = self.released.0..=recovered.stats.last.0;
+        let mut candidates = self.stable.0..=recovered.stats.last.0;
         let (held, _) = state(&mut self.disk).map_err(|error| format!("unreadable: {error}"))?;
         let found = candidates.rfind(|last| self.model.state(BatchSeq(*last)) == held);
-        let last = found.ok_or_else(|| format!("not the log from {} to {}", self.released, recovered.stats.last))?;
+        let last = found.ok_or_else(|| format!("not the log from {} to {}", self.stable, recovered.stats.last))?;
         self.model.cut(BatchSeq(last));
         Ok(())
     }
@@ -202,7 +202,7 @@ impl Run {
             if id.0 < u64::MAX / 2 {
                 wal.handle_io(id, result);
             }
-            self.released = wal.released();
+            self.stable = wal.last_stable();
         }
     }
 
@@ -210,10 +210,10 @@ impl Run {
         let batch = matches!(op, IoOp::Write { offset: 8192.., .. });
         match self.sabotage(op) {
             None => wal.handle_io(id, Ok(IoOutput::Done)),
-            Some(op) if batch && self.plant == Sabotage::EarlyRelease => {
+            Some(op) if batch && self.plant == Sabotage::StableTooEarly => {
                 self.disk.submit(IoId(u64::MAX - id.0), op);
                 wal.handle_io(id, Ok(IoOutput::Buffer(AlignedBuf::new())));
-                self.released = wal.released();
+                self.stable = wal.last_stable();
             }
             Some(op) => self.disk.submit(id, op),
         }
@@ -248,7 +248,7 @@ fn simulate(plant: Sabotage, seed: u64, first_end: u64) -> Result<(), String> {
 }
 
 #[test]
-fn crash_at_any_operation_loses_no_released_batch() {
+fn crash_at_any_operation_loses_no_stable_batch() {
     for first_end in 0..150 {
         for seed in 0..6 {
             let lived = simulate(Sabotage::None, 1000 * seed + first_end, first_end);
@@ -265,7 +265,7 @@ fn every_missing_fsync_is_detected() {
         Sabotage::NoSegmentSync,
         Sabotage::NoKeptSync,
         Sabotage::NoDurableWrite,
-        Sabotage::EarlyRelease,
+        Sabotage::StableTooEarly,
     ];
     for plant in plants {
         let found = (0..1000).find(|seed| simulate(plant, *seed, 20 + seed % 100).is_err());
@@ -310,7 +310,7 @@ fn checkpoint_does_not_restore_an_entry_from_a_torn_batch() {
 /// In these long runs, old segments are rewritten, freed and recycled, and groups are compacted and removed. A crash
 /// can occur at any point. `RAFTYARD_LIVES` sets the number of runs.
 #[test]
-fn crash_during_garbage_collection_loses_no_released_batch() {
+fn crash_during_garbage_collection_loses_no_stable_batch() {
     let runs = std::env::var("RAFTYARD_LIVES").ok().and_then(|runs| runs.parse().ok()).unwrap_or(40);
     let mut seen = Coverage::default();
     for seed in 0..runs {

@@ -143,17 +143,17 @@ fn log_is_recovered_in_every_write_mode() {
             run(&mut wal, &mut disk, false);
         }
         run(&mut wal, &mut disk, true);
-        let released = wal.released();
+        let stable = wal.last_stable();
         drop(disk);
         let mut disk = device(&directory);
         let (_, recovered) = Wal::open(&mut disk, config(true), 8).unwrap();
-        model.check(&mut disk, released);
+        model.check(&mut disk, stable);
         assert!(recovered.stats.segments > 2, "{:?}", recovered.stats);
     }
 }
 
 /// Runs one turn as a core does: submits the batch, issues the operations and handles completions. With `to_the_end`,
-/// repeats until all batches are released.
+/// repeats until all batches are stable.
 fn run(wal: &mut Wal, disk: &mut UringDisk, to_the_end: bool) {
     loop {
         wal.submit();

@@ -1,5 +1,5 @@
-//! Tests a running log on a failing or full disk. A failure is permanent, and no batch is released after it. All
-//! batches that were released are recovered at the next startup. On a full disk, the log waits for space.
+//! Tests a running log on a failing or full disk. A failure is permanent, and no batch becomes stable after it. All
+//! batches that were stable are recovered at the next startup. On a full disk, the log waits for space.
 
 use raftyard_raft::{DiskLoss, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId, Term};
 use raftyard_storage::io::{Directory, Disk, FileName, IoError, IoOp, WalId};
@@ -22,7 +22,7 @@ fn small(initialised: bool) -> WalConfig {
 struct Run {
     disk: SimDisk,
     model: Model,
-    released: BatchSeq,
+    stable: BatchSeq,
     initialised: bool,
     lost: BTreeSet<GroupId>,
     relocated: bool,
@@ -34,9 +34,9 @@ impl Run {
         for start in 0..2 {
             let Ok((mut wal, _)) = Wal::open(&mut self.disk, small(self.initialised), 3 + start) else { return true };
             self.initialised = true;
-            self.released = self.released.max(wal.released());
+            self.stable = self.stable.max(wal.last_stable());
             let going = self.work(&mut wal, start) && self.close(&mut wal);
-            self.released = wal.released();
+            self.stable = wal.last_stable();
             if !going {
                 self.stays_failed(&mut wal);
                 return true;
@@ -92,7 +92,7 @@ impl Run {
             self.model.record(wal, Step::DiskLoss(group, DiskLoss::Bound(bound)));
             settle(wal, &mut self.disk);
         }
-        self.released = wal.released();
+        self.stable = wal.last_stable();
         self.relocated |=
             wal.usage().segments > 0 && !self.disk.paths(Directory::Wal(fixture::WAL)).contains(&fixture::segment(1));
         wal.failure().is_none()
@@ -105,9 +105,9 @@ impl Run {
         wal.failure().is_none()
     }
 
-    /// Checks that a failed log neither writes nor releases anything more.
+    /// Checks that a failed log writes nothing more, and that no further batch becomes stable.
     fn stays_failed(&mut self, wal: &mut Wal) {
-        let released = wal.released();
+        let stable = wal.last_stable();
         wal.record_peer(NodeId(1), StoreId(1));
         wal.submit();
         wal.seal();
@@ -117,10 +117,10 @@ impl Run {
             wal.handle_io(id, result);
         }
         assert!(!wal.has_room() && wal.is_closed() && wal.is_idle());
-        assert_eq!(wal.released(), released, "released after the failure");
+        assert_eq!(wal.last_stable(), stable, "stable after the failure");
     }
 
-    /// The next start finds everything that was released, and nothing that was not recorded.
+    /// The next start finds everything that was stable, and nothing that was not recorded.
     fn check_recovery(&mut self) {
         self.disk.clear_faults();
         let (wal, _) = Wal::open(&mut self.disk, small(self.initialised), 9).unwrap();
@@ -134,9 +134,9 @@ impl Run {
             let all = found.groups.len() == expected.groups.len() && found.peers == expected.peers;
             all && found.groups.iter().zip(&expected.groups).all(|(found, held)| same(found, held))
         };
-        let ends = (self.released.0..=recovered.stats.last.0).rev();
+        let ends = (self.stable.0..=recovered.stats.last.0).rev();
         let end = ends.into_iter().find(|last| is(*last));
-        assert!(end.is_some(), "not the log from {} on: {found:?}", self.released);
+        assert!(end.is_some(), "not the log from {} on: {found:?}", self.stable);
     }
 }
 
@@ -146,7 +146,7 @@ fn write(group: u64, term: u64, index: u64, bytes: usize) -> Step {
 }
 
 #[test]
-fn failed_operation_stops_the_log_and_released_batches_survive() {
+fn failed_operation_stops_the_log_and_stable_batches_survive() {
     let mut intact = Run::default();
     assert!(!intact.simulate());
     intact.check_recovery();
@@ -252,7 +252,7 @@ fn full_disk_is_garbage_collected_using_the_reserve() {
         }
         println!("{segments} segments: full {full} times, not full {again} times after that");
         assert!(full > 0 && again > 0 && wal.is_idle(), "{segments}: {full} {again}");
-        model.check(&mut disk, wal.released());
+        model.check(&mut disk, wal.last_stable());
         let (_, recovered) = Wal::open(&mut disk, config(true), 2).unwrap();
         assert!(recovered.damage.is_empty());
     }
@@ -459,7 +459,7 @@ fn full_log_without_garbage_becomes_idle() {
         }
         let executed = disk.executed() - before;
         assert!(executed < 200, "{segments} segments: {executed} operations without anything to do");
-        model.check(&mut disk, wal.released());
+        model.check(&mut disk, wal.last_stable());
     }
 }
 
@@ -482,7 +482,7 @@ fn compaction_frees_space_after_a_startup_on_a_full_disk() {
             looked += 1;
             assert!(looked < 50, "{segments} segments, {kept} bytes per entry: still full, {:?}", wal.usage());
         }
-        model.check(&mut disk, wal.released());
+        model.check(&mut disk, wal.last_stable());
     }
     assert!(full > 0);
 }
@@ -497,15 +497,15 @@ fn startup_on_a_full_disk_uses_whole_blocks_of_the_reserve() {
     let reserve = files.filter(|path| matches!(path.name, FileName::Spare(_))).max_by_key(|path| path.name).unwrap();
     disk.damage(reserve, |bytes| bytes.truncate(bytes.len() - 1024));
     disk.set_capacity(disk.used());
-    let (wal, released) = (Wal::open(&mut disk, small(true), 2).unwrap().0, wal.released());
+    let (wal, stable) = (Wal::open(&mut disk, small(true), 2).unwrap().0, wal.last_stable());
     assert!(wal.is_confined());
     disk.kill(&mut || 0);
-    model.check(&mut disk, released);
+    model.check(&mut disk, stable);
     Wal::open(&mut disk, small(true), 3).unwrap();
 }
 
 /// On a copy-on-write filesystem, a batch can run out of space although its blocks are allocated. This does not fail
-/// the log. The batch is written when space is available, and is not released before then.
+/// the log. The batch is written when space is available, and is not stable before then.
 #[test]
 fn batch_is_written_again_once_space_is_available() {
     for depth in [1, 3] {
@@ -517,22 +517,22 @@ fn batch_is_written_again_once_space_is_available() {
         resume(&mut wal, &mut disk);
         let mut others = 0;
         for index in 1..=40 {
-            // Another program uses up all free space and later releases it.
+            // Another program uses up all free space and later frees it.
             disk.set_capacity(disk.used() + 4096);
             wal.record_group(GroupId(1), ReplicaId(1), None, (&[entry(1, index, &[1; 20_000])], &[]));
             let filling = wal.active_batch();
             resume(&mut wal, &mut disk);
             if wal.awaits_room() {
                 others += 1;
-                assert!(wal.is_full() && wal.released() < filling && wal.failure().is_none());
+                assert!(wal.is_full() && wal.last_stable() < filling && wal.failure().is_none());
                 wal.retry();
                 resume(&mut wal, &mut disk);
-                assert!(wal.released() < filling, "the disk is still full");
+                assert!(wal.last_stable() < filling, "the disk is still full");
             }
             disk.set_capacity(u64::MAX);
             wal.retry();
             resume(&mut wal, &mut disk);
-            assert!(wal.is_idle() && wal.released() >= filling && !wal.is_full());
+            assert!(wal.is_idle() && wal.last_stable() >= filling && !wal.is_full());
         }
         assert!(others > 0 && disk.fault_counts().full_rewrites > 0);
         assert_eq!(state(&mut disk).unwrap().0.groups[0].entries.len(), 40);

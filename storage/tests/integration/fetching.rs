@@ -174,7 +174,7 @@ fn fetch_omits_entries_that_were_dropped_while_it_was_in_flight() {
 }
 
 #[test]
-fn fetch_waits_until_the_batch_is_released() {
+fn fetch_waits_until_the_batch_is_stable() {
     let mut log = Log::new(3, 100);
     log.record(write(GROUP, 1, 4, 100));
     let held = log.held();

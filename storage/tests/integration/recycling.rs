@@ -134,7 +134,7 @@ impl Log {
 
     fn assert_nothing_is_lost(&mut self) {
         assert_eq!(self.wal.poll_lost(), None);
-        self.model.check(&mut self.disk, self.wal.released());
+        self.model.check(&mut self.disk, self.wal.last_stable());
     }
 }
 

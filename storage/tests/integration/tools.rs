@@ -306,7 +306,7 @@ fn concurrent_writes_are_not_reported_as_corruption() {
         recycled += u64::from(inspected.recovered.stats.first_segment.0 > 1);
         live.busy = false;
         let now = verified(&mut live);
-        assert_eq!((now.findings, now.last), (vec![], live.wal.released()), "seed {seed}");
+        assert_eq!((now.findings, now.last), (vec![], live.wal.last_stable()), "seed {seed}");
     }
     assert!(recycled > 0, "segments were freed during the test");
     assert_eq!(complained, 0);

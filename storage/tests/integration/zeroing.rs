@@ -188,15 +188,15 @@ fn count_linked_fsyncs(load: impl FnOnce(&mut Log)) -> u32 {
 }
 
 #[test]
-fn batch_that_is_written_during_the_fsync_of_zeroes_is_released_only_if_that_fsync_succeeds() {
+fn batch_that_is_written_during_the_fsync_of_zeroes_is_stable_only_if_that_fsync_succeeds() {
     for errno in [None, Some(libc::EIO), Some(libc::ENOSPC)] {
         let mut log = Log::in_blank_segment();
-        let (sync, released) = (log.hold_sync(), log.wal.released());
+        let (sync, stable) = (log.hold_sync(), log.wal.last_stable());
         log.writes.clear();
         log.write(100);
-        assert!(!log.writes.is_empty() && log.wal.released() == released);
+        assert!(!log.writes.is_empty() && log.wal.last_stable() == stable);
         log.wal.handle_io(sync, errno.map_or(Ok(IoOutput::Done), |errno| Err(IoError { operation: "sync", errno })));
-        assert_eq!((log.wal.released() == released, log.wal.failure().is_some()), (errno.is_some(), errno.is_some()));
+        assert_eq!((log.wal.last_stable() == stable, log.wal.failure().is_some()), (errno.is_some(), errno.is_some()));
     }
 }
 

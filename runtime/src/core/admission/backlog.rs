@@ -114,7 +114,7 @@ impl Backlog {
     }
 
     /// Stops holding the groups that have a leader again, or that have been held for too long. Returns whether there were any.
-    pub(super) fn release_held(&mut self, cx: &Context, replicas: &ReplicaTable) -> bool {
+    pub(super) fn resume_held(&mut self, cx: &Context, replicas: &ReplicaTable) -> bool {
         let count = self.held.len();
         for (group, until) in std::mem::take(&mut self.held) {
             // A leader that aborted a transfer may campaign in a new term. Hold the group until that election is decided.

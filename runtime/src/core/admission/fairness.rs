@@ -136,9 +136,9 @@ impl Admission {
 
     /// Serves the waiting proposals: each group in order gets its share of the turn.
     pub(in crate::core) fn serve_backlog(&mut self, view: &mut AdmissionView<'_>) {
-        let is_released = self.backlog.release_held(view.cx, view.replicas);
+        let is_resumed = self.backlog.resume_held(view.cx, view.replicas);
         let completed = view.cx.throughput.completed();
-        if self.blocked_at == Some(completed) && !is_released && view.cx.phase == Phase::Running {
+        if self.blocked_at == Some(completed) && !is_resumed && view.cx.phase == Phase::Running {
             return;
         }
         self.blocked_at = None;
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn deferred_bytes_are_bounded_and_released() {
+    fn deferred_bytes_are_bounded_and_freed() {
         let mut host = TestHost::with(|config| (config.turn_share, config.raft.uncommitted_bytes_max) = (1, 1000));
         let (mut admission, slot) = (Admission::default(), host.lead_group(1, &[1], &[]));
         let taken = [(); 2].map(|()| propose(&mut admission, &mut host, 1, &[0; 800]));

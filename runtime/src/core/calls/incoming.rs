@@ -55,8 +55,8 @@ impl Incoming {
         !self.admitted.is_empty()
     }
 
-    pub(super) fn release(&mut self, cx: &Context, ticket: Ticket) {
-        self.quotas.release(ticket.share);
+    pub(super) fn give_back(&mut self, cx: &Context, ticket: Ticket) {
+        self.quotas.give_back(ticket.share);
         // The application's replies must not prolong a shutdown that has already started.
         if (ticket.share.is_forwarded || cx.check_running().is_ok()) && ticket.share.node != cx.config.node {
             self.flushed_by = cx.now.after(cx.config.heartbeat_interval);

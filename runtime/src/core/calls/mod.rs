@@ -122,7 +122,7 @@ impl Calls {
     }
 
     pub(super) fn handle_served(&mut self, view: &mut CallView<'_>, ServedCall { ticket, response }: ServedCall) {
-        self.incoming.release(view.cx, ticket);
+        self.incoming.give_back(view.cx, ticket);
         if matches!(view.cx.phase, Phase::Closing | Phase::Failed) {
             // Sending would dial a connection that the core has closed permanently.
             return;

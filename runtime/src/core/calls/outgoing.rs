@@ -245,7 +245,7 @@ fn connection_lost(node: NodeId) -> CallError {
 }
 
 fn finish(cx: &mut Context, quotas: &mut Quotas, waiter: Waiter, result: Result<(NodeId, Response), CallError>) {
-    quotas.release(waiter.share);
+    quotas.give_back(waiter.share);
     answer(cx, waiter.caller, result);
 }
 

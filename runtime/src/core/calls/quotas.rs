@@ -31,9 +31,9 @@ impl Quotas {
         true
     }
 
-    pub(super) fn release(&mut self, share: Share) {
+    pub(super) fn give_back(&mut self, share: Share) {
         let Entry::Occupied(mut usage) = self.0.entry((share.node, share.is_forwarded)) else {
-            unreachable!("a call is released only once")
+            unreachable!("a call's share is given back only once")
         };
         usage.get_mut().calls -= 1;
         usage.get_mut().bytes -= share.bytes;

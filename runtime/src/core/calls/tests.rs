@@ -237,7 +237,7 @@ fn reply_that_waits_too_long_for_a_slow_link_is_reported_to_its_caller() {
 }
 
 #[test]
-fn abandoned_call_releases_its_share_of_the_limit() {
+fn abandoned_call_gives_back_its_share_of_the_limit() {
     let mut fixture = Fixture::connected(|config| config.proposals_max = 1);
     drop(fixture.call(PEER, "abandoned"));
     fixture.pass(fixture.host.cx.config.heartbeat_interval);

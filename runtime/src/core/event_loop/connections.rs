@@ -230,21 +230,21 @@ impl Core {
 
     /// Handles a connection that the peer has closed, or that could not be established.
     pub(super) fn handle_link_down(&mut self, now: Instant, link: LinkId) {
-        self.release_link(now, link);
+        self.forget_link(now, link);
         if let Some(node) = self.host.links.handle_down(now, link) {
             self.handle_unreachable(node);
         }
     }
 
     fn disconnect(&mut self, now: Instant, link: LinkId, refused: bool) {
-        self.release_link(now, link);
+        self.forget_link(now, link);
         if let Some(node) = self.host.links.close(now, link, refused, &mut self.host.cx.outputs) {
             self.handle_unreachable(node);
         }
     }
 
     /// Ends everything that depends on a connection that is about to be removed.
-    fn release_link(&mut self, now: Instant, link: LinkId) {
+    fn forget_link(&mut self, now: Instant, link: LinkId) {
         if let Some(companion) = self.host.links.companion_of(link) {
             self.disconnect(now, companion, false);
         }

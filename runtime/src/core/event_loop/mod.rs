@@ -242,7 +242,7 @@ impl Core {
             Input::LinkDown(link) => self.handle_link_down(now, link),
             Input::IoDone { id, result } => {
                 self.host.log.wal.handle_io(id, result);
-                self.release(now);
+                self.continue_after_write(now);
                 self.poll_fetched_data();
             }
             Input::Undelivered { core, mail: request, why } => {

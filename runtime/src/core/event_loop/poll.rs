@@ -343,11 +343,11 @@ impl Core {
     }
 
     fn poll_messages(&mut self, slot: Slot) {
-        let released = self.host.log.wal.released();
+        let stable = self.host.log.wal.last_stable();
         let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
         let replica = &mut self.host.replicas[slot];
         let (identity, last_batch, raft) = (replica.identity(), replica.stored.last_batch(), &mut replica.raft);
-        let held_until = (last_batch > released && !planted(Bug::AnswerBeforeDurable)).then_some(last_batch);
+        let held_until = (last_batch > stable && !planted(Bug::AnswerBeforeDurable)).then_some(last_batch);
         let (group, links) = (raft.group(), &mut self.host.links);
         while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(slot, group, offer)) {
             let Outgoing { message, node, durability } = outgoing;

@@ -132,7 +132,7 @@ impl Core {
 
     /// Continues everything that waited for a batch that is now durable.
     #[inline(never)]
-    pub(in crate::core) fn release(&mut self, now: Instant) {
+    pub(in crate::core) fn continue_after_write(&mut self, now: Instant) {
         if let Some(failure) = self.host.log.wal.failure() {
             if self.host.cx.phase != Phase::Failed {
                 let failure = failure.to_string();
@@ -140,15 +140,15 @@ impl Core {
             }
             return;
         }
-        let released = self.host.log.wal.released();
+        let stable = self.host.log.wal.last_stable();
         if let Some(tracer) = &mut self.host.cx.tracer {
-            tracer.note_released(released);
+            tracer.note_stable(stable);
         }
         loop {
-            self.host.release_receipts(released);
-            let Some(waiting) = self.host.log.durable.pop_released(released) else { return };
+            self.host.deliver_receipts(stable);
+            let Some(waiting) = self.host.log.durable.pop_stable(stable) else { return };
             match waiting {
-                Waiting::Receipt(..) | Waiting::Acceptance(..) => unreachable!("released receipts were just removed"),
+                Waiting::Receipt(..) | Waiting::Acceptance(..) => unreachable!("these receipts were just removed"),
                 Waiting::Message(slot, held) => self.host.send_held(slot, held),
                 Waiting::Creation(creation) => self.create(now, *creation),
                 Waiting::Reopening(slot, recovered) => self.reopen(slot, now, *recovered),

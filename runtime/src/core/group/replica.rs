@@ -173,9 +173,9 @@ impl Replica {
         self.pending.front().into_iter().for_each(prefetch_start);
     }
 
-    /// Whether all of the replica's state is durable. `released` is the newest durable batch of the log.
-    pub(in crate::core) fn is_durable(&self, released: BatchSeq) -> bool {
-        self.stored.last_batch() <= released && !self.raft.has_to_persist()
+    /// Whether all of the replica's state is durable. `stable` is the newest durable batch of the log.
+    pub(in crate::core) fn is_durable(&self, stable: BatchSeq) -> bool {
+        self.stored.last_batch() <= stable && !self.raft.has_to_persist()
     }
 
     /// Whether polling the replica may have an effect: it has output, or reads or an operator's request wait.
@@ -282,7 +282,7 @@ impl Replica {
                 Contained::new(contain(|| Ok(open()))?)
             }
         };
-        contain(|| machine.release().destroy())
+        contain(|| machine.into_inner().destroy())
     }
 
     /// The durable position that the state machine last reported, or `None` if it is in memory.
@@ -329,7 +329,7 @@ impl Replica {
         base: &Base,
         answers: &mut impl Extend<Answer>,
     ) -> Result<(), MachineFailed> {
-        self.machine = Contained::new(contain(|| sink.release().finish(base))?);
+        self.machine = Contained::new(contain(|| sink.into_inner().finish(base))?);
         self.note_snapshot_installed(base, answers);
         Ok(())
     }

@@ -65,17 +65,17 @@ impl Host {
 
     /// Removes the receipts at the front of the queue whose batches are durable, and passes them to their replicas. Also sends the
     /// acknowledgements that belong to them. These are nearly all items, so they are read in place.
-    pub(in crate::core) fn release_receipts(&mut self, released: BatchSeq) {
+    pub(in crate::core) fn deliver_receipts(&mut self, stable: BatchSeq) {
         let Host { cx, replicas, log, links, .. } = self;
         let queued = log.durable.len();
         loop {
             let next = log.durable.next(PREFETCH_MAX);
-            let receipts = next.iter().take_while(|(seq, _)| *seq <= released);
+            let receipts = next.iter().take_while(|(seq, _)| *seq <= stable);
             replicas.prefetch_again(receipts.map_while(|(_, waiting)| waiting.receiver()), queued);
             let mut count = 0;
             for (seq, waiting) in next {
                 match waiting {
-                    _ if *seq > released => break,
+                    _ if *seq > stable => break,
                     Waiting::Receipt(slot, receipt) => replicas.update_durable(cx, links, *slot, *receipt),
                     Waiting::Acceptance(slot, held) => {
                         let identity = replicas[*slot].identity();

@@ -17,7 +17,7 @@ impl Host {
     }
 
     /// Notes which core of another node hosts a group. If this core assumed a different core, it drops its agreement with that
-    /// core and sends it a release. The release is needed because the new information may be stale. The old core may then still
+    /// core and sends it a revocation. The revocation is needed because the new information may be stale. The old core may then still
     /// host the group, and its replica would keep relying on heartbeats that no longer cover it.
     fn learn_core_of(&mut self, node: NodeId, cores: u16, group: GroupId, core: CoreId) {
         if self.links.core_hosting(node, group) == Some(core) {

@@ -19,7 +19,7 @@ impl Host {
     pub(in crate::core) fn liveness(&mut self) -> Liveness<'_> {
         let Host { cx, replicas, log, links, .. } = self;
         let is_stalled = log.is_stalled(cx);
-        replicas.liveness(cx, links.outbox(), log.wal.released(), is_stalled)
+        replicas.liveness(cx, links.outbox(), log.wal.last_stable(), is_stalled)
     }
 
     #[inline]

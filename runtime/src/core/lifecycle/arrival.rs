@@ -255,8 +255,8 @@ mod tests {
                 && told(&mut host).is_empty()
         );
         host.write();
-        let released = host.log.wal.released();
-        let Some(Waiting::Arrival(group)) = host.log.durable.pop_released(released) else { panic!("it is durable") };
+        let stable = host.log.wal.last_stable();
+        let Some(Waiting::Arrival(group)) = host.log.durable.pop_stable(stable) else { panic!("it is durable") };
         lifecycle.arrival_recorded(&mut host.parts.cx, group);
         assert!(matches!(told(&mut host)[..], [MoveMessage::Ack]));
     }

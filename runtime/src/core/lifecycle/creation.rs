@@ -532,8 +532,8 @@ mod tests {
         lifecycle.create_in_bulk(&mut host.creation_view());
         lifecycle.record_creations(&host.parts.replicas, &mut host.parts.log);
         host.write();
-        let released = host.log.wal.released();
-        while let Some(waiting) = host.log.durable.pop_released(released) {
+        let stable = host.log.wal.last_stable();
+        while let Some(waiting) = host.log.durable.pop_stable(stable) {
             let Waiting::Creation(creation) = waiting else { panic!("{waiting:?}") };
             lifecycle.respond_to_creation(&mut host.parts.cx, creation.requester, creation.group, Ok(()));
         }

@@ -574,7 +574,7 @@ pub(in crate::core) fn send_to_core_of_node(cx: &mut Context, core: CoreId, id: 
 /// Whether all records of a paused group are durable, its engine is idle, and no action still waits for those records.
 fn is_drained(replicas: &ReplicaTable, log: &Log, slot: Slot) -> bool {
     let replica = &replicas[slot];
-    replica.stored.last_batch() <= log.wal.released()
+    replica.stored.last_batch() <= log.wal.last_stable()
         && replica.engine().is_none_or(|engine| engine.may_leave_core())
         && !log.durable.holds(slot)
 }

@@ -104,7 +104,7 @@ impl Lifecycle {
     }
 
     /// Fails the caller of a restart that takes too long. The restart itself continues.
-    pub(super) fn release_restart_caller(&mut self, cx: &mut Context, slot: Slot) {
+    pub(super) fn respond_to_restart_caller(&mut self, cx: &mut Context, slot: Slot) {
         if let Some(reply) = self.failures.restarting.get_mut(&slot).and_then(Option::take) {
             cx.answer(Answer::Restart(reply, Err(RestartError::NotOpened)));
         }
@@ -220,11 +220,11 @@ mod tests {
         lifecycle.note_loss(0, Loss::From(LogIndex(1)));
         restart(&mut lifecycle, &mut host);
         lifecycle.record_restarts(&host.parts.replicas, &mut host.parts.log);
-        let released = host.log.wal.released();
-        assert!(host.log.durable.pop_released(released).is_none());
+        let stable = host.log.wal.last_stable();
+        assert!(host.log.durable.pop_stable(stable).is_none());
         host.write();
-        let released = host.log.wal.released();
-        let Some(Waiting::Reopening(0, recovered)) = host.log.durable.pop_released(released) else { panic!() };
+        let stable = host.log.wal.last_stable();
+        let Some(Waiting::Reopening(0, recovered)) = host.log.durable.pop_stable(stable) else { panic!() };
         assert_eq!(recovered.last.index, LogIndex(0));
         assert!(matches!(recovered.limit, raftyard_raft::DiskLoss::Bound(_)), "it may have acknowledged more");
     }

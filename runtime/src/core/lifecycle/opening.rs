@@ -168,7 +168,7 @@ impl Lifecycle {
             match *open_reason {
                 OpenReason::Reopen(slot) | OpenReason::Replace(Some(slot), _) => {
                     if replicas.index.get(&group) == Some(&slot) {
-                        self.release_restart_caller(cx, slot);
+                        self.respond_to_restart_caller(cx, slot);
                     }
                 }
                 OpenReason::Create(..) | OpenReason::Replace(None, _) => self.abandon_opening(cx, id, group),
@@ -220,8 +220,8 @@ fn start_destroy_job(
             let opened =
                 if cell.open().is_some() { Ok(()) } else { Machine::open(&*machines, group, cell.clone()).map(drop) };
             let engine = cell.open().take();
-            let result =
-                opened.and_then(|()| engine.map_or(Ok(()), |engine| contain(|| Contained::release(engine).destroy())));
+            let result = opened
+                .and_then(|()| engine.map_or(Ok(()), |engine| contain(|| Contained::into_inner(engine).destroy())));
             Outcome::Destroyed { id, slot, result }
         })
     });

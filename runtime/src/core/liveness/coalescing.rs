@@ -5,7 +5,7 @@
 //! event is handled, the session's heartbeats are applied to the replica (`sync_heartbeats`), so that it behaves as if it
 //! had received individual heartbeats.
 //!
-//! Each side can release a group. Its heartbeats repeat every release until the peer has acknowledged it.
+//! Each side can revoke a group. Its heartbeats repeat every revocation until the peer has acknowledged it.
 
 use super::Liveness;
 use crate::core::ids::Slot;
@@ -119,7 +119,7 @@ impl Liveness<'_> {
         let session = &self.heartbeats.sessions[session_index];
         let replica = &self.replicas[slot];
         let (raft, coalescing) = (&replica.raft, replica.coalescing());
-        // A request is late if the leader's core sent it before releasing a group (possibly this group), or if it is not newer
+        // A request is late if the leader's core sent it before revoking a group (possibly this group), or if it is not newer
         // than the current agreement. If the leader still wants the group coalesced, it sends another request.
         let again = coalescing.follows && coalescing.session == session_index && number <= coalescing.number;
         let late = number <= session.taken || again;
@@ -127,18 +127,18 @@ impl Liveness<'_> {
         // The request may be a late one, from a core that the leader has moved away from.
         let there = self.links.core_hosting(session.node, raft.group()) == Some(session.core);
         let able = replica.runs() && raft.limit() == DiskLoss::None && there;
-        !late && follows && able && replica.is_durable(self.released)
+        !late && follows && able && replica.is_durable(self.stable)
     }
 
     /// Marks a follower as coalesced in a session. If the follower was coalesced with another core of the leader's node, that
-    /// core is sent a release. This request may be a late one, in which case the leader may still be on the other core and would
+    /// core is sent a revocation. This request may be a late one, in which case the leader may still be on the other core and would
     /// keep counting this core's acknowledgements.
     pub(super) fn coalesce(&mut self, slot: Slot, session_index: usize, number: u64) {
         self.heartbeats.sessions[session_index].used = true;
         let (raft, coalescing) = (&self.replicas[slot].raft, self.replicas[slot].coalescing());
         let (group, replica, term, before) = (raft.group(), raft.replica(), coalescing.term, coalescing.session);
         if coalescing.follows && before != session_index && !planted(Bug::FirstCoreNotTold) {
-            self.heartbeats.send_release(self.cx, before, group, replica, term);
+            self.heartbeats.send_revocation(self.cx, before, group, replica, term);
         }
         self.replicas[slot].follow_session(session_index, number);
         if self.replicas[slot].raft.is_waiting() {
@@ -168,26 +168,26 @@ impl Liveness<'_> {
         }
     }
 
-    /// Handles a peer's release of a group. A local follower gets its election deadline back. A local leader resumes individual
-    /// heartbeats to the released follower.
-    pub(super) fn handle_release(&mut self, session_index: usize, release: &CoalescedGroup) {
-        let Some(&slot) = self.replicas.index.get(&release.group) else { return };
-        if self.replicas[slot].raft.replica() == release.replica {
-            return self.release_follower(slot, session_index, release.number);
+    /// Handles a peer's revocation of a group. A local follower gets its election deadline back. A local leader resumes individual
+    /// heartbeats to the revoked follower.
+    pub(super) fn handle_revocation(&mut self, session_index: usize, revocation: &CoalescedGroup) {
+        let Some(&slot) = self.replicas.index.get(&revocation.group) else { return };
+        if self.replicas[slot].raft.replica() == revocation.replica {
+            return self.revoke_follower(slot, session_index, revocation.number);
         }
         let node = self.heartbeats.sessions[session_index].node;
         let members = self.replicas[slot].coalescing().members.clone();
-        let Some(index) = members.and_then(|members| member_index_on(&members, release, node)) else { return };
+        let Some(index) = members.and_then(|members| member_index_on(&members, revocation, node)) else { return };
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
         let replica = &mut self.replicas[slot];
         replica.drop_agreements(1 << index, self.heartbeats.number);
         // The follower may have been reopened with a shorter log, so the leader probes it.
-        replica.raft.handle_unreachable(release.replica);
+        replica.raft.handle_unreachable(revocation.replica);
         self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
     }
 
-    /// The leader's core has released this follower. Ignored if the follower has agreed to a later request since.
-    fn release_follower(&mut self, slot: Slot, session_index: usize, number: u64) {
+    /// The leader's core has revoked this follower. Ignored if the follower has agreed to a later request since.
+    fn revoke_follower(&mut self, slot: Slot, session_index: usize, number: u64) {
         let coalescing = self.replicas[slot].coalescing();
         if !coalescing.follows || coalescing.session != session_index || number <= coalescing.number {
             return;
@@ -237,19 +237,19 @@ impl Liveness<'_> {
     }
 
     /// Handles the discovery that the group's replica on `node` is on a different core than assumed. Drops the agreement with the
-    /// old core, and sends that core a release.
+    /// old core, and sends that core a revocation.
     pub(in crate::core) fn leave_core(&mut self, slot: Slot, node: NodeId) {
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
-        self.release_followers_on(slot, node);
+        self.revoke_followers_on(slot, node);
         self.replicas[slot].drop_requests_to(node, self.heartbeats.number);
     }
 
-    /// Releases the followers on a node to which this leader has sent coalescing requests.
-    fn release_followers_on(&mut self, slot: Slot, node: NodeId) {
+    /// Revokes the followers on a node to which this leader has sent coalescing requests.
+    fn revoke_followers_on(&mut self, slot: Slot, node: NodeId) {
         let coalescing = self.replicas[slot].coalescing();
         let (term, asked, members) = (coalescing.term, coalescing.asked, coalescing.members.clone());
         let asked = members.iter().flat_map(|members| members_at(members, asked));
-        self.heartbeats.send_releases(
+        self.heartbeats.send_revocations(
             self.cx,
             self.replicas,
             &self.links,

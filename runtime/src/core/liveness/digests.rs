@@ -318,7 +318,7 @@ impl Liveness<'_> {
                 return true;
             }
             let replica = &self.replicas[slot];
-            let idle = replica.raft.commit() == replica.raft.last().index && replica.is_durable(self.released);
+            let idle = replica.raft.commit() == replica.raft.last().index && replica.is_durable(self.stable);
             if replica.coalescing().follows && replica.coalescing().session == session_index && idle {
                 digest = digest.wrapping_add(hash(&replica.raft, replica.raft.replica(), bucket.number));
             }

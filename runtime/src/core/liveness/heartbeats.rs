@@ -23,9 +23,9 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Role, Sender, Settings};
 use std::time::Duration;
 
-/// Maximum number of releases that a peer has not acknowledged. Above it the session ends, which releases all its groups. The
+/// Maximum number of revocations that a peer has not acknowledged. Above it the session ends, which revokes all its groups. The
 /// limit is high enough that a few thousand simultaneous leader changes do not reach it.
-const RELEASES_MAX: usize = 1 << 16;
+const REVOCATIONS_MAX: usize = 1 << 16;
 /// Maximum number of coalescing requests that are queued for, or from, one peer core.
 const REQUESTS_MAX: usize = 1 << 14;
 /// Maximum number of groups that get individual heartbeats per interval. Groups that have waited for [`Liveness::patience`] are
@@ -64,10 +64,10 @@ pub(in crate::core) struct HeartbeatSession {
     missing: Option<u64>,
     /// The time since which more than `missing` bytes have been outstanding.
     stuck: Option<Instant>,
-    /// The highest number of a release that was received from the peer.
+    /// The highest number of a revocation that was received from the peer.
     pub(super) taken: u64,
-    /// Groups that this core has released, until the peer acknowledges that.
-    pub(super) releases: Vec<CoalescedGroup>,
+    /// Groups that this core has revoked, until the peer acknowledges that.
+    pub(super) revocations: Vec<CoalescedGroup>,
     /// Coalescing requests to be sent with the next check for idle groups.
     pub(super) requests_to_send: Vec<CoalescedGroup>,
     /// Coalescing requests that were received in this turn.
@@ -108,7 +108,7 @@ impl Heartbeats {
                 missing: None,
                 stuck: None,
                 taken: 0,
-                releases: Vec::new(),
+                revocations: Vec::new(),
                 requests_to_send: Vec::new(),
                 requests_received: Vec::new(),
                 digests: Digests::default(),
@@ -128,7 +128,7 @@ impl HeartbeatSession {
         (self.own, self.peer)
     }
 
-    /// Builds the body of a frame. A heartbeat has to list all released groups, because it acknowledges the peer's
+    /// Builds the body of a frame. A heartbeat has to list all revoked groups, because it acknowledges the peer's
     /// heartbeats for all others.
     fn compose(&self, spoken: u64, groups: Vec<CoalescedGroup>, buckets: Vec<Bucket>) -> CoreHeartbeat {
         let HeartbeatSession { own, peer: heard, sent, peer_sent: answered, taken, .. } = *self;
@@ -199,14 +199,14 @@ impl Liveness<'_> {
         let mut parts = Vec::new();
         for (node, core) in self.links.up() {
             let session_index = self.heartbeats.find_or_begin(now, node, core);
-            if self.heartbeats.sessions[session_index].releases.len() > RELEASES_MAX {
+            if self.heartbeats.sessions[session_index].revocations.len() > REVOCATIONS_MAX {
                 self.end_session(session_index);
             }
             let sent_bytes = self.links.sent_to(node, core);
             let compared = self.audit(now, session_index);
             let session = &mut self.heartbeats.sessions[session_index];
             session.sent = now;
-            let heartbeat = session.compose(sent_bytes, session.releases.clone(), compared.into_iter().collect());
+            let heartbeat = session.compose(sent_bytes, session.revocations.clone(), compared.into_iter().collect());
             parts.push(HeartbeatPart { node, from: self.cx.config.core, to: core, beat: heartbeat });
         }
         Some(parts)
@@ -416,16 +416,16 @@ impl Liveness<'_> {
     }
 
     fn apply_heartbeat(&mut self, now: Instant, session_index: usize, heartbeat: CoreHeartbeat) {
-        // Releases first: the acknowledgement in this heartbeat doesn't count for released groups.
-        for release in &heartbeat.groups {
-            if release.number > self.heartbeats.sessions[session_index].taken {
-                self.handle_release(session_index, release);
+        // Revocations first: the acknowledgement in this heartbeat doesn't count for revoked groups.
+        for revocation in &heartbeat.groups {
+            if revocation.number > self.heartbeats.sessions[session_index].taken {
+                self.handle_revocation(session_index, revocation);
             }
         }
         let session = &mut self.heartbeats.sessions[session_index];
-        let highest = heartbeat.groups.iter().map(|release| release.number).max().unwrap_or_default();
+        let highest = heartbeat.groups.iter().map(|revocation| revocation.number).max().unwrap_or_default();
         session.taken = session.taken.max(highest);
-        session.releases.retain(|release| release.number > heartbeat.taken);
+        session.revocations.retain(|revocation| revocation.number > heartbeat.taken);
         if heartbeat.sent > session.peer_sent {
             if let Some(received) = self.links.received_from(session.node, session.core) {
                 session.note_received(now, heartbeat.spoken, received);
@@ -460,7 +460,7 @@ impl Liveness<'_> {
         self.send_witnessed();
     }
 
-    /// Ends a session on this side and releases all its groups. The peer notices by the new session id.
+    /// Ends a session on this side and revokes all its groups. The peer notices by the new session id.
     pub(super) fn end_session(&mut self, session_index: usize) {
         self.end_sessions(self.heartbeats.sessions[session_index].node, Some(session_index));
     }
@@ -495,7 +495,7 @@ impl Liveness<'_> {
             (session.own, session.began, session.up, session.used) = (own, now, false, false);
             (session.missing, session.stuck) = (None, None);
             session.notices = Notices::default();
-            session.releases.clear();
+            session.revocations.clear();
             session.requests_to_send.clear();
             session.requests_received.clear();
         }

@@ -85,7 +85,7 @@ pub(super) struct Liveness<'a> {
     cx: &'a mut Context,
     links: Outbox<'a>,
     /// The newest durable batch of the log.
-    released: BatchSeq,
+    stable: BatchSeq,
     /// Whether the log has failed or makes no progress.
     is_stalled: bool,
 }

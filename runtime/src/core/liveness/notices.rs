@@ -154,7 +154,7 @@ impl Liveness<'_> {
         Ok(())
     }
 
-    /// Advances the commit index of a follower that is coalesced in this session. Any other replica has been released, and its
+    /// Advances the commit index of a follower that is coalesced in this session. Any other replica has been revoked, and its
     /// leader sends it a new request.
     fn receive_notice(&mut self, session_index: usize, notice: CommitNotice) {
         let Some(&slot) = self.replicas.index.get(&notice.group) else { return };

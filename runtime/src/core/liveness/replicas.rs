@@ -49,16 +49,16 @@ impl Replicas {
         Replicas { table, heartbeats: Heartbeats::new(boot, key) }
     }
 
-    /// The handler that exchanges heartbeats. `released` and `is_stalled` describe the log at this moment.
+    /// The handler that exchanges heartbeats. `stable` and `is_stalled` describe the log at this moment.
     #[inline]
     pub(in crate::core) fn liveness<'a>(
         &'a mut self,
         cx: &'a mut Context,
         links: Outbox<'a>,
-        released: BatchSeq,
+        stable: BatchSeq,
         is_stalled: bool,
     ) -> Liveness<'a> {
-        Liveness { heartbeats: &mut self.heartbeats, replicas: &mut self.table, cx, links, released, is_stalled }
+        Liveness { heartbeats: &mut self.heartbeats, replicas: &mut self.table, cx, links, stable, is_stalled }
     }
 }
 
@@ -245,7 +245,7 @@ impl Replicas {
         self.heartbeats.queue_for_heartbeat(cx, &mut self.table, slot);
     }
 
-    /// Stops a replica, fails all requests that wait for it, and releases it from coalescing. The callers that wait to read its
+    /// Stops a replica, fails all requests that wait for it, and revokes its coalescing. The callers that wait to read its
     /// log are not failed here.
     pub(in crate::core) fn stop(
         &mut self,

@@ -61,7 +61,7 @@ impl Heartbeats {
         }
     }
 
-    /// Releases a replica that has changed if that is necessary, and queues a leader for the next heartbeats.
+    /// Revokes a replica that has changed if that is necessary, and queues a leader for the next heartbeats.
     #[inline(never)]
     pub(super) fn update_lists(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         self.revalidate(cx, replicas, links, slot);
@@ -85,25 +85,25 @@ impl Heartbeats {
         }
     }
 
-    /// Releases a group if its replica has left the state in which it was coalesced. Runs after every change to a replica.
+    /// Revokes a group if its replica has left the state in which it was coalesced. Runs after every change to a replica.
     #[inline]
     pub(super) fn revalidate(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         if !replicas[slot].is_coalescing_valid() {
-            self.release_group(cx, replicas, links, slot);
+            self.revoke_group(cx, replicas, links, slot);
         }
     }
 
     #[cold]
-    fn release_group(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
+    fn revoke_group(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
         let (raft, coalescing) = (&replicas[slot].raft, replicas[slot].coalescing());
         let (group, replica, term) = (raft.group(), raft.replica(), coalescing.term);
         if coalescing.follows {
-            self.send_release(cx, coalescing.session, group, replica, term);
+            self.send_revocation(cx, coalescing.session, group, replica, term);
             replicas[slot].stop_following_session();
             return replicas.schedule(slot);
         }
         let (members, asked) = (&coalescing.members, coalescing.asked);
-        self.send_releases(
+        self.send_revocations(
             cx,
             replicas,
             links,
@@ -114,8 +114,8 @@ impl Heartbeats {
         replicas[slot].drop_all_requests(self.number);
     }
 
-    /// Releases followers that were sent a coalescing request.
-    pub(super) fn send_releases(
+    /// Revokes followers that were sent a coalescing request.
+    pub(super) fn send_revocations(
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
@@ -127,12 +127,12 @@ impl Heartbeats {
         let group = replicas[slot].raft.group();
         for member in followers {
             let Some(session_index) = self.session_with(replicas, links, member.node, slot) else { continue };
-            self.send_release(cx, session_index, group, member.replica, term);
+            self.send_revocation(cx, session_index, group, member.replica, term);
         }
     }
 
-    /// Queues a release. Every heartbeat of the session repeats the release until the peer acknowledges it.
-    pub(super) fn send_release(
+    /// Queues a revocation. Every heartbeat of the session repeats the revocation until the peer acknowledges it.
+    pub(super) fn send_revocation(
         &mut self,
         cx: &mut Context,
         session_index: usize,
@@ -141,8 +141,8 @@ impl Heartbeats {
         term: Term,
     ) {
         let number = self.next_number();
-        let release = CoalescedGroup { group, replica, term, number, last: LogIndex(0) };
-        self.sessions[session_index].releases.push(release);
+        let revocation = CoalescedGroup { group, replica, term, number, last: LogIndex(0) };
+        self.sessions[session_index].revocations.push(revocation);
         cx.counters.covers_ended += 1;
     }
 

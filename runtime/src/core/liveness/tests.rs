@@ -3,7 +3,7 @@
 mod agreements;
 mod pacing;
 mod pair;
-mod releases;
+mod revocations;
 mod sessions;
 mod stalls;
 
@@ -69,7 +69,7 @@ fn idle_leader_steps_down_without_acknowledgements() {
 }
 
 #[test]
-fn an_agreement_from_before_a_release_does_not_count() {
+fn an_agreement_from_before_a_revocation_does_not_count() {
     let (mut leader, _) = idle_pair(1);
     let session_index = leader.replicas.heartbeats.find(NodeId(2), CoreId(0)).expect("the cores have a session");
     let raft = &leader.replicas[0].raft;
@@ -82,7 +82,7 @@ fn an_agreement_from_before_a_release_does_not_count() {
         leader.parts.replicas.heartbeats.last_coalesced_ack(&leader.parts.replicas, &leader.parts.links, 0, follower)
             > Instant(0)
     );
-    leader.liveness().handle_release(session_index, &said);
+    leader.liveness().handle_revocation(session_index, &said);
     leader.liveness().handle_coalesced(now, session_index, &said);
     assert_eq!(
         leader.parts.replicas.heartbeats.last_coalesced_ack(&leader.parts.replicas, &leader.parts.links, 0, follower),

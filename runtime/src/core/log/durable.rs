@@ -178,9 +178,9 @@ impl DurableQueue {
         self.waiting.is_empty()
     }
 
-    /// Removes the next item whose batch is durable. `released` is the newest durable batch.
-    pub(in crate::core) fn pop_released(&mut self, released: BatchSeq) -> Option<Waiting> {
-        self.waiting.pop_front_if(|(seq, _)| *seq <= released).map(|(_, what)| what)
+    /// Removes the next item whose batch is durable. `stable` is the newest durable batch.
+    pub(in crate::core) fn pop_stable(&mut self, stable: BatchSeq) -> Option<Waiting> {
+        self.waiting.pop_front_if(|(seq, _)| *seq <= stable).map(|(_, what)| what)
     }
 
     /// Up to `count_max` items from the front of the queue. The result is empty only if the queue is.
@@ -203,7 +203,7 @@ impl DurableQueue {
         self.waiting.iter().any(|(_, what)| of(what))
     }
 
-    /// Removes all items. Used when the log has failed and will release no further batches.
+    /// Removes all items. Used when the log has failed and no further batch will become stable.
     pub(in crate::core) fn drain(&mut self) -> impl Iterator<Item = Waiting> + '_ {
         self.waiting.drain(..).map(|(_, what)| what)
     }
@@ -217,19 +217,19 @@ mod tests {
         Waiting::Peer(LinkId::accepted(n))
     }
 
-    fn released(queue: &mut DurableQueue, seq: u64) -> Vec<LinkId> {
-        let next = std::iter::from_fn(|| queue.pop_released(BatchSeq(seq)));
+    fn stable(queue: &mut DurableQueue, seq: u64) -> Vec<LinkId> {
+        let next = std::iter::from_fn(|| queue.pop_stable(BatchSeq(seq)));
         next.map(|what| if let Waiting::Peer(link) = what { link } else { panic!("{what:?}") }).collect()
     }
 
     #[test]
-    fn nothing_is_released_before_its_batch_is_durable() {
+    fn nothing_is_returned_before_its_batch_is_durable() {
         let mut queue = DurableQueue::default();
         queue.push(BatchSeq(5), waiting(1));
         queue.push(BatchSeq(6), waiting(2));
-        assert!(released(&mut queue, 4).is_empty());
-        assert_eq!(released(&mut queue, 5), [LinkId::accepted(1)]);
-        assert_eq!(released(&mut queue, 9), [LinkId::accepted(2)]);
+        assert!(stable(&mut queue, 4).is_empty());
+        assert_eq!(stable(&mut queue, 5), [LinkId::accepted(1)]);
+        assert_eq!(stable(&mut queue, 9), [LinkId::accepted(2)]);
         assert!(queue.is_empty());
     }
 
@@ -239,12 +239,12 @@ mod tests {
         queue.push(BatchSeq(5), waiting(1));
         // This item depends only on an older batch.
         queue.push(BatchSeq(3), waiting(2));
-        assert!(released(&mut queue, 4).is_empty());
-        assert_eq!(released(&mut queue, 5), [1, 2].map(LinkId::accepted));
+        assert!(stable(&mut queue, 4).is_empty());
+        assert_eq!(stable(&mut queue, 5), [1, 2].map(LinkId::accepted));
     }
 
     #[test]
-    fn queue_holds_a_slot_until_its_message_is_released() {
+    fn queue_holds_a_slot_until_its_message_is_sent() {
         let (mut queue, body) = (DurableQueue::default(), Body::VoteAnswer { granted: true });
         let (from, to, term, node) = (ReplicaId(1), ReplicaId(2), Term(1), NodeId(2));
         queue.push(
@@ -252,7 +252,7 @@ mod tests {
             Waiting::Message(3, HeldMessage::new(node, &Message { group: GroupId(1), from, to, term, body })),
         );
         assert!(queue.holds(3) && !queue.holds(4));
-        queue.pop_released(BatchSeq(5));
+        queue.pop_stable(BatchSeq(5));
         assert!(!queue.holds(3));
     }
 }

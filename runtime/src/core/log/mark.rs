@@ -17,7 +17,7 @@ pub(in crate::core) const MARK_LAG: u64 = WalConfig::DEPTH_MAX as u64 + 1;
 #[derive(Debug, Default)]
 pub(in crate::core) struct LogGrowth {
     /// The durable position of this core's log at the last heartbeat.
-    pub(in crate::core) released: Option<BatchSeq>,
+    pub(in crate::core) stable: Option<BatchSeq>,
     /// On the first core only: the number of batches in other logs that the first core's log has not yet matched.
     behind: u64,
 }
@@ -31,7 +31,7 @@ impl Log {
     /// Keeps the first core's log growing while any log of the node grows. Runs with each heartbeat.
     pub(in crate::core) fn advance_mark(&mut self, cx: &mut Context) {
         let (wal, growth) = (&mut self.wal, &mut self.growth);
-        let grown = growth.released.replace(wal.released()).map_or(0, |before| wal.released().0 - before.0);
+        let grown = growth.stable.replace(wal.last_stable()).map_or(0, |before| wal.last_stable().0 - before.0);
         if cx.config.core != MULTIPLEXER && grown > 0 {
             cx.outputs.push_back(Output::Aggregate { core: MULTIPLEXER, aggregate: Aggregate::Wrote(grown) });
         }
@@ -44,7 +44,7 @@ impl Log {
     /// The mark that the first core sends with its node's heartbeats.
     pub(in crate::core) fn mark(&self, cx: &Context) -> LogMark {
         let wal = &self.wal;
-        let durable = if wal.config().mode == WriteMode::Volatile { 0 } else { wal.released().0 };
+        let durable = if wal.config().mode == WriteMode::Volatile { 0 } else { wal.last_stable().0 };
         LogMark { start: cx.config.start, batch: BatchSeq(durable.saturating_sub(MARK_LAG)) }
     }
 }

@@ -39,11 +39,11 @@ impl Meter {
             return self.pending.clear();
         }
         self.retry = None;
-        let released = wal.released();
-        while let Some((_, submitted)) = self.pending.pop_front_if(|(seq, _)| *seq <= released) {
+        let stable = wal.last_stable();
+        while let Some((_, submitted)) = self.pending.pop_front_if(|(seq, _)| *seq <= stable) {
             self.writes.record(now.since(submitted));
         }
-        let known = self.pending.back().map_or(released, |&(seq, _)| seq);
+        let known = self.pending.back().map_or(stable, |&(seq, _)| seq);
         self.pending.extend((known.0 + 1..wal.active_batch().0).map(|seq| (BatchSeq(seq), now)));
     }
 

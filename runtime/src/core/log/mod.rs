@@ -30,7 +30,7 @@ pub(super) struct Log {
     /// Losses that have yet to be recorded.
     pub(super) losses: Vec<(Slot, GroupId, ReplicaId, Loss)>,
     evicting: EvictionState,
-    /// The last batch that was released, and when the log last made progress or had nothing to write.
+    /// The last stable batch, and when the log last made progress or had nothing to write.
     progress: (BatchSeq, Instant),
     growth: LogGrowth,
     /// When to ask a full disk for space again.

@@ -35,8 +35,8 @@ impl<T: ?Sized> Contained<T> {
     }
 
     /// Takes the object out, for a call that consumes it.
-    pub(super) fn release(mut self) -> Box<T> {
-        self.0.take().expect("it is held until it is released")
+    pub(super) fn into_inner(mut self) -> Box<T> {
+        self.0.take().expect("it is held until it is taken")
     }
 }
 
@@ -44,13 +44,13 @@ impl<T: ?Sized> Deref for Contained<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_deref().expect("it is held until it is released")
+        self.0.as_deref().expect("it is held until it is taken")
     }
 }
 
 impl<T: ?Sized> DerefMut for Contained<T> {
     fn deref_mut(&mut self) -> &mut T {
-        self.0.as_deref_mut().expect("it is held until it is released")
+        self.0.as_deref_mut().expect("it is held until it is taken")
     }
 }
 
@@ -159,7 +159,7 @@ impl Machine {
                 let Some(mut sink) = contain(|| Ok(machine.restore().map(Contained::new)))? else { return Ok(None) };
                 let restored = contain(|| {
                     sink.write(bytes)?;
-                    sink.release().finish(base)
+                    sink.into_inner().finish(base)
                 });
                 Ok(Some(Machine::OnCore(Contained::new(restored?))))
             }
@@ -170,7 +170,7 @@ impl Machine {
                     };
                     contain(|| {
                         sink.write(bytes)?;
-                        sink.release().finish(base).map(Some)
+                        sink.into_inner().finish(base).map(Some)
                     })
                 })?;
                 Ok(restored.map(|restored| {

@@ -69,7 +69,7 @@ impl Imports {
             return;
         }
         self.expire(cx, replicas);
-        let released = wal.released();
+        let stable = wal.last_stable();
         let installed = self.steps.iter().filter(|(_, import)| import.installed).map(|(group, _)| *group);
         for group in installed.collect::<Vec<_>>() {
             match replicas.index.get(&group).map(|&slot| &replicas[slot]) {
@@ -81,7 +81,7 @@ impl Imports {
                 Some(replica) => {
                     // Remember the batch, because the group may keep writing and `last_batch` might then never be durable.
                     let import = self.steps.get_mut(&group).expect("it was found there");
-                    if *import.recorded_in.get_or_insert(replica.stored.last_batch()) <= released {
+                    if *import.recorded_in.get_or_insert(replica.stored.last_batch()) <= stable {
                         self.end(cx, group, Ok(true));
                     }
                 }

@@ -106,10 +106,10 @@ impl Incoming {
     }
 
     /// Whether the snapshot can be installed, given the last batch that is durable.
-    fn is_ready(&self, released: BatchSeq) -> bool {
+    fn is_ready(&self, stable: BatchSeq) -> bool {
         let recorded = match &self.log {
             Some(log) => log.waiting.is_empty(),
-            None => self.members_in.is_some_and(|seq| seq <= released),
+            None => self.members_in.is_some_and(|seq| seq <= stable),
         };
         // Only written bytes are acknowledged. Waiting for the last acknowledgement also applies the rate limit to
         // snapshots that are smaller than the window.

@@ -266,11 +266,11 @@ mod tests {
         let (mut snapshots, mut host) = leader(|_| Memory::default());
         let answer = compact(&mut snapshots, &mut host, 2);
         assert!(is_awaited(&answer));
-        let released = host.log.wal.released();
-        assert!(host.log.durable.pop_released(released).is_none());
+        let stable = host.log.wal.last_stable();
+        assert!(host.log.durable.pop_stable(stable).is_none());
         host.write();
-        let released = host.log.wal.released();
-        assert!(matches!(host.log.durable.pop_released(released), Some(Waiting::Compacted(_))));
+        let stable = host.log.wal.last_stable();
+        assert!(matches!(host.log.durable.pop_stable(stable), Some(Waiting::Compacted(_))));
         assert!(host.log.wal.describe(GroupId(1)).is_some_and(|known| known.base.index == LogIndex(2)));
     }
 

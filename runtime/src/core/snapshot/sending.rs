@@ -430,7 +430,7 @@ impl Snapshots {
 }
 
 /// Whether a peer appears to be installing a snapshot: it was sent all chunks, and its core has stopped responding to
-/// heartbeats although the connection is up. Restarting the transfer would release the entries that follow the snapshot that
+/// heartbeats although the connection is up. Restarting the transfer would stop holding the entries that follow the snapshot that
 /// the peer has just received, so snapshots would be sent over and over.
 fn is_installing(cx: &Context, replicas: &ReplicaTable, out: &Outgoing, now: Instant) -> bool {
     let raft = &replicas[out.receiver.slot].raft;

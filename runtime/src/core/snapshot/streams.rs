@@ -249,7 +249,7 @@ impl EngineWriter {
         self.jobs.give(self.lane, move || {
             let sink = lock(&state).sink.take();
             let finished = contain(|| match sink {
-                Some(sink) => sink.release().finish(&base),
+                Some(sink) => sink.into_inner().finish(&base),
                 None => Err(io::Error::other("the snapshot was aborted")),
             });
             let result = finished.and_then(|engine| {

@@ -21,7 +21,7 @@ use raftyard_storage::wal::Wal;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Interval at which held logs are checked again, so that the log of an idle group is released too.
+/// Interval at which held logs are checked again, so that the log of an idle group is compacted too.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of logs that one sweep checks.
 const SWEPT_MAX: usize = 1024;

@@ -105,7 +105,7 @@ impl Links {
             Some(lineage) => Some(stored.max(self.record_incarnation(&mut log.wal, node, lineage.start)?)),
             None => Some(stored),
         });
-        let is_durable = recorded.is_some_and(|seq| seq <= log.wal.released());
+        let is_durable = recorded.is_some_and(|seq| seq <= log.wal.last_stable());
         let is_provisional = !is_durable && log.is_out_of_space_for(0) && !planted(Bug::FullLeaderStays);
         if is_provisional {
             self.accept_provisionally(node, store, start.map(|lineage| lineage.start));

@@ -174,7 +174,7 @@ mod tests {
                 host.parts.log.advance_mark(&mut host.parts.cx);
                 host.write();
             }
-            host.log.wal.released()
+            host.log.wal.last_stable()
         };
         let copied = beat(&mut host);
         host.log.note_other_log(100);

@@ -15,7 +15,7 @@ use raftyard_raft::{Body, NodeId};
 use raftyard_storage::incarnations::Incarnation;
 use raftyard_storage::wal::{BatchSeq, StoreId, Wal};
 
-/// Takes the place of the batch for a part of a peer's identity that is only in memory. It is never released.
+/// Takes the place of the batch for a part of a peer's identity that is only in memory. It never becomes stable.
 pub(super) const UNRECORDED: BatchSeq = BatchSeq(u64::MAX);
 
 impl Links {
@@ -56,7 +56,7 @@ impl Links {
                 let Some((start, _)) = peer.start else { return Some(stored) };
                 Some(stored.max(self.record_incarnation(wal, node, start)?))
             });
-            if seq.is_some_and(|seq| seq <= wal.released()) {
+            if seq.is_some_and(|seq| seq <= wal.last_stable()) {
                 self.provisional.swap_remove(index);
             }
         }

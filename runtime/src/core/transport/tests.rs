@@ -247,7 +247,7 @@ fn nodes_that_share_a_slot_of_the_route_cache_keep_their_own_connections() {
 }
 
 #[test]
-fn checksum_cache_releases_the_buffer_of_a_caller_at_the_end_of_the_turn() {
+fn checksum_cache_frees_the_buffer_of_a_caller_at_the_end_of_the_turn() {
     let (mut links, mut outputs, _) = links_that_share_entries();
     let owner = std::sync::Arc::<[u8]>::from([7; 4096]);
     assert!(links.checksums.checksum(&bytes::Bytes::from_owner(owner.clone())).is_some());

@@ -320,7 +320,7 @@ fn a_stalled_engine_does_not_hold_the_read_slots_of_other_groups() {
 
 /// An engine fails while its snapshot is being read slowly. An operator then restarts the group.
 #[test]
-fn an_engine_is_reopened_only_after_its_snapshot_is_released() {
+fn an_engine_is_reopened_only_after_its_snapshot_is_dropped() {
     let mut sim = SingleCore::with_engines(config());
     sim.machines.lock_files();
     sim.create_group(1, 1).expect("a new group");

@@ -61,8 +61,8 @@ impl Delays {
 
     pub(super) fn end(&mut self, from: CoreAddr, to: CoreAddr, traffic: Traffic) -> Vec<(LinkId, Vec<u8>)> {
         self.routes.retain(|route| *route != (from, to, traffic));
-        let released = self.buffers.extract_if(.., |buffer| buffer.route == (from, to, traffic));
-        released.map(|buffer| (buffer.link, buffer.bytes)).collect()
+        let due = self.buffers.extract_if(.., |buffer| buffer.route == (from, to, traffic));
+        due.map(|buffer| (buffer.link, buffer.bytes)).collect()
     }
 
     /// Queues a buffer if its route is delayed or earlier buffers of its connection are still queued. Returns whether it did.

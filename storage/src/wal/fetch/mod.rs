@@ -1,6 +1,6 @@
 //! Fetches read entries and snapshots back while the log is running.
 //!
-//! A fetch must never read a batch that has not been released. It must not trust the bytes that it reads: every record
+//! A fetch must never read a batch that is not stable. It must not trust the bytes that it reads: every record
 //! is verified against its checksum and compared with the index. It also must not report an entry as lost after a
 //! transient disk error, because the core would then truncate the group's log at that entry.
 
@@ -72,7 +72,7 @@ pub enum FetchError {
 pub(super) struct Fetches {
     /// The last number that was assigned to a fetch or a window.
     last_number: u64,
-    /// Fetches of records that are not released yet.
+    /// Fetches of records that are not stable yet.
     deferred: Vec<Query>,
     /// Fetches that wait until fewer fetches are in flight, ordered by the location of their first record. After
     /// startup, a core fetches for all of its groups. This order lets it read the log in one pass, regardless of the
@@ -95,19 +95,19 @@ pub(super) struct Source<'a> {
     pub(super) index: &'a Index,
     pub(super) files: &'a mut Files,
     pub(super) io: &'a mut Operations,
-    /// The segment and byte offset at which the first unreleased batch starts or will start.
-    pub(super) unreleased_from: (u32, u32),
+    /// The segment and byte offset at which the first unstable batch starts or will start.
+    pub(super) unstable_from: (u32, u32),
 }
 
 impl Source<'_> {
-    /// Returns whether the batch that contains the record has been released.
-    fn is_released(&self, location: Location) -> bool {
-        location.segment != IN_ACTIVE_BATCH && (location.segment, location.offset) < self.unreleased_from
+    /// Returns whether the batch that contains the record is stable.
+    fn is_stable(&self, location: Location) -> bool {
+        location.segment != IN_ACTIVE_BATCH && (location.segment, location.offset) < self.unstable_from
     }
 
-    /// The offset in a segment up to which its batches are released.
-    fn released_upto(&self, segment: u32) -> u64 {
-        let (filled, offset) = self.unreleased_from;
+    /// The offset in a segment up to which its batches are stable.
+    fn stable_upto(&self, segment: u32) -> u64 {
+        let (filled, offset) = self.unstable_from;
         match segment.cmp(&filled) {
             Ordering::Less => u64::MAX,
             Ordering::Equal => offset.into(),
@@ -116,7 +116,7 @@ impl Source<'_> {
     }
 
     fn read(&mut self, purpose: ReadFor, span: Span) -> Result<(), IoError> {
-        self.files.read(purpose, span, self.unreleased_from.0, self.io)
+        self.files.read(purpose, span, self.unstable_from.0, self.io)
     }
 }
 
@@ -158,7 +158,7 @@ impl Fetches {
             self.done.push_back(Fetched { id, group, result: Err(FetchError::Gone) });
             return;
         };
-        if runs.iter().any(|run| !source.is_released(run.location)) {
+        if runs.iter().any(|run| !source.is_stable(run.location)) {
             self.deferred.push(query);
             return;
         }
@@ -180,8 +180,8 @@ impl Fetches {
         }
     }
 
-    /// Retries the deferred fetches after more batches were released.
-    pub(super) fn handle_released(&mut self, source: &mut Source<'_>) {
+    /// Retries the deferred fetches after more batches have become stable.
+    pub(super) fn handle_stable(&mut self, source: &mut Source<'_>) {
         for query in std::mem::take(&mut self.deferred) {
             self.start_query(query, source);
         }

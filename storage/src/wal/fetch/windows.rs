@@ -2,7 +2,7 @@
 //! data for every group, and one batch can hold records of thousands of groups. Without windows, each group would cost
 //! a separate read.
 //!
-//! A window must never serve batches that were unreleased when it was read, because they may have been written since
+//! A window must never serve batches that were unstable when it was read, because they may have been written since
 //! then.
 
 use super::{Fetches, Source};
@@ -29,7 +29,7 @@ pub(super) struct Request {
 #[derive(Debug)]
 struct Window {
     number: u64,
-    /// Covers only released batches.
+    /// Covers only stable batches.
     span: Span,
     /// The reads that are waiting for this window.
     waiting: Vec<Request>,
@@ -85,7 +85,7 @@ impl Fetches {
             };
         }
         let offset = span.offset / WINDOW_BYTES * WINDOW_BYTES;
-        let end = source.released_upto(span.segment).min(offset + WINDOW_BYTES);
+        let end = source.stable_upto(span.segment).min(offset + WINDOW_BYTES);
         let crowded = self.in_flight.len() >= FETCHES_MIN;
         if !crowded || span.offset + span.len > end || !self.windows.ensure_space() {
             return self.read_separately(request, source);

@@ -42,7 +42,7 @@ pub(super) struct GarbageCollection {
     /// The segment that is currently being rewritten.
     rewrite: Option<Rewrite>,
     /// Rewritten segments, oldest first. Each segment becomes garbage when the batch that is paired with it is
-    /// released.
+    /// stable.
     rewritten: VecDeque<(u32, BatchSeq)>,
     /// Older segments that are no longer part of the log. Each is paired with the first batch that names a later first
     /// segment.
@@ -72,7 +72,7 @@ pub(super) struct Conditions<'a> {
     pub(super) active_segment: u32,
     /// The length of the next segment in bytes, or 0 if it is not ready.
     pub(super) next_segment_bytes: u64,
-    pub(super) released: BatchSeq,
+    pub(super) stable: BatchSeq,
     pub(super) is_disk_full: bool,
 }
 
@@ -159,7 +159,7 @@ impl GarbageCollection {
             if !relocation.has_space() {
                 break;
             }
-            match rewrite.step(relocation, conditions.released, self.earned, conditions.space.config) {
+            match rewrite.step(relocation, conditions.stable, self.earned, conditions.space.config) {
                 Step::Scanned(bytes) => self.budget = self.budget.saturating_sub(bytes),
                 Step::Read(span) => return Next::Read(span),
                 Step::Wait => break,
@@ -184,10 +184,10 @@ impl GarbageCollection {
     pub(super) fn handle_read(
         &mut self,
         result: Result<AlignedBuf, IoError>,
-        released: BatchSeq,
+        stable: BatchSeq,
         config: &WalConfig,
     ) -> Option<Span> {
-        self.rewrite.as_mut()?.handle_read(result, released, config)
+        self.rewrite.as_mut()?.handle_read(result, stable, config)
     }
 
     /// Notes that the requested read could not be issued. The next call of [`advance`](Self::advance) requests it again.
@@ -256,10 +256,10 @@ impl GarbageCollection {
 
     /// Removes the rewritten segments whose records are durable from the log. Returns the log's new first segment, which the
     /// batch `active` and all later batches must name.
-    pub(super) fn advance_first_segment(&mut self, files: &Files, active: BatchSeq, released: BatchSeq) -> Option<u32> {
+    pub(super) fn advance_first_segment(&mut self, files: &Files, active: BatchSeq, stable: BatchSeq) -> Option<u32> {
         let mut first = None;
         while let Some((segment, after)) = self.rewritten.front().copied()
-            && (after <= released || planted(Bug::SourceFreedEarly))
+            && (after <= stable || planted(Bug::SourceFreedEarly))
             && self.lost.is_empty()
             && let Some(next) = files.after(segment)
         {
@@ -271,9 +271,9 @@ impl GarbageCollection {
     }
 
     /// Returns the next segment whose file may be freed now.
-    pub(super) fn poll_garbage(&mut self, files: &Files, released: BatchSeq) -> Option<u32> {
+    pub(super) fn poll_garbage(&mut self, files: &Files, stable: BatchSeq) -> Option<u32> {
         let may_free = |(segment, named): &mut (u32, BatchSeq)| {
-            (named.next() <= released || planted(Bug::SourceFreedEarly) || planted(Bug::FreedUnsaid))
+            (named.next() <= stable || planted(Bug::SourceFreedEarly) || planted(Bug::FreedUnsaid))
                 && files.get(*segment).is_none_or(|file| file.reads == 0)
         };
         self.retired.pop_front_if(may_free).map(|(segment, _)| segment)

@@ -52,7 +52,7 @@ pub(super) struct Rewrite {
     blockwise_upto: u64,
     /// The number of records of the batch at `at` that have been processed.
     records_done: usize,
-    /// The number of failed reads at `at`. `failed_at` is the last released batch at the time of the latest failure.
+    /// The number of failed reads at `at`. `failed_at` is the last stable batch at the time of the latest failure.
     read_errors: u32,
     failed_at: Option<BatchSeq>,
     /// Whether this is the second pass, because the first pass did not find all live records.
@@ -144,12 +144,12 @@ impl Rewrite {
     pub(super) fn step(
         &mut self,
         relocation: &mut Relocation<'_, '_>,
-        released: BatchSeq,
+        stable: BatchSeq,
         pace_bytes: u64,
         config: &WalConfig,
     ) -> Step {
         self.pace_bytes = pace_bytes.next_multiple_of(BLOCK);
-        if self.failed_at.is_some_and(|refused| released <= refused) {
+        if self.failed_at.is_some_and(|refused| stable <= refused) {
             return Step::Wait;
         }
         let Some(header) = self.bytes_at(self.at, BLOCK) else {
@@ -229,7 +229,7 @@ impl Rewrite {
     pub(super) fn handle_read(
         &mut self,
         result: Result<AlignedBuf, IoError>,
-        released: BatchSeq,
+        stable: BatchSeq,
         config: &WalConfig,
     ) -> Option<Span> {
         self.reading = false;
@@ -245,12 +245,12 @@ impl Rewrite {
                     self.at += BLOCK;
                 }
             }
-            Err(error) => self.handle_read_error(error, released),
+            Err(error) => self.handle_read_error(error, stable),
         }
         None
     }
 
-    fn handle_read_error(&mut self, error: IoError, released: BatchSeq) {
+    fn handle_read_error(&mut self, error: IoError, stable: BatchSeq) {
         if self.window.len() as u64 >= self.wanted {
             // The bytes that were already read are sufficient. The rest is read again when it is needed.
             return;
@@ -261,7 +261,7 @@ impl Rewrite {
         }
         self.read_errors += u32::from(is_medium_error(&error));
         if self.read_errors < READ_ERRORS_MAX && !planted(Bug::RefusedIsLost) {
-            self.failed_at = Some(released);
+            self.failed_at = Some(stable);
             return;
         }
         // The live records of this batch are lost. Their replicas will be restricted, and will get the entries back

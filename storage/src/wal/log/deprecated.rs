@@ -6,6 +6,12 @@ use raftyard_raft::{Entry, GroupId};
 
 impl Wal {
     #[doc(hidden)]
+    #[deprecated(note = "renamed to `last_stable`")]
+    pub fn released(&self) -> BatchSeq {
+        self.last_stable()
+    }
+
+    #[doc(hidden)]
     #[deprecated(note = "renamed to `active_batch`")]
     pub const fn filling(&self) -> BatchSeq {
         self.active_batch()

@@ -153,7 +153,7 @@ impl Wal {
                 self.fail(WalFailure { file: FilePath::segment(self.config.wal, segment), error });
             }
             (purpose @ (Purpose::Next | Purpose::Reserve), result) => {
-                let first_written = self.unreleased_from().0;
+                let first_written = self.unstable_from().0;
                 let Wal { segments, config, files, io, .. } = self;
                 segments
                     .handle_prepared(purpose, result, first_written, config, files, io)
@@ -164,26 +164,26 @@ impl Wal {
             }
             (Purpose::SyncZeroes, result) => {
                 self.segments.handle_zeroes_synced(result, &self.config).unwrap_or_else(|failure| self.fail(failure));
-                self.release();
+                self.advance_stable();
             }
             (Purpose::Open { segment }, result) => self.handle_opened(segment, result),
             (Purpose::Read { read }, result) => self.handle_read(read, result),
             // The log no longer needs the file, so it does not matter whether this failed.
             (Purpose::Discard, _) => {
-                self.files.open_awaited(self.unreleased_from().0, &mut self.io);
+                self.files.open_awaited(self.unstable_from().0, &mut self.io);
                 self.writes.write_again(&self.config, &mut self.io);
             }
         }
     }
 
-    /// Handles a successful write. The batch is released once all earlier batches are released.
+    /// Handles a successful write. The batch is stable once all earlier batches are stable.
     fn handle_written(&mut self, sequence: BatchSeq, buffer: AlignedBuf) {
         self.writes.complete(sequence, buffer);
-        self.release();
+        self.advance_stable();
     }
 
-    fn release(&mut self) {
-        // After a failure, not even a durable batch is released, because an earlier batch may be missing.
+    fn advance_stable(&mut self) {
+        // After a failure, not even a durable batch becomes stable, because an earlier batch may be missing.
         if self.failure.is_some() {
             return self.writes.handle_failure();
         }
@@ -191,12 +191,12 @@ impl Wal {
         if self.segments.is_syncing_zeroes() {
             return;
         }
-        self.writes.release(&self.config);
-        self.segments.handle_released(self.writes.released());
-        self.checkpoints.handle_released(self.writes.released());
+        self.writes.advance_stable(&self.config);
+        self.segments.handle_stable(self.writes.last_stable());
+        self.checkpoints.handle_stable(self.writes.last_stable());
         self.free_segments();
         let (fetches, mut source) = self.fetches();
-        fetches.handle_released(&mut source);
+        fetches.handle_stable(&mut source);
     }
 
     /// Handles a write of a batch that ran out of disk space.
@@ -216,7 +216,7 @@ impl Wal {
 
     /// Handles the result of opening a segment for reading.
     fn handle_opened(&mut self, segment: u32, result: IoResult) {
-        let failed = self.files.handle_opened(segment, result, self.unreleased_from().0, &mut self.io);
+        let failed = self.files.handle_opened(segment, result, self.unstable_from().0, &mut self.io);
         if let Some((error, reads)) = failed {
             reads.into_iter().for_each(|read| self.handle_read(read, Err(error)));
         }
@@ -233,22 +233,22 @@ impl Wal {
             ReadFor::Fetch { fetch, read } => fetches.handle_read(fetch, read, result, &mut source),
             ReadFor::Window { number } => fetches.handle_window(number, result, &mut source),
             ReadFor::Rewrite => {
-                if let Some(span) = self.gc.handle_read(result, self.writes.released(), &self.config) {
+                if let Some(span) = self.gc.handle_read(result, self.writes.last_stable(), &self.config) {
                     self.read_for_gc(span);
                 }
                 self.advance_gc();
             }
         }
-        self.files.open_awaited(self.unreleased_from().0, &mut self.io);
+        self.files.open_awaited(self.unstable_from().0, &mut self.io);
         self.free_segments();
     }
 
-    /// Returns the segment and byte offset at which the first unreleased batch starts or will start.
-    fn unreleased_from(&self) -> (u32, u32) {
+    /// Returns the segment and byte offset at which the first unstable batch starts or will start.
+    fn unstable_from(&self) -> (u32, u32) {
         self.writes.first_start().unwrap_or_else(|| self.segments.active().end())
     }
 
-    /// Latches a failure: no further batch is released or written. Nothing is retried, because a failed fsync may have
+    /// Latches a failure: no further batch is written or becomes stable. Nothing is retried, because a failed fsync may have
     /// dropped dirty pages, and a second fsync would not report that.
     fn fail(&mut self, failure: WalFailure) {
         if self.failure.is_none() {
@@ -284,9 +284,9 @@ impl Wal {
 
     /// Borrows the fetches together with the parts of the log that they read from.
     fn fetches(&mut self) -> (&mut Fetches, Source<'_>) {
-        let unreleased_from = self.unreleased_from();
+        let unstable_from = self.unstable_from();
         let Wal { index, files, io, fetches, .. } = self;
-        (fetches, Source { index, files, io, unreleased_from })
+        (fetches, Source { index, files, io, unstable_from })
     }
 }
 
@@ -301,7 +301,7 @@ impl Wal {
     fn advance_checkpoint(&mut self) {
         let conditions = checkpoint::Conditions {
             space: self.space(&self.config),
-            released: self.writes.released(),
+            stable: self.writes.last_stable(),
             is_closing: self.is_closing(),
             is_disk_full: self.is_full(),
         };
@@ -324,7 +324,7 @@ impl Wal {
                 checkpoints: &self.checkpoints,
                 active_segment: self.segments.active().end().0,
                 next_segment_bytes: self.segments.pipeline().ready().map_or(0, |(header, _)| header.segment_bytes),
-                released: self.writes.released(),
+                stable: self.writes.last_stable(),
                 is_disk_full: self.is_full(),
             };
             let progress = self.gc.advance(&mut Recorder::new(&mut self.batch, &mut self.index, false), &conditions);
@@ -342,18 +342,18 @@ impl Wal {
     }
 
     fn read_for_gc(&mut self, span: Span) {
-        if self.files.read(ReadFor::Rewrite, span, self.unreleased_from().0, &mut self.io).is_err() {
+        if self.files.read(ReadFor::Rewrite, span, self.unstable_from().0, &mut self.io).is_err() {
             self.gc.cancel_read();
         }
     }
 
     /// Frees the segments that may be freed now.
     fn free_segments(&mut self) {
-        let released = self.writes.released();
-        if let Some(first) = self.gc.advance_first_segment(&self.files, self.batch.sequence(), released) {
+        let stable = self.writes.last_stable();
+        if let Some(first) = self.gc.advance_first_segment(&self.files, self.batch.sequence(), stable) {
             self.files.set_first(first);
         }
-        while let Some(segment) = self.gc.poll_garbage(&self.files, released) {
+        while let Some(segment) = self.gc.poll_garbage(&self.files, stable) {
             self.index.forget_segment(segment);
             self.fetches.forget_segment(segment);
             let bytes_wanted = gc::log_bytes_wanted(&self.index, &self.config);
@@ -391,7 +391,7 @@ impl Wal {
     /// This is safe because the unwritten records were never acknowledged.
     fn close_if_out_of_space(&mut self) {
         if self.is_closing() && self.awaits_room() {
-            self.closing = Closing::Mark(self.writes.released());
+            self.closing = Closing::Mark(self.writes.last_stable());
         }
     }
 }

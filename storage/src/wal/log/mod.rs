@@ -62,7 +62,7 @@ enum Closing {
     No,
     /// The final checkpoint is being written.
     Checkpoint,
-    /// The shutdown is complete once this batch is released. It is normally the batch that marks the clean shutdown.
+    /// The shutdown is complete once this batch is stable. It is normally the batch that marks the clean shutdown.
     Mark(BatchSeq),
 }
 
@@ -87,11 +87,11 @@ impl Wal {
         self.batch.sequence()
     }
 
-    /// Returns the sequence number up to which all batches are durable. These batches are called *released*, and everything
+    /// Returns the sequence number up to which all batches are durable. These batches are called *stable*, and everything
     /// that they contain may be acknowledged.
     #[must_use]
-    pub fn released(&self) -> BatchSeq {
-        self.writes.released()
+    pub fn last_stable(&self) -> BatchSeq {
+        self.writes.last_stable()
     }
 
     /// Returns the error that stopped the log, if it has failed.
@@ -110,7 +110,7 @@ impl Wal {
     /// Returns whether the shutdown has finished, either cleanly or because the log failed.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.failure.is_some() || matches!(self.closing, Closing::Mark(mark) if mark <= self.writes.released())
+        self.failure.is_some() || matches!(self.closing, Closing::Mark(mark) if mark <= self.writes.last_stable())
     }
 
     /// Returns the file of the active segment.
@@ -313,7 +313,7 @@ impl Wal {
     /// Returns this log's view of where groups are located, for [`Settled::compare`](crate::wal::Settled::compare).
     #[must_use]
     pub fn places(&self) -> Places {
-        Places::of(&self.index, self.config.wal, self.checkpoints.are_held(), self.released())
+        Places::of(&self.index, self.config.wal, self.checkpoints.are_held(), self.last_stable())
     }
 
     /// Loads the log's in-memory index for the given groups into the CPU cache. Pass the groups that will be recorded next,

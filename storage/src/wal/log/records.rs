@@ -1,5 +1,5 @@
 //! The records that a core can add. Each call adds a record to the active batch and applies it to the index, so the
-//! index is ahead of the disk. [`Wal::released`] returns which batches are durable.
+//! index is ahead of the disk. [`Wal::last_stable`] returns which batches are durable.
 
 use super::Wal;
 use crate::checksum::ChecksumCache;

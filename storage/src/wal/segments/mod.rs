@@ -107,9 +107,9 @@ impl Segments {
         Extent { file, start, checksum_seed, needs_fsync, zero_bytes }
     }
 
-    /// Notes that the batches up to `released` are durable.
-    pub(super) fn handle_released(&mut self, released: BatchSeq) {
-        self.zeroing.handle_released(released);
+    /// Notes that the batches up to `stable` are durable.
+    pub(super) fn handle_stable(&mut self, stable: BatchSeq) {
+        self.zeroing.handle_stable(stable);
     }
 
     /// Notes that the write of a batch ran out of space.

@@ -104,7 +104,7 @@ impl Zeroing {
     /// Returns how many zero bytes to append to the write of the batch that was just submitted. `unused` is the part of the
     /// segment after that batch.
     ///
-    /// The chunk counts as in flight until the batch is released.
+    /// The chunk counts as in flight until the batch is stable.
     pub(super) fn append_to(&mut self, config: &WalConfig, batch: BatchSeq, unused: Range<u64>) -> u64 {
         // A batch that reaches unwritten blocks has to update the metadata anyway.
         let reaches_unwritten = self.filled < unused.start;
@@ -121,9 +121,9 @@ impl Zeroing {
         end - unused.start
     }
 
-    /// Notes that the batches up to `released` are durable.
-    pub(super) fn handle_released(&mut self, released: BatchSeq) {
-        let Some(carrier) = self.carrier.take_if(|carrier| carrier.batch <= released) else { return };
+    /// Notes that the batches up to `stable` are durable.
+    pub(super) fn handle_stable(&mut self, stable: BatchSeq) {
+        let Some(carrier) = self.carrier.take_if(|carrier| carrier.batch <= stable) else { return };
         self.handle_completed(!carrier.has_failed);
         if !carrier.has_failed {
             // The write was durable, which includes the metadata of all blocks that it covered.

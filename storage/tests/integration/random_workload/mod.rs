@@ -38,7 +38,7 @@ struct Run {
     model: Model,
     /// The expected state if the log ends with the given batch.
     after: BTreeMap<BatchSeq, Model>,
-    released: BatchSeq,
+    stable: BatchSeq,
     initialised: bool,
     saving: Option<PendingSnapshot>,
     /// The number of operations until the next crash.
@@ -89,7 +89,7 @@ impl Run {
             random,
             model: Model::default(),
             after: BTreeMap::from([(BatchSeq(0), Model::default())]),
-            released: BatchSeq(0),
+            stable: BatchSeq(0),
             initialised: false,
             saving: None,
             left: 0,
@@ -151,23 +151,23 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the recovered state matches the model after some batch, at or after the last released batch.
+    /// Checks that the recovered state matches the model after some batch, at or after the last stable batch.
     fn check_recovery(&mut self, wal: &Wal) -> Result<(), String> {
         let (found, _) = fixture::state(&mut self.disk).map_err(|error| format!("unreadable: {error}"))?;
-        let (released, _) = self.after.range(..=self.released).next_back().unwrap();
-        let mut candidates = self.after.range(*released..).rev().map(|(_, model)| model);
+        let (stable, _) = self.after.range(..=self.stable).next_back().unwrap();
+        let mut candidates = self.after.range(*stable..).rev().map(|(_, model)| model);
         let Some(model) = candidates.find(|model| model.state() == found).cloned() else {
-            let expected = self.after[released].state();
+            let expected = self.after[stable].state();
             let difference = first_difference(&found.groups, &expected.groups);
-            return Err(format!("not what it was after batch {released} or later: {difference:?}"));
+            return Err(format!("not what it was after batch {stable} or later: {difference:?}"));
         };
         for (group, gone) in model.gone.iter().filter(|(group, _)| !model.groups.contains_key(group)) {
             if wal.may_create(*group, *gone) || !wal.may_create(*group, ReplicaId(gone.0 + 1)) {
                 return Err(format!("{group}: replica {gone} was removed"));
             }
         }
-        self.released = wal.released();
-        self.after = BTreeMap::from([(self.released, model.clone())]);
+        self.stable = wal.last_stable();
+        self.after = BTreeMap::from([(self.stable, model.clone())]);
         (self.model, self.saving) = (model, None);
         Ok(())
     }
@@ -211,7 +211,7 @@ impl Run {
             let result = self.disk.complete(done);
             self.left -= 1;
             wal.handle_io(done, result);
-            self.released = wal.released();
+            self.stable = wal.last_stable();
         }
         let usual = wal.config().segment_bytes;
         let files = self.disk.paths(raftyard_storage::io::Directory::Wal(fixture::WAL));

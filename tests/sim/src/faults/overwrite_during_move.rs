@@ -47,7 +47,7 @@ impl World {
     }
 
     /// Called when a core sends a message to another core. Delivers the held frame once the log has been copied.
-    pub(crate) fn release_held_append(&mut self, node: usize, core: usize, request: &Request) {
+    pub(crate) fn deliver_held_append(&mut self, node: usize, core: usize, request: &Request) {
         let Some(held) = &mut self.held_append else { return };
         if (held.node, held.core) != (node, core) || !matches!(request, Request::Core(_)) {
             return;

@@ -170,7 +170,7 @@ impl World {
             Output::Job(job) if self.nodes[node].core.is_some() => self.queue_job(node, core, job),
             Output::Job(_) => {}
             Output::ToCore { core: to, mail: request } => {
-                self.release_held_append(node, core, &request);
+                self.deliver_held_append(node, core, &request);
                 let local = self.nodes[node].local(self.now);
                 if let Some(cores) = &mut self.nodes[node].core {
                     cores.deliver(local, core, to, request);

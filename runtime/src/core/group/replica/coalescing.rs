@@ -158,7 +158,7 @@ impl Replica {
         }
     }
 
-    /// Whether a replica that has changed must be released, or is a leader that is not on the right list.
+    /// Whether a replica that has changed must be revoked, or is a leader that is not on the right list.
     #[inline(always)]
     pub(in crate::core) fn needs_list_update(&self) -> bool {
         (self.raft.role() == Role::Leader && !self.is_listed_as_needed()) || !self.is_coalescing_valid()

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 #[test]
 fn valid_request_is_accepted_and_counts_as_a_heartbeat() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     pair.tick();
     let request = pair.request();
     assert!(pair.follower_agrees_to(request));
@@ -21,7 +21,7 @@ fn valid_request_is_accepted_and_counts_as_a_heartbeat() {
 #[test]
 fn request_for_another_term_or_replica_is_neither_accepted_nor_a_heartbeat() {
     for (term, replica) in [(0, 2), (2, 2), (1, 7)] {
-        let mut pair = Pair::released();
+        let mut pair = Pair::revoked();
         let promise = pair.promise();
         pair.tick();
         let request = CoalescedGroup { term: Term(term), replica: ReplicaId(replica), ..pair.request() };
@@ -32,7 +32,7 @@ fn request_for_another_term_or_replica_is_neither_accepted_nor_a_heartbeat() {
 
 #[test]
 fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     pair.follower.connect(3);
     heartbeat(&mut pair.follower);
     let promise = pair.promise();
@@ -45,7 +45,7 @@ fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() 
 
 #[test]
 fn request_to_a_paused_replica_is_neither_accepted_nor_a_heartbeat() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     let promise = pair.promise();
     pair.follower.replicas[0].reach_move_step(MoveStep::Copying);
     pair.tick();
@@ -56,14 +56,14 @@ fn request_to_a_paused_replica_is_neither_accepted_nor_a_heartbeat() {
 
 #[test]
 fn follower_that_lacks_committed_entries_does_not_agree() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     let request = pair.request();
     assert!(!pair.follower_agrees_to(CoalescedGroup { last: request.last.next(), ..request }));
 }
 
 #[test]
 fn follower_that_is_restricted_after_data_loss_does_not_agree() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     let follower = &mut pair.follower;
     let (_, recovered) = follower.log.wal.record_loss(GroupId(1), ReplicaId(2), LogIndex(1));
     follower.write();
@@ -89,21 +89,21 @@ fn follower_that_is_restricted_after_data_loss_does_not_agree() {
 }
 
 #[test]
-fn request_that_was_overtaken_by_its_release_is_rejected() {
+fn request_that_was_overtaken_by_its_revocation_is_rejected() {
     let mut pair = Pair::coalesced();
     let late = pair.request();
-    let without_release = heartbeat(&mut pair.leader);
+    let without_revocation = heartbeat(&mut pair.leader);
     pair.leader.liveness().leave_core(0, FOLLOWER);
     pair.exchange_heartbeats();
-    // A late heartbeat must not make the follower forget the release.
-    receive(&mut pair.follower, LEADER, without_release);
+    // A late heartbeat must not make the follower forget the revocation.
+    receive(&mut pair.follower, LEADER, without_revocation);
     assert!(!pair.follower_agrees_to(late));
 }
 
-/// Otherwise a release that is older than the newest request would end the agreement to that request.
+/// Otherwise a revocation that is older than the newest request would end the agreement to that request.
 #[test]
 fn request_that_is_older_than_the_current_agreement_is_rejected() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     let (older, newer) = (pair.request(), pair.request());
     assert!(pair.follower_agrees_to(newer));
     assert!(!pair.follower_agrees_to(older));
@@ -111,7 +111,7 @@ fn request_that_is_older_than_the_current_agreement_is_rejected() {
 
 #[test]
 fn request_from_a_core_that_the_leader_has_left_is_rejected() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     let request = pair.request();
     pair.follower.links.set_cores(LEADER, 2);
     pair.follower.links.learn_core_of(LEADER, 2, GroupId(1), CoreId(1));
@@ -120,7 +120,7 @@ fn request_from_a_core_that_the_leader_has_left_is_rejected() {
 
 /// Returns a pair whose leader has sent a request, and the agreement that would answer it.
 fn requested() -> (Pair, CoalescedGroup) {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     pair.leader.liveness().request_coalescing(0);
     let session_index = session(&pair.leader, FOLLOWER);
     let request = pair.leader.replicas.heartbeats.sessions[session_index]

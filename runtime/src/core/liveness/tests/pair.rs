@@ -37,8 +37,8 @@ impl Pair {
         pair
     }
 
-    /// The session is up and the follower is caught up, but the leader has released the group.
-    pub(super) fn released() -> Pair {
+    /// The session is up and the follower is caught up, but the leader has revoked the group.
+    pub(super) fn revoked() -> Pair {
         let mut pair = Pair::coalesced();
         pair.leader.liveness().leave_core(0, FOLLOWER);
         pair.exchange_heartbeats();

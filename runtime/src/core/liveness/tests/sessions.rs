@@ -112,7 +112,7 @@ fn acknowledgement_from_an_ended_session_confirms_no_read() {
 #[test]
 fn request_from_an_ended_session_is_ignored() {
     for (leader_ended, follower_ended) in [(false, false), (true, false), (false, true)] {
-        let mut pair = Pair::released();
+        let mut pair = Pair::revoked();
         let request = pair.request();
         let body = pair.frame_with(request);
         if leader_ended {
@@ -129,7 +129,7 @@ fn request_from_an_ended_session_is_ignored() {
 
 #[test]
 fn request_is_dropped_if_its_session_ends_in_the_same_turn() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     let request = pair.request();
     let body = pair.frame_with(request);
     pair.deliver_request(&body);
@@ -137,11 +137,11 @@ fn request_is_dropped_if_its_session_ends_in_the_same_turn() {
     assert!(!pair.follower_sends_agreement());
 }
 
-/// The new session would not count as used, so its end would not release the follower.
+/// The new session would not count as used, so its end would not revoke the follower.
 #[test]
 fn unsent_request_is_dropped_when_its_session_ends() {
     for ends in [false, true] {
-        let mut pair = Pair::released();
+        let mut pair = Pair::revoked();
         pair.leader.liveness().request_coalescing(0);
         if ends {
             pair.leader.liveness().end_sessions_with(FOLLOWER);
@@ -191,14 +191,14 @@ fn new_connection_ends_the_session_and_the_old_connection_is_ignored() {
 /// The clock and the numbers of a new process may both be lower than those of the process before it.
 #[test]
 fn restarted_peer_is_not_judged_by_the_clock_and_numbers_of_its_previous_process() {
-    let mut pair = Pair::released();
+    let mut pair = Pair::revoked();
     let first = CoreHeartbeat { own: 1, sent: Instant(5), ..CoreHeartbeat::default() };
     receive_over(&mut pair.follower, NEW_LINK, sender(LEADER), first.clone());
     let heard = heartbeat(&mut pair.follower).own;
     receive_over(&mut pair.follower, NEW_LINK, sender(LEADER), CoreHeartbeat { heard, ..first });
     let reply = heartbeat(&mut pair.follower);
     assert_eq!(reply.answered, Instant(5));
-    assert_eq!(reply.taken, 0, "the new process would drop releases that this core has never received");
+    assert_eq!(reply.taken, 0, "the new process would drop revocations that this core has never received");
 }
 
 #[test]
@@ -212,11 +212,11 @@ fn processes_of_one_node_use_different_session_ids() {
 }
 
 #[test]
-fn session_ends_instead_of_sending_an_unbounded_list_of_releases() {
+fn session_ends_instead_of_sending_an_unbounded_list_of_revocations() {
     let mut pair = Pair::coalesced();
     let before = heartbeat(&mut pair.leader);
-    let (session_index, release) = (session(&pair.leader, FOLLOWER), pair.request());
-    pair.leader.replicas.heartbeats.sessions[session_index].releases = vec![release; 100_000];
+    let (session_index, revocation) = (session(&pair.leader, FOLLOWER), pair.request());
+    pair.leader.replicas.heartbeats.sessions[session_index].revocations = vec![revocation; 100_000];
     let after = heartbeat(&mut pair.leader);
     assert_eq!(after.groups.len(), 0);
     assert!(after.own > before.own);

@@ -35,7 +35,7 @@ fn reconnected() -> Pair {
 #[test]
 fn stalled_leader_sends_no_request() {
     for stalled in [false, true] {
-        let mut pair = Pair::released();
+        let mut pair = Pair::revoked();
         pair.leader.liveness().request_coalescing(0);
         pass_timeout(&mut pair.leader, stalled);
         pair.leader.liveness().check_idle_groups();
@@ -56,7 +56,7 @@ fn stalled_leader_requests_no_bucket() {
 #[test]
 fn stalled_follower_agrees_to_no_request() {
     for stalled in [false, true] {
-        let mut pair = Pair::released();
+        let mut pair = Pair::revoked();
         pass_timeout(&mut pair.follower, stalled);
         let request = pair.request();
         assert_eq!(pair.follower_agrees_to(request), !stalled);

@@ -104,8 +104,8 @@ impl Snapshots {
         self.acknowledge_written(view);
         self.record_members(view.replicas, view.wal);
         self.imports.finish(view.cx, view.replicas, view.wal);
-        let (released, mut installed) = (view.wal.released(), Vec::new());
-        while let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.is_ready(released)) {
+        let (stable, mut installed) = (view.wal.last_stable(), Vec::new());
+        while let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.is_ready(stable)) {
             let incoming = self.receiving.incoming.swap_remove(index);
             let slot = incoming.slot;
             installed.extend(self.install(view, incoming).then_some(slot));

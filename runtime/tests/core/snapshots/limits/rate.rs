@@ -95,7 +95,7 @@ fn a_peer_catches_up_although_writes_are_faster_than_its_snapshot() {
 }
 
 #[test]
-fn a_hung_engine_at_either_end_releases_its_slots_until_it_responds() {
+fn a_hung_engine_at_either_end_frees_its_slots_until_it_responds() {
     for (node, after) in
         [(1, None), (1, Some(Call::Snapshot)), (2, None), (2, Some(Call::Restore)), (2, Some(Call::Write))]
     {

@@ -88,7 +88,7 @@ fn copy_ends_only_when_no_message_of_the_group_waits_for_the_disk() {
     let batch = host.log.wal.active_batch();
     host.log.durable.push(batch, Waiting::Message(0, held));
     assert!(advance(&mut lifecycle, &mut host).is_empty());
-    host.log.durable.pop_released(batch);
+    host.log.durable.pop_stable(batch);
     end_of(&advance(&mut lifecycle, &mut host));
 }
 

@@ -1,4 +1,4 @@
-//! When a core releases a coalesced group, and what the release does on both sides.
+//! When a core revokes a coalesced group, and what the revocation does on both sides.
 
 use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, receive, session};
 use crate::core::group::state::{MoveStep, ReplicaState};
@@ -50,7 +50,7 @@ fn heartbeats_of_a_core_that_the_follower_has_left_confirm_no_read() {
 
 /// The leader tracks coalesced followers by member index, and the indexes differ between configurations.
 #[test]
-fn membership_change_releases_the_followers() {
+fn membership_change_revokes_the_followers() {
     let mut pair = Pair::coalesced();
     let changes = [MemberChange::AddLearner(Member { replica: ReplicaId(3), node: NodeId(3) })];
     pair.leader
@@ -61,30 +61,30 @@ fn membership_change_releases_the_followers() {
 }
 
 #[test]
-fn release_is_repeated_until_it_is_acknowledged() {
+fn revocation_is_repeated_until_it_is_acknowledged() {
     let mut pair = Pair::coalesced();
     pair.follower.pause(0, MoveStep::Copying);
     let lost = pair.heartbeat_and_reply();
     assert_eq!(lost.groups.len(), 1);
     assert!(!pair.heartbeats_confirm_read());
-    assert_eq!(pair.heartbeat_and_reply().groups.len(), 0, "the leader has acknowledged the release");
+    assert_eq!(pair.heartbeat_and_reply().groups.len(), 0, "the leader has acknowledged the revocation");
 }
 
 #[test]
-fn duplicated_release_does_not_end_a_later_agreement() {
+fn duplicated_revocation_does_not_end_a_later_agreement() {
     let mut pair = Pair::coalesced();
     pair.follower.pause(0, MoveStep::Copying);
     pair.follower.replicas[0].resume();
-    let release = pair.heartbeat_and_reply();
-    receive(&mut pair.leader, FOLLOWER, release.clone());
+    let revocation = pair.heartbeat_and_reply();
+    receive(&mut pair.leader, FOLLOWER, revocation.clone());
     pair.run(10);
-    receive(&mut pair.leader, FOLLOWER, release);
+    receive(&mut pair.leader, FOLLOWER, revocation);
     assert!(pair.heartbeats_confirm_read());
 }
 
 /// The leader counts this follower's acknowledgements, so the follower must keep extending its promise.
 #[test]
-fn release_that_was_overtaken_by_a_later_request_is_ignored() {
+fn revocation_that_was_overtaken_by_a_later_request_is_ignored() {
     let mut pair = Pair::coalesced();
     pair.leader.liveness().leave_core(0, FOLLOWER);
     let request = pair.request();
@@ -94,12 +94,12 @@ fn release_that_was_overtaken_by_a_later_request_is_ignored() {
 }
 
 #[test]
-fn release_from_another_session_is_ignored() {
+fn revocation_from_another_session_is_ignored() {
     let mut pair = Pair::coalesced();
     pair.follower.connect(3);
     heartbeat(&mut pair.follower);
-    let (session_index, release) = (session(&pair.follower, NodeId(3)), pair.request());
-    pair.follower.liveness().handle_release(session_index, &release);
+    let (session_index, revocation) = (session(&pair.follower, NodeId(3)), pair.request());
+    pair.follower.liveness().handle_revocation(session_index, &revocation);
     pair.exchange_heartbeats();
     assert_eq!(pair.promise(), pair.fresh_promise());
 }
@@ -117,7 +117,7 @@ fn follower_keeps_the_promise_of_its_last_heartbeat_when_coalescing_ends() {
 }
 
 #[test]
-fn follower_keeps_the_promise_of_its_last_heartbeat_when_the_leader_releases_it() {
+fn follower_keeps_the_promise_of_its_last_heartbeat_when_the_leader_revokes_it() {
     let mut pair = Pair::coalesced();
     pair.exchange_heartbeats();
     let promise = pair.fresh_promise();
@@ -145,9 +145,9 @@ fn idle_leader_steps_down_when_it_can_reach_no_majority() {
 }
 
 #[test]
-fn follower_is_released_however_often_it_was_asked_to_coalesce() {
+fn follower_is_resumed_however_often_it_was_asked_to_coalesce() {
     for repetitions in 1..=2 {
-        let mut pair = Pair::released();
+        let mut pair = Pair::revoked();
         (0..repetitions).for_each(|_| pair.leader.liveness().request_coalescing(0));
         let request = pair.request();
         assert!(pair.follower_agrees_to(request));
