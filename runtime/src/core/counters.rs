@@ -34,7 +34,7 @@ pub struct Counters {
     pub groups_covered: u64,
     /// Times that this core stopped coalescing a follower's heartbeats because the follower's group had changed.
     pub covers_ended: u64,
-    /// Heartbeat sessions with another core that ended while groups were still relying on their heartbeats.
+    /// Heartbeat pairings with another core that ended while groups were still relying on their heartbeats.
     pub sessions_ended: u64,
     /// Times that a group with its leader on this core became idle.
     pub groups_settled: u64,
@@ -45,14 +45,14 @@ pub struct Counters {
     pub leaders_handed_over: u64,
     /// Failed leadership transfers, of the same kinds as in `leaders_handed_over`.
     pub handovers_failed: u64,
-    /// Followers whose heartbeats a leader on this core coalesced again after a heartbeat session had ended. This counts
+    /// Followers whose heartbeats a leader on this core coalesced again after a heartbeat pairing had ended. This counts
     /// only followers that were covered by a digest of many groups, and not by an individual request.
     pub groups_returned: u64,
     /// Digests of idle groups that a peer sent and that differed from this core's own digest.
     pub digests_differed: u64,
     /// Digests whose range of groups was shortened to exclude a group that was not idle.
     pub buckets_narrowed: u64,
-    /// Heartbeat sessions that ended because two idle cores kept disagreeing about the state of a coalesced group. This
+    /// Heartbeat pairings that ended because two idle cores kept disagreeing about the state of a coalesced group. This
     /// indicates a bug in Raftyard or memory corruption.
     pub disagreements: u64,
 }

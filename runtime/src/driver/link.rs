@@ -168,7 +168,7 @@ impl Driver {
     }
 
     /// Lets the core leave large entries out of its send buffers. With TLS, the core keeps copying them, because
-    /// a session encrypts one contiguous buffer.
+    /// TLS encrypts one contiguous buffer.
     pub(super) fn share_large_entries(&mut self) {
         #[cfg(feature = "tls")]
         if self.tls.is_some() {

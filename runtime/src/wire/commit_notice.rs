@@ -42,11 +42,11 @@ impl CommitNotice {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NoticeHead {
-    /// The sender's id for the heartbeat session between the two cores.
+    /// The sender's id for the heartbeat pairing between the two cores.
     pub own: u64,
-    /// The receiver's id for the session.
+    /// The receiver's id for the pairing.
     pub heard: u64,
-    /// The number of the session's notices that precede those in this frame. In a confirmation, it is the number of notices that
+    /// The number of the pairing's notices that precede those in this frame. In a confirmation, it is the number of notices that
     /// have arrived without a gap.
     pub count: u64,
 }

@@ -10,14 +10,14 @@ use raftyard_raft::{GroupId, Instant, LogIndex, NodeId, ReplicaId, Term};
 /// the same fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoreHeartbeat {
-    /// The sender's id for the heartbeat session between the two cores.
+    /// The sender's id for the heartbeat pairing between the two cores.
     pub own: u64,
-    /// The receiver's id for the session, as far as the sender knows.
+    /// The receiver's id for the pairing, as far as the sender knows.
     pub heard: u64,
     /// When the last heartbeat was sent, by the sender's clock.
     pub sent: Instant,
     /// Acknowledges the last heartbeat from the other core by repeating that heartbeat's `sent` value. The time is therefore
-    /// on the other core's clock. It is zero if no heartbeat has arrived since the other core chose its current session id.
+    /// on the other core's clock. It is zero if no heartbeat has arrived since the other core chose its current pairing id.
     pub answered: Instant,
     /// The highest sequence number of a revocation that has arrived from the other core. A revocation is a notice that ends the
     /// coalescing of a group.
@@ -167,7 +167,7 @@ impl HeartbeatPart {
 
     /// Appends the encoded part to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let len = u32::try_from(self.beat.bytes()).expect("a session closes before its revocations reach 4 GiB");
+        let len = u32::try_from(self.beat.bytes()).expect("a pairing closes before its revocations reach 4 GiB");
         out.extend_from_slice(&self.from.0.to_le_bytes());
         out.extend_from_slice(&self.to.0.to_le_bytes());
         out.extend_from_slice(&len.to_le_bytes());

@@ -137,9 +137,9 @@ registry! {
     AnswerBeforeCover: test,
     /// A follower that lacks the last entry is treated as caught up.
     LastAppendForgotten: simulator,
-    /// A voter gets no election timer when its heartbeat session ends.
+    /// A voter gets no election timer when its heartbeat pairing ends.
     VoterUnwatched: simulator,
-    /// A leader keeps a follower's progress and coalescing state after their heartbeat session has ended.
+    /// A leader keeps a follower's progress and coalescing state after their heartbeat pairing has ended.
     SessionKept: simulator,
     /// A matching digest from a peer is treated as the acknowledgement of a heartbeat.
     DigestAcknowledges: test,

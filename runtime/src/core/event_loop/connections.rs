@@ -144,7 +144,7 @@ impl Core {
             && let Some(peer) = self.host.links.peers.get_mut(&hello.node)
         {
             peer.boot = hello.boot;
-            // Replies to the calls of the new run would be lost on these connections. Closing them also ends the sessions with that run.
+            // Replies to the calls of the new run would be lost on these connections. Closing them also ends the pairings with that run.
             let stale = self.host.links.to_other_runs(hello.node, hello.boot);
             for stale in stale.into_iter().filter(|_| !planted(Bug::AgreedWithOtherCores)) {
                 self.disconnect(now, stale, false);
@@ -223,8 +223,8 @@ impl Core {
         for link in self.host.links.with(node) {
             self.disconnect(now, link, false);
         }
-        // The sessions end while it is still known which groups each core of the node has.
-        self.host.liveness().end_sessions_with(node);
+        // The pairings end while it is still known which groups each core of the node has.
+        self.host.liveness().end_pairings_with(node);
         self.host.links.forget(node, &mut self.host.cx.outputs);
     }
 
@@ -257,7 +257,7 @@ impl Core {
     pub(in crate::core) fn handle_unreachable(&mut self, node: NodeId) {
         self.host.cx.report(Event::PeerUnreachable { node, core: self.host.cx.config.core });
         self.snapshots.retry_soon(self.host.cx.now, node);
-        self.host.liveness().end_sessions_with(node);
+        self.host.liveness().end_pairings_with(node);
         self.host.replicas.update_unreachable(node);
     }
 }

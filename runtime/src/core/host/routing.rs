@@ -30,11 +30,11 @@ impl Host {
     }
 
     /// Notes how many cores a node has. If the node restarted with a different number, its groups are on other cores, and the
-    /// agreements with the old cores are void. The sessions end first, while the old mapping of groups to cores is still known.
+    /// agreements with the old cores are void. The pairings end first, while the old mapping of groups to cores is still known.
     pub(in crate::core) fn learn_cores(&mut self, node: NodeId, cores: u16) {
         let known = self.links.cores_of(node);
         if known.is_some_and(|known| known != cores) && !planted(Bug::AgreedWithOtherCores) {
-            self.liveness().end_sessions_with(node);
+            self.liveness().end_pairings_with(node);
         }
         self.links.set_cores(node, cores);
     }

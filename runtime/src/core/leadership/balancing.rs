@@ -12,7 +12,7 @@ use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::members::LeaderState;
 use crate::core::ids::Slot;
-use crate::core::liveness::heartbeats::HeartbeatSession;
+use crate::core::liveness::heartbeats::HeartbeatPairing;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
 use crate::core::transport::Links;
@@ -79,7 +79,7 @@ pub(super) struct Balancing {
     list: VecDeque<Slot>,
     /// The number of listed groups that have not been checked since the last change.
     unchecked: usize,
-    /// The health of the peer of each session at the last heartbeat.
+    /// The health of the peer of each pairing at the last heartbeat.
     health: Vec<Health>,
     /// Bounded by `HANDOVERS_MAX`.
     handovers: Vec<Handover>,
@@ -263,11 +263,11 @@ impl Leadership {
 
     /// Updates the health of all peers. When any changes, the whole list is checked again.
     fn update_health(&mut self, cx: &Context, replicas: &Replicas, now: Instant) {
-        for index in 0..=replicas.sessions().len() {
-            // Index 0 stands for all cores with which this core has never had a session.
-            let session = index.checked_sub(1).map(|index| &replicas.sessions()[index]);
-            let node = session.map_or(NodeId(0), |session| session.node);
-            let health = self.health(cx, now, session, node);
+        for index in 0..=replicas.pairings().len() {
+            // Index 0 stands for all cores with which this core has never had a pairing.
+            let pairing = index.checked_sub(1).map(|index| &replicas.pairings()[index]);
+            let node = pairing.map_or(NodeId(0), |pairing| pairing.node);
+            let health = self.health(cx, now, pairing, node);
             if index == self.balancing.health.len() {
                 self.balancing.health.push(Health::Unhealthy);
             }
@@ -303,16 +303,16 @@ impl Leadership {
         }
     }
 
-    fn health(&self, cx: &Context, now: Instant, session: Option<&HeartbeatSession>, node: NodeId) -> Health {
+    fn health(&self, cx: &Context, now: Instant, pairing: Option<&HeartbeatPairing>, node: NodeId) -> Health {
         let timeout = cx.settings.election_timeout_max;
-        let heard = session.map_or(Instant(0), |session| session.heard);
-        let declines = session.is_some_and(|session| session.drain_level(now) != DrainLevel::Willing);
+        let heard = pairing.map_or(Instant(0), |pairing| pairing.heard);
+        let declines = pairing.is_some_and(|pairing| pairing.drain_level(now) != DrainLevel::Willing);
         if declines || now.since(heard.max(self.balancing.began)) >= timeout * GONE_AFTER {
             return Health::Gone;
         }
         let backs_off = self.balancing.backoffs.iter().any(|backoff| backoff.node == node && now < backoff.until);
         let lasts =
-            session.is_some_and(|session| session.uninterrupted_duration(now, &cx.settings) >= timeout * HEALTHY_AFTER);
+            pairing.is_some_and(|pairing| pairing.uninterrupted_duration(now, &cx.settings) >= timeout * HEALTHY_AFTER);
         if lasts && !backs_off { Health::Healthy } else { Health::Unhealthy }
     }
 
@@ -331,11 +331,11 @@ impl Leadership {
             return Verdict::Done;
         }
         for node in rather {
-            let session = replicas.session_for(links, node, slot);
-            match (self.health(cx, now, session, node), configuration.member_on(node), session) {
-                (Health::Healthy, Some(member), Some(session)) => {
+            let pairing = replicas.pairing_for(links, node, slot);
+            match (self.health(cx, now, pairing, node), configuration.member_on(node), pairing) {
+                (Health::Healthy, Some(member), Some(pairing)) => {
                     let waited =
-                        now.since(replica.leading().since).min(session.uninterrupted_duration(now, &cx.settings));
+                        now.since(replica.leading().since).min(pairing.uninterrupted_duration(now, &cx.settings));
                     let can = can_hand_over(cx, replicas, links, slot, member, waited);
                     return if can { Verdict::To(member) } else { Verdict::Later };
                 }

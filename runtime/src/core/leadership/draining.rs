@@ -71,8 +71,8 @@ impl Draining {
     /// Notifies the peers if this core does not want to lead. Also reports to each core with a full disk which nodes can write,
     /// because that core may be unable to reach them.
     pub(super) fn notify_peers(&self, cx: &Context, replicas: &Replicas, links: &mut Outbox<'_>) {
-        let full = replicas.sessions().iter().filter(|session| session.drain_level(cx.now) == DrainLevel::DiskFull);
-        let full: Vec<_> = full.map(|session| (session.node, session.core)).collect();
+        let full = replicas.pairings().iter().filter(|pairing| pairing.drain_level(cx.now) == DrainLevel::DiskFull);
+        let full: Vec<_> = full.map(|pairing| (pairing.node, pairing.core)).collect();
         if self.drain_level == DrainLevel::Willing && full.is_empty() {
             return;
         }

@@ -2,7 +2,7 @@
 //!
 //! A group is coalesced once the leader's core has requested it and the follower's core has agreed, based on durable state. The
 //! group then costs nothing, and its follower has no election deadline, until another event reaches the replica. Before such an
-//! event is handled, the session's heartbeats are applied to the replica (`sync_heartbeats`), so that it behaves as if it
+//! event is handled, the pairing's heartbeats are applied to the replica (`sync_heartbeats`), so that it behaves as if it
 //! had received individual heartbeats.
 //!
 //! Each side can revoke a group. Its heartbeats repeat every revocation until the peer has acknowledged it.
@@ -61,31 +61,31 @@ impl Liveness<'_> {
             if wanted & (1 << index) == 0 || member.replica == own {
                 continue;
             }
-            let Some(session_index) = self
+            let Some(pairing_index) = self
                 .heartbeats
-                .session_with(self.replicas, &self.links, member.node, slot)
-                .filter(|&session_index| self.may_request(session_index))
+                .pairing_with(self.replicas, &self.links, member.node, slot)
+                .filter(|&pairing_index| self.may_request(pairing_index))
             else {
                 continue;
             };
             let number = self.heartbeats.next_number();
             let request = CoalescedGroup { group, replica: member.replica, term, number, last };
-            self.heartbeats.sessions[session_index].requests_to_send.push(request);
-            self.note_requested(slot, session_index, index, number);
+            self.heartbeats.pairings[pairing_index].requests_to_send.push(request);
+            self.note_requested(slot, pairing_index, index, number);
         }
     }
 
     /// Records that request `number` was sent to a follower, which may consider itself coalesced from now on.
-    pub(super) fn note_requested(&mut self, slot: Slot, session_index: usize, index: usize, number: u64) {
+    pub(super) fn note_requested(&mut self, slot: Slot, pairing_index: usize, index: usize, number: u64) {
         self.heartbeats.revalidate(self.cx, self.replicas, &self.links, slot);
-        self.heartbeats.sessions[session_index].used = true;
+        self.heartbeats.pairings[pairing_index].used = true;
         self.replicas[slot].note_requested(index, number);
     }
 
     /// Treats a leader's coalescing request as a heartbeat. The request also implies that all entries up to `last` are committed.
-    pub(super) fn receive_request(&mut self, session_index: usize, request: &CoalescedGroup) {
+    pub(super) fn receive_request(&mut self, pairing_index: usize, request: &CoalescedGroup) {
         let Some(&slot) = self.replicas.index.get(&request.group) else { return };
-        let node = self.heartbeats.sessions[session_index].node;
+        let node = self.heartbeats.pairings[pairing_index].node;
         let (runs, raft) = (self.replicas[slot].runs(), &mut self.replicas[slot].raft);
         let follows = raft.leader().is_some_and(|leader| leader.node == node) && raft.term() == request.term;
         let able = runs && raft.replica() == request.replica;
@@ -102,54 +102,54 @@ impl Liveness<'_> {
     /// Decides whether to accept a leader's coalescing request. The follower agrees only if its state is durable and it follows
     /// that leader. That is rare under load. A group without an agreement gets individual heartbeats, and another request later.
     /// Returns the slot of the follower if it agrees.
-    pub(super) fn accept_request(&mut self, session_index: usize, request: &CoalescedGroup) -> Option<Slot> {
+    pub(super) fn accept_request(&mut self, pairing_index: usize, request: &CoalescedGroup) -> Option<Slot> {
         let slot = *self.replicas.index.get(&request.group)?;
         let raft = &self.replicas[slot].raft;
         let meant = raft.replica() == request.replica && raft.term() == request.term && raft.commit() >= request.last;
-        let agrees = meant && self.may_coalesce(slot, session_index, request.number);
+        let agrees = meant && self.may_coalesce(slot, pairing_index, request.number);
         if agrees {
-            self.coalesce(slot, session_index, request.number);
+            self.coalesce(slot, pairing_index, request.number);
         }
         agrees.then_some(slot)
     }
 
-    /// Whether a replica may accept coalescing request `number`. It must follow a leader on the session's node, and its state
+    /// Whether a replica may accept coalescing request `number`. It must follow a leader on the pairing's node, and its state
     /// must be durable.
-    pub(super) fn may_coalesce(&self, slot: Slot, session_index: usize, number: u64) -> bool {
-        let session = &self.heartbeats.sessions[session_index];
+    pub(super) fn may_coalesce(&self, slot: Slot, pairing_index: usize, number: u64) -> bool {
+        let pairing = &self.heartbeats.pairings[pairing_index];
         let replica = &self.replicas[slot];
         let (raft, coalescing) = (&replica.raft, replica.coalescing());
         // A request is late if the leader's core sent it before revoking a group (possibly this group), or if it is not newer
         // than the current agreement. If the leader still wants the group coalesced, it sends another request.
-        let again = coalescing.follows && coalescing.session == session_index && number <= coalescing.number;
-        let late = number <= session.taken || again;
-        let follows = raft.role() == Role::Follower && raft.leader().is_some_and(|leader| leader.node == session.node);
+        let again = coalescing.follows && coalescing.pairing == pairing_index && number <= coalescing.number;
+        let late = number <= pairing.taken || again;
+        let follows = raft.role() == Role::Follower && raft.leader().is_some_and(|leader| leader.node == pairing.node);
         // The request may be a late one, from a core that the leader has moved away from.
-        let there = self.links.core_hosting(session.node, raft.group()) == Some(session.core);
+        let there = self.links.core_hosting(pairing.node, raft.group()) == Some(pairing.core);
         let able = replica.runs() && raft.limit() == DiskLoss::None && there;
         !late && follows && able && replica.is_durable(self.stable)
     }
 
-    /// Marks a follower as coalesced in a session. If the follower was coalesced with another core of the leader's node, that
+    /// Marks a follower as coalesced in a pairing. If the follower was coalesced with another core of the leader's node, that
     /// core is sent a revocation. This request may be a late one, in which case the leader may still be on the other core and would
     /// keep counting this core's acknowledgements.
-    pub(super) fn coalesce(&mut self, slot: Slot, session_index: usize, number: u64) {
-        self.heartbeats.sessions[session_index].used = true;
+    pub(super) fn coalesce(&mut self, slot: Slot, pairing_index: usize, number: u64) {
+        self.heartbeats.pairings[pairing_index].used = true;
         let (raft, coalescing) = (&self.replicas[slot].raft, self.replicas[slot].coalescing());
-        let (group, replica, term, before) = (raft.group(), raft.replica(), coalescing.term, coalescing.session);
-        if coalescing.follows && before != session_index && !planted(Bug::FirstCoreNotTold) {
+        let (group, replica, term, before) = (raft.group(), raft.replica(), coalescing.term, coalescing.pairing);
+        if coalescing.follows && before != pairing_index && !planted(Bug::FirstCoreNotTold) {
             self.heartbeats.send_revocation(self.cx, before, group, replica, term);
         }
-        self.replicas[slot].follow_session(session_index, number);
+        self.replicas[slot].follow_pairing(pairing_index, number);
         if self.replicas[slot].raft.is_waiting() {
             self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         }
     }
 
     /// Handles a follower's agreement: its acknowledgements of later heartbeats count for this group.
-    pub(super) fn handle_coalesced(&mut self, now: Instant, session_index: usize, answer: &CoalescedGroup) {
+    pub(super) fn handle_coalesced(&mut self, now: Instant, pairing_index: usize, answer: &CoalescedGroup) {
         let Some(&slot) = self.replicas.index.get(&answer.group) else { return };
-        let node = self.heartbeats.sessions[session_index].node;
+        let node = self.heartbeats.pairings[pairing_index].node;
         let coalescing = self.replicas[slot].coalescing();
         let index = coalescing.members.as_ref().and_then(|members| member_index_on(members, answer, node));
         let Some(bit) = index.map(|index| 1 << index).filter(|bit| coalescing.asked & bit != 0) else { return };
@@ -170,12 +170,12 @@ impl Liveness<'_> {
 
     /// Handles a peer's revocation of a group. A local follower gets its election deadline back. A local leader resumes individual
     /// heartbeats to the revoked follower.
-    pub(super) fn handle_revocation(&mut self, session_index: usize, revocation: &CoalescedGroup) {
+    pub(super) fn handle_revocation(&mut self, pairing_index: usize, revocation: &CoalescedGroup) {
         let Some(&slot) = self.replicas.index.get(&revocation.group) else { return };
         if self.replicas[slot].raft.replica() == revocation.replica {
-            return self.revoke_follower(slot, session_index, revocation.number);
+            return self.revoke_follower(slot, pairing_index, revocation.number);
         }
-        let node = self.heartbeats.sessions[session_index].node;
+        let node = self.heartbeats.pairings[pairing_index].node;
         let members = self.replicas[slot].coalescing().members.clone();
         let Some(index) = members.and_then(|members| member_index_on(&members, revocation, node)) else { return };
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
@@ -187,25 +187,25 @@ impl Liveness<'_> {
     }
 
     /// The leader's core has revoked this follower. Ignored if the follower has agreed to a later request since.
-    fn revoke_follower(&mut self, slot: Slot, session_index: usize, number: u64) {
+    fn revoke_follower(&mut self, slot: Slot, pairing_index: usize, number: u64) {
         let coalescing = self.replicas[slot].coalescing();
-        if !coalescing.follows || coalescing.session != session_index || number <= coalescing.number {
+        if !coalescing.follows || coalescing.pairing != pairing_index || number <= coalescing.number {
             return;
         }
         self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
-        self.replicas[slot].stop_following_session();
+        self.replicas[slot].stop_following_pairing();
         self.replicas.schedule(slot);
     }
 
-    /// Removes a group from the sessions with `node` that are ending: the session `only`, or all of them. A follower gets its
+    /// Removes a group from the pairings with `node` that are ending: the pairing `only`, or all of them. A follower gets its
     /// election deadline back. A leader sends individual heartbeats until it knows its followers' progress again.
-    pub(super) fn leave_sessions(&mut self, slot: Slot, node: NodeId, only: Option<usize>) {
+    pub(super) fn leave_pairings(&mut self, slot: Slot, node: NodeId, only: Option<usize>) {
         let role = self.replicas[slot].raft.role();
         self.heartbeats.apply_heartbeats(self.cx, self.replicas, &self.links, slot);
         let coalescing = self.replicas[slot].coalescing();
-        let ends = coalescing.follows && self.heartbeats.sessions[coalescing.session].node == node;
-        if ends && only.is_none_or(|only| only == coalescing.session) && !planted(Bug::VoterUnwatched) {
-            self.replicas[slot].stop_following_session();
+        let ends = coalescing.follows && self.heartbeats.pairings[coalescing.pairing].node == node;
+        if ends && only.is_none_or(|only| only == coalescing.pairing) && !planted(Bug::VoterUnwatched) {
+            self.replicas[slot].stop_following_pairing();
             self.replicas.schedule(slot);
         }
         if !planted(Bug::SessionKept) {
@@ -218,15 +218,15 @@ impl Liveness<'_> {
         }
     }
 
-    /// Drops a local leader's agreements with the followers at the other end of a session, and probes those followers.
+    /// Drops a local leader's agreements with the followers at the other end of a pairing, and probes those followers.
     fn forget_followers(&mut self, slot: Slot, node: NodeId, only: Option<usize>) {
         let hosted = &self.replicas[slot];
         let mut there = hosted.replicas_on(node).peekable();
         if hosted.raft.role() != Role::Leader || there.peek().is_none() {
             return;
         }
-        let session = self.heartbeats.session_with(self.replicas, &self.links, node, slot);
-        if session.is_none() || only.is_some_and(|only| session != Some(only)) {
+        let pairing = self.heartbeats.pairing_with(self.replicas, &self.links, node, slot);
+        if pairing.is_none() || only.is_some_and(|only| pairing != Some(only)) {
             return;
         }
         self.replicas[slot].drop_requests_to(node, self.heartbeats.number);

@@ -4,13 +4,13 @@
 //!
 //! - After a brief disconnection, two cores need only a few frames to coalesce all unchanged groups again.
 //! - Each heartbeat carries the digest of a few idle groups, as an audit. If two idle cores keep disagreeing, there is a fault
-//!   that the protocol does not account for. The fault is logged and the session ends, so that all groups are negotiated again.
+//!   that the protocol does not account for. The fault is logged and the pairing ends, so that all groups are negotiated again.
 //!
 //! A matching digest replaces only the individual requests and agreements. It must never acknowledge a heartbeat. See
 //! docs/internals/heartbeats.md for the safety argument and the effect of a hash collision.
 
 use super::Liveness;
-use super::heartbeats::HeartbeatSession;
+use super::heartbeats::HeartbeatPairing;
 use super::witnesses::WITNESSED_MAX;
 use crate::core::ids::Slot;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, FrameKind};
@@ -24,10 +24,10 @@ const BUCKET_GROUPS_MAX: usize = 256;
 const COMPARED_MAX: usize = 16;
 /// Maximum number of buckets in one request.
 const BUCKETS_MAX: usize = 1024;
-/// A session ends if the digests of two idle cores differ in more than this number of consecutive heartbeats.
+/// A pairing ends if the digests of two idle cores differ in more than this number of consecutive heartbeats.
 const DIFFERENCES_MAX: u8 = 8;
 
-/// A session's progress in coalescing the groups of the previous session again.
+/// A pairing's progress in coalescing the groups of the previous pairing again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Recoalescing {
     /// There are no such groups, or the peer has responded.
@@ -38,7 +38,7 @@ enum Recoalescing {
     Requested,
 }
 
-/// The digests of a session.
+/// The digests of a pairing.
 #[derive(Debug, Default)]
 pub(super) struct Digests {
     recoalescing: Recoalescing,
@@ -61,7 +61,7 @@ struct Audit {
     since: Instant,
     /// How many heartbeats the peer has acknowledged without finding the bucket equal.
     differs: u8,
-    /// The number of commit notices that the session had queued before the bucket. The digests may differ until they arrive.
+    /// The number of commit notices that the pairing had queued before the bucket. The digests may differ until they arrive.
     notices: u64,
 }
 
@@ -79,7 +79,7 @@ struct GroupRange {
 }
 
 impl Digests {
-    /// Resets the state when the session ends. If the session had coalesced groups, the next session requests them again.
+    /// Resets the state when the pairing ends. If the pairing had coalesced groups, the next pairing requests them again.
     pub(in crate::core) fn end(&mut self, used: bool) {
         let recoalescing =
             if used || self.recoalescing != Recoalescing::Done { Recoalescing::Due } else { Recoalescing::Done };
@@ -111,55 +111,55 @@ impl Liveness<'_> {
     /// Whether a peer is about to coalesce many groups again, which would make individual heartbeats for them wasteful.
     pub(super) fn expects_recoalescing(&self, now: Instant) -> bool {
         let patience = self.cx.settings.election_timeout_min / 3;
-        let expects = |session: &HeartbeatSession| {
-            session.digests.recoalescing != Recoalescing::Done
-                && now.since(session.began) < patience
-                && self.links.receives_from(session.node, session.core)
+        let expects = |pairing: &HeartbeatPairing| {
+            pairing.digests.recoalescing != Recoalescing::Done
+                && now.since(pairing.began) < patience
+                && self.links.receives_from(pairing.node, pairing.core)
         };
-        self.heartbeats.sessions.iter().any(expects)
+        self.heartbeats.pairings.iter().any(expects)
     }
 
     /// Runs at the end of a turn, when the state of all replicas is known. Requests coalescing for the groups of the previous
-    /// session, and responds to the peer's bucket requests and audits.
-    pub(super) fn exchange_digests(&mut self, session_index: usize, stalled: bool) {
-        if self.heartbeats.sessions[session_index].up
-            && self.heartbeats.sessions[session_index].digests.recoalescing == Recoalescing::Due
+    /// pairing, and responds to the peer's bucket requests and audits.
+    pub(super) fn exchange_digests(&mut self, pairing_index: usize, stalled: bool) {
+        if self.heartbeats.pairings[pairing_index].up
+            && self.heartbeats.pairings[pairing_index].digests.recoalescing == Recoalescing::Due
             && !stalled
         {
-            self.request_recoalescing(session_index);
+            self.request_recoalescing(pairing_index);
         }
-        if let Some(bucket) = self.heartbeats.sessions[session_index].digests.compared.take() {
-            if self.matches(session_index, &bucket) {
-                self.heartbeats.sessions[session_index].digests.same = bucket.number;
+        if let Some(bucket) = self.heartbeats.pairings[pairing_index].digests.compared.take() {
+            if self.matches(pairing_index, &bucket) {
+                self.heartbeats.pairings[pairing_index].digests.same = bucket.number;
             } else {
                 self.cx.counters.digests_differed += 1;
             }
         }
-        let Some(requested) = self.heartbeats.sessions[session_index].digests.requested.take() else { return };
+        let Some(requested) = self.heartbeats.pairings[pairing_index].digests.requested.take() else { return };
         let mut witnessed = Vec::new();
-        let accepts = |bucket: &Bucket| !stalled && self.accept_bucket(session_index, bucket, &mut witnessed);
+        let accepts = |bucket: &Bucket| !stalled && self.accept_bucket(pairing_index, bucket, &mut witnessed);
         let buckets = disjoint(requested).filter(accepts).collect();
-        self.send_in_session(session_index, FrameKind::CoalesceAnswer, Vec::new(), buckets, &witnessed);
+        self.send_in_pairing(pairing_index, FrameKind::CoalesceAnswer, Vec::new(), buckets, &witnessed);
     }
 
     /// Requests coalescing for all idle groups that are led here and followed by the peer's core, bucket by bucket.
-    fn request_recoalescing(&mut self, session_index: usize) {
+    fn request_recoalescing(&mut self, pairing_index: usize) {
         let mut buckets = Vec::new();
         let mut first = Some(GroupId(1));
         while let Some(begin) = first {
             let number = self.heartbeats.next_number();
-            let run = self.run(session_index, (begin, GroupId(u64::MAX)), BUCKET_GROUPS_MAX, number, false);
+            let run = self.run(pairing_index, (begin, GroupId(u64::MAX)), BUCKET_GROUPS_MAX, number, false);
             self.cx.counters.buckets_narrowed += u64::from(run.cut);
             if !run.led.is_empty() {
-                run.led.iter().for_each(|&(slot, index)| self.note_requested(slot, session_index, index, number));
+                run.led.iter().for_each(|&(slot, index)| self.note_requested(slot, pairing_index, index, number));
                 buckets.push(Bucket { first: begin, last: run.last, number, digest: run.digest });
             }
             first = run.next;
         }
         let recoalescing = if buckets.is_empty() { Recoalescing::Done } else { Recoalescing::Requested };
-        self.heartbeats.sessions[session_index].digests.recoalescing = recoalescing;
+        self.heartbeats.pairings[pairing_index].digests.recoalescing = recoalescing;
         for buckets in buckets.chunks(BUCKETS_MAX) {
-            self.send_in_session(session_index, FrameKind::CoalesceRequest, Vec::new(), buckets.to_vec(), &[]);
+            self.send_in_pairing(pairing_index, FrameKind::CoalesceRequest, Vec::new(), buckets.to_vec(), &[]);
         }
     }
 
@@ -167,7 +167,7 @@ impl Liveness<'_> {
     /// not idle. Examines at most `groups_max` groups. If `coalesced` is set, a group that is not coalesced counts as not idle.
     fn run(
         &self,
-        session_index: usize,
+        pairing_index: usize,
         (first, last): (GroupId, GroupId),
         groups_max: usize,
         key: u64,
@@ -179,7 +179,7 @@ impl Liveness<'_> {
                 (run.last, run.next) = (GroupId(group.0 - 1), Some(group));
                 break;
             }
-            let Some((index, replica)) = self.remote_follower(slot, session_index) else { continue };
+            let Some((index, replica)) = self.remote_follower(slot, pairing_index) else { continue };
             let hosted = &self.replicas[slot];
             let idle = hosted.raft.caught_up() & if coalesced { hosted.commit_known() } else { u32::MAX };
             if idle & (1 << index) == 0 {
@@ -194,25 +194,25 @@ impl Liveness<'_> {
     }
 
     /// The member index and replica id that a peer's core has in a group that is led here.
-    fn remote_follower(&self, slot: Slot, session_index: usize) -> Option<(usize, ReplicaId)> {
-        let (replica, session) = (&self.replicas[slot], &self.heartbeats.sessions[session_index]);
+    fn remote_follower(&self, slot: Slot, pairing_index: usize) -> Option<(usize, ReplicaId)> {
+        let (replica, pairing) = (&self.replicas[slot], &self.heartbeats.pairings[pairing_index]);
         if replica.raft.role() != Role::Leader || !replica.runs() {
             return None;
         }
         let members = replica.raft.configuration().members();
-        let index = members.iter().position(|member| member.node == session.node)?;
-        let there = self.links.core_hosting(session.node, replica.raft.group()) == Some(session.core);
+        let index = members.iter().position(|member| member.node == pairing.node)?;
+        let there = self.links.core_hosting(pairing.node, replica.raft.group()) == Some(pairing.core);
         there.then(|| (index, members[index].replica))
     }
 
     /// Decides whether to accept a request for a bucket. This core accepts either all of the bucket's groups, as if each had been
     /// requested individually, or none. Groups for which this node is a witness are added to `witnessed`, up to the capacity of a
     /// frame.
-    fn accept_bucket(&mut self, session_index: usize, bucket: &Bucket, witnessed: &mut Vec<GroupId>) -> bool {
+    fn accept_bucket(&mut self, pairing_index: usize, bucket: &Bucket, witnessed: &mut Vec<GroupId>) -> bool {
         let (mut digest, mut agreed) = (0u128, Vec::new());
         for (_, slot) in self.replicas.index.between(bucket.first, bucket.last) {
             let raft = &self.replicas[slot].raft;
-            if self.may_coalesce(slot, session_index, bucket.number) && raft.commit() == raft.last().index {
+            if self.may_coalesce(slot, pairing_index, bucket.number) && raft.commit() == raft.last().index {
                 digest = digest.wrapping_add(hash(raft, raft.replica(), bucket.number));
                 agreed.push(slot);
             }
@@ -226,20 +226,20 @@ impl Liveness<'_> {
             if replica.is_witness() && witnessed.len() < WITNESSED_MAX {
                 witnessed.push(replica.raft.group());
             } else if replica.is_witness() {
-                let session = &self.heartbeats.sessions[session_index];
-                self.announce_witness(session.node, session.core, replica.raft.group());
+                let pairing = &self.heartbeats.pairings[pairing_index];
+                self.announce_witness(pairing.node, pairing.core, replica.raft.group());
             }
-            self.coalesce(slot, session_index, bucket.number);
+            self.coalesce(slot, pairing_index, bucket.number);
         }
         true
     }
 
     /// Handles the buckets that the follower's core accepted. It rejected all other buckets that it was sent. Groups that changed
     /// since the request are requested individually.
-    pub(super) fn handle_buckets(&mut self, now: Instant, session_index: usize, buckets: Vec<Bucket>) {
-        self.heartbeats.sessions[session_index].digests.recoalescing = Recoalescing::Done;
+    pub(super) fn handle_buckets(&mut self, now: Instant, pairing_index: usize, buckets: Vec<Bucket>) {
+        self.heartbeats.pairings[pairing_index].digests.recoalescing = Recoalescing::Done;
         for bucket in disjoint(buckets) {
-            let run = self.run(session_index, (bucket.first, bucket.last), usize::MAX, bucket.number, false);
+            let run = self.run(pairing_index, (bucket.first, bucket.last), usize::MAX, bucket.number, false);
             if run.digest != bucket.digest || run.cut {
                 continue;
             }
@@ -249,11 +249,11 @@ impl Liveness<'_> {
                 let replica = raft.configuration().members()[index].replica;
                 self.handle_coalesced(
                     now,
-                    session_index,
+                    pairing_index,
                     &CoalescedGroup { group, replica, term, number: bucket.number, last },
                 );
                 if planted(Bug::DigestAcknowledges) {
-                    let keeps_promises = self.heartbeats.sessions[session_index].keeps_promises;
+                    let keeps_promises = self.heartbeats.pairings[pairing_index].keeps_promises;
                     self.replicas[slot].raft.unlock(self.heartbeats.key).handle_heartbeat_acked(
                         replica,
                         now,
@@ -267,50 +267,50 @@ impl Liveness<'_> {
     }
 
     /// Selects the bucket for the next heartbeat: a range of idle groups that this core considers coalesced.
-    pub(super) fn audit(&mut self, now: Instant, session_index: usize) -> Option<Bucket> {
-        let session = &self.heartbeats.sessions[session_index];
-        if !session.up || session.digests.recoalescing != Recoalescing::Done {
+    pub(super) fn audit(&mut self, now: Instant, pairing_index: usize) -> Option<Bucket> {
+        let pairing = &self.heartbeats.pairings[pairing_index];
+        if !pairing.up || pairing.digests.recoalescing != Recoalescing::Done {
             return None;
         }
-        let (acked, same) = (session.acked, session.digests.same_there);
-        let before = session.digests.audit;
+        let (acked, same) = (pairing.acked, pairing.digests.same_there);
+        let before = pairing.digests.audit;
         if let Some(mut audit) = before.filter(|audit| audit.bucket.number != same) {
             let Bucket { first, last, number, digest } = audit.bucket;
-            let run = self.run(session_index, (first, last), usize::MAX, number, true);
+            let run = self.run(pairing_index, (first, last), usize::MAX, number, true);
             if run.digest == digest && !run.cut {
-                if acked >= audit.since && session.notices.has_delivered(audit.notices) {
+                if acked >= audit.since && pairing.notices.has_delivered(audit.notices) {
                     // The peer has acknowledged another heartbeat with this bucket, without finding it equal.
                     (audit.since, audit.differs) = (now, audit.differs + 1);
                 }
                 if audit.differs > DIFFERENCES_MAX {
-                    self.disagree(session_index, &audit.bucket);
+                    self.disagree(pairing_index, &audit.bucket);
                     return None;
                 }
-                self.heartbeats.sessions[session_index].digests.audit = Some(audit);
+                self.heartbeats.pairings[pairing_index].digests.audit = Some(audit);
                 return Some(audit.bucket);
             }
         }
         let first = before.map_or(GroupId(1), |audit| audit.next);
         let number = self.heartbeats.next_number();
-        let run = self.run(session_index, (first, GroupId(u64::MAX)), COMPARED_MAX, number, true);
+        let run = self.run(pairing_index, (first, GroupId(u64::MAX)), COMPARED_MAX, number, true);
         let bucket = Bucket { first, last: run.last, number, digest: run.digest };
         let next = run.next.unwrap_or(GroupId(1));
-        let session = &mut self.heartbeats.sessions[session_index];
-        session.digests.audit = Some(Audit { bucket, next, since: now, differs: 0, notices: session.notices.queued() });
+        let pairing = &mut self.heartbeats.pairings[pairing_index];
+        pairing.digests.audit = Some(Audit { bucket, next, since: now, differs: 0, notices: pairing.notices.queued() });
         Some(bucket)
     }
 
-    /// Ends a session in which both cores are idle but disagree about their coalesced groups.
-    fn disagree(&mut self, session_index: usize, bucket: &Bucket) {
-        let (node, core) = (self.heartbeats.sessions[session_index].node, self.heartbeats.sessions[session_index].core);
+    /// Ends a pairing in which both cores are idle but disagree about their coalesced groups.
+    fn disagree(&mut self, pairing_index: usize, bucket: &Bucket) {
+        let (node, core) = (self.heartbeats.pairings[pairing_index].node, self.heartbeats.pairings[pairing_index].core);
         let Bucket { first, last, .. } = *bucket;
-        tracing::warn!(%node, core = core.0, %first, %last, "this core and a peer disagree about the state of idle groups; restarting their heartbeat session");
+        tracing::warn!(%node, core = core.0, %first, %last, "this core and a peer disagree about the state of idle groups; restarting their heartbeat pairing");
         self.cx.counters.disagreements += 1;
-        self.end_session(session_index);
+        self.end_pairing(pairing_index);
     }
 
     /// Whether the groups of a peer's bucket are coalesced here in the same state.
-    fn matches(&self, session_index: usize, bucket: &Bucket) -> bool {
+    fn matches(&self, pairing_index: usize, bucket: &Bucket) -> bool {
         let mut digest = 0u128;
         for (looked, (_, slot)) in self.replicas.index.between(bucket.first, bucket.last).enumerate() {
             if looked > COMPARED_MAX * 4 {
@@ -319,7 +319,7 @@ impl Liveness<'_> {
             }
             let replica = &self.replicas[slot];
             let idle = replica.raft.commit() == replica.raft.last().index && replica.is_durable(self.stable);
-            if replica.coalescing().follows && replica.coalescing().session == session_index && idle {
+            if replica.coalescing().follows && replica.coalescing().pairing == pairing_index && idle {
                 digest = digest.wrapping_add(hash(&replica.raft, replica.raft.replica(), bucket.number));
             }
         }

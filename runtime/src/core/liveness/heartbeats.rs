@@ -1,10 +1,10 @@
 //! Coalesced heartbeats. In each interval, a core sends one heartbeat to each peer core on behalf of all its groups, and each
-//! heartbeat acknowledges the peer's last one. This file owns the sessions in which cores exchange heartbeats. `coalescing`
+//! heartbeat acknowledges the peer's last one. This file owns the pairings in which cores exchange heartbeats. `coalescing`
 //! decides which groups they cover. See docs/internals/heartbeats.md for the safety argument.
 //!
-//! A session spans the message connections between this core and a peer's core, and the connections over which the two nodes
-//! exchange heartbeats (`multiplexing`). Each side chooses its own id for the session, and picks a new id whenever it ends the
-//! session. Frames with other ids are ignored. Ids and sequence numbers only increase, so late frames can be recognised.
+//! A pairing spans the message connections between this core and a peer's core, and the connections over which the two nodes
+//! exchange heartbeats (`multiplexing`). Each side chooses its own id for the pairing, and picks a new id whenever it ends the
+//! pairing. Frames with other ids are ignored. Ids and sequence numbers only increase, so late frames can be recognised.
 
 use super::coalescing::FollowerLag;
 use super::digests::Digests;
@@ -23,7 +23,7 @@ use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, Member, NodeId, Role, Sender, Settings};
 use std::time::Duration;
 
-/// Maximum number of revocations that a peer has not acknowledged. Above it the session ends, which revokes all its groups. The
+/// Maximum number of revocations that a peer has not acknowledged. Above it the pairing ends, which revokes all its groups. The
 /// limit is high enough that a few thousand simultaneous leader changes do not reach it.
 const REVOCATIONS_MAX: usize = 1 << 16;
 /// Maximum number of coalescing requests that are queued for, or from, one peer core.
@@ -35,19 +35,19 @@ const INDIVIDUAL_MAX: usize = 4096;
 /// A group whose appends wait for a bulk connection sends individual heartbeats in only one of this many intervals.
 const BULK_INTERVALS: u64 = 10;
 
-/// The state of the heartbeat session with one peer core.
+/// The state of the heartbeat pairing with one peer core.
 #[derive(Debug)]
-pub(in crate::core) struct HeartbeatSession {
+pub(in crate::core) struct HeartbeatPairing {
     pub(in crate::core) node: NodeId,
     pub(in crate::core) core: CoreId,
-    /// This core's id for the session.
+    /// This core's id for the pairing.
     own: u64,
-    /// The peer's id for the session, and the connection on which that id arrived.
+    /// The peer's id for the pairing, and the connection on which that id arrived.
     peer: u64,
     link: Option<LinkId>,
-    /// The peer has confirmed `own`, so requests that are sent now belong to this session.
+    /// The peer has confirmed `own`, so requests that are sent now belong to this pairing.
     pub(super) up: bool,
-    /// Whether coalescing was requested or accepted for any group during this session.
+    /// Whether coalescing was requested or accepted for any group during this pairing.
     pub(super) used: bool,
     pub(super) keeps_promises: bool,
     pub(super) began: Instant,
@@ -74,7 +74,7 @@ pub(in crate::core) struct HeartbeatSession {
     requests_received: Vec<CoalescedGroup>,
     pub(super) digests: Digests,
     pub(super) notices: Notices,
-    /// The peer process that the session is with.
+    /// The peer process that the pairing is with.
     boot: u64,
     /// The peer core's reason for avoiding leadership, and when that information expires.
     drain_level: (DrainLevel, Instant),
@@ -84,13 +84,13 @@ pub(in crate::core) struct HeartbeatSession {
 
 impl Heartbeats {
     pub(super) fn find(&self, node: NodeId, core: CoreId) -> Option<usize> {
-        self.sessions.iter().position(|session| session.node == node && session.core == core)
+        self.pairings.iter().position(|pairing| pairing.node == node && pairing.core == core)
     }
 
     fn find_or_begin(&mut self, now: Instant, node: NodeId, core: CoreId) -> usize {
         self.find(node, core).unwrap_or_else(|| {
             let own = self.next_number();
-            self.sessions.push(HeartbeatSession {
+            self.pairings.push(HeartbeatPairing {
                 node,
                 core,
                 own,
@@ -117,13 +117,13 @@ impl Heartbeats {
                 drain_level: Default::default(),
                 writers: Vec::new(),
             });
-            self.sessions.len() - 1
+            self.pairings.len() - 1
         })
     }
 }
 
-impl HeartbeatSession {
-    /// This core's id for the session, and the peer's id.
+impl HeartbeatPairing {
+    /// This core's id for the pairing, and the peer's id.
     pub(super) const fn ids(&self) -> (u64, u64) {
         (self.own, self.peer)
     }
@@ -131,11 +131,11 @@ impl HeartbeatSession {
     /// Builds the body of a frame. A heartbeat has to list all revoked groups, because it acknowledges the peer's
     /// heartbeats for all others.
     fn compose(&self, spoken: u64, groups: Vec<CoalescedGroup>, buckets: Vec<Bucket>) -> CoreHeartbeat {
-        let HeartbeatSession { own, peer: heard, sent, peer_sent: answered, taken, .. } = *self;
+        let HeartbeatPairing { own, peer: heard, sent, peer_sent: answered, taken, .. } = *self;
         CoreHeartbeat { own, heard, sent, answered, taken, spoken, same: self.digests.same, groups, buckets }
     }
 
-    /// How long the session has lasted without interruption. Zero unless heartbeats arrive in both directions.
+    /// How long the pairing has lasted without interruption. Zero unless heartbeats arrive in both directions.
     pub(in crate::core) fn uninterrupted_duration(&self, now: Instant, settings: &Settings) -> Duration {
         let heard = now.since(self.heard.min(self.acked)) < settings.election_timeout_min;
         if self.up && heard { now.since(self.began) } else { Duration::ZERO }
@@ -176,7 +176,7 @@ impl HeartbeatSession {
 }
 
 impl Liveness<'_> {
-    /// Sends individual heartbeats for active groups, and builds a coalesced heartbeat for each session. Returns the coalesced
+    /// Sends individual heartbeats for active groups, and builds a coalesced heartbeat for each pairing. Returns the coalesced
     /// heartbeats for [`submit_heartbeats`](Liveness::submit_heartbeats). Returns `None` if this core cannot write to its log, in
     /// which case its leaders have resigned.
     pub(in crate::core) fn begin_interval(&mut self, now: Instant) -> Option<Vec<HeartbeatPart>> {
@@ -184,10 +184,10 @@ impl Liveness<'_> {
         self.heartbeats.intervals += 1;
         self.schedule_overdue();
         let submitted = self.is_multiplexed();
-        for session_index in 0..self.heartbeats.sessions.len() {
-            let session = &self.heartbeats.sessions[session_index];
-            if session.is_silent(now, &self.cx.settings) || (session.used && !submitted) {
-                self.end_session(session_index);
+        for pairing_index in 0..self.heartbeats.pairings.len() {
+            let pairing = &self.heartbeats.pairings[pairing_index];
+            if pairing.is_silent(now, &self.cx.settings) || (pairing.used && !submitted) {
+                self.end_pairing(pairing_index);
             }
         }
         if self.is_stalled {
@@ -198,15 +198,15 @@ impl Liveness<'_> {
         self.heartbeat_active(now, submitted);
         let mut parts = Vec::new();
         for (node, core) in self.links.up() {
-            let session_index = self.heartbeats.find_or_begin(now, node, core);
-            if self.heartbeats.sessions[session_index].revocations.len() > REVOCATIONS_MAX {
-                self.end_session(session_index);
+            let pairing_index = self.heartbeats.find_or_begin(now, node, core);
+            if self.heartbeats.pairings[pairing_index].revocations.len() > REVOCATIONS_MAX {
+                self.end_pairing(pairing_index);
             }
             let sent_bytes = self.links.sent_to(node, core);
-            let compared = self.audit(now, session_index);
-            let session = &mut self.heartbeats.sessions[session_index];
-            session.sent = now;
-            let heartbeat = session.compose(sent_bytes, session.revocations.clone(), compared.into_iter().collect());
+            let compared = self.audit(now, pairing_index);
+            let pairing = &mut self.heartbeats.pairings[pairing_index];
+            pairing.sent = now;
+            let heartbeat = pairing.compose(sent_bytes, pairing.revocations.clone(), compared.into_iter().collect());
             parts.push(HeartbeatPart { node, from: self.cx.config.core, to: core, beat: heartbeat });
         }
         Some(parts)
@@ -223,30 +223,30 @@ impl Liveness<'_> {
         }
     }
 
-    /// Sends the coalescing requests that are queued in a session.
-    pub(super) fn send_requests(&mut self, session_index: usize) {
-        let queued = &mut self.heartbeats.sessions[session_index].requests_to_send;
+    /// Sends the coalescing requests that are queued in a pairing.
+    pub(super) fn send_requests(&mut self, pairing_index: usize) {
+        let queued = &mut self.heartbeats.pairings[pairing_index].requests_to_send;
         if !queued.is_empty() {
             // The next check probably needs as many requests, so this saves growing the list in steps.
             let requests = std::mem::replace(queued, Vec::with_capacity(queued.len().min(2 * IDLE_BATCH)));
-            self.send_in_session(session_index, FrameKind::CoalesceRequest, requests, Vec::new(), &[]);
+            self.send_in_pairing(pairing_index, FrameKind::CoalesceRequest, requests, Vec::new(), &[]);
         }
     }
 
     /// Sends a coalescing request or response, in order with Raft messages. A response also lists the groups for which this node
     /// is a witness.
-    pub(super) fn send_in_session(
+    pub(super) fn send_in_pairing(
         &mut self,
-        session_index: usize,
+        pairing_index: usize,
         kind: FrameKind,
         groups: Vec<CoalescedGroup>,
         buckets: Vec<Bucket>,
         witnessed: &[GroupId],
     ) {
-        let session = &self.heartbeats.sessions[session_index];
-        let (node, core) = (session.node, session.core);
+        let pairing = &self.heartbeats.pairings[pairing_index];
+        let (node, core) = (pairing.node, pairing.core);
         let witnessed: Vec<u8> = witnessed.iter().flat_map(|group| group.0.to_le_bytes()).collect();
-        let body = session.compose(self.links.sent_to(node, core), groups, buckets).encode();
+        let body = pairing.compose(self.links.sent_to(node, core), groups, buckets).encode();
         self.links.send_to_core(node, core, kind, &witnessed, &body);
     }
 
@@ -307,10 +307,10 @@ impl Liveness<'_> {
             || is_silent && replica.raft.configuration().members().iter().enumerate().any(is_uncovered)
     }
 
-    /// Whether a session is up and can queue another coalescing request.
-    pub(super) fn may_request(&self, session_index: usize) -> bool {
-        let session = &self.heartbeats.sessions[session_index];
-        session.up && session.requests_to_send.len() < REQUESTS_MAX
+    /// Whether a pairing is up and can queue another coalescing request.
+    pub(super) fn may_request(&self, pairing_index: usize) -> bool {
+        let pairing = &self.heartbeats.pairings[pairing_index];
+        pairing.up && pairing.requests_to_send.len() < REQUESTS_MAX
     }
 
     /// Handles the heartbeats of another node's cores, which this node's first core has received.
@@ -326,20 +326,20 @@ impl Liveness<'_> {
                 // A core whose messages don't arrive counts as unreachable.
                 continue;
             }
-            let session_index = self.heartbeats.find_or_begin(now, from.node, core);
-            if self.is_current(session_index, link, from, heartbeat.own)
-                && heartbeat.heard == self.heartbeats.sessions[session_index].own
+            let pairing_index = self.heartbeats.find_or_begin(now, from.node, core);
+            if self.is_current(pairing_index, link, from, heartbeat.own)
+                && heartbeat.heard == self.heartbeats.pairings[pairing_index].own
             {
-                let session = &mut self.heartbeats.sessions[session_index];
-                if !std::mem::replace(&mut session.up, true) {
-                    session.notices.is_supported = self.links.supports(from.node, NOTICES_VERSION);
+                let pairing = &mut self.heartbeats.pairings[pairing_index];
+                if !std::mem::replace(&mut pairing.up, true) {
+                    pairing.notices.is_supported = self.links.supports(from.node, NOTICES_VERSION);
                 }
-                self.apply_heartbeat(now, session_index, heartbeat);
+                self.apply_heartbeat(now, pairing_index, heartbeat);
             }
         }
     }
 
-    /// Handles a coalescing request or response. Frames from an earlier session are ignored.
+    /// Handles a coalescing request or response. Frames from an earlier pairing are ignored.
     pub(in crate::core) fn handle_coalescing(
         &mut self,
         now: Instant,
@@ -353,90 +353,90 @@ impl Liveness<'_> {
         if frame.kind == FrameKind::CoalesceAnswer {
             self.note_witnessed(remote.from.node, frame.payload);
         }
-        let Some(session_index) = self.heartbeats.find(remote.from.node, remote.core) else { return Ok(()) };
-        let session = &mut self.heartbeats.sessions[session_index];
+        let Some(pairing_index) = self.heartbeats.find(remote.from.node, remote.core) else { return Ok(()) };
+        let pairing = &mut self.heartbeats.pairings[pairing_index];
         if let (FrameKind::CoalesceRequest, Some(drain_level)) = (frame.kind, DrainLevel::read(frame.payload)) {
-            session.drain_level = (drain_level, now.after(self.cx.settings.election_timeout_min));
-            session.writers = DrainLevel::read_writers(frame.payload).collect();
+            pairing.drain_level = (drain_level, now.after(self.cx.settings.election_timeout_min));
+            pairing.writers = DrainLevel::read_writers(frame.payload).collect();
         }
-        if (own, heard) != (session.peer, session.own) {
+        if (own, heard) != (pairing.peer, pairing.own) {
             return Ok(());
         }
         if frame.kind == FrameKind::CoalesceRequest {
             // The response is sent at the end of the turn, after all inputs. The peer repeats any requests that are dropped here.
-            let room = REQUESTS_MAX.saturating_sub(session.requests_received.len());
-            let heard = session.requests_received.len();
-            session.requests_received.extend(groups.into_iter().take(room));
-            session.digests.receive_buckets(buckets);
-            for at in heard..self.heartbeats.sessions[session_index].requests_received.len() {
+            let room = REQUESTS_MAX.saturating_sub(pairing.requests_received.len());
+            let heard = pairing.requests_received.len();
+            pairing.requests_received.extend(groups.into_iter().take(room));
+            pairing.digests.receive_buckets(buckets);
+            for at in heard..self.heartbeats.pairings[pairing_index].requests_received.len() {
                 if (at - heard).is_multiple_of(PREFETCH_MAX) {
                     self.replicas.prefetch_groups(
-                        self.heartbeats.sessions[session_index].requests_received[at..]
+                        self.heartbeats.pairings[pairing_index].requests_received[at..]
                             .iter()
                             .map(|request| request.group),
                     );
                 }
-                let request = self.heartbeats.sessions[session_index].requests_received[at];
-                self.receive_request(session_index, &request);
+                let request = self.heartbeats.pairings[pairing_index].requests_received[at];
+                self.receive_request(pairing_index, &request);
             }
         } else {
             for some in groups.chunks(PREFETCH_MAX) {
                 self.replicas.prefetch_inline_state(some.iter().map(|answer| answer.group));
-                some.iter().for_each(|answer| self.handle_coalesced(now, session_index, answer));
+                some.iter().for_each(|answer| self.handle_coalesced(now, pairing_index, answer));
             }
-            self.handle_buckets(now, session_index, buckets);
+            self.handle_buckets(now, pairing_index, buckets);
         }
         Ok(())
     }
 
-    /// Whether a heartbeat belongs to the peer's current session. A heartbeat of a later session ends the current one.
-    fn is_current(&mut self, session_index: usize, link: LinkId, from: Sender, peer: u64) -> bool {
-        let session = &self.heartbeats.sessions[session_index];
-        if session.link.is_some_and(|known| link < known) || (session.link == Some(link) && peer < session.peer) {
+    /// Whether a heartbeat belongs to the peer's current pairing. A heartbeat of a later pairing ends the current one.
+    fn is_current(&mut self, pairing_index: usize, link: LinkId, from: Sender, peer: u64) -> bool {
+        let pairing = &self.heartbeats.pairings[pairing_index];
+        if pairing.link.is_some_and(|known| link < known) || (pairing.link == Some(link) && peer < pairing.peer) {
             return false;
         }
-        if session.link == Some(link) && session.peer == peer {
+        if pairing.link == Some(link) && pairing.peer == peer {
             return true;
         }
-        // The peer has ended the session on its side. If it uses a new connection, it may have restarted or missed frames on the
+        // The peer has ended the pairing on its side. If it uses a new connection, it may have restarted or missed frames on the
         // old connection. In that case this side picks a new id too.
-        let (again, own) = (session.link == Some(link), session.own);
+        let (again, own) = (pairing.link == Some(link), pairing.own);
         let boot = self.links.peers.get(&from.node).map_or(0, |peer| peer.boot);
-        self.end_session(session_index);
-        let session = &mut self.heartbeats.sessions[session_index];
+        self.end_pairing(pairing_index);
+        let pairing = &mut self.heartbeats.pairings[pairing_index];
         if again {
-            session.own = own;
+            pairing.own = own;
         }
-        (session.link, session.peer, session.keeps_promises) = (Some(link), peer, from.keeps_promises);
-        if std::mem::replace(&mut session.boot, boot) != boot {
-            session.digests.cancel_recoalescing();
+        (pairing.link, pairing.peer, pairing.keeps_promises) = (Some(link), peer, from.keeps_promises);
+        if std::mem::replace(&mut pairing.boot, boot) != boot {
+            pairing.digests.cancel_recoalescing();
         }
-        (session.taken, session.peer_sent, session.missing) = (0, Instant(0), None);
+        (pairing.taken, pairing.peer_sent, pairing.missing) = (0, Instant(0), None);
         true
     }
 
-    fn apply_heartbeat(&mut self, now: Instant, session_index: usize, heartbeat: CoreHeartbeat) {
+    fn apply_heartbeat(&mut self, now: Instant, pairing_index: usize, heartbeat: CoreHeartbeat) {
         // Revocations first: the acknowledgement in this heartbeat doesn't count for revoked groups.
         for revocation in &heartbeat.groups {
-            if revocation.number > self.heartbeats.sessions[session_index].taken {
-                self.handle_revocation(session_index, revocation);
+            if revocation.number > self.heartbeats.pairings[pairing_index].taken {
+                self.handle_revocation(pairing_index, revocation);
             }
         }
-        let session = &mut self.heartbeats.sessions[session_index];
+        let pairing = &mut self.heartbeats.pairings[pairing_index];
         let highest = heartbeat.groups.iter().map(|revocation| revocation.number).max().unwrap_or_default();
-        session.taken = session.taken.max(highest);
-        session.revocations.retain(|revocation| revocation.number > heartbeat.taken);
-        if heartbeat.sent > session.peer_sent {
-            if let Some(received) = self.links.received_from(session.node, session.core) {
-                session.note_received(now, heartbeat.spoken, received);
+        pairing.taken = pairing.taken.max(highest);
+        pairing.revocations.retain(|revocation| revocation.number > heartbeat.taken);
+        if heartbeat.sent > pairing.peer_sent {
+            if let Some(received) = self.links.received_from(pairing.node, pairing.core) {
+                pairing.note_received(now, heartbeat.spoken, received);
             }
-            session.heard_before = session.heard;
-            (session.peer_sent, session.heard) = (heartbeat.sent, now);
-            session.digests.apply_heartbeat(&heartbeat);
+            pairing.heard_before = pairing.heard;
+            (pairing.peer_sent, pairing.heard) = (heartbeat.sent, now);
+            pairing.digests.apply_heartbeat(&heartbeat);
             self.heartbeats.generation += 1;
         }
-        if heartbeat.answered > session.acked && heartbeat.answered <= session.sent {
-            session.acked = heartbeat.answered;
+        if heartbeat.answered > pairing.acked && heartbeat.answered <= pairing.sent {
+            pairing.acked = heartbeat.answered;
             self.heartbeats.generation += 1;
         }
     }
@@ -444,68 +444,68 @@ impl Liveness<'_> {
     /// Responds to this turn's coalescing requests. Runs at the end of the turn, when the state of all replicas is known.
     pub(in crate::core) fn respond_to_requests(&mut self) {
         let stalled = self.is_stalled;
-        for session_index in 0..self.heartbeats.sessions.len() {
-            let mut agreed = std::mem::take(&mut self.heartbeats.sessions[session_index].requests_received);
+        for pairing_index in 0..self.heartbeats.pairings.len() {
+            let mut agreed = std::mem::take(&mut self.heartbeats.pairings[pairing_index].requests_received);
             let mut witnessed = Vec::new();
             agreed.retain(|request| {
-                let slot = if stalled { None } else { self.accept_request(session_index, request) };
+                let slot = if stalled { None } else { self.accept_request(pairing_index, request) };
                 witnessed.extend(slot.filter(|slot| self.replicas[*slot].is_witness()).map(|_| request.group));
                 slot.is_some()
             });
             if !agreed.is_empty() {
-                self.send_in_session(session_index, FrameKind::CoalesceAnswer, agreed, Vec::new(), &witnessed);
+                self.send_in_pairing(pairing_index, FrameKind::CoalesceAnswer, agreed, Vec::new(), &witnessed);
             }
-            self.exchange_digests(session_index, stalled);
+            self.exchange_digests(pairing_index, stalled);
         }
         self.send_witnessed();
     }
 
-    /// Ends a session on this side and revokes all its groups. The peer notices by the new session id.
-    pub(super) fn end_session(&mut self, session_index: usize) {
-        self.end_sessions(self.heartbeats.sessions[session_index].node, Some(session_index));
+    /// Ends a pairing on this side and revokes all its groups. The peer notices by the new pairing id.
+    pub(super) fn end_pairing(&mut self, pairing_index: usize) {
+        self.end_pairings(self.heartbeats.pairings[pairing_index].node, Some(pairing_index));
     }
 
-    /// Ends all sessions with a node, because messages to it may be lost.
-    pub(in crate::core) fn end_sessions_with(&mut self, node: NodeId) {
-        self.end_sessions(node, None);
+    /// Ends all pairings with a node, because messages to it may be lost.
+    pub(in crate::core) fn end_pairings_with(&mut self, node: NodeId) {
+        self.end_pairings(node, None);
     }
 
-    /// Ends the session `only`, or all sessions with `node`. When a peer process exits, one connection per peer core closes, and
+    /// Ends the pairing `only`, or all pairings with `node`. When a peer process exits, one connection per peer core closes, and
     /// this core sends no heartbeats while it handles those events. To keep that short, it scans its groups once for all
-    /// sessions, and only if a session had coalesced groups.
-    fn end_sessions(&mut self, node: NodeId, only: Option<usize>) {
-        let ends = |session_index: usize, session: &HeartbeatSession| {
-            session.node == node && only.is_none_or(|only| only == session_index)
+    /// pairings, and only if a pairing had coalesced groups.
+    fn end_pairings(&mut self, node: NodeId, only: Option<usize>) {
+        let ends = |pairing_index: usize, pairing: &HeartbeatPairing| {
+            pairing.node == node && only.is_none_or(|only| only == pairing_index)
         };
-        let sessions = self.heartbeats.sessions.iter().enumerate();
-        let ending: Vec<usize> = sessions
-            .filter(|(session_index, session)| ends(*session_index, session))
-            .map(|(session_index, _)| session_index)
+        let pairings = self.heartbeats.pairings.iter().enumerate();
+        let ending: Vec<usize> = pairings
+            .filter(|(pairing_index, pairing)| ends(*pairing_index, pairing))
+            .map(|(pairing_index, _)| pairing_index)
             .collect();
-        if ending.iter().any(|&session_index| self.heartbeats.sessions[session_index].used) {
+        if ending.iter().any(|&pairing_index| self.heartbeats.pairings[pairing_index].used) {
             for slot in self.replicas.slots() {
-                self.leave_sessions(slot, node, only);
+                self.leave_pairings(slot, node, only);
             }
         }
-        for session_index in ending {
+        for pairing_index in ending {
             let (own, now) = (self.heartbeats.next_number(), self.cx.now);
-            let session = &mut self.heartbeats.sessions[session_index];
-            self.cx.counters.sessions_ended += u64::from(session.used);
-            session.digests.end(session.used);
-            (session.own, session.began, session.up, session.used) = (own, now, false, false);
-            (session.missing, session.stuck) = (None, None);
-            session.notices = Notices::default();
-            session.revocations.clear();
-            session.requests_to_send.clear();
-            session.requests_received.clear();
+            let pairing = &mut self.heartbeats.pairings[pairing_index];
+            self.cx.counters.sessions_ended += u64::from(pairing.used);
+            pairing.digests.end(pairing.used);
+            (pairing.own, pairing.began, pairing.up, pairing.used) = (own, now, false, false);
+            (pairing.missing, pairing.stuck) = (None, None);
+            pairing.notices = Notices::default();
+            pairing.revocations.clear();
+            pairing.requests_to_send.clear();
+            pairing.requests_received.clear();
         }
     }
 
-    /// Handles a closed connection. If the connection carried a peer's messages, the session with that peer ends.
+    /// Handles a closed connection. If the connection carried a peer's messages, the pairing with that peer ends.
     pub(in crate::core) fn handle_link_down(&mut self, link: LinkId) {
         let sender = self.links.message_sender(link);
-        if let Some(session_index) = sender.and_then(|(node, core)| self.heartbeats.find(node, core)) {
-            self.end_session(session_index);
+        if let Some(pairing_index) = sender.and_then(|(node, core)| self.heartbeats.find(node, core)) {
+            self.end_pairing(pairing_index);
         }
     }
 
@@ -541,12 +541,12 @@ mod tests {
     #[test]
     fn a_blocked_connection_is_noticed_after_a_burst() {
         let mut heartbeats = Heartbeats::new(1, ReplicaTable::with_capacity(0).1);
-        let session_index = heartbeats.find_or_begin(Instant(0), NodeId(2), CoreId(0));
-        let session = &mut heartbeats.sessions[session_index];
+        let pairing_index = heartbeats.find_or_begin(Instant(0), NodeId(2), CoreId(0));
+        let pairing = &mut heartbeats.pairings[pairing_index];
         let mut receive = |at, sent_bytes, bytes, last_at| {
-            session.heard_before = Instant(at - 1);
-            session.note_received(Instant(at), sent_bytes, Received { bytes, at: Instant(last_at) });
-            session.stuck
+            pairing.heard_before = Instant(at - 1);
+            pairing.note_received(Instant(at), sent_bytes, Received { bytes, at: Instant(last_at) });
+            pairing.stuck
         };
         assert_eq!(receive(10, 40_000_000, 0, 10), None, "all of it is in flight");
         assert_eq!(receive(20, 40_001_000, 40_000_500, 20), None, "it arrives");

@@ -77,9 +77,9 @@ impl Liveness<'_> {
         self.heartbeats.idle_at = self.cx.now.after(self.cx.config.heartbeat_interval / IDLE_CHECKS);
         self.check_woken();
         self.check_idling();
-        for session_index in 0..self.heartbeats.sessions.len() {
-            self.send_requests(session_index);
-            self.send_notices(session_index);
+        for pairing_index in 0..self.heartbeats.pairings.len() {
+            self.send_requests(pairing_index);
+            self.send_notices(pairing_index);
         }
     }
 

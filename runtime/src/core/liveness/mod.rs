@@ -19,7 +19,7 @@ use crate::core::group::protocol::ProtocolKey;
 use crate::core::ids::{CoreId, Slot};
 use crate::core::transport::outbox::Outbox;
 use crate::wire::HeartbeatPart;
-use heartbeats::HeartbeatSession;
+use heartbeats::HeartbeatPairing;
 use idling::IdleCheck;
 use raftyard_raft::{GroupId, Instant, NodeId};
 use raftyard_storage::wal::BatchSeq;
@@ -29,10 +29,10 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Debug)]
 struct Heartbeats {
     key: ProtocolKey,
-    sessions: Vec<HeartbeatSession>,
+    pairings: Vec<HeartbeatPairing>,
     /// On the first core only: the heartbeats for the node's next frames. Each core submits one list per interval.
     submitted: Vec<HeartbeatPart>,
-    /// The most recently allocated session id or sequence number.
+    /// The most recently allocated pairing id or sequence number.
     number: u64,
     /// Incremented for every heartbeat and acknowledgement received. A replica that was synced at a lower value is out of date.
     generation: u64,
@@ -58,7 +58,7 @@ impl Heartbeats {
     fn new(boot: u64, key: ProtocolKey) -> Heartbeats {
         Heartbeats {
             key,
-            sessions: Vec::new(),
+            pairings: Vec::new(),
             submitted: Vec::new(),
             number: boot >> 1,
             generation: 0,

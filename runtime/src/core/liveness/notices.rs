@@ -1,7 +1,7 @@
 //! Sends the commit indexes of idle groups to their coalesced followers, for many groups in one frame.
 //!
 //! A leader treats a follower as informed as soon as the notice is queued, so that the group needs no further attention. The
-//! session must therefore deliver every notice. It repeats notices until the peer confirms them, and when it ends, all of its
+//! pairing must therefore deliver every notice. It repeats notices until the peer confirms them, and when it ends, all of its
 //! groups are negotiated again. A notice is not a heartbeat, and a confirmation is not an acknowledgement.
 
 use super::Liveness;
@@ -21,10 +21,10 @@ const FRAME_NOTICES_MAX: usize = 2048;
 /// interval.
 const REPEAT_INTERVALS: u32 = 3;
 
-/// The commit notices of a session, in both directions.
+/// The commit notices of a pairing, in both directions.
 #[derive(Debug, Default)]
 pub(super) struct Notices {
-    /// Whether the session is up and the peer understands notices.
+    /// Whether the pairing is up and the peer understands notices.
     pub(super) is_supported: bool,
     /// The number of notices that the peer has confirmed, and the notices that follow them.
     confirmed: u64,
@@ -39,7 +39,7 @@ pub(super) struct Notices {
 }
 
 impl Notices {
-    /// The number of notices that were queued in this session.
+    /// The number of notices that were queued in this pairing.
     pub(super) const fn queued(&self) -> u64 {
         self.confirmed + self.unconfirmed.len() as u64
     }
@@ -49,7 +49,7 @@ impl Notices {
         self.confirmed >= count
     }
 
-    /// Returns false if the session cannot deliver the notice.
+    /// Returns false if the pairing cannot deliver the notice.
     fn try_push(&mut self, notice: EncodedNotice) -> bool {
         let has_capacity = self.is_supported && self.unconfirmed.len() < UNCONFIRMED_MAX;
         if has_capacity {
@@ -86,8 +86,8 @@ impl Liveness<'_> {
             let bit = u32::from(member.replica != replica.raft.replica()) << index;
             followers |= bit;
             if bit & ready & !informed != 0
-                && let Some(session_index) = self.heartbeats.session_for_group(&self.links, member.node, group)
-                && self.heartbeats.sessions[session_index].notices.try_push(notice)
+                && let Some(pairing_index) = self.heartbeats.pairing_for_group(&self.links, member.node, group)
+                && self.heartbeats.pairings[pairing_index].notices.try_push(notice)
             {
                 informed |= bit;
             }
@@ -98,10 +98,10 @@ impl Liveness<'_> {
         informed & caught_up == followers
     }
 
-    /// Sends a session's queued notices, and the confirmation that it owes.
-    pub(super) fn send_notices(&mut self, session_index: usize) {
-        let session = &mut self.heartbeats.sessions[session_index];
-        let (node, core, (own, heard), notices) = (session.node, session.core, session.ids(), &mut session.notices);
+    /// Sends a pairing's queued notices, and the confirmation that it owes.
+    pub(super) fn send_notices(&mut self, pairing_index: usize) {
+        let pairing = &mut self.heartbeats.pairings[pairing_index];
+        let (node, core, (own, heard), notices) = (pairing.node, pairing.core, pairing.ids(), &mut pairing.notices);
         let mut send = |kind, count, payload: &[EncodedNotice]| {
             let body = NoticeHead { own, heard, count }.encode();
             self.links.send_to_core(node, core, kind, payload.as_flattened().as_flattened(), body.as_flattened())
@@ -124,7 +124,7 @@ impl Liveness<'_> {
         }
     }
 
-    /// Handles a frame with notices, or a confirmation. Frames from an earlier session are ignored.
+    /// Handles a frame with notices, or a confirmation. Frames from an earlier pairing are ignored.
     pub(super) fn handle_notices(
         &mut self,
         remote: RemoteCore,
@@ -132,12 +132,12 @@ impl Liveness<'_> {
         frame: &Frame<'_>,
     ) -> Result<(), LinkError> {
         let received = CommitNotice::split(frame.payload)?;
-        let Some(session_index) = self.heartbeats.find(remote.from.node, remote.core) else { return Ok(()) };
-        let session = &mut self.heartbeats.sessions[session_index];
-        if session.ids() != (head.heard, head.own) {
+        let Some(pairing_index) = self.heartbeats.find(remote.from.node, remote.core) else { return Ok(()) };
+        let pairing = &mut self.heartbeats.pairings[pairing_index];
+        if pairing.ids() != (head.heard, head.own) {
             return Ok(());
         }
-        let notices = &mut session.notices;
+        let notices = &mut pairing.notices;
         if frame.kind == FrameKind::CoalesceAnswer {
             notices.handle_confirmation(self.cx.now, head.count);
             return Ok(());
@@ -149,17 +149,17 @@ impl Liveness<'_> {
         notices.owes_confirmation = true;
         for some in received.chunks(PREFETCH_MAX) {
             self.replicas.prefetch_groups(some.iter().map(|notice| CommitNotice::read(notice).group));
-            some.iter().for_each(|notice| self.receive_notice(session_index, CommitNotice::read(notice)));
+            some.iter().for_each(|notice| self.receive_notice(pairing_index, CommitNotice::read(notice)));
         }
         Ok(())
     }
 
-    /// Advances the commit index of a follower that is coalesced in this session. Any other replica has been revoked, and its
+    /// Advances the commit index of a follower that is coalesced in this pairing. Any other replica has been revoked, and its
     /// leader sends it a new request.
-    fn receive_notice(&mut self, session_index: usize, notice: CommitNotice) {
+    fn receive_notice(&mut self, pairing_index: usize, notice: CommitNotice) {
         let Some(&slot) = self.replicas.index.get(&notice.group) else { return };
         let replica = &mut self.replicas[slot];
-        let follows = replica.coalescing().follows && replica.coalescing().session == session_index;
+        let follows = replica.coalescing().follows && replica.coalescing().pairing == pairing_index;
         if follows && replica.raft.unlock(self.heartbeats.key).handle_committed(notice.committed) {
             self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
         }

@@ -216,7 +216,7 @@ impl Replicas {
         }
     }
 
-    /// Called when `node` becomes unreachable, so messages to its replicas may be lost. The sessions with the node have already
+    /// Called when `node` becomes unreachable, so messages to its replicas may be lost. The pairings with the node have already
     /// ended, and their heartbeats were synced then.
     pub(in crate::core) fn update_unreachable(&mut self, node: NodeId) {
         for replica in self.table.iter_mut() {

@@ -32,15 +32,15 @@ impl Heartbeats {
         let Some((raft, coalescing)) = replicas[slot].start_sync(self.generation) else { return false };
         let raft = raft.unlock(self.key);
         if coalescing.follows {
-            raft.handle_leader_heard(self.sessions[coalescing.session].heard);
+            raft.handle_leader_heard(self.pairings[coalescing.pairing].heard);
         } else if coalescing.agreed != 0
             && let Some(members) = &coalescing.members
         {
             for member in members_at(members, coalescing.agreed) {
-                let Some(session_index) = self.session_for_group(links, member.node, raft.group()) else { continue };
-                let session = &self.sessions[session_index];
-                if session.acked > coalescing.since || planted(Bug::AnswerBeforeCover) {
-                    raft.handle_heartbeat_acked(member.replica, session.acked, session.keeps_promises);
+                let Some(pairing_index) = self.pairing_for_group(links, member.node, raft.group()) else { continue };
+                let pairing = &self.pairings[pairing_index];
+                if pairing.acked > coalescing.since || planted(Bug::AnswerBeforeCover) {
+                    raft.handle_heartbeat_acked(member.replica, pairing.acked, pairing.keeps_promises);
                 }
             }
             // The group may have been idle for a long time, so the period in which the leader must commit something starts now.
@@ -98,8 +98,8 @@ impl Heartbeats {
         let (raft, coalescing) = (&replicas[slot].raft, replicas[slot].coalescing());
         let (group, replica, term) = (raft.group(), raft.replica(), coalescing.term);
         if coalescing.follows {
-            self.send_revocation(cx, coalescing.session, group, replica, term);
-            replicas[slot].stop_following_session();
+            self.send_revocation(cx, coalescing.pairing, group, replica, term);
+            replicas[slot].stop_following_pairing();
             return replicas.schedule(slot);
         }
         let (members, asked) = (&coalescing.members, coalescing.asked);
@@ -126,40 +126,40 @@ impl Heartbeats {
     ) {
         let group = replicas[slot].raft.group();
         for member in followers {
-            let Some(session_index) = self.session_with(replicas, links, member.node, slot) else { continue };
-            self.send_revocation(cx, session_index, group, member.replica, term);
+            let Some(pairing_index) = self.pairing_with(replicas, links, member.node, slot) else { continue };
+            self.send_revocation(cx, pairing_index, group, member.replica, term);
         }
     }
 
-    /// Queues a revocation. Every heartbeat of the session repeats the revocation until the peer acknowledges it.
+    /// Queues a revocation. Every heartbeat of the pairing repeats the revocation until the peer acknowledges it.
     pub(super) fn send_revocation(
         &mut self,
         cx: &mut Context,
-        session_index: usize,
+        pairing_index: usize,
         group: GroupId,
         replica: ReplicaId,
         term: Term,
     ) {
         let number = self.next_number();
         let revocation = CoalescedGroup { group, replica, term, number, last: LogIndex(0) };
-        self.sessions[session_index].revocations.push(revocation);
+        self.pairings[pairing_index].revocations.push(revocation);
         cx.counters.covers_ended += 1;
     }
 
-    /// The session with the core of a node that hosts a group.
-    pub(super) fn session_with(
+    /// The pairing with the core of a node that hosts a group.
+    pub(super) fn pairing_with(
         &self,
         replicas: &ReplicaTable,
         links: &Links,
         node: NodeId,
         slot: Slot,
     ) -> Option<usize> {
-        self.session_for_group(links, node, replicas[slot].raft.group())
+        self.pairing_for_group(links, node, replicas[slot].raft.group())
     }
 
-    /// Like [`session_with`](Heartbeats::session_with), for a caller that has borrowed the replica.
+    /// Like [`pairing_with`](Heartbeats::pairing_with), for a caller that has borrowed the replica.
     #[inline]
-    pub(super) fn session_for_group(&self, links: &Links, node: NodeId, group: GroupId) -> Option<usize> {
+    pub(super) fn pairing_for_group(&self, links: &Links, node: NodeId, group: GroupId) -> Option<usize> {
         self.find(node, links.core_hosting(node, group)?)
     }
 
@@ -174,8 +174,8 @@ impl Heartbeats {
     ) -> Instant {
         let coalescing = replicas[slot].coalescing();
         let index = coalescing.members.as_ref().and_then(|members| members.member_index(member.replica));
-        let session = index.filter(|index| coalescing.agreed & (1 << index) != 0);
-        let session = session.and_then(|_| self.session_with(replicas, links, member.node, slot));
-        session.map_or(Instant(0), |session_index| self.sessions[session_index].acked)
+        let pairing = index.filter(|index| coalescing.agreed & (1 << index) != 0);
+        let pairing = pairing.and_then(|_| self.pairing_with(replicas, links, member.node, slot));
+        pairing.map_or(Instant(0), |pairing_index| self.pairings[pairing_index].acked)
     }
 }

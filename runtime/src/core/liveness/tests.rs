@@ -3,8 +3,8 @@
 mod agreements;
 mod pacing;
 mod pair;
+mod pairings;
 mod revocations;
-mod sessions;
 mod stalls;
 
 use crate::core::ids::{CoreId, LinkId};
@@ -71,19 +71,19 @@ fn idle_leader_steps_down_without_acknowledgements() {
 #[test]
 fn an_agreement_from_before_a_revocation_does_not_count() {
     let (mut leader, _) = idle_pair(1);
-    let session_index = leader.replicas.heartbeats.find(NodeId(2), CoreId(0)).expect("the cores have a session");
+    let pairing_index = leader.replicas.heartbeats.find(NodeId(2), CoreId(0)).expect("the cores have a pairing");
     let raft = &leader.replicas[0].raft;
     let (term, last, number) = (raft.term(), raft.last().index, leader.replicas.heartbeats.number);
     let follower = Member { replica: ReplicaId(2), node: NodeId(2) };
     let said = CoalescedGroup { group: GroupId(1), replica: follower.replica, term, number, last };
     let now = leader.cx.now;
-    leader.liveness().handle_coalesced(now, session_index, &said);
+    leader.liveness().handle_coalesced(now, pairing_index, &said);
     assert!(
         leader.parts.replicas.heartbeats.last_coalesced_ack(&leader.parts.replicas, &leader.parts.links, 0, follower)
             > Instant(0)
     );
-    leader.liveness().handle_revocation(session_index, &said);
-    leader.liveness().handle_coalesced(now, session_index, &said);
+    leader.liveness().handle_revocation(pairing_index, &said);
+    leader.liveness().handle_coalesced(now, pairing_index, &said);
     assert_eq!(
         leader.parts.replicas.heartbeats.last_coalesced_ack(&leader.parts.replicas, &leader.parts.links, 0, follower),
         Instant(0)
@@ -93,8 +93,8 @@ fn an_agreement_from_before_a_revocation_does_not_count() {
 #[test]
 fn reconnected_cores_coalesce_again_without_per_group_messages() {
     let (mut leader, mut follower) = idle_pair(600);
-    leader.liveness().end_sessions_with(NodeId(2));
-    follower.liveness().end_sessions_with(NodeId(1));
+    leader.liveness().end_pairings_with(NodeId(2));
+    follower.liveness().end_pairings_with(NodeId(1));
     assert!(!follower.replicas.is_idle(0));
     let bytes: usize = (0..5).map(|_| leader.exchange_with(&mut follower)).sum();
     assert!(bytes < 600, "{bytes} bytes");
@@ -104,8 +104,8 @@ fn reconnected_cores_coalesce_again_without_per_group_messages() {
 #[test]
 fn diverged_group_is_not_coalesced_with_its_bucket() {
     let (mut leader, mut follower) = idle_pair(5);
-    leader.liveness().end_sessions_with(NodeId(2));
-    follower.liveness().end_sessions_with(NodeId(1));
+    leader.liveness().end_pairings_with(NodeId(2));
+    follower.liveness().end_pairings_with(NodeId(1));
     // Meanwhile the follower voted in a later term, and its response was lost.
     let last = LogPosition { index: follower.replicas[3].raft.last().index.next(), ..follower.replicas[3].raft.last() };
     follower.receive_message(3, 1, 7, Body::Vote { last, transfer: true });
@@ -122,24 +122,24 @@ fn diverged_group_is_not_coalesced_with_its_bucket() {
 #[test]
 fn follower_accepts_coalescing_only_when_its_state_is_durable() {
     let (_, mut follower) = idle_pair(1);
-    let session_index = follower.replicas.heartbeats.find(NodeId(1), CoreId(0)).expect("the cores have a session");
+    let pairing_index = follower.replicas.heartbeats.find(NodeId(1), CoreId(0)).expect("the cores have a pairing");
     let raft = &follower.replicas[0].raft;
     let (previous, commit, term) = (raft.last(), raft.commit(), raft.term());
     let entry = Entry { term, index: previous.index.next(), kind: EntryKind::Command, data: Bytes::new() };
     let asked = CoalescedGroup { group: GroupId(1), replica: ReplicaId(2), term, number: u64::MAX, last: commit };
     follower.receive_message(0, 1, term.0, Body::Append { previous, commit, entries: (&[entry], &[]) });
-    assert!(follower.liveness().accept_request(session_index, &asked).is_none());
+    assert!(follower.liveness().accept_request(pairing_index, &asked).is_none());
     follower.settle(0);
-    assert!(follower.liveness().accept_request(session_index, &asked).is_some());
+    assert!(follower.liveness().accept_request(pairing_index, &asked).is_some());
 }
 
 #[test]
-fn late_heartbeat_from_an_earlier_session_is_ignored() {
+fn late_heartbeat_from_an_earlier_pairing_is_ignored() {
     let (mut leader, mut follower) = idle_pair(1);
     let now = leader.cx.now;
     let mut say = |ends: bool| {
         if ends {
-            leader.liveness().end_sessions_with(NodeId(2));
+            leader.liveness().end_pairings_with(NodeId(2));
         }
         leader.send_heartbeats(now);
         std::mem::take(&mut leader.replicas.heartbeats.submitted)

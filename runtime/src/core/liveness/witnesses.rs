@@ -35,7 +35,7 @@ impl Liveness<'_> {
         self.heartbeats.witnessed.entry((node, core)).or_default().push(group);
     }
 
-    /// Sends the queued notices as agreements that belong to no session, so that versions without witnesses ignore them.
+    /// Sends the queued notices as agreements that belong to no pairing, so that versions without witnesses ignore them.
     pub(super) fn send_witnessed(&mut self) {
         while let Some(((node, core), groups)) = self.heartbeats.witnessed.pop_first() {
             let body = CoreHeartbeat::default().encode();

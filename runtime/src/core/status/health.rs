@@ -35,7 +35,7 @@ impl HealthCount {
         let mut up = view.links.up();
         // The connections to a hung or partitioned node stay open for a long time, so require a recent heartbeat too.
         up.retain(|&(node, core)| {
-            let heard = view.replicas.session_with_core(node, core).map(|session| session.heard);
+            let heard = view.replicas.pairing_with_core(node, core).map(|pairing| pairing.heard);
             heard.is_some_and(|heard| view.cx.now.since(heard) <= view.cx.settings.election_timeout_max)
         });
         for &node in view.links.peers.keys() {

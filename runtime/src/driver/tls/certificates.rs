@@ -192,7 +192,7 @@ impl Configs {
         client.alpn_protocols.clone_from(&tokens);
         // SNI would send the node's name in plain text.
         client.enable_sni = false;
-        // A resumed session could outlive the certificate that authenticated it.
+        // A resumed connection could outlive the certificate that authenticated it.
         client.resumption = Resumption::disabled();
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])

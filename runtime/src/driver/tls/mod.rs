@@ -2,7 +2,7 @@
 //! accepted TLS connection only after the peer has authenticated.
 
 mod certificates;
-mod session;
+mod stream;
 mod unauthenticated;
 
 pub use certificates::{CertificateError, NodeTls, TlsMode};
@@ -13,9 +13,9 @@ use crate::core::port::{Input, LinkId};
 use crate::log_throttle::LogThrottle;
 use raftyard_raft::NodeId;
 use rustc_hash::FxHashMap;
-use session::{SessionError, TlsSession};
 use std::io;
 use std::net::IpAddr;
+use stream::{StreamError, TlsStream};
 use unauthenticated::UnauthenticatedConnections;
 
 /// The first byte that a TLS client sends. No frame starts with this byte.
@@ -42,7 +42,7 @@ pub(super) struct Tls {
 struct Connection {
     peer: Peer,
     /// `None` until an accepted connection has sent something.
-    session: Option<Box<TlsSession>>,
+    stream: Option<Box<TlsStream>>,
     /// Whether the connection is being closed. Any further input is dropped.
     failed: bool,
 }
@@ -79,17 +79,17 @@ impl Tls {
         if self.certificates.mode() == TlsMode::Allow {
             return;
         }
-        let connection = Connection { peer: Peer::Dialled(node), session: None, failed: false };
+        let connection = Connection { peer: Peer::Dialled(node), stream: None, failed: false };
         let connection = self.connections.entry(index).insert_entry(connection).into_mut();
         match self.certificates.dial(self.cluster, node) {
-            Ok(begun) => connection.session = Some(Box::new(TlsSession::new(begun))),
+            Ok(begun) => connection.stream = Some(Box::new(TlsStream::new(begun))),
             Err(error) => self.fail(index, &error.into()),
         }
     }
 
     pub(super) fn handle_accepted(&mut self, index: ConnectionIndex, from: IpAddr) {
         let failed = !self.unauthenticated.admit(clock::now(), index, from);
-        self.connections.insert(index, Connection { peer: Peer::Stranger(from), session: None, failed });
+        self.connections.insert(index, Connection { peer: Peer::Stranger(from), stream: None, failed });
         self.due.extend(failed.then_some(index));
     }
 
@@ -102,23 +102,23 @@ impl Tls {
         mut core: impl FnMut(Input<'_>),
     ) {
         let Some(connection) = self.connections.get_mut(&index).filter(|connection| !connection.failed) else { return };
-        let session = match &mut connection.session {
-            Some(session) => session,
+        let stream = match &mut connection.stream {
+            Some(stream) => stream,
             None if bytes.first() != Some(&HANDSHAKE_RECORD) && self.certificates.mode() != TlsMode::Require => {
                 self.forget(index);
                 core(Input::LinkUp(link));
                 return core(Input::Bytes { link, bytes });
             }
             None => match self.certificates.accept() {
-                Ok(begun) => connection.session.insert(Box::new(TlsSession::new(begun))),
+                Ok(begun) => connection.stream.insert(Box::new(TlsStream::new(begun))),
                 Err(error) => return self.fail(index, &error.into()),
             },
         };
         self.plain.clear();
-        if let Err(error) = session.decrypt(bytes, self.cluster, &mut self.plain) {
+        if let Err(error) = stream.decrypt(bytes, self.cluster, &mut self.plain) {
             return self.fail(index, &error);
         }
-        self.due.extend(session.wants_write().then_some(index));
+        self.due.extend(stream.wants_write().then_some(index));
         if self.plain.is_empty() {
             return;
         }
@@ -137,25 +137,25 @@ impl Tls {
         index: ConnectionIndex,
         buffer: Vec<u8>,
     ) -> io::Result<Option<Vec<u8>>> {
-        let Some(Connection { session: Some(session), failed: false, .. }) = self.connections.get_mut(&index) else {
+        let Some(Connection { stream: Some(stream), failed: false, .. }) = self.connections.get_mut(&index) else {
             return Ok(None);
         };
-        session.send(buffer);
+        stream.send(buffer);
         self.resume(ring, index)
     }
 
     /// Sends as much as the socket accepts. Returns the core's buffer when all of it is sent. Call it again whenever
     /// the ring has completed a send.
     pub(super) fn resume(&mut self, ring: &mut Ring, index: ConnectionIndex) -> io::Result<Option<Vec<u8>>> {
-        let Some(Connection { session: Some(session), .. }) = self.connections.get_mut(&index) else { return Ok(None) };
+        let Some(Connection { stream: Some(stream), .. }) = self.connections.get_mut(&index) else { return Ok(None) };
         while !ring.is_sending(index) {
             self.encrypted.clear();
-            if let Err(error) = session.encrypt(&mut self.encrypted) {
+            if let Err(error) = stream.encrypt(&mut self.encrypted) {
                 self.fail(index, &error.into());
                 break;
             }
             if self.encrypted.is_empty() {
-                return Ok(session.poll_sent());
+                return Ok(stream.poll_sent());
             }
             let Some(sent) = ring.send(index, std::mem::take(&mut self.encrypted))? else { break };
             self.encrypted = sent;
@@ -182,15 +182,15 @@ impl Tls {
     /// Removes a connection that has closed or that continues in plain text.
     pub(super) fn forget(&mut self, index: ConnectionIndex) {
         self.due.retain(|due| *due != index);
-        if let Some(Connection { peer: Peer::Stranger(from), session, .. }) = self.connections.remove(&index) {
+        if let Some(Connection { peer: Peer::Stranger(from), stream, .. }) = self.connections.remove(&index) {
             self.unauthenticated.remove(&index);
-            if session.is_some_and(|session| session.has_exchanged_keys()) {
+            if stream.is_some_and(|stream| stream.has_exchanged_keys()) {
                 self.unauthenticated.note_wasted(clock::now(), from);
             }
         }
     }
 
-    fn fail(&mut self, index: ConnectionIndex, error: &SessionError) {
+    fn fail(&mut self, index: ConnectionIndex, error: &StreamError) {
         let (logged, warning) = match self.close(index) {
             Some(Peer::Dialled(node)) => (&mut self.dial_complaints, format!("TLS to node {node} failed: {error}")),
             Some(Peer::Stranger(from) | Peer::Accepted(from)) => {

@@ -98,7 +98,7 @@ fn a_notice_that_is_lost_with_its_connection_is_replaced_by_a_request() {
     cluster.advance(INTERVAL * 15);
     assert_eq!(uncommitted(&cluster), 0);
 
-    // The new session numbers its notices from the start.
+    // The new pairing numbers its notices from the start.
     write_and_delay_notice(&mut cluster, groups[1]);
     cluster.lose_delayed(LEADER, FOLLOWER, Traffic::Messages);
     cluster.advance(INTERVAL * 5);

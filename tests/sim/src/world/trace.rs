@@ -83,7 +83,7 @@ fn describe_heartbeat(label: &str, heartbeat: &CoreHeartbeat) -> String {
     let group = |it: &CoalescedGroup| format!(", {}. group {} replica {}", it.number, it.group, it.replica);
     let bucket = |bucket: &Bucket| format!(", {}. groups {} to {}", bucket.number, bucket.first, bucket.last);
     let named = groups.iter().map(group).chain(buckets.iter().map(bucket)).collect::<String>();
-    format!("{label}: session {own}, peer session {heard}, last revocation {taken}, matched bucket {same}{named}; ")
+    format!("{label}: pairing {own}, peer pairing {heard}, last revocation {taken}, matched bucket {same}{named}; ")
 }
 
 fn describe(raft: &Raft) -> String {

@@ -38,8 +38,8 @@ pub(in crate::core) struct Coalescing {
     pub(in crate::core) after: u64,
     /// Follower: the heartbeats of the leader's core count for this group.
     pub(in crate::core) follows: bool,
-    /// Follower: the session with the leader's core, and the number of the request that was agreed to.
-    pub(in crate::core) session: usize,
+    /// Follower: the pairing with the leader's core, and the number of the request that was agreed to.
+    pub(in crate::core) pairing: usize,
     pub(in crate::core) number: u64,
     /// The value of `Heartbeats::generation` when heartbeats were last applied to the replica.
     pub(in crate::core) synced_at: u64,
@@ -73,15 +73,15 @@ impl Replica {
         (self.coalescing.listed, self.coalescing.checked_in) = (HeartbeatListing::No, interval as u16);
     }
 
-    /// Notes that this follower has agreed to request `number` of a session.
-    pub(in crate::core) fn follow_session(&mut self, session: usize, number: u64) {
+    /// Notes that this follower has agreed to request `number` of a pairing.
+    pub(in crate::core) fn follow_pairing(&mut self, pairing: usize, number: u64) {
         let coalescing = &mut self.coalescing;
-        (coalescing.follows, coalescing.session, coalescing.number, coalescing.term) =
-            (true, session, number, self.raft.term());
+        (coalescing.follows, coalescing.pairing, coalescing.number, coalescing.term) =
+            (true, pairing, number, self.raft.term());
     }
 
     /// Ends this follower's agreement. The caller must schedule its election deadline.
-    pub(in crate::core) const fn stop_following_session(&mut self) {
+    pub(in crate::core) const fn stop_following_pairing(&mut self) {
         self.coalescing.follows = false;
     }
 
@@ -175,7 +175,7 @@ impl Replica {
         deadline.unwrap_or(Instant::NEVER).min(self.next_expiry().unwrap_or(Instant::NEVER))
     }
 
-    /// Whether the session replaces the replica's own deadline. The session monitors the leader of a coalesced follower, and the
+    /// Whether the pairing replaces the replica's own deadline. The pairing monitors the leader of a coalesced follower, and the
     /// followers of an idle leader.
     #[inline(always)]
     pub(in crate::core) fn has_coalesced_deadline(&self) -> bool {

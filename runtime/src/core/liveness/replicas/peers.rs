@@ -3,7 +3,7 @@
 use super::Replicas;
 use crate::core::context::Context;
 use crate::core::ids::{CoreId, Slot};
-use crate::core::liveness::heartbeats::HeartbeatSession;
+use crate::core::liveness::heartbeats::HeartbeatPairing;
 use crate::core::transport::Links;
 use crate::group::PeerStatus;
 use crate::wire::DrainLevel;
@@ -12,21 +12,21 @@ use raftyard_raft::planted::{Bug, planted};
 use std::collections::BTreeSet;
 
 impl Replicas {
-    /// The heartbeat sessions with other cores.
-    pub(in crate::core) fn sessions(&self) -> &[HeartbeatSession] {
-        &self.heartbeats.sessions
+    /// The heartbeat pairings with other cores.
+    pub(in crate::core) fn pairings(&self) -> &[HeartbeatPairing] {
+        &self.heartbeats.pairings
     }
 
-    /// The session with one core of a node.
-    pub(in crate::core) fn session_with_core(&self, node: NodeId, core: CoreId) -> Option<&HeartbeatSession> {
-        self.heartbeats.find(node, core).map(|session_index| &self.heartbeats.sessions[session_index])
+    /// The pairing with one core of a node.
+    pub(in crate::core) fn pairing_with_core(&self, node: NodeId, core: CoreId) -> Option<&HeartbeatPairing> {
+        self.heartbeats.find(node, core).map(|pairing_index| &self.heartbeats.pairings[pairing_index])
     }
 
-    /// The session with the core of a node that hosts a group.
-    pub(in crate::core) fn session_for(&self, links: &Links, node: NodeId, slot: Slot) -> Option<&HeartbeatSession> {
+    /// The pairing with the core of a node that hosts a group.
+    pub(in crate::core) fn pairing_for(&self, links: &Links, node: NodeId, slot: Slot) -> Option<&HeartbeatPairing> {
         self.heartbeats
-            .session_with(&self.table, links, node, slot)
-            .map(|session_index| &self.heartbeats.sessions[session_index])
+            .pairing_with(&self.table, links, node, slot)
+            .map(|pairing_index| &self.heartbeats.pairings[pairing_index])
     }
 
     /// The status of a group's other members, as far as its leader knows it.
@@ -36,7 +36,7 @@ impl Replicas {
             // A new leader has received nothing yet from some members. It counts their silence from its election,
             // because it does not know of contacts before that.
             let since = if hosted.leading().since.0 == 0 { cx.now } else { hosted.leading().since };
-            // Coalesced heartbeats are applied to an idle replica lazily, so the session's last contact counts too.
+            // Coalesced heartbeats are applied to an idle replica lazily, so the pairing's last contact counts too.
             let last_contact =
                 peer.acked.max(self.heartbeats.last_coalesced_ack(&self.table, links, slot, peer.member));
             let silent_for = cx.now.since(since.max(last_contact));
@@ -55,19 +55,19 @@ impl Replicas {
     /// The other members of a group that respond to its leader and need no snapshot, each with its core's reluctance to lead.
     pub(in crate::core) fn live_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<(PeerStatus, DrainLevel)> {
         let live = self.peers_of(cx, links, slot).into_iter().filter_map(|peer| {
-            let session = self.session_for(links, peer.node, slot)?;
-            let answers = is_heard(cx, session) && peer.is_healthy();
-            answers.then(|| (peer, session.drain_level(cx.now)))
+            let pairing = self.pairing_for(links, peer.node, slot)?;
+            let answers = is_heard(cx, pairing) && peer.is_healthy();
+            answers.then(|| (peer, pairing.drain_level(cx.now)))
         });
         live.collect()
     }
 
     /// The nodes whose heartbeats arrive at this core, and none of whose cores reports a full disk.
     pub(in crate::core) fn writable_nodes(&self, cx: &Context) -> BTreeSet<NodeId> {
-        let heard = self.sessions().iter().filter(|session| is_heard(cx, session));
-        let mut nodes: BTreeSet<NodeId> = heard.map(|session| session.node).collect();
-        for session in self.sessions().iter().filter(|session| session.drain_level(cx.now) == DrainLevel::DiskFull) {
-            nodes.remove(&session.node);
+        let heard = self.pairings().iter().filter(|pairing| is_heard(cx, pairing));
+        let mut nodes: BTreeSet<NodeId> = heard.map(|pairing| pairing.node).collect();
+        for pairing in self.pairings().iter().filter(|pairing| pairing.drain_level(cx.now) == DrainLevel::DiskFull) {
+            nodes.remove(&pairing.node);
         }
         nodes
     }
@@ -75,13 +75,13 @@ impl Replicas {
     /// The other members of a group that are up and have disk space, even if they lag or need a snapshot. For a member whose
     /// node is not in contact with this leader, the reports of the remaining members decide.
     pub(in crate::core) fn writable_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<PeerStatus> {
-        let session =
-            |peer: &PeerStatus| self.session_for(links, peer.node, slot).filter(|session| is_heard(cx, session));
+        let pairing =
+            |peer: &PeerStatus| self.pairing_for(links, peer.node, slot).filter(|pairing| is_heard(cx, pairing));
         let mut peers = self.peers_of(cx, links, slot);
-        let reporters: Vec<_> = peers.iter().filter_map(session).filter(|_| !planted(Bug::FullLeaderStays)).collect();
-        let is_in_contact = |node| self.sessions().iter().any(|session| session.node == node && is_heard(cx, session));
-        peers.retain(|peer| match session(peer) {
-            Some(session) => peer.down_for.is_none() && session.drain_level(cx.now) < DrainLevel::DiskFull,
+        let reporters: Vec<_> = peers.iter().filter_map(pairing).filter(|_| !planted(Bug::FullLeaderStays)).collect();
+        let is_in_contact = |node| self.pairings().iter().any(|pairing| pairing.node == node && is_heard(cx, pairing));
+        peers.retain(|peer| match pairing(peer) {
+            Some(pairing) => peer.down_for.is_none() && pairing.drain_level(cx.now) < DrainLevel::DiskFull,
             // Only the member's core is silent, so its log has failed or is stalled. A report may refer to another core.
             None if is_in_contact(peer.node) => false,
             None => reporters.iter().any(|reporter| reporter.reports_writer(cx.now, peer.node)),
@@ -91,6 +91,6 @@ impl Replicas {
 }
 
 /// Whether heartbeats arrive in both directions.
-fn is_heard(cx: &Context, session: &HeartbeatSession) -> bool {
-    !session.uninterrupted_duration(cx.now, &cx.settings).is_zero()
+fn is_heard(cx: &Context, pairing: &HeartbeatPairing) -> bool {
+    !pairing.uninterrupted_duration(cx.now, &cx.settings).is_zero()
 }

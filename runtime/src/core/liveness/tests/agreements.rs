@@ -1,6 +1,6 @@
 //! Which coalescing requests a follower accepts, and which agreements a leader counts.
 
-use super::pair::{FOLLOWER, LEADER, Pair, heartbeat, receive, session};
+use super::pair::{FOLLOWER, LEADER, Pair, heartbeat, pairing, receive};
 use crate::core::group::state::MoveStep;
 use crate::core::ids::CoreId;
 use crate::core::lifecycle::creation::restore_replica;
@@ -37,9 +37,9 @@ fn request_from_a_node_that_does_not_lead_is_neither_accepted_nor_a_heartbeat() 
     heartbeat(&mut pair.follower);
     let promise = pair.promise();
     pair.tick();
-    let (session_index, request) = (session(&pair.follower, NodeId(3)), pair.request());
-    pair.follower.liveness().receive_request(session_index, &request);
-    assert!(pair.follower.liveness().accept_request(session_index, &request).is_none());
+    let (pairing_index, request) = (pairing(&pair.follower, NodeId(3)), pair.request());
+    pair.follower.liveness().receive_request(pairing_index, &request);
+    assert!(pair.follower.liveness().accept_request(pairing_index, &request).is_none());
     assert_eq!(pair.promise(), promise);
 }
 
@@ -122,8 +122,8 @@ fn request_from_a_core_that_the_leader_has_left_is_rejected() {
 fn requested() -> (Pair, CoalescedGroup) {
     let mut pair = Pair::revoked();
     pair.leader.liveness().request_coalescing(0);
-    let session_index = session(&pair.leader, FOLLOWER);
-    let request = pair.leader.replicas.heartbeats.sessions[session_index]
+    let pairing_index = pairing(&pair.leader, FOLLOWER);
+    let request = pair.leader.replicas.heartbeats.pairings[pairing_index]
         .requests_to_send
         .pop()
         .expect("the follower is caught up");
@@ -131,8 +131,8 @@ fn requested() -> (Pair, CoalescedGroup) {
 }
 
 fn deliver_agreement(pair: &mut Pair, from: NodeId, agreement: CoalescedGroup) {
-    let (now, session_index) = (pair.leader.cx.now, session(&pair.leader, from));
-    pair.leader.liveness().handle_coalesced(now, session_index, &agreement);
+    let (now, pairing_index) = (pair.leader.cx.now, pairing(&pair.leader, from));
+    pair.leader.liveness().handle_coalesced(now, pairing_index, &agreement);
 }
 
 #[test]

@@ -81,8 +81,8 @@ fn continuously_written_group_sends_heartbeats_if_its_appends_are_lost() {
 #[test]
 fn busy_group_is_left_out_of_the_bucket_after_a_reconnection() {
     let (mut leader, mut follower) = super::idle_pair(3);
-    leader.liveness().end_sessions_with(FOLLOWER);
-    follower.liveness().end_sessions_with(LEADER);
+    leader.liveness().end_pairings_with(FOLLOWER);
+    follower.liveness().end_pairings_with(LEADER);
     leader.replicas[1].raft.propose(Bytes::new()).expect("the replica leads");
     leader.exchange_with(&mut follower);
     leader.exchange_with(&mut follower);

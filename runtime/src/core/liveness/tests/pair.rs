@@ -37,7 +37,7 @@ impl Pair {
         pair
     }
 
-    /// The session is up and the follower is caught up, but the leader has revoked the group.
+    /// The pairing is up and the follower is caught up, but the leader has revoked the group.
     pub(super) fn revoked() -> Pair {
         let mut pair = Pair::coalesced();
         pair.leader.liveness().leave_core(0, FOLLOWER);
@@ -73,7 +73,7 @@ impl Pair {
 
     /// The same, after `lost_bytes` of the leader's messages have failed to arrive.
     ///
-    /// Both heartbeats report that the audit found no difference. Otherwise the audit would end the session after a few
+    /// Both heartbeats report that the audit found no difference. Otherwise the audit would end the pairing after a few
     /// intervals, and a test could not tell whether the rule that it checks had any effect.
     pub(super) fn heartbeat_and_reply_with_lost(&mut self, lost_bytes: u64) -> CoreHeartbeat {
         let bucket_number = |beat: &CoreHeartbeat| beat.buckets.first().map_or(0, |bucket| bucket.number);
@@ -99,7 +99,7 @@ impl Pair {
         CoalescedGroup { group: GroupId(1), replica: ReplicaId(2), term: raft.term(), number, last: raft.last().index }
     }
 
-    /// The body of a frame that carries a request in the current session.
+    /// The body of a frame that carries a request in the current pairing.
     pub(super) fn frame_with(&mut self, request: CoalescedGroup) -> CoreHeartbeat {
         let CoreHeartbeat { own, heard, .. } = heartbeat(&mut self.leader);
         CoreHeartbeat { own, heard, groups: vec![request], ..CoreHeartbeat::default() }
@@ -113,7 +113,7 @@ impl Pair {
         self.follower.liveness().handle_coalescing(now, remote, &frame).expect("the frame is well-formed");
     }
 
-    /// Delivers a request in the current session, and returns whether the follower agrees.
+    /// Delivers a request in the current pairing, and returns whether the follower agrees.
     pub(super) fn follower_agrees_to(&mut self, request: CoalescedGroup) -> bool {
         let body = self.frame_with(request);
         self.deliver_request(&body);
@@ -170,9 +170,9 @@ pub(super) fn sender(node: NodeId) -> Sender {
     Sender { node, keeps_promises: true }
 }
 
-/// The index of a core's session with a node.
-pub(super) fn session(host: &TestHost, node: NodeId) -> usize {
-    host.replicas.heartbeats.find(node, CoreId(0)).expect("the cores have a session")
+/// The index of a core's pairing with a node.
+pub(super) fn pairing(host: &TestHost, node: NodeId) -> usize {
+    host.replicas.heartbeats.find(node, CoreId(0)).expect("the cores have a pairing")
 }
 
 /// The coalesced heartbeat that a core sends to its only peer now.

@@ -1,6 +1,6 @@
 //! When a core revokes a coalesced group, and what the revocation does on both sides.
 
-use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, receive, session};
+use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, pairing, receive};
 use crate::core::group::state::{MoveStep, ReplicaState};
 use crate::core::ids::LinkId;
 use crate::core::liveness::coalescing::members_at;
@@ -94,12 +94,12 @@ fn revocation_that_was_overtaken_by_a_later_request_is_ignored() {
 }
 
 #[test]
-fn revocation_from_another_session_is_ignored() {
+fn revocation_from_another_pairing_is_ignored() {
     let mut pair = Pair::coalesced();
     pair.follower.connect(3);
     heartbeat(&mut pair.follower);
-    let (session_index, revocation) = (session(&pair.follower, NodeId(3)), pair.request());
-    pair.follower.liveness().handle_revocation(session_index, &revocation);
+    let (pairing_index, revocation) = (pairing(&pair.follower, NodeId(3)), pair.request());
+    pair.follower.liveness().handle_revocation(pairing_index, &revocation);
     pair.exchange_heartbeats();
     assert_eq!(pair.promise(), pair.fresh_promise());
 }
@@ -107,8 +107,8 @@ fn revocation_from_another_session_is_ignored() {
 /// The leader's lease may rest on the last heartbeat that the follower's core acknowledged.
 #[test]
 fn follower_keeps_the_promise_of_its_last_heartbeat_when_coalescing_ends() {
-    let session_ends: Change = ("ends the session", |host| host.liveness().end_sessions_with(LEADER));
-    for (what, change) in [PAUSES, session_ends] {
+    let pairing_ends: Change = ("ends the pairing", |host| host.liveness().end_pairings_with(LEADER));
+    for (what, change) in [PAUSES, pairing_ends] {
         let mut pair = Pair::coalesced();
         pair.exchange_heartbeats();
         change(&mut pair.follower);
@@ -134,7 +134,7 @@ fn idle_leader_steps_down_when_it_can_reach_no_majority() {
     for link in (1..100).map(LinkId::dialled).filter(to_follower).collect::<Vec<_>>() {
         leader.links.handle_down(began, link);
     }
-    leader.liveness().end_sessions_with(FOLLOWER);
+    leader.liveness().end_pairings_with(FOLLOWER);
     while leader.replicas[0].raft.role() == Role::Leader {
         let now = leader.pass(interval);
         assert!(now.since(began) <= leader.cx.settings.election_timeout_max * 2, "the leader is still in office");

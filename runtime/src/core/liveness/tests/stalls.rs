@@ -1,6 +1,6 @@
 //! A core whose disk has stalled must not ask for coalescing or agree to it.
 
-use super::pair::{FOLLOWER, LEADER, Pair, session};
+use super::pair::{FOLLOWER, LEADER, Pair, pairing};
 use crate::core::ids::LinkId;
 use crate::core::log::durable::Waiting;
 use crate::core::testing::TestHost;
@@ -21,13 +21,13 @@ fn sends_request(host: &mut TestHost) -> bool {
     host.sent().iter().any(|frame| frame.kind == FrameKind::CoalesceRequest)
 }
 
-/// Returns a pair in a new session, whose leader is about to request the group again as part of a bucket.
+/// Returns a pair in a new pairing, whose leader is about to request the group again as part of a bucket.
 fn reconnected() -> Pair {
     let mut pair = Pair::coalesced();
-    pair.leader.liveness().end_sessions_with(FOLLOWER);
-    pair.follower.liveness().end_sessions_with(LEADER);
+    pair.leader.liveness().end_pairings_with(FOLLOWER);
+    pair.follower.liveness().end_pairings_with(LEADER);
     pair.exchange_heartbeats();
-    assert!(pair.leader.replicas.heartbeats.sessions[session(&pair.leader, FOLLOWER)].up);
+    assert!(pair.leader.replicas.heartbeats.pairings[pairing(&pair.leader, FOLLOWER)].up);
     pair
 }
 

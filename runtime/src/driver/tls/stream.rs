@@ -14,7 +14,7 @@ const PIECE_BYTES_MAX: usize = 256 << 10;
 
 /// Why a connection is closed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SessionError {
+pub(super) enum StreamError {
     #[error("the other end doesn't speak TLS: configure certificates on that node and enable TLS")]
     PlainText,
     #[error("the two nodes do not trust a common certificate authority")]
@@ -29,26 +29,26 @@ pub(super) enum SessionError {
     Io(#[from] io::Error),
 }
 
-impl From<rustls::Error> for SessionError {
-    fn from(error: rustls::Error) -> SessionError {
+impl From<rustls::Error> for StreamError {
+    fn from(error: rustls::Error) -> StreamError {
         match error {
-            rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => SessionError::PlainText,
+            rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType) => StreamError::PlainText,
             // The client and the server see these two errors when the server withholds its certificate.
-            rustls::Error::AlertReceived(AlertDescription::AccessDenied) => SessionError::OtherAuthority,
-            rustls::Error::General(why) if why.contains("no server certificate") => SessionError::OtherAuthority,
+            rustls::Error::AlertReceived(AlertDescription::AccessDenied) => StreamError::OtherAuthority,
+            rustls::Error::General(why) if why.contains("no server certificate") => StreamError::OtherAuthority,
             // Omit the current time from the error, because it would defeat the deduplication of warnings.
             rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { .. }) => {
-                SessionError::Tls(rustls::CertificateError::Expired.into())
+                StreamError::Tls(rustls::CertificateError::Expired.into())
             }
             rustls::Error::InvalidCertificate(rustls::CertificateError::NotValidYetContext { .. }) => {
-                SessionError::Tls(rustls::CertificateError::NotValidYet.into())
+                StreamError::Tls(rustls::CertificateError::NotValidYet.into())
             }
-            error => SessionError::Tls(error),
+            error => StreamError::Tls(error),
         }
     }
 }
 
-pub(super) struct TlsSession {
+pub(super) struct TlsStream {
     connection: Connection,
     /// Buffers the `Hello` of an accepted connection until the `Hello` has been checked.
     hello: Option<Vec<u8>>,
@@ -56,11 +56,11 @@ pub(super) struct TlsSession {
     sending: Option<(Vec<u8>, usize)>,
 }
 
-impl TlsSession {
-    pub(super) fn new(mut connection: Connection) -> TlsSession {
+impl TlsStream {
+    pub(super) fn new(mut connection: Connection) -> TlsStream {
         // `PIECE_BYTES_MAX` already limits how much is buffered.
         connection.set_buffer_limit(None);
-        TlsSession { hello: matches!(connection, Connection::Server(_)).then(Vec::new), connection, sending: None }
+        TlsStream { hello: matches!(connection, Connection::Server(_)).then(Vec::new), connection, sending: None }
     }
 
     /// Whether the handshake has come far enough to cost a key exchange and a signature.
@@ -73,7 +73,7 @@ impl TlsSession {
     }
 
     /// Decrypts bytes from the socket, and appends the plain text that the core may see to `plain`.
-    pub(super) fn decrypt(&mut self, mut bytes: &[u8], cluster: u64, plain: &mut Vec<u8>) -> Result<(), SessionError> {
+    pub(super) fn decrypt(&mut self, mut bytes: &[u8], cluster: u64, plain: &mut Vec<u8>) -> Result<(), StreamError> {
         while !bytes.is_empty() && self.connection.read_tls(&mut bytes)? > 0 {
             self.connection.process_new_packets()?;
             let mut reader = self.connection.reader();
@@ -96,10 +96,10 @@ impl TlsSession {
         Ok(())
     }
 
-    fn check_peer(&self, cluster: u64, node: NodeId) -> Result<(), SessionError> {
+    fn check_peer(&self, cluster: u64, node: NodeId) -> Result<(), StreamError> {
         match self.connection.peer_certificates() {
             Some([certificate, ..]) if is_for(certificate, cluster, node) => Ok(()),
-            _ => Err(SessionError::OtherNode { cluster, node }),
+            _ => Err(StreamError::OtherNode { cluster, node }),
         }
     }
 

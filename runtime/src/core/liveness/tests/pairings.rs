@@ -1,6 +1,6 @@
-//! Which frames belong to a session, and when a session ends.
+//! Which frames belong to a pairing, and when a pairing ends.
 
-use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, receive, receive_over, sender, session};
+use super::pair::{FOLLOWER, LEADER, Pair, handle_deadlines, heartbeat, pairing, receive, receive_over, sender};
 use crate::core::context::Phase;
 use crate::core::ids::{CoreId, LinkId};
 use crate::core::testing::TestHost;
@@ -46,7 +46,7 @@ fn follower_campaigns_if_heartbeats_arrive_but_messages_do_not() {
 }
 
 #[test]
-fn messages_that_are_delayed_for_less_than_an_election_timeout_do_not_end_the_session() {
+fn messages_that_are_delayed_for_less_than_an_election_timeout_do_not_end_the_pairing() {
     let mut pair = Pair::coalesced();
     for missing_bytes in [0, 0, 1_000_000, 1_000_000, 1_000_000, 0] {
         let reply = pair.heartbeat_and_reply_with_lost(missing_bytes);
@@ -102,7 +102,7 @@ fn late_acknowledgement_does_not_undo_a_newer_one() {
 }
 
 #[test]
-fn acknowledgement_from_an_ended_session_confirms_no_read() {
+fn acknowledgement_from_an_ended_pairing_confirms_no_read() {
     assert!(!Pair::coalesced().confirms_read_after(|pair| {
         let reply = pair.heartbeat_and_reply();
         receive(&mut pair.leader, FOLLOWER, CoreHeartbeat { heard: reply.heard - 1, ..reply });
@@ -110,16 +110,16 @@ fn acknowledgement_from_an_ended_session_confirms_no_read() {
 }
 
 #[test]
-fn request_from_an_ended_session_is_ignored() {
+fn request_from_an_ended_pairing_is_ignored() {
     for (leader_ended, follower_ended) in [(false, false), (true, false), (false, true)] {
         let mut pair = Pair::revoked();
         let request = pair.request();
         let body = pair.frame_with(request);
         if leader_ended {
-            pair.leader.liveness().end_sessions_with(FOLLOWER);
+            pair.leader.liveness().end_pairings_with(FOLLOWER);
         }
         if follower_ended {
-            pair.follower.liveness().end_sessions_with(LEADER);
+            pair.follower.liveness().end_pairings_with(LEADER);
         }
         pair.exchange_heartbeats();
         pair.deliver_request(&body);
@@ -128,23 +128,23 @@ fn request_from_an_ended_session_is_ignored() {
 }
 
 #[test]
-fn request_is_dropped_if_its_session_ends_in_the_same_turn() {
+fn request_is_dropped_if_its_pairing_ends_in_the_same_turn() {
     let mut pair = Pair::revoked();
     let request = pair.request();
     let body = pair.frame_with(request);
     pair.deliver_request(&body);
-    pair.follower.liveness().end_sessions_with(LEADER);
+    pair.follower.liveness().end_pairings_with(LEADER);
     assert!(!pair.follower_sends_agreement());
 }
 
-/// The new session would not count as used, so its end would not revoke the follower.
+/// The new pairing would not count as used, so its end would not revoke the follower.
 #[test]
-fn unsent_request_is_dropped_when_its_session_ends() {
+fn unsent_request_is_dropped_when_its_pairing_ends() {
     for ends in [false, true] {
         let mut pair = Pair::revoked();
         pair.leader.liveness().request_coalescing(0);
         if ends {
-            pair.leader.liveness().end_sessions_with(FOLLOWER);
+            pair.leader.liveness().end_pairings_with(FOLLOWER);
         }
         pair.leader.liveness().check_idle_groups();
         assert_eq!(pair.leader.sent().iter().any(|frame| frame.kind == FrameKind::CoalesceRequest), !ends);
@@ -174,14 +174,14 @@ fn leader_leaves_coalescing_before_its_followers_time_out_if_the_first_core_stal
 }
 
 #[test]
-fn new_connection_ends_the_session_and_the_old_connection_is_ignored() {
+fn new_connection_ends_the_pairing_and_the_old_connection_is_ignored() {
     let mut pair = Pair::coalesced();
     let before = heartbeat(&mut pair.follower);
     let sent = heartbeat(&mut pair.leader);
     receive_over(&mut pair.follower, NEW_LINK, sender(LEADER), CoreHeartbeat { own: 7, ..sent.clone() });
     let after = heartbeat(&mut pair.follower);
     assert!(!pair.follower_is_coalesced());
-    assert!(after.own > before.own, "the peer may have missed frames, so it must notice that the session ended");
+    assert!(after.own > before.own, "the peer may have missed frames, so it must notice that the pairing ended");
 
     receive(&mut pair.follower, LEADER, sent);
     let last = heartbeat(&mut pair.follower);
@@ -202,7 +202,7 @@ fn restarted_peer_is_not_judged_by_the_clock_and_numbers_of_its_previous_process
 }
 
 #[test]
-fn processes_of_one_node_use_different_session_ids() {
+fn processes_of_one_node_use_different_pairing_ids() {
     let [first, second] = [1 << 40, 1 << 41].map(|boot| {
         let mut host = TestHost::with(|config| config.boot = boot);
         host.connect(2);
@@ -212,11 +212,11 @@ fn processes_of_one_node_use_different_session_ids() {
 }
 
 #[test]
-fn session_ends_instead_of_sending_an_unbounded_list_of_revocations() {
+fn pairing_ends_instead_of_sending_an_unbounded_list_of_revocations() {
     let mut pair = Pair::coalesced();
     let before = heartbeat(&mut pair.leader);
-    let (session_index, revocation) = (session(&pair.leader, FOLLOWER), pair.request());
-    pair.leader.replicas.heartbeats.sessions[session_index].revocations = vec![revocation; 100_000];
+    let (pairing_index, revocation) = (pairing(&pair.leader, FOLLOWER), pair.request());
+    pair.leader.replicas.heartbeats.pairings[pairing_index].revocations = vec![revocation; 100_000];
     let after = heartbeat(&mut pair.leader);
     assert_eq!(after.groups.len(), 0);
     assert!(after.own > before.own);
@@ -230,7 +230,7 @@ fn only_a_follower_that_keeps_promises_extends_the_lease() {
         leader.connect(FOLLOWER.0);
         follower.connect(LEADER.0);
         let from = Sender { node: FOLLOWER, keeps_promises };
-        // The first heartbeat of a session determines whether its sender keeps promises.
+        // The first heartbeat of a pairing determines whether its sender keeps promises.
         receive(&mut follower, LEADER, heartbeat(&mut leader));
         receive_over(&mut leader, LinkId::accepted(FOLLOWER.0), from, heartbeat(&mut follower));
         let mut pair = Pair::coalesce(leader, follower);
@@ -245,7 +245,7 @@ fn audit_repairs_a_disagreement_about_an_idle_group() {
     let mut pair = Pair::coalesced();
     pair.run(30);
     assert_eq!(pair.leader.cx.counters.disagreements, 0);
-    pair.follower.replicas[0].stop_following_session();
+    pair.follower.replicas[0].stop_following_pairing();
     pair.run(30);
     assert_eq!(pair.leader.cx.counters.disagreements, 1);
     assert!(pair.follower_is_coalesced());
