@@ -113,18 +113,18 @@ impl Raft {
     /// other leader could commit sooner, and a new leader would restart their snapshots. An unreachable follower does not count
     /// as catching up, because its snapshot may never start.
     fn waits_for_catch_up(&mut self, now: Instant) -> bool {
-        let (own, commit, timeout) = (self.slot.map(usize::from), self.commit, self.settings.election_timeout_max);
+        let (own, commit, timeout) = (self.own_index.map(usize::from), self.commit, self.settings.election_timeout_max);
         let State::Leader(leadership) = &mut self.state else { return false };
         let note_heartbeat_ack = |peer: &Progress| now.since(peer.acked) < timeout.saturating_mul(2);
         let (mut able, mut catching_up) = (0, 0);
-        for slot in 0..self.configuration.members().len() {
-            let peer = leadership.at_mut(own, slot);
+        for member_index in 0..self.configuration.members().len() {
+            let peer = leadership.at_mut(own, member_index);
             able |= u32::from(peer.as_deref().is_none_or(|peer| note_heartbeat_ack(peer) && peer.matched >= commit))
-                << slot;
+                << member_index;
             catching_up |=
-                u32::from(peer.is_some_and(|peer| peer.take_catching_up() && note_heartbeat_ack(peer))) << slot;
+                u32::from(peer.is_some_and(|peer| peer.take_catching_up() && note_heartbeat_ack(peer))) << member_index;
         }
-        let quorum = |slots| self.configuration.is_quorum(slots);
+        let quorum = |mask| self.configuration.is_quorum(mask);
         !quorum(able) && quorum(able | catching_up) && !planted(Bug::HelpNotAwaited)
     }
 
@@ -174,8 +174,8 @@ impl Raft {
 
     fn agreed_round(&self, of: impl Fn(&Progress) -> Instant) -> Instant {
         let State::Leader(leadership) = &self.state else { return Instant(0) };
-        let own = self.slot.map(usize::from);
-        self.configuration.agreed(|slot| match leadership.at(own, slot) {
+        let own = self.own_index.map(usize::from);
+        self.configuration.agreed(|member_index| match leadership.at(own, member_index) {
             Some(peer) => of(peer),
             // The leader always agrees with itself. Its last round would be too low a value, because peers may have acknowledged
             // later coalesced heartbeats, which are not rounds.

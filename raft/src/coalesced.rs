@@ -60,7 +60,7 @@ impl Raft {
         if self.commit < last || self.log.durable() < last || changing || busy {
             return 0;
         }
-        let own = self.slot.map_or(usize::MAX, usize::from);
+        let own = self.own_index.map_or(usize::MAX, usize::from);
         let mut settled = self.own_bit();
         for (position, peer) in leadership.peers.iter().enumerate() {
             if peer.matched == last && peer.mode != Mode::Snapshot && !peer.is_owed_request() {

@@ -49,8 +49,8 @@ impl Configuration {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let count = u8::try_from(self.members().len()).expect("at most MEMBERS_MAX members");
         out.extend_from_slice(&[VERSION, count, self.preferred_position(), 0]);
-        for slots in [self.voters, self.outgoing, self.marked()] {
-            out.extend_from_slice(&slots.to_le_bytes());
+        for mask in [self.voters, self.outgoing, self.marked()] {
+            out.extend_from_slice(&mask.to_le_bytes());
         }
         out.extend_from_slice(&self.highest_replica().0.to_le_bytes());
         for member in self.members() {
@@ -75,13 +75,13 @@ fn decode(bytes: &[u8]) -> Option<Configuration> {
         return None;
     }
     let u64_at = |bytes: &[u8], at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
-    let slots_at = |at: usize| Some(u32::from_le_bytes(*rest.get(at..)?.first_chunk()?));
+    let mask_at = |at: usize| Some(u32::from_le_bytes(*rest.get(at..)?.first_chunk()?));
     let member = |at: &[u8]| Some(Member { replica: ReplicaId(u64_at(at, 0)?), node: NodeId(u64_at(at, 8)?) });
     let parts = Parts {
         members: members.chunks_exact(16).map(member).collect::<Option<Vec<Member>>>()?,
-        voters: slots_at(0)?,
-        outgoing: slots_at(4)?,
-        marked: slots_at(8)?,
+        voters: mask_at(0)?,
+        outgoing: mask_at(4)?,
+        marked: mask_at(8)?,
         highest: ReplicaId(u64_at(rest, 12)?),
         preferred: *preferred,
     };

@@ -1,7 +1,7 @@
 //! A group's members and quorums: voters, learners, and the two voter sets of a joint configuration (Raft paper, section 6). This
 //! module contains only values. `membership` decides when they may change.
 //!
-//! A member's "slot" is its index in the sorted list of members. Sets of members are bit masks by slot.
+//! A *member index* is a position in the sorted list of members. Sets of members are bit masks by member index.
 
 use crate::planted::{Bug, planted};
 use crate::types::{Member, NodeId, ReplicaId};
@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     members: Box<[Member]>,
-    /// The voters, as a bit mask by slot. In a joint configuration, this is the new set.
+    /// The voters, as a bit mask by member index. In a joint configuration, this is the new set.
     pub(crate) voters: u32,
     /// The old set of voters. It is empty unless the configuration is joint.
     pub(crate) outgoing: u32,
@@ -47,9 +47,9 @@ enum Vote {
 }
 
 impl Vote {
-    /// Looks up the status of `slot` in the two bit masks.
-    fn of(slot: usize, voters: u32, promoting: u32) -> Vote {
-        match 1 << slot {
+    /// Looks up the status of `member_index` in the two bit masks.
+    fn of(member_index: usize, voters: u32, promoting: u32) -> Vote {
+        match 1 << member_index {
             bit if voters & bit != 0 => Vote::Yes,
             bit if promoting & bit != 0 => Vote::WhenCaughtUp,
             _ => Vote::No,
@@ -194,8 +194,8 @@ impl Configuration {
     /// preferred leader.
     #[must_use]
     pub fn preferred_position(&self) -> u8 {
-        let slot = self.member_on(self.preferred).and_then(|member| self.member_index(member.replica));
-        slot.map_or(0, |slot| u8::try_from(slot + 1).expect("at most MEMBERS_MAX members"))
+        let member_index = self.member_on(self.preferred).and_then(|member| self.member_index(member.replica));
+        member_index.map_or(0, |member_index| u8::try_from(member_index + 1).expect("at most MEMBERS_MAX members"))
     }
 
     /// Sets the preferred leader from the value that [`preferred_position`](Configuration::preferred_position) returns.
@@ -203,8 +203,8 @@ impl Configuration {
     /// for that member's node.
     #[must_use]
     pub fn preferring_position(self, place: u8) -> Option<Configuration> {
-        let Some(slot) = usize::from(place).checked_sub(1) else { return Some(self) };
-        let node = self.members.get(slot)?.node;
+        let Some(member_index) = usize::from(place).checked_sub(1) else { return Some(self) };
+        let node = self.members.get(member_index)?.node;
         Some(self.preferring(node)).filter(|configuration| configuration.preferred_position() == place)
     }
 
@@ -249,13 +249,13 @@ impl Configuration {
     /// Returns whether `replica` is a voter. In a joint configuration, both old and new voters count.
     #[must_use]
     pub fn is_voter(&self, replica: ReplicaId) -> bool {
-        self.member_index(replica).is_some_and(|slot| (self.voters | self.outgoing) & (1 << slot) != 0)
+        self.member_index(replica).is_some_and(|member_index| (self.voters | self.outgoing) & (1 << member_index) != 0)
     }
 
     /// Returns whether `replica` will be a voter after the group leaves the joint configuration.
     #[must_use]
     pub fn keeps_vote(&self, replica: ReplicaId) -> bool {
-        self.member_index(replica).is_some_and(|slot| self.voters & (1 << slot) != 0)
+        self.member_index(replica).is_some_and(|member_index| self.voters & (1 << member_index) != 0)
     }
 
     /// Returns whether `replica` is a learner.
@@ -267,7 +267,7 @@ impl Configuration {
     /// Returns whether `replica` is a learner that will be promoted automatically once it has caught up.
     #[must_use]
     pub fn is_promoting(&self, replica: ReplicaId) -> bool {
-        self.member_index(replica).is_some_and(|slot| self.promoting & (1 << slot) != 0)
+        self.member_index(replica).is_some_and(|member_index| self.promoting & (1 << member_index) != 0)
     }
 
     /// The former name of [`promoting`](Configuration::promoting).
@@ -297,10 +297,10 @@ impl Configuration {
     #[must_use]
     #[inline]
     pub fn member_index(&self, replica: ReplicaId) -> Option<usize> {
-        self.find(replica).map(|(slot, _)| slot)
+        self.find(replica).map(|(member_index, _)| member_index)
     }
 
-    /// Returns the slot and the member of `replica`.
+    /// Returns the member index and the member of `replica`.
     #[inline(always)]
     pub(crate) fn find(&self, replica: ReplicaId) -> Option<(usize, Member)> {
         // Groups are small, so a scan is faster than a binary search. Most have three members, which need no loop.
@@ -325,8 +325,8 @@ impl Configuration {
     pub fn member_on(&self, node: NodeId) -> Option<Member> {
         let mut on_node = self.members.iter().enumerate().filter(|(_, m)| m.node == node);
         let first = on_node.next()?;
-        let stays = |slot: usize| !self.leaving() & (1 << slot) != 0;
-        let other = on_node.next().filter(|&(slot, _)| stays(slot) && !stays(first.0));
+        let stays = |member_index: usize| !self.leaving() & (1 << member_index) != 0;
+        let other = on_node.next().filter(|&(member_index, _)| stays(member_index) && !stays(first.0));
         Some(*other.unwrap_or(first).1)
     }
 
@@ -396,9 +396,9 @@ impl Configuration {
     /// Returns the configuration that follows this joint configuration: the new voters and the learners.
     #[must_use]
     pub fn left(&self) -> Configuration {
-        let stays = |slot: usize| !self.leaving() & (1 << slot) != 0;
-        let slots = self.members.iter().enumerate().filter(|(slot, _)| stays(*slot));
-        let all = slots.map(|(slot, &member)| (member, self.vote(slot))).collect();
+        let stays = |member_index: usize| !self.leaving() & (1 << member_index) != 0;
+        let selected = self.members.iter().enumerate().filter(|(member_index, _)| stays(*member_index));
+        let all = selected.map(|(member_index, &member)| (member, self.vote(member_index))).collect();
         let left = Configuration::assemble(all, &[], self.highest)
             .expect("the new voters and the learners are a valid configuration");
         left.preferring(self.preferred)
@@ -426,20 +426,20 @@ impl Configuration {
     /// Returns whether a majority of the voters satisfy the predicate `agrees`. A joint configuration needs a majority
     /// of both sets.
     pub fn has_quorum(&self, agrees: impl Fn(ReplicaId) -> bool) -> bool {
-        let slots = self.members.iter().enumerate().filter(|(_, member)| agrees(member.replica));
-        self.is_quorum(slots.fold(0, |bits, (slot, _)| bits | 1 << slot))
+        let selected = self.members.iter().enumerate().filter(|(_, member)| agrees(member.replica));
+        self.is_quorum(selected.fold(0, |bits, (member_index, _)| bits | 1 << member_index))
     }
 
-    /// Returns whether the given members are a majority. `slots` is a bit mask, in which bit `i` stands for the member
+    /// Returns whether the given members are a majority. `mask` is a bit mask, in which bit `i` stands for the member
     /// at position `i` in [`members`](Configuration::members). A joint configuration needs a majority of both sets.
     #[must_use]
-    pub fn is_quorum(&self, slots: u32) -> bool {
-        let is_majority = |half: u32| (slots & half).count_ones() > half.count_ones() / 2;
+    pub fn is_quorum(&self, mask: u32) -> bool {
+        let is_majority = |half: u32| (mask & half).count_ones() > half.count_ones() / 2;
         is_majority(self.voters) && (self.outgoing == 0 || is_majority(self.outgoing) || planted(Bug::HalfOfJoint))
     }
 
     /// Returns the highest value that a majority has reached, in both sets if the configuration is joint. `of` returns the value
-    /// for a slot.
+    /// for a member index.
     #[inline]
     pub(crate) fn agreed<T: Ord + Copy + Default>(&self, of: impl Fn(usize) -> T) -> T {
         if self.has_three_voters() { median(of(0), of(1), of(2)) } else { self.agreed_by_sorting(of) }
@@ -453,12 +453,12 @@ impl Configuration {
 
     #[inline(never)]
     fn agreed_by_sorting<T: Ord + Copy + Default>(&self, of: impl Fn(usize) -> T) -> T {
-        let half = |mut slots: u32| {
+        let half = |mut mask: u32| {
             let mut values = [T::default(); Self::MEMBERS_MAX];
-            let count = slots.count_ones() as usize;
+            let count = mask.count_ones() as usize;
             for value in &mut values[..count] {
-                *value = of(slots.trailing_zeros() as usize);
-                slots &= slots - 1;
+                *value = of(mask.trailing_zeros() as usize);
+                mask &= mask - 1;
             }
             values[..count].sort_unstable_by(|a, b| b.cmp(a));
             values[count / 2]
@@ -470,18 +470,22 @@ impl Configuration {
         }
     }
 
-    /// Returns the slots of the members that leave the group when the joint configuration ends.
+    /// Returns the mask of the members that leave the group when the joint configuration ends.
     fn leaving(&self) -> u32 {
         self.outgoing & !self.voters & !self.demoted
     }
 
-    fn pick(&self, slots: u32) -> impl Iterator<Item = Member> + '_ {
-        self.members.iter().enumerate().filter(move |(slot, _)| slots & (1 << slot) != 0).map(|(_, member)| *member)
+    fn pick(&self, mask: u32) -> impl Iterator<Item = Member> + '_ {
+        self.members
+            .iter()
+            .enumerate()
+            .filter(move |(member_index, _)| mask & (1 << member_index) != 0)
+            .map(|(_, member)| *member)
     }
 
-    /// Returns the voting status of the member at `slot`. In a joint configuration, this is its status in the new set.
-    fn vote(&self, slot: usize) -> Vote {
-        Vote::of(slot, self.voters, self.promoting)
+    /// Returns the voting status of the member at `member_index`. In a joint configuration, this is its status in the new set.
+    fn vote(&self, member_index: usize) -> Vote {
+        Vote::of(member_index, self.voters, self.promoting)
     }
 
     fn apply(&self, change: &MemberChange, all: &mut Vec<(Member, Vote)>) -> Result<(), ConfigurationError> {
@@ -542,11 +546,15 @@ impl Configuration {
         if members.len() > Self::MEMBERS_MAX {
             return Err(ConfigurationError::TooMany { count: members.len() });
         }
-        let slots = |belongs: &dyn Fn(&Member) -> bool| {
-            members.iter().enumerate().filter(|(_, m)| belongs(m)).fold(0, |bits, (slot, _)| bits | 1u32 << slot)
+        let mask_of = |belongs: &dyn Fn(&Member) -> bool| {
+            members
+                .iter()
+                .enumerate()
+                .filter(|(_, m)| belongs(m))
+                .fold(0, |bits, (member_index, _)| bits | 1u32 << member_index)
         };
-        let with = |vote| slots(&|m| all.contains(&(*m, vote)));
-        let old = slots(&|m| outgoing.contains(m));
+        let with = |vote| mask_of(&|m| all.contains(&(*m, vote)));
+        let old = mask_of(&|m| outgoing.contains(m));
         let (voters, promoting, demoted) = (with(Vote::Yes), with(Vote::WhenCaughtUp), old & with(Vote::No));
         let highest = members.last().map_or(highest, |last| highest.max(last.replica));
         let (members, preferred) = (members.into(), NodeId(0));
@@ -616,9 +624,10 @@ impl Parts {
         }
         let (demoted, promoting) = (marked & outgoing, marked & !outgoing);
         let leaving = outgoing & !voters & !demoted;
-        let pick = |slots: u32| members.iter().enumerate().filter(move |(slot, _)| slots & (1 << slot) != 0);
-        let vote = |slot| Vote::of(slot, voters, promoting);
-        let all = pick(is_member & !leaving).map(|(slot, &member)| (member, vote(slot))).collect();
+        let pick =
+            |mask: u32| members.iter().enumerate().filter(move |(member_index, _)| mask & (1 << member_index) != 0);
+        let vote = |member_index| Vote::of(member_index, voters, promoting);
+        let all = pick(is_member & !leaving).map(|(member_index, &member)| (member, vote(member_index))).collect();
         let old: Vec<Member> = pick(outgoing).map(|(_, &member)| member).collect();
         let whole = Configuration::assemble(all, &old, highest).ok()?;
         // The parts are valid and canonical only if the rebuilt configuration matches them exactly.
@@ -775,8 +784,8 @@ mod tests {
     fn joint_agreement_needs_both_voter_sets() {
         let changes = [MemberChange::Remove(ReplicaId(3)), MemberChange::AddVoter(member(4))];
         let joint = trio().changed(&changes).expect("a replacement");
-        // Slots: 1, 2, 3, 4.
-        assert_eq!(joint.agreed(|slot| [9, 5, 7, 3][slot]), 5, "9 5 7 agree on 7, 9 5 3 on 5");
+        // Members: 1, 2, 3, 4.
+        assert_eq!(joint.agreed(|member_index| [9, 5, 7, 3][member_index]), 5, "9 5 7 agree on 7, 9 5 3 on 5");
         assert_eq!(Configuration::joining().agreed(|_| 9), 0);
         assert!(!Configuration::joining().is_quorum(u32::MAX));
     }

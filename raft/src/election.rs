@@ -196,7 +196,7 @@ impl Raft {
     /// replica's own leader, or from a member that the caller asked on behalf of a stopped replica. The replica then starts
     /// no election until a leader contacts it. Has no effect if the replica has a later configuration.
     pub fn handle_removal(&mut self, index: LogIndex) {
-        if index > self.configuration_index || (index == self.configuration_index && self.slot.is_none()) {
+        if index > self.configuration_index || (index == self.configuration_index && self.own_index.is_none()) {
             self.forget_leader();
             self.flags.set(Flag::Quiet);
             self.state = State::Follower(Following::default());
@@ -364,13 +364,13 @@ impl Raft {
         }
     }
 
-    /// Returns a member's bit in a mask of slots, or zero if `replica` is not a member.
+    /// Returns a member's bit in a mask of members, or zero if `replica` is not a member.
     pub(crate) fn bit(&self, replica: ReplicaId) -> u32 {
-        self.configuration.member_index(replica).map_or(0, |slot| 1 << slot)
+        self.configuration.member_index(replica).map_or(0, |member_index| 1 << member_index)
     }
 
     pub(crate) fn own_bit(&self) -> u32 {
-        self.slot.map_or(0, |slot| 1 << slot)
+        self.own_index.map_or(0, |member_index| 1 << member_index)
     }
 
     /// Returns whether this replica is a voter, or was a voter before a latest configuration that may be uncommitted. In the
@@ -435,10 +435,10 @@ impl Raft {
     fn become_leader(&mut self) {
         let uncommitted = self.log.bytes_between(self.commit, self.log.last_index());
         let next = self.log.last_index().next();
-        let peers = self.configuration.members().len() - usize::from(self.slot.is_some());
+        let peers = self.configuration.members().len() - usize::from(self.own_index.is_some());
         self.state = State::Leader(Box::new(Leadership::new(peers, next, uncommitted)));
         self.leader = self.replica;
-        if self.slot.is_none() {
+        if self.own_index.is_none() {
             // This replica was elected although it is being removed, because its removal is not committed yet.
             let node = self.former().and_then(|(_, former)| former.node_of(self.replica)).unwrap_or_default();
             self.rare().outsider = Some(Member { replica: self.replica, node });

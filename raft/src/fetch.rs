@@ -306,9 +306,9 @@ impl Raft {
         &'a self,
         leadership: &'a Leadership,
     ) -> impl Iterator<Item = (ReplicaId, &'a crate::progress::Progress)> {
-        let own = self.slot.map(usize::from);
+        let own = self.own_index.map(usize::from);
         let members = self.configuration.members().iter().enumerate();
-        members.filter_map(move |(slot, member)| Some((member.replica, leadership.at(own, slot)?)))
+        members.filter_map(move |(member_index, member)| Some((member.replica, leadership.at(own, member_index)?)))
     }
 }
 

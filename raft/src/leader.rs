@@ -17,7 +17,7 @@ use alloc::boxed::Box;
 /// The state that only a leader has.
 #[derive(Debug)]
 pub(crate) struct Leadership {
-    /// The progress of every member except the leader, in slot order.
+    /// The progress of every member except the leader, in the order of the members.
     pub(crate) peers: Box<[Progress]>,
     /// Size in bytes of the uncommitted entries that were in memory at the election or were appended since. This includes entries
     /// that were evicted before they committed, which [`Rare::evicted_uncommitted`] tracks.
@@ -41,22 +41,22 @@ pub(crate) struct Leadership {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Next {
     Heartbeat {
-        slot: usize,
+        member_index: usize,
         commit: LogIndex,
         sent: Instant,
     },
     /// The entries after `previous`, up to `last`. The append is empty if the two are equal.
     Append {
-        slot: usize,
+        member_index: usize,
         previous: LogIndex,
         last: LogIndex,
         channel: Channel,
     },
     TimeoutNow {
-        slot: usize,
+        member_index: usize,
     },
     Snapshot {
-        slot: usize,
+        member_index: usize,
     },
 }
 
@@ -74,13 +74,13 @@ impl Leadership {
         }
     }
 
-    /// Returns the progress of the member at `slot`, or `None` if that is the leader's `own` slot.
-    pub(crate) fn at(&self, own: Option<usize>, slot: usize) -> Option<&Progress> {
-        peer_index(own, slot).map(|peer_index| &self.peers[peer_index])
+    /// Returns the progress of the member at `member_index`, or `None` if that is the leader's `own` member index.
+    pub(crate) fn at(&self, own: Option<usize>, member_index: usize) -> Option<&Progress> {
+        peer_index(own, member_index).map(|peer_index| &self.peers[peer_index])
     }
 
-    pub(crate) fn at_mut(&mut self, own: Option<usize>, slot: usize) -> Option<&mut Progress> {
-        peer_index(own, slot).map(|peer_index| &mut self.peers[peer_index])
+    pub(crate) fn at_mut(&mut self, own: Option<usize>, member_index: usize) -> Option<&mut Progress> {
+        peer_index(own, member_index).map(|peer_index| &mut self.peers[peer_index])
     }
 
     /// Returns the next message to send. Each peer's heartbeat goes first, because it is small and prevents an election.
@@ -94,10 +94,10 @@ impl Leadership {
         mut pace: impl FnMut(&Offer) -> Pace,
     ) -> Option<Next> {
         for (i, peer) in self.peers.iter_mut().enumerate() {
-            let slot = if own.is_some_and(|own| i >= usize::from(own)) { i + 1 } else { i };
+            let member_index = if own.is_some_and(|own| i >= usize::from(own)) { i + 1 } else { i };
             if core::mem::take(&mut peer.heartbeat) {
                 self.round_unsent = false;
-                return Some(Next::Heartbeat { slot, commit: commit.min(peer.matched), sent: self.round });
+                return Some(Next::Heartbeat { member_index, commit: commit.min(peer.matched), sent: self.round });
             }
             let previous = peer.next.previous();
             // The earlier appends may have been lost, and their entries are compacted. A silent peer therefore gets the snapshot
@@ -106,27 +106,27 @@ impl Leadership {
             let is_compacted = log.is_below_base(previous);
             if is_compacted && (is_reprobing || peer.may_send(settings)) {
                 peer.sent_snapshot(log.base().index);
-                return Some(Next::Snapshot { slot });
+                return Some(Next::Snapshot { member_index });
             }
             if peer.probe && (!is_compacted || peer.mode == Mode::Snapshot) {
                 let previous = previous.max(log.base().index);
-                return Some(Next::Append { slot, previous, last: previous, channel: peer.sent_probe() });
+                return Some(Next::Append { member_index, previous, last: previous, channel: peer.sent_probe() });
             }
             if peer.next <= log.last_index() && peer.may_send(settings) {
-                let to = members.members()[slot];
+                let to = members.members()[member_index];
                 let entries = if peer.next > log.floor().index {
                     Some(log.prefix(peer.next, log.last_index(), settings.append_bytes_max))
                 } else if peer.mode == Mode::Replicate {
                     fetched_prefix(peer, to, (log, rare), settings)
                 } else {
                     // The match point is first probed with empty appends, so that no entry is read before it is known to be needed.
-                    return Some(Next::Append { slot, previous, last: previous, channel: peer.sent_probe() });
+                    return Some(Next::Append { member_index, previous, last: previous, channel: peer.sent_probe() });
                 };
                 match entries.map(|(last, bytes)| (last, bytes, pace(&peer.offer(to, bytes)))) {
                     Some((last, bytes, Pace::Send(channel))) => {
                         peer.set_channel(channel);
                         peer.sent(last, bytes);
-                        return Some(Next::Append { slot, previous, last, channel });
+                        return Some(Next::Append { member_index, previous, last, channel });
                     }
                     Some((_, _, Pace::Pause)) => drop(peer.set_paused(true)),
                     Some((_, _, Pace::Later)) | None => {}
@@ -136,7 +136,7 @@ impl Leadership {
             // ignore the request until it has that entry.
             if peer.matched >= log.last_index() && peer.timeout_now() {
                 peer.set_timeout_now(false);
-                return Some(Next::TimeoutNow { slot });
+                return Some(Next::TimeoutNow { member_index });
             }
         }
         None
@@ -159,7 +159,7 @@ impl Leadership {
 
     /// Rebuilds the progress list after a configuration change. Remaining members keep their progress, and new members start at
     /// `next`.
-    pub(crate) fn reassign_slots(
+    pub(crate) fn reassign_members(
         &mut self,
         (old, old_own): (&Configuration, Option<u8>),
         (new, new_own): (&Configuration, Option<u8>),
@@ -168,7 +168,8 @@ impl Leadership {
         let own = new_own.map(|own| new.members()[usize::from(own)].replica);
         let others = new.members().iter().filter(|member| Some(member.replica) != own);
         let mut progress = |replica: ReplicaId| {
-            let before = old.member_index(replica).and_then(|slot| self.at_mut(old_own.map(usize::from), slot));
+            let before =
+                old.member_index(replica).and_then(|member_index| self.at_mut(old_own.map(usize::from), member_index));
             before.map(|known| core::mem::replace(known, Progress::new(next)))
         };
         self.peers = others.map(|m| progress(m.replica).unwrap_or_else(|| Progress::new(next))).collect();
@@ -188,11 +189,11 @@ fn fetched_prefix(
     Some(prefix(entries.iter(), peer.next, settings.append_bytes_max))
 }
 
-fn peer_index(own: Option<usize>, slot: usize) -> Option<usize> {
+fn peer_index(own: Option<usize>, member_index: usize) -> Option<usize> {
     match own {
-        Some(own) if slot == own => None,
-        Some(own) if slot > own => Some(slot - 1),
-        _ => Some(slot),
+        Some(own) if member_index == own => None,
+        Some(own) if member_index > own => Some(member_index - 1),
+        _ => Some(member_index),
     }
 }
 
@@ -230,9 +231,9 @@ impl Raft {
     /// Returns the progress of `replica`, if this replica is the leader and `replica` is one of its peers.
     #[inline]
     pub(crate) fn peer(&mut self, replica: ReplicaId) -> Option<&mut Progress> {
-        let slot = self.configuration.member_index(replica)?;
+        let member_index = self.configuration.member_index(replica)?;
         match &mut self.state {
-            State::Leader(leadership) => leadership.at_mut(self.slot.map(usize::from), slot),
+            State::Leader(leadership) => leadership.at_mut(self.own_index.map(usize::from), member_index),
             _ => None,
         }
     }
@@ -251,13 +252,14 @@ impl Raft {
         let State::Leader(leadership) = &self.state else { return };
         let durable = if planted(Bug::OwnMatchEarly) { self.log.last_index() } else { self.log.durable() };
         let held = match &*leadership.peers {
-            // The order of three voters does not matter, so their slots need not be looked up.
-            [first, second] if self.slot.is_some() && self.configuration.has_three_voters() => {
+            // The order of three voters does not matter, so their member indexes need not be looked up.
+            [first, second] if self.own_index.is_some() && self.configuration.has_three_voters() => {
                 median(durable, first.matched, second.matched)
             }
             _ => {
-                let own = self.slot.map(usize::from);
-                self.configuration.agreed(|slot| leadership.at(own, slot).map_or(durable, |peer| peer.matched))
+                let own = self.own_index.map(usize::from);
+                self.configuration
+                    .agreed(|member_index| leadership.at(own, member_index).map_or(durable, |peer| peer.matched))
             }
         };
         if held > self.commit {

@@ -11,7 +11,7 @@ use crate::election::CampaignError;
 use crate::flags::Flag;
 use crate::limit::DiskLoss;
 use crate::planted::{Bug, planted};
-use crate::raft::{Ballot, NO_REPLICA, Raft, State, leader_hint, slot_of};
+use crate::raft::{Ballot, NO_REPLICA, Raft, State, leader_hint, own_index_in};
 use crate::types::{Entry, EntryKind, Instant, LogIndex, LogPosition, Member, ReplicaId, Term};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -232,13 +232,13 @@ impl Raft {
     }
 
     pub(crate) fn set_configuration(&mut self, index: LogIndex, configuration: Arc<Configuration>) {
-        let old_slot = self.slot;
+        let old_index = self.own_index;
         let leading = self.leading();
-        self.slot = slot_of(&configuration, self.replica);
+        self.own_index = own_index_in(&configuration, self.replica);
         if let State::Leader(leadership) = &mut self.state {
             // A new member's first append carries the entry that adds it, so it does not have to wait for a heartbeat.
             let next = self.log.last_index();
-            leadership.reassign_slots((&self.configuration, old_slot), (&configuration, self.slot), next);
+            leadership.reassign_members((&self.configuration, old_index), (&configuration, self.own_index), next);
             // New members have had no time to acknowledge anything, so the next quorum check counts as the first.
             leadership.progress_at = Instant(0);
         }

@@ -165,7 +165,7 @@ impl Raft {
     fn next_message(&mut self, pace: impl FnMut(&Offer) -> Pace) -> Option<(Outgoing<'_>, Channel)> {
         if let State::Leader(leadership) = &mut self.state
             && let Some(next) = leadership.next(
-                (self.slot, &self.configuration),
+                (self.own_index, &self.configuration),
                 (&self.log, self.rare.as_deref()),
                 self.commit,
                 &self.settings,
@@ -400,23 +400,23 @@ impl Raft {
 
     #[inline(always)]
     fn form(&self, next: Next) -> Outgoing<'_> {
-        let (slot, body) = match next {
-            Next::Heartbeat { slot, commit, sent } => (slot, Body::Heartbeat { commit, sent }),
-            Next::Append { slot, previous, last, .. } => {
+        let (member_index, body) = match next {
+            Next::Heartbeat { member_index, commit, sent } => (member_index, Body::Heartbeat { commit, sent }),
+            Next::Append { member_index, previous, last, .. } => {
                 let paged = last > previous && last <= self.log.floor().index;
                 let entries = match paged {
-                    true => self.fetched(self.configuration.members()[slot].replica, previous, last),
+                    true => self.fetched(self.configuration.members()[member_index].replica, previous, last),
                     false => self.log.slice(previous.next(), last),
                 };
-                (slot, Body::Append { previous: self.log.position(previous), commit: self.commit, entries })
+                (member_index, Body::Append { previous: self.log.position(previous), commit: self.commit, entries })
             }
-            Next::TimeoutNow { slot } => (slot, Body::TimeoutNow { last: self.log.last_index() }),
-            Next::Snapshot { slot } => {
+            Next::TimeoutNow { member_index } => (member_index, Body::TimeoutNow { last: self.log.last_index() }),
+            Next::Snapshot { member_index } => {
                 let (configuration, configuration_index) = self.base_configuration();
-                (slot, Body::Snapshot { last: self.log.base(), configuration, configuration_index })
+                (member_index, Body::Snapshot { last: self.log.base(), configuration, configuration_index })
             }
         };
-        self.outgoing(self.configuration.members()[slot], Durability::Now, self.term, body)
+        self.outgoing(self.configuration.members()[member_index], Durability::Now, self.term, body)
     }
 
     pub(crate) fn outgoing<'a>(&self, to: Member, durability: Durability, term: Term, body: Body<'a>) -> Outgoing<'a> {

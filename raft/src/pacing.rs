@@ -60,13 +60,14 @@ impl Raft {
     /// A leader that commits nothing for a long time steps down, because its appends may be lost although its heartbeats arrive. It
     /// stays if a majority only waits for a channel that is slow.
     pub fn note_bulk_deliveries(&mut self, has_delivered: impl Fn(NodeId) -> bool) {
-        let (own, commit) = (self.slot.map(usize::from), self.commit);
+        let (own, commit) = (self.own_index.map(usize::from), self.commit);
         let State::Leader(leadership) = &mut self.state else { return };
         let (mut acknowledged, mut waiting) = (0, 0);
-        for (slot, member) in self.configuration.members().iter().enumerate() {
-            let peer = leadership.at(own, slot);
-            acknowledged |= u32::from(peer.is_none_or(|peer| peer.matched > commit)) << slot;
-            waiting |= u32::from(peer.is_some_and(|peer| peer.waits_for_bulk() && has_delivered(member.node))) << slot;
+        for (member_index, member) in self.configuration.members().iter().enumerate() {
+            let peer = leadership.at(own, member_index);
+            acknowledged |= u32::from(peer.is_none_or(|peer| peer.matched > commit)) << member_index;
+            waiting |=
+                u32::from(peer.is_some_and(|peer| peer.waits_for_bulk() && has_delivered(member.node))) << member_index;
         }
         leadership.has_progressed |= waiting != 0 && self.configuration.is_quorum(acknowledged | waiting);
     }

@@ -116,7 +116,7 @@ pub struct Raft {
     pub(crate) random: Random,
     pub(crate) rare: Option<Box<Rare>>,
     /// This replica's index in the configuration's members, if it is a member.
-    pub(crate) slot: Option<u8>,
+    pub(crate) own_index: Option<u8>,
     /// If two replicas have equal logs, the replica with the higher priority should lead.
     pub(crate) priority: u8,
     pub(crate) flags: Flags,
@@ -140,7 +140,7 @@ pub(crate) struct Rare {
     pub(crate) forced: Option<Configuration>,
     /// The leader, if it is not a member of this replica's configuration.
     pub(crate) outsider: Option<Member>,
-    /// Voters that are still to be asked whether this replica is a member, by slot.
+    /// Voters that are still to be asked whether this replica is a member, by member index.
     pub(crate) membership_queries: u32,
     /// Fetches of entries that are only on disk, at most one per purpose.
     pub(crate) pages: Vec<Page>,
@@ -175,7 +175,7 @@ pub(crate) struct Following {
     pub(crate) heartbeat: Instant,
 }
 
-/// The state of a campaign. The sets of members are bit masks by slot.
+/// The state of a campaign. The sets of members are bit masks by member index.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ballot {
     /// The members that granted their vote or pre-vote.
@@ -230,7 +230,7 @@ impl Raft {
         let mut raft = Raft {
             group,
             replica,
-            slot: slot_of(&base.configuration, replica),
+            own_index: own_index_in(&base.configuration, replica),
             configuration: base.configuration,
             configuration_index: base.configuration_index,
             settings,
@@ -516,9 +516,9 @@ impl Rare {
     }
 }
 
-pub(crate) fn slot_of(configuration: &Configuration, replica: ReplicaId) -> Option<u8> {
-    let slot = configuration.member_index(replica)?;
-    Some(u8::try_from(slot).expect("a configuration has at most MEMBERS_MAX members"))
+pub(crate) fn own_index_in(configuration: &Configuration, replica: ReplicaId) -> Option<u8> {
+    let member_index = configuration.member_index(replica)?;
+    Some(u8::try_from(member_index).expect("a configuration has at most MEMBERS_MAX members"))
 }
 
 pub(crate) fn leader_hint(leader: &Option<Member>) -> alloc::string::String {

@@ -41,10 +41,10 @@ impl Raft {
             State::Leader(leadership) => Some(leadership),
             _ => None,
         };
-        let own = self.slot.map(usize::from);
+        let own = self.own_index.map(usize::from);
         let members = self.configuration.members().iter().enumerate();
-        members.filter_map(move |(slot, &member)| {
-            let known = leadership?.at(own, slot)?;
+        members.filter_map(move |(member_index, &member)| {
+            let known = leadership?.at(own, member_index)?;
             let needs_snapshot = known.mode == Mode::Snapshot;
             Some(Peer { member, matched: known.matched, acked: known.acked, needs_snapshot })
         })
@@ -55,8 +55,9 @@ impl Raft {
     #[must_use]
     pub fn is_sending_snapshot_to(&self, replica: ReplicaId) -> bool {
         let State::Leader(leadership) = &self.state else { return false };
-        let slot = self.configuration.member_index(replica);
-        slot.and_then(|slot| leadership.at(self.slot.map(usize::from), slot))
+        let member_index = self.configuration.member_index(replica);
+        member_index
+            .and_then(|member_index| leadership.at(self.own_index.map(usize::from), member_index))
             .is_some_and(|peer| peer.is_receiving_snapshot())
     }
 
@@ -164,7 +165,7 @@ impl Raft {
     #[must_use]
     #[inline]
     pub fn is_former_member(&self) -> bool {
-        let is_outside = self.is_removed() || self.slot.is_none() && self.configuration_index <= self.commit;
+        let is_outside = self.is_removed() || self.own_index.is_none() && self.configuration_index <= self.commit;
         is_outside && self.replica <= self.configuration.highest_replica()
     }
 

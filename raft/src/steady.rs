@@ -38,7 +38,7 @@ impl Raft {
         // Terms never decrease, so the floor usually shows the term of the last entry without reading that entry.
         let is_current = self.log.floor().term == self.term || self.log.last().term == self.term;
         let extends = is_current && previous == LogPosition { index: self.log.last_index(), term: self.term };
-        if !(follows && extends && matched.max(commit) <= LogIndex::MAX) || self.sender_slot(from, message).is_none() {
+        if !(follows && extends && matched.max(commit) <= LogIndex::MAX) || self.sender_index(from, message).is_none() {
             return false;
         }
         self.note_leader_contact(now, Member { replica: message.from, node: from.node });
@@ -59,11 +59,11 @@ impl Raft {
     #[inline(always)]
     pub fn try_handle_acceptance(&mut self, from: Sender, message: &Message<'_>) -> bool {
         let Body::AppendAccepted { matched } = message.body else { return false };
-        let Some(slot) = self.sender_slot(from, message).filter(|_| matched <= self.log.last_index()) else {
+        let Some(member_index) = self.sender_index(from, message).filter(|_| matched <= self.log.last_index()) else {
             return false;
         };
         let State::Leader(leadership) = &mut self.state else { return false };
-        let Some(peer) = leadership.at_mut(self.slot.map(usize::from), slot) else { return false };
+        let Some(peer) = leadership.at_mut(self.own_index.map(usize::from), member_index) else { return false };
         if peer.accepted(matched) && matched > self.commit {
             self.advance_commit();
         }
@@ -73,7 +73,7 @@ impl Raft {
     /// Returns cheaper ways to poll this replica, if it is in a steady state.
     #[inline(always)]
     pub fn steady(&mut self) -> Option<Steady<'_>> {
-        let is_member = self.slot.is_some() && self.configuration_index <= self.applied;
+        let is_member = self.own_index.is_some() && self.configuration_index <= self.applied;
         // A candidate has no leader.
         let is_steady = self.is_ordinary() && self.leader != NO_REPLICA && self.flags.has_only(Flag::AcceptanceDue);
         (is_member && is_steady).then_some(Steady(self))
@@ -88,13 +88,13 @@ impl Raft {
     /// Returns the member index of the sender, if a member has sent the message to this replica in the current term, and this
     /// replica is [ordinary](Raft::is_ordinary).
     #[inline(always)]
-    fn sender_slot(&self, from: Sender, message: &Message<'_>) -> Option<usize> {
+    fn sender_index(&self, from: Sender, message: &Message<'_>) -> Option<usize> {
         let is_current = message.term == self.term && message.group == self.group && message.to == self.replica;
         if !is_current || !self.is_ordinary() {
             return None;
         }
-        let (slot, member) = self.configuration.find(message.from)?;
-        (member.node == from.node).then_some(slot)
+        let (member_index, member) = self.configuration.find(message.from)?;
+        (member.node == from.node).then_some(member_index)
     }
 }
 
@@ -148,9 +148,10 @@ impl Steady<'_> {
     #[must_use]
     #[inline(always)]
     pub fn offer_appends(&mut self, mut send: impl FnMut(&Offer, &Message<'_>) -> Option<bool>) -> bool {
-        let Raft { state, log, settings, configuration, slot, group, replica, term, commit, flags, .. } = &mut *self.0;
+        let Raft { state, log, settings, configuration, own_index, group, replica, term, commit, flags, .. } =
+            &mut *self.0;
         let State::Leader(leadership) = state else { return !flags.has_reply_for_leader() };
-        let (end, own) = (log.last_index(), slot.map_or(usize::MAX, usize::from));
+        let (end, own) = (log.last_index(), own_index.map_or(usize::MAX, usize::from));
         for (position, peer) in leadership.peers.iter_mut().enumerate() {
             if peer.is_owed_request() {
                 return false;

@@ -45,11 +45,11 @@ const AGGREGATES_MAX: usize = 1024;
 /// Maximum total size of the proposals that are held. Large proposals gain more from being replicated during the
 /// current write than from sharing a send.
 const HELD_BYTES_MAX: usize = 256 << 10;
-/// Held proposals may use at most one in this many of the mailbox's slots and bytes, so that holding them does not make
+/// Held proposals may use at most one in this many of the mailbox's requests and bytes, so that holding them does not make
 /// the mailbox reject requests.
 const HELD_SHARE: usize = 4;
 
-/// A reserve is one in this many of the mailbox's slots and bytes.
+/// A reserve is one in this many of the mailbox's requests and bytes.
 const RESERVE_SHARE: usize = 8;
 /// The number of reserves.
 const RESERVES: usize = 2;

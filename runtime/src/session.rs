@@ -81,7 +81,7 @@ impl Session {
     /// Returns the command that opens a session. Propose it, and pass the response to [`opened`](Session::opened).
     ///
     /// If the outcome is unknown, propose the command again. A retry may open a second session. The unused session is
-    /// harmless: it occupies one slot in the table until it is evicted.
+    /// harmless: it occupies one row in the table until it is evicted.
     #[must_use]
     pub fn open() -> Bytes {
         head(0, 0).into()

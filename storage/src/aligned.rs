@@ -23,9 +23,9 @@ pub struct AlignedBuf {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) ring: u32,
-    /// The slot in the ring's buffer table and that slot's generation. `None` if the ring has seen the buffer but not
+    /// The row in the ring's buffer table and that row's generation. `None` if the ring has seen the buffer but not
     /// registered it.
-    pub(crate) slot: Option<(u16, u32)>,
+    pub(crate) row: Option<(u16, u32)>,
 }
 
 // SAFETY: the buffer owns its memory exclusively, and nothing in it is tied to a thread.

@@ -232,7 +232,7 @@ fn export_once(group: GroupId, cores: &Cores, path: &Path, start: u64) -> Result
         None => Ok(next(number)?.piece),
     });
     if let Err(BackupError::File { .. }) = written {
-        // The core keeps the snapshot and its slot until it is read to its end, or for `snapshot_timeout`.
+        // The core keeps the snapshot and its berth until it is read to its end, or for `snapshot_timeout`.
         let started = Instant::now();
         while started.elapsed() < DISCARD_TIMEOUT && next(number).is_ok_and(|exported| exported.piece.is_some()) {}
     }
@@ -287,7 +287,7 @@ fn check_checksum(path: &Path, found: u32, expected: u32) -> Result<(), BackupEr
     Err(file::file_error(path)(io_error(io::ErrorKind::InvalidData, Cause::WrongData, problem)))
 }
 
-/// Retries while the core has no free snapshot slot.
+/// Retries while the core has no free snapshot berth.
 fn retry_while_busy<T>(attempt: impl FnMut() -> Result<T, BackupError>) -> Result<T, BackupError> {
     retry(attempt, |error| matches!(error, BackupError::Snapshot(SnapshotError::Busy)))
 }

@@ -14,7 +14,7 @@
 
 use super::context::Context;
 use super::group::ReplicaTable;
-use super::ids::Slot;
+use super::ids::Row;
 use super::liveness::replicas::Replicas;
 use super::machine::MachineFailed;
 use super::operations::failure::fail_replica;
@@ -61,11 +61,11 @@ impl Conflicts {
     pub(super) fn admit(
         &mut self,
         view: &mut IdentityView<'_>,
-        slot: Slot,
+        row: Row,
         (node, identity): (NodeId, GroupIdentity),
         message: &Message<'_>,
     ) -> bool {
-        let replica = &view.replicas[slot];
+        let replica = &view.replicas[row];
         let from_leader = matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. });
         let is_request =
             from_leader || matches!(message.body, Body::PreVote { .. } | Body::Vote { .. } | Body::TimeoutNow { .. });
@@ -78,7 +78,7 @@ impl Conflicts {
             let must_adopt = from_leader && message.term >= replica.raft.term();
             // A replica from an earlier release already has entries, and can store the identity with a later message.
             let can_wait = replica.raft.last() != LogPosition::default();
-            return !must_adopt || set_identity(view.replicas, view.wal, slot, identity, false) || can_wait;
+            return !must_adopt || set_identity(view.replicas, view.wal, row, identity, false) || can_wait;
         }
         if !replica.identity().conflicts_with(identity) {
             return true;
@@ -87,9 +87,9 @@ impl Conflicts {
         // A message for an earlier replica on this node comes from the history that this replica has replaced.
         if replica.runs()
             && message.to >= replica.raft.replica()
-            && let Some(cause) = self.note(view.cx, view.replicas, slot, node, message)
+            && let Some(cause) = self.note(view.cx, view.replicas, row, node, message)
         {
-            stop_outlier(view.cx, view.replicas, &mut view.links, slot, identity, &cause);
+            stop_outlier(view.cx, view.replicas, &mut view.links, row, identity, &cause);
         }
         false
     }
@@ -99,11 +99,11 @@ impl Conflicts {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        slot: Slot,
+        row: Row,
         node: NodeId,
         message: &Message<'_>,
     ) -> Option<String> {
-        let (raft, now) = (&replicas[slot].raft, cx.now);
+        let (raft, now) = (&replicas[row].raft, cx.now);
         let conflict = self.by_replica.entry((raft.group(), raft.replica())).or_insert_with(|| {
             tracing::error!(
                 group = %raft.group(), %node,
@@ -149,11 +149,11 @@ fn stop_outlier(
     cx: &mut Context,
     replicas: &mut Replicas,
     links: &mut Outbox<'_>,
-    slot: Slot,
+    row: Row,
     other: GroupIdentity,
     cause: &str,
 ) {
-    let own = replicas[slot].identity();
+    let own = replicas[row].identity();
     let reason = format!(
         "this replica has stopped because it belongs to another history of the group: its group identity (a hash \
          of the initial members and state) is {own}, but the identity of {cause} is {other}. Either this replica \
@@ -162,5 +162,5 @@ fn stop_outlier(
          add this node to the group again with join_group and a new replica id. If the other members have no \
          majority, remove the group on all nodes and create or import it again with new replica ids"
     );
-    fail_replica(cx, replicas, links, slot, MachineFailed { reason, at: Some(LogIndex(0)) });
+    fail_replica(cx, replicas, links, row, MachineFailed { reason, at: Some(LogIndex(0)) });
 }

@@ -1,4 +1,4 @@
-//! The ids of cores, connections and replica slots.
+//! The ids of cores, connections and replica rows.
 
 use std::fmt;
 
@@ -43,4 +43,4 @@ impl fmt::Display for LinkId {
 }
 
 /// The index of a replica in its core's table.
-pub(super) type Slot = u32;
+pub(super) type Row = u32;

@@ -1,7 +1,7 @@
 //! Work that may block. A core never runs such work itself. It hands the work to the driver as jobs, and receives each result
 //! through its mailbox.
 
-use super::ids::{CoreId, Slot};
+use super::ids::{CoreId, Row};
 use super::machine::checksum::Progress;
 use super::machine::engine::{EngineCell, EngineWork};
 use super::machine::store::apply_together;
@@ -157,13 +157,13 @@ impl Done {
 
 pub(super) enum Outcome {
     /// A concurrent read has completed. It has no response if it has failed or was cancelled.
-    Read { slot: Slot, claim: Claim, response: Option<Bytes> },
+    Read { row: Row, claim: Claim, response: Option<Bytes> },
     /// An engine has installed a snapshot. On success, `result` is its durable position.
-    Installed { slot: Slot, engine: EngineCell, result: Result<Option<Base>, MachineFailed> },
+    Installed { row: Row, engine: EngineCell, result: Result<Option<Base>, MachineFailed> },
     /// An engine was opened, or failed to open.
     Opened { id: OpeningId, group: Box<RecoveredGroup>, result: Result<OpenedMachine, String> },
     /// The engine of a removed group deleted its data, or failed to.
-    Destroyed { id: OpeningId, slot: Slot, result: Result<(), MachineFailed> },
+    Destroyed { id: OpeningId, row: Row, result: Result<(), MachineFailed> },
     /// An engine has worked on its checksum.
     Checksum(Progress),
     /// The job has no result. It only wakes the core, whose next turn checks the shared state.
@@ -266,7 +266,7 @@ impl Jobs {
     }
 
     /// Submits a [concurrent read](ConcurrentReads) to the store.
-    pub(super) fn read(&self, slot: Slot, group: GroupId, query: Bytes) -> Claim {
+    pub(super) fn read(&self, row: Row, group: GroupId, query: Bytes) -> Claim {
         let (store, claim, mut queue) = (self.store(), Claim::default(), self.0.borrow_mut());
         queue.reads.0 += 1;
         // Each read gets a lane that is very unlikely to be in use. If the lane is in use, the read only waits longer.
@@ -276,7 +276,7 @@ impl Jobs {
         let read = move || {
             let response =
                 store.filter(|_| own.take()).and_then(|shared| contain(|| shared.store.read(group, &query)).ok());
-            Done::of(Outcome::Read { slot, claim: own, response })
+            Done::of(Outcome::Read { row, claim: own, response })
         };
         self.push(lane, Work::Read(Box::new(read)));
         claim

@@ -4,9 +4,9 @@
 use super::context::Context;
 use super::group::control::ChangeReply;
 use super::group::reads::{ReadReply, Wait};
-use super::ids::Slot;
+use super::ids::Row;
 use super::liveness::replicas::{Replicas, SyncedReplica};
-use super::operations::limits::slot_for_proposal;
+use super::operations::limits::row_for_proposal;
 use super::operations::reads::needs_snapshot;
 use super::transport::Links;
 use crate::request::{
@@ -64,15 +64,15 @@ impl Requests<'_> {
         reply: ReadReply,
         begin: impl FnOnce(&mut SyncedReplica<'_>) -> Result<Wait, raftyard_raft::ReadError>,
     ) {
-        let slot = match self.slot_for_read(group) {
-            Ok(slot) => slot,
+        let row = match self.row_for_read(group) {
+            Ok(row) => row,
             Err(error) => return self.cx.answer(Answer::Read(reply, Err(error.into()))),
         };
         let begin = |replica: &mut SyncedReplica<'_>| match replica.is_witness() {
             true => Err(raftyard_raft::ReadError::NotLeader { leader: replica.other_leader() }),
             false => begin(replica),
         };
-        self.replicas.update(self.cx, self.links, slot, |replica, cx| match begin(replica) {
+        self.replicas.update(self.cx, self.links, row, |replica, cx| match begin(replica) {
             Ok(wait) => {
                 replica.reads.push(wait, query, now.after(cx.config.proposal_timeout), reply);
                 true
@@ -84,22 +84,22 @@ impl Requests<'_> {
         });
     }
 
-    fn slot_for_read(&self, group: GroupId) -> Result<Slot, Unavailable> {
-        let slot = self.replicas.available(self.cx, group)?;
+    fn row_for_read(&self, group: GroupId) -> Result<Row, Unavailable> {
+        let row = self.replicas.available(self.cx, group)?;
         if self.replicas.reads.max(self.cx.jobs.reads()) >= self.cx.config.reads_max {
             return Err(Unavailable::Overloaded(self.cx.overload(Limit::Reads)));
         }
-        Ok(slot)
+        Ok(row)
     }
 
     pub(super) fn handle_first_index(&mut self, group: GroupId, reply: Reply<Result<LogIndex, Unavailable>>) {
         let first =
-            self.replicas.available(self.cx, group).map(|slot| self.replicas[slot].raft.base().position.index.next());
+            self.replicas.available(self.cx, group).map(|row| self.replicas[row].raft.base().position.index.next());
         self.cx.answer(Answer::FirstIndex(reply, first));
     }
 
     pub(super) fn handle_last_position(&mut self, group: GroupId, reply: Reply<Result<LogPosition, Unavailable>>) {
-        let last = self.replicas.available(self.cx, group).map(|slot| self.replicas[slot].raft.last());
+        let last = self.replicas.available(self.cx, group).map(|row| self.replicas[row].raft.last());
         self.cx.answer(Answer::LastPosition(reply, last));
     }
 
@@ -111,11 +111,11 @@ impl Requests<'_> {
         context: Bytes,
         reply: ChangeReply,
     ) {
-        let slot = match self.slot_for_change(group, changes, &context) {
-            Ok(slot) => slot,
+        let row = match self.row_for_change(group, changes, &context) {
+            Ok(row) => row,
             Err(error) => return self.cx.answer(reply.refused(error)),
         };
-        self.replicas.update(self.cx, self.links, slot, |replica, cx| {
+        self.replicas.update(self.cx, self.links, row, |replica, cx| {
             match begin_change(replica.raft_mut(), changes, context) {
                 Ok(position) => {
                     let expires = now.after(cx.config.proposal_timeout);
@@ -141,9 +141,9 @@ impl Requests<'_> {
         reply: Reply<Result<Changed, ChangeIfError>>,
     ) {
         // The change is proposed in this very call, so nothing can happen to the replica after the check.
-        let slot = self.replicas.available(self.cx, group);
-        let checked = slot.map(|slot| {
-            self.replicas.update(self.cx, self.links, slot, |replica, _| check_expected(&replica.raft, expected))
+        let row = self.replicas.available(self.cx, group);
+        let checked = row.map(|row| {
+            self.replicas.update(self.cx, self.links, row, |replica, _| check_expected(&replica.raft, expected))
         });
         match checked {
             Ok(Err(error)) => self.cx.answer(Answer::ChangeIf(reply, Err(error))),
@@ -151,8 +151,8 @@ impl Requests<'_> {
         }
     }
 
-    fn slot_for_change(&self, group: GroupId, changes: &[MemberChange], context: &Bytes) -> Result<Slot, NotChanged> {
-        let slot = slot_for_proposal(
+    fn row_for_change(&self, group: GroupId, changes: &[MemberChange], context: &Bytes) -> Result<Row, NotChanged> {
+        let row = row_for_proposal(
             self.cx,
             self.replicas,
             self.wal,
@@ -170,14 +170,14 @@ impl Requests<'_> {
                 return Err(NotChanged::UnknownNode(member.node));
             }
         }
-        self.replicas[slot].check_data_voter_remains(changes)?;
-        Ok(slot)
+        self.replicas[row].check_data_voter_remains(changes)?;
+        Ok(row)
     }
 
     pub(super) fn handle_campaign(&mut self, now: Instant, group: GroupId, reply: Reply<Result<(), CampaignError>>) {
         let result = self.replicas.available(self.cx, group).map_err(CampaignError::from);
-        let result = result.and_then(|slot| {
-            Ok(self.replicas.update(self.cx, self.links, slot, |replica, _| replica.raft_mut().campaign(now))?)
+        let result = result.and_then(|row| {
+            Ok(self.replicas.update(self.cx, self.links, row, |replica, _| replica.raft_mut().campaign(now))?)
         });
         self.cx.answer(Answer::Campaign(reply, result));
     }
@@ -189,11 +189,11 @@ impl Requests<'_> {
         learners: Vec<Member>,
         reply: Reply<Result<Changed, ForceError>>,
     ) {
-        let slot = match self.replicas.available(self.cx, group) {
-            Ok(slot) => slot,
+        let row = match self.replicas.available(self.cx, group) {
+            Ok(row) => row,
             Err(error) => return self.cx.answer(Answer::Force(reply, Err(error.into()))),
         };
-        self.replicas.update(self.cx, self.links, slot, |replica, cx| {
+        self.replicas.update(self.cx, self.links, row, |replica, cx| {
             if let Err(error) = replica.raft_mut().force_membership(now, learners) {
                 cx.answer(Answer::Force(reply, Err(error.into())));
                 return false;
@@ -219,14 +219,14 @@ impl Requests<'_> {
         to: NodeId,
         reply: Reply<Result<(), TransferError>>,
     ) -> bool {
-        let slot = match self.replicas.available(self.cx, group) {
-            Ok(slot) => slot,
+        let row = match self.replicas.available(self.cx, group) {
+            Ok(row) => row,
             Err(error) => {
                 self.cx.answer(Answer::Transfer(reply, Err(error.into())));
                 return false;
             }
         };
-        self.replicas.update(self.cx, self.links, slot, |replica, cx| {
+        self.replicas.update(self.cx, self.links, row, |replica, cx| {
             match begin_transfer(replica.raft_mut(), now, to) {
                 Ok(to) => {
                     let expires = now.after(cx.config.proposal_timeout);

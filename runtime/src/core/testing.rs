@@ -10,7 +10,7 @@ use super::context::Context;
 use super::group::replica::Replica;
 use super::group::state::{MoveStep, ReplicaState};
 use super::host::Host;
-use super::ids::Slot;
+use super::ids::Row;
 use super::lifecycle::creation::restore_replica;
 use super::liveness::replicas::{SyncedReplica, UpdateResult};
 use super::machine::{Contained, Machine, OpenedMachine};
@@ -76,25 +76,25 @@ impl TestHost {
     }
 
     /// Adds a replica of a group in which each member's replica id equals its node id.
-    pub(in crate::core) fn add_group(&mut self, group: u64, voters: &[u64], learners: &[u64]) -> Slot {
+    pub(in crate::core) fn add_group(&mut self, group: u64, voters: &[u64], learners: &[u64]) -> Row {
         let member = |&n: &u64| Member { replica: ReplicaId(n), node: NodeId(n) };
         let members = |nodes: &[u64]| nodes.iter().map(member).collect();
         let members = Configuration::with_learners(members(voters), members(learners)).expect("distinct nodes");
         self.add_replica(group, members)
     }
 
-    pub(in crate::core) fn add_replica(&mut self, group: u64, members: Configuration) -> Slot {
+    pub(in crate::core) fn add_replica(&mut self, group: u64, members: Configuration) -> Row {
         let replica = ReplicaId(self.cx.config.node.0);
         self.log.wal.record_creation(GroupId(group), replica, &members);
         self.write();
         let held = self.fresh_replica(GroupId(group), members);
-        let slot = self.replicas.count();
-        self.replicas.index.insert(GroupId(group), slot);
+        let row = self.replicas.count();
+        self.replicas.index.insert(GroupId(group), row);
         self.replicas.push(held);
-        slot
+        row
     }
 
-    /// A replica that is not in any slot or log.
+    /// A replica that is not in any row or log.
     pub(in crate::core) fn detached_replica(&self) -> Replica {
         self.fresh_replica(GroupId(99), Configuration::joining())
     }
@@ -108,78 +108,78 @@ impl TestHost {
     }
 
     /// Like `add_group`, but also elects the replica.
-    pub(in crate::core) fn lead_group(&mut self, group: u64, voters: &[u64], learners: &[u64]) -> Slot {
-        let slot = self.add_group(group, voters, learners);
-        self.elect(slot);
-        slot
+    pub(in crate::core) fn lead_group(&mut self, group: u64, voters: &[u64], learners: &[u64]) -> Row {
+        let row = self.add_group(group, voters, learners);
+        self.elect(row);
+        row
     }
 
     /// Elects a new replica with the votes of all other voters.
-    pub(in crate::core) fn elect(&mut self, slot: Slot) {
+    pub(in crate::core) fn elect(&mut self, row: Row) {
         let now = self.cx.now;
-        self.replicas[slot].raft.campaign(now).expect("it has a vote");
-        let members = Arc::clone(self.replicas[slot].raft.configuration());
+        self.replicas[row].raft.campaign(now).expect("it has a vote");
+        let members = Arc::clone(self.replicas[row].raft.configuration());
         for answer in [Body::PreVoteAnswer { granted: true }, Body::VoteAnswer { granted: true }] {
-            self.settle(slot);
+            self.settle(row);
             for voter in members.voters().filter(|voter| voter.node != self.parts.cx.config.node).collect::<Vec<_>>() {
-                self.receive_message(slot, voter.node.0, 1, answer);
+                self.receive_message(row, voter.node.0, 1, answer);
             }
         }
-        self.settle(slot);
-        assert_eq!(self.replicas[slot].raft.role(), Role::Leader);
+        self.settle(row);
+        assert_eq!(self.replicas[row].raft.role(), Role::Leader);
     }
 
     pub(in crate::core) fn update<T: UpdateResult>(
         &mut self,
-        slot: Slot,
+        row: Row,
         change: impl FnOnce(&mut SyncedReplica<'_>, &mut Context) -> T,
     ) -> T {
-        self.parts.replicas.update(&mut self.parts.cx, &self.parts.links, slot, change)
+        self.parts.replicas.update(&mut self.parts.cx, &self.parts.links, row, change)
     }
 
-    pub(in crate::core) fn append_proposal(&mut self, expires: Instant, slot: Slot, data: Bytes, reply: ProposeReply) {
-        append_proposal(&mut self.parts.cx, &mut self.parts.replicas, &self.parts.links, expires, slot, data, reply);
+    pub(in crate::core) fn append_proposal(&mut self, expires: Instant, row: Row, data: Bytes, reply: ProposeReply) {
+        append_proposal(&mut self.parts.cx, &mut self.parts.replicas, &self.parts.links, expires, row, data, reply);
     }
 
-    pub(in crate::core) fn stop(&mut self, slot: Slot, state: ReplicaState, why: Unknown) {
-        self.parts.replicas.stop(&mut self.parts.cx, &self.parts.links, slot, state, why);
+    pub(in crate::core) fn stop(&mut self, row: Row, state: ReplicaState, why: Unknown) {
+        self.parts.replicas.stop(&mut self.parts.cx, &self.parts.links, row, state, why);
     }
 
-    pub(in crate::core) fn pause(&mut self, slot: Slot, step: MoveStep) {
-        self.parts.replicas.pause(&mut self.parts.cx, &self.parts.links, slot, step);
+    pub(in crate::core) fn pause(&mut self, row: Row, step: MoveStep) {
+        self.parts.replicas.pause(&mut self.parts.cx, &self.parts.links, row, step);
     }
 
     /// Handles a replica's expired deadline.
-    pub(in crate::core) fn handle_deadline(&mut self, now: Instant, slot: Slot) {
-        let update = self.parts.replicas.begin_update(&mut self.parts.cx, &self.parts.links, slot);
+    pub(in crate::core) fn handle_deadline(&mut self, now: Instant, row: Row) {
+        let update = self.parts.replicas.begin_update(&mut self.parts.cx, &self.parts.links, row);
         self.parts.replicas.raft_mut(&update).handle_deadline(now);
         self.parts.replicas.finish_deadline(&mut self.parts.cx, &self.parts.links, update);
     }
 
-    /// Delivers a message from the replica on `node` to the replica in `slot`.
-    pub(in crate::core) fn receive_message(&mut self, slot: Slot, node: u64, term: u64, body: Body<'_>) {
-        let raft = &self.replicas[slot].raft;
+    /// Delivers a message from the replica on `node` to the replica in `row`.
+    pub(in crate::core) fn receive_message(&mut self, row: Row, node: u64, term: u64, body: Body<'_>) {
+        let raft = &self.replicas[row].raft;
         let message =
             Message { group: raft.group(), from: ReplicaId(node), to: raft.replica(), term: Term(term), body };
         let sender = Sender { node: NodeId(node), keeps_promises: true };
-        let handled = self.update(slot, |replica, cx| replica.raft.handle_message(cx.now, sender, message));
+        let handled = self.update(row, |replica, cx| replica.raft.handle_message(cx.now, sender, message));
         handled.expect("a message that a replica may send");
     }
 
     /// Ends the turn for one replica: makes its records durable, and applies its committed entries.
-    pub(in crate::core) fn settle(&mut self, slot: Slot) {
+    pub(in crate::core) fn settle(&mut self, row: Row) {
         let Host { replicas, log, .. } = &mut self.parts;
-        replicas[slot].reset_share();
-        let raft = &mut replicas[slot].raft;
+        replicas[row].reset_share();
+        let raft = &mut replicas[row].raft;
         let (group, replica) = (raft.group(), raft.replica());
         if let Some(persist) = raft.poll_persist(usize::MAX) {
             log.wal.record_group(group, replica, persist.hard_state, persist.entries);
             let receipt = persist.receipt;
             self.write();
-            self.replicas[slot].raft.handle_persisted(receipt);
+            self.replicas[row].raft.handle_persisted(receipt);
         }
         let Host { replicas, cx, .. } = &mut self.parts;
-        let applied = replicas[slot].apply(
+        let applied = replicas[row].apply(
             usize::MAX,
             &mut { std::time::Duration::MAX },
             &mut Responses::default(),

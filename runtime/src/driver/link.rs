@@ -237,6 +237,6 @@ impl Links {
         let known = self.links.insert(link, state);
         assert!(known.is_none(), "a link is dialled once");
         let before = self.by_index.insert(index, link);
-        assert!(before.is_none(), "a closed connection is removed before its slot is reused");
+        assert!(before.is_none(), "a closed connection is removed before its row is reused");
     }
 }

@@ -45,7 +45,7 @@ pub(super) enum Event<'a> {
     Received(ConnectionIndex, &'a mut Incoming),
     /// A buffer was sent. The buffer is returned.
     Sent(ConnectionIndex, Vec<u8>),
-    /// The connection has closed or could not be established, and its slot is free.
+    /// The connection has closed or could not be established, and its row is free.
     Ended(ConnectionIndex),
 }
 
@@ -70,7 +70,7 @@ pub(super) struct Ring {
     notifier: OwnedFd,
     counter: Box<[u8; 8]>,
     listener: Option<OwnedFd>,
-    /// Invariant: a slot is reused only when none of its operations is in flight.
+    /// Invariant: a row is reused only when none of its operations is in flight.
     connections: Vec<Option<Box<Connection>>>,
     /// The number of operations whose completions have not been handled, not counting disk operations.
     in_flight: usize,
@@ -246,7 +246,7 @@ impl Ring {
         self.ring.root()
     }
 
-    /// Closes a connection or aborts a connection attempt. [`Event::Ended`] follows once the slot is free.
+    /// Closes a connection or aborts a connection attempt. [`Event::Ended`] follows once the row is free.
     pub(super) fn close(&mut self, index: ConnectionIndex) {
         if let Some(connection) = self.connection(index) {
             connection.closed |= connection.connecting;
@@ -333,7 +333,7 @@ impl Ring {
     }
 
     fn connected(&mut self, index: ConnectionIndex, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(index).expect("a slot is not freed while a poll is in flight");
+        let connection = self.connection(index).expect("a row is not freed while a poll is in flight");
         connection.connecting = false;
         let connected =
             if connection.closed { Err(io::ErrorKind::TimedOut.into()) } else { socket::connected(&connection.socket) };
@@ -349,7 +349,7 @@ impl Ring {
     }
 
     fn received(&mut self, index: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(index).expect("a slot is not freed while a receive is in flight");
+        let connection = self.connection(index).expect("a row is not freed while a receive is in flight");
         connection.receiving = false;
         let len = usize::try_from(outcome).unwrap_or(0);
         if len == 0 && -outcome != errno::EINTR && -outcome != errno::EAGAIN {
@@ -370,7 +370,7 @@ impl Ring {
     }
 
     fn sent(&mut self, index: ConnectionIndex, outcome: i32, each: &mut impl FnMut(Event<'_>)) -> io::Result<()> {
-        let connection = self.connection(index).expect("a slot is not freed while a send is in flight");
+        let connection = self.connection(index).expect("a row is not freed while a send is in flight");
         let mut outgoing = connection.sending.take().expect("a completed send was in flight");
         outgoing.advance(usize::try_from(outcome).unwrap_or(0));
         let again = outcome > 0 || -outcome == errno::EINTR || -outcome == errno::EAGAIN;
@@ -392,7 +392,7 @@ impl Ring {
         Ok(())
     }
 
-    /// Frees the slot of a connection that is closed and has no operation in flight.
+    /// Frees the row of a connection that is closed and has no operation in flight.
     fn free_if_closed(&mut self, index: ConnectionIndex, each: &mut impl FnMut(Event<'_>)) {
         let done =
             |connection: &mut Connection| connection.closed && !connection.receiving && connection.sending.is_none();
@@ -447,7 +447,7 @@ impl Ring {
         // SAFETY: every entry points into heap memory that this ring owns and keeps until it has seen the entry's
         // completion. That memory is the eventfd's eight-byte buffer, the alarm's duration, an `Incoming` or an
         // `Outgoing`. An `Incoming` is owned by its connection, and is changed only between two receives. A
-        // connection owns its `Outgoing` while the send is in flight. A connection's slot is freed only when none of
+        // connection owns its `Outgoing` while the send is in flight. A connection's row is freed only when none of
         // its operations is in flight, and `drop` either waits for all operations or leaks their buffers. The ring owns
         // the descriptors in the same way. No entry is linked.
         unsafe { self.ring.push(&entry) }?;
@@ -672,7 +672,7 @@ mod tests {
         };
         ring.close(hangs);
         assert_eq!(outcome(&mut ring, hangs, CANCEL_MAX), Some(false));
-        // The slot is free again, and no operation of the aborted connection remains in flight.
+        // The row is free again, and no operation of the aborted connection remains in flight.
         assert_eq!(connect(&mut ring), hangs);
         ring.end();
         assert_eq!(ring.in_flight, 0);

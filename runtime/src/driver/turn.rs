@@ -347,7 +347,7 @@ impl Driver {
         if self.links.is_dialling() {
             self.end_dialling(clock::now());
         }
-        // Accept only after handling closed connections. A new connection may reuse the slot of a connection that has
+        // Accept only after handling closed connections. A new connection may reuse the row of a connection that has
         // just closed, and the old link must be removed first.
         if accepts || self.accept_again.is_some_and(|at| at <= clock::now()) {
             self.accept_again = None;

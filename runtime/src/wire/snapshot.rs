@@ -9,7 +9,7 @@ use std::sync::Arc;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId(pub u64);
 
-/// Starts or resumes a snapshot transfer, or [requests](SnapshotBegin::is_request) a slot for it.
+/// Starts or resumes a snapshot transfer, or [requests](SnapshotBegin::is_request) a berth for it.
 #[derive(Clone, Debug)]
 pub struct SnapshotBegin {
     /// The transfer.
@@ -66,9 +66,9 @@ pub enum TransferState {
     Busy,
     /// The receiver rejects the snapshot, or the received data is corrupt.
     Failed,
-    /// The request for a slot waits in the receiver's queue. Since wire version 7.
+    /// The request for a berth waits in the receiver's queue. Since wire version 7.
     Queued,
-    /// The receiver has reserved a slot, so the transfer may start. Since wire version 7.
+    /// The receiver has reserved a berth, so the transfer may start. Since wire version 7.
     Reserved,
     /// A witness asks its leader how far it may compact its log. It refers to no transfer. Since wire version 7.
     FloorQuery {
@@ -95,7 +95,7 @@ impl SnapshotBegin {
     /// The first wire version that has [requests](SnapshotBegin::is_request).
     pub(crate) const REQUEST_VERSION: u8 = 7;
 
-    /// Returns whether this frame only asks the receiver to reserve capacity (a slot) for a transfer. In such a request, the
+    /// Returns whether this frame only asks the receiver to reserve capacity (a berth) for a transfer. In such a request, the
     /// position is zero, because the sender has no snapshot yet.
     #[must_use]
     pub fn is_request(&self) -> bool {

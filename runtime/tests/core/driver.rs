@@ -117,7 +117,7 @@ fn a_stopped_core_frees_its_port() {
     TcpListener::bind(address).expect("the port is free again");
 }
 
-/// Connections open and close faster than the core polls. Each closed connection frees its slot for a new connection,
+/// Connections open and close faster than the core polls. Each closed connection frees its row for a new connection,
 /// and the core must not confuse the two.
 #[test]
 fn a_core_survives_a_flood_of_short_connections() {

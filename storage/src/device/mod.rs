@@ -185,12 +185,12 @@ impl UringDisk {
         }
         match self.request(owner, op) {
             Ok(request) => {
-                let slot = self.free.pop().unwrap_or_else(|| {
+                let row = self.free.pop().unwrap_or_else(|| {
                     self.requests.push(None);
                     self.requests.len() - 1
                 });
                 self.in_flight += 1;
-                self.begin(slot, request);
+                self.begin(row, request);
             }
             Err(result) => {
                 self.deliver(owner, result);
@@ -205,21 +205,21 @@ impl UringDisk {
 
     /// Pushes a request to the ring, but defers a close while other requests use the file. Those requests refer to the
     /// descriptor in each of their steps, and the kernel can reuse a descriptor as soon as it is closed.
-    fn begin(&mut self, slot: usize, request: Request) {
+    fn begin(&mut self, row: usize, request: Request) {
         let others = |file| self.requests.iter().flatten().any(|other| other.file() == Some(file));
         if request.closes().is_some_and(others) {
-            self.requests[slot] = Some(request);
-            self.closing.push(slot);
+            self.requests[row] = Some(request);
+            self.closing.push(row);
         } else {
-            self.push(slot, request);
+            self.push(row, request);
         }
     }
 
     /// Pushes the next step of a request to the ring.
-    fn push(&mut self, slot: usize, mut request: Request) {
-        let entries = request.entries(slot as u64);
+    fn push(&mut self, row: usize, mut request: Request) {
+        let entries = request.entries(row as u64);
         // The request owns the memory that its SQEs point to, so store it before the kernel can see them.
-        let request = self.requests[slot].insert(request);
+        let request = self.requests[row].insert(request);
         for entry in entries.into_iter().flatten() {
             // SAFETY: the buffer and the names that the SQE points to are on the heap and are owned by the request in
             // `requests`. The request is removed only after its last completion has been reaped, and `Drop` waits for
@@ -258,8 +258,8 @@ impl UringDisk {
             IoOp::Write { file, offset, mut buffer, mode } => {
                 let fd = self.fd(file)?;
                 let mode = if mode == WriteMode::Adaptive { self.adaptive.choose(Instant::now()) } else { mode };
-                let slot = self.fixed.slot(&mut self.queue, &mut buffer);
-                RequestStep::write(fd, offset, buffer, mode, slot)
+                let row = self.fixed.row(&mut self.queue, &mut buffer);
+                RequestStep::write(fd, offset, buffer, mode, row)
             }
             IoOp::Read { file, offset, buffer } => RequestStep::read(self.fd(file)?, offset, buffer),
             IoOp::Zero { file, offset, len } => {
@@ -310,8 +310,8 @@ impl UringDisk {
     }
 
     fn complete(&mut self, entry: &cqueue::Entry) {
-        let (slot, part) = request::slot_and_part(entry.user_data());
-        let stored = self.requests.get_mut(slot).expect("the kernel returns the user data unchanged");
+        let (row, part) = request::row_and_part(entry.user_data());
+        let stored = self.requests.get_mut(row).expect("the kernel returns the user data unchanged");
         let mut request = stored.take().expect("a completion belongs to a request in flight");
         if !request.handle(part, entry.result()) {
             *stored = Some(request);
@@ -325,15 +325,15 @@ impl UringDisk {
                     self.adaptive.note(now, mode, now - began);
                 }
                 self.in_flight -= 1;
-                self.free.push(slot);
+                self.free.push(row);
                 let result = outcome.map(|outcome| self.output(outcome));
                 self.deliver(owner, result);
-                for slot in std::mem::take(&mut self.closing) {
-                    let close = self.requests[slot].take().expect("a deferred close keeps its slot");
-                    self.begin(slot, close);
+                for row in std::mem::take(&mut self.closing) {
+                    let close = self.requests[row].take().expect("a deferred close keeps its row");
+                    self.begin(row, close);
                 }
             }
-            Err(again) => self.push(slot, again),
+            Err(again) => self.push(row, again),
         }
     }
 

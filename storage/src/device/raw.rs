@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 pub const RAW_DEPTH_MAX: usize = 64;
 /// The chunk size for zero-filling the file.
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
-/// Marks the completion of a linked fsync. The rest of the user data is the write's slot.
+/// Marks the completion of a linked fsync. The rest of the user data is the write's row.
 const PART_SYNC: u64 = 1 << 63;
 
 /// The parameters of a write measurement.
@@ -92,16 +92,16 @@ impl RawFile {
         assert!((how.bytes * how.depth) as u64 <= self.bytes, "writes in flight never overlap");
         assert!((1..=RAW_DEPTH_MAX).contains(&how.depth), "the depth is out of range");
         let mut writer = Writer::new(self, how)?;
-        for slot in 0..how.depth {
-            writer.begin(slot);
+        for row in 0..how.depth {
+            writer.begin(row);
         }
         let mut more = true;
         while writer.in_flight > 0 {
             writer.enter()?;
-            while let Some((slot, took)) = writer.completed()? {
+            while let Some((row, took)) = writer.completed()? {
                 more = more && each(took).is_continue();
                 if more {
-                    writer.begin(slot);
+                    writer.begin(row);
                 }
             }
         }
@@ -139,9 +139,9 @@ impl Writer<'_> {
         let places = (0..how.depth).map(|_| InFlight::new(how.bytes)).collect::<Vec<_>>();
         if how.registered {
             ring.submitter().register_files(&[file.file.as_raw_fd()])?;
-            let memory = |slot: &InFlight| libc::iovec {
-                iov_base: slot.buffer.as_ptr().cast_mut().cast(),
-                iov_len: slot.buffer.len(),
+            let memory = |row: &InFlight| libc::iovec {
+                iov_base: row.buffer.as_ptr().cast_mut().cast(),
+                iov_len: row.buffer.len(),
             };
             let memory = places.iter().map(memory).collect::<Vec<_>>();
             // SAFETY: the buffers are neither moved nor freed while the ring uses them. `Drop` leaks them if it cannot
@@ -151,41 +151,41 @@ impl Writer<'_> {
         Ok(Writer { queue: Queue::new(ring), file, how, places, in_flight: 0, offset: 0 })
     }
 
-    fn begin(&mut self, slot: usize) {
+    fn begin(&mut self, row: usize) {
         if self.offset + self.how.bytes as u64 > self.file.bytes {
             self.offset = 0;
         }
         let offset = self.offset;
         self.offset += self.how.bytes as u64;
         let linked = self.how.mode == WriteMode::LinkedSync;
-        let write = self.write_entry(slot, offset).user_data(slot as u64);
-        self.places[slot].began = Instant::now();
-        self.push(slot, &if linked { write.flags(Flags::IO_LINK) } else { write });
+        let write = self.write_entry(row, offset).user_data(row as u64);
+        self.places[row].began = Instant::now();
+        self.push(row, &if linked { write.flags(Flags::IO_LINK) } else { write });
         if linked {
-            self.push_sync(slot);
+            self.push_sync(row);
         }
         self.in_flight += 1;
     }
 
-    fn push_sync(&mut self, slot: usize) {
-        self.push(slot, &self.sync_entry().user_data(slot as u64 | PART_SYNC));
+    fn push_sync(&mut self, row: usize) {
+        self.push(row, &self.sync_entry().user_data(row as u64 | PART_SYNC));
     }
 
-    fn push(&mut self, slot: usize, entry: &squeue::Entry) {
+    fn push(&mut self, row: usize, entry: &squeue::Entry) {
         // SAFETY: the SQE points to a buffer in `places`, which `Drop` keeps alive until no write is in flight. The
         // file is borrowed for at least as long.
         let number = unsafe { self.queue.push(entry) };
-        let slot = &mut self.places[slot];
-        slot.last = number;
-        slot.parts_left += 1;
+        let row = &mut self.places[row];
+        row.last = number;
+        row.parts_left += 1;
     }
 
-    fn write_entry(&self, slot: usize, offset: u64) -> squeue::Entry {
-        let buffer = &self.places[slot].buffer;
+    fn write_entry(&self, row: usize, offset: u64) -> squeue::Entry {
+        let buffer = &self.places[row].buffer;
         let len = u32::try_from(buffer.len()).expect("a write is smaller than 4 GiB");
         let flags = if matches!(self.how.mode, WriteMode::Dsync | WriteMode::Adaptive) { libc::RWF_DSYNC } else { 0 };
         if self.how.registered {
-            let index = u16::try_from(slot).expect("a slot is below the maximum depth");
+            let index = u16::try_from(row).expect("a row is below the maximum depth");
             let write = opcode::WriteFixed::new(types::Fixed(0), buffer.as_ptr(), len, index);
             return write.offset(offset).rw_flags(flags).build();
         }
@@ -218,42 +218,42 @@ impl Writer<'_> {
     fn submit(&mut self, want: usize) -> io::Result<()> {
         let places = &mut self.places;
         self.queue.enter(want, |first_left| {
-            places.iter_mut().for_each(|slot| slot.fsync_separated |= slot.parts_left == 2 && slot.last == first_left);
+            places.iter_mut().for_each(|row| row.fsync_separated |= row.parts_left == 2 && row.last == first_left);
         })
     }
 
-    /// Returns the slot and the latency of the next write that has become durable.
+    /// Returns the row and the latency of the next write that has become durable.
     fn completed(&mut self) -> io::Result<Option<(usize, Duration)>> {
         loop {
             let Some(entry) = self.queue.ring.completion().next() else { return Ok(None) };
-            if let Some(slot) = self.complete(&entry) {
-                let done = &mut self.places[slot];
+            if let Some(row) = self.complete(&entry) {
+                let done = &mut self.places[row];
                 return match done.error.take() {
                     Some(errno) => Err(io::Error::from_raw_os_error(errno)),
-                    None => Ok(Some((slot, done.began.elapsed()))),
+                    None => Ok(Some((row, done.began.elapsed()))),
                 };
             }
         }
     }
 
-    /// Handles one completion. Returns the write's slot if the write has no further completions.
+    /// Handles one completion. Returns the write's row if the write has no further completions.
     fn complete(&mut self, entry: &cqueue::Entry) -> Option<usize> {
         let number = usize::try_from(entry.user_data() & !PART_SYNC).expect("the user data is a vector index");
-        let slot = self.places.get_mut(number).expect("the kernel returns the user data unchanged");
+        let row = self.places.get_mut(number).expect("the kernel returns the user data unchanged");
         let (sync, result) = (entry.user_data() & PART_SYNC != 0, entry.result());
         let errno = if result < 0 {
             Some(-result)
-        } else if !sync && result as usize != slot.buffer.len() {
+        } else if !sync && result as usize != row.buffer.len() {
             Some(libc::EIO)
         } else {
             None
         };
-        slot.error = slot.error.or(errno);
-        slot.parts_left -= 1;
-        if slot.parts_left > 0 {
+        row.error = row.error.or(errno);
+        row.parts_left -= 1;
+        if row.parts_left > 0 {
             return None;
         }
-        if std::mem::take(&mut slot.fsync_separated) && slot.error.is_none() {
+        if std::mem::take(&mut row.fsync_separated) && row.error.is_none() {
             self.push_sync(number);
             return None;
         }

@@ -19,7 +19,7 @@ const ZERO_CHUNK_BYTES: usize = 4 << 20;
 static ZEROES: LazyLock<AlignedBuf> = LazyLock::new(|| AlignedBuf::zeroed(ZERO_CHUNK_BYTES));
 /// The maximum number of retries of an interrupted operation.
 const ATTEMPTS_MAX: u16 = 1000;
-/// Marks the completion of a linked fsync. The rest of the user data is the request's slot.
+/// Marks the completion of a linked fsync. The rest of the user data is the request's row.
 const PART_SYNC: u64 = 1 << 63;
 
 /// An operation in flight.
@@ -48,7 +48,7 @@ pub(super) enum RequestStep {
     Close {
         fd: RawFd,
     },
-    /// `slot` is the buffer's slot in the ring's table, if it is registered. Only the first step uses the slot,
+    /// `row` is the buffer's row in the ring's table, if it is registered. Only the first step uses the row,
     /// because it may be reassigned before a second step starts.
     Write {
         fd: RawFd,
@@ -56,7 +56,7 @@ pub(super) enum RequestStep {
         buffer: AlignedBuf,
         done: usize,
         mode: WriteMode,
-        slot: Option<u16>,
+        row: Option<u16>,
         began: Instant,
     },
     Read {
@@ -96,10 +96,10 @@ pub(super) enum Outcome {
     File { file: File, len: u64 },
 }
 
-/// Returns the slot of the request that a completion belongs to, and whether the completion is for a linked fsync.
-pub(super) fn slot_and_part(user_data: u64) -> (usize, bool) {
-    let slot = usize::try_from(user_data & !PART_SYNC).expect("the user data is a vector index");
-    (slot, user_data & PART_SYNC != 0)
+/// Returns the row of the request that a completion belongs to, and whether the completion is for a linked fsync.
+pub(super) fn row_and_part(user_data: u64) -> (usize, bool) {
+    let row = usize::try_from(user_data & !PART_SYNC).expect("the user data is a vector index");
+    (row, user_data & PART_SYNC != 0)
 }
 
 impl RequestStep {
@@ -111,9 +111,9 @@ impl RequestStep {
         RequestStep::Close { fd: file.into_raw_fd() }
     }
 
-    pub(super) fn write(fd: RawFd, offset: u64, buffer: AlignedBuf, mode: WriteMode, slot: Option<u16>) -> RequestStep {
+    pub(super) fn write(fd: RawFd, offset: u64, buffer: AlignedBuf, mode: WriteMode, row: Option<u16>) -> RequestStep {
         assert_aligned(offset, buffer.len() as u64);
-        RequestStep::Write { fd, offset, buffer, done: 0, mode, slot, began: Instant::now() }
+        RequestStep::Write { fd, offset, buffer, done: 0, mode, row, began: Instant::now() }
     }
 
     pub(super) fn read(fd: RawFd, offset: u64, buffer: AlignedBuf) -> RequestStep {
@@ -167,21 +167,21 @@ impl Request {
     }
 
     /// Returns the SQEs for the next step.
-    pub(super) fn entries(&mut self, slot: u64) -> [Option<squeue::Entry>; 2] {
+    pub(super) fn entries(&mut self, row: u64) -> [Option<squeue::Entry>; 2] {
         if let (true, RequestStep::Write { fd, .. }) = (self.fsync_separated, &self.step) {
             (self.fsync_separated, self.parts_left) = (false, 1);
-            return [Some(sync_entry(*fd, true).user_data(slot | PART_SYNC)), None];
+            return [Some(sync_entry(*fd, true).user_data(row | PART_SYNC)), None];
         }
         (self.main, self.sync) = (0, 0);
-        if let RequestStep::Write { fd, offset, buffer, done, mode, slot: fixed, .. } = &mut self.step {
+        if let RequestStep::Write { fd, offset, buffer, done, mode, row: fixed, .. } = &mut self.step {
             let (mode, at) = (*mode, *offset + *done as u64);
-            let write = write_entry(*fd, at, &buffer[*done..], mode, fixed.take()).user_data(slot);
+            let write = write_entry(*fd, at, &buffer[*done..], mode, fixed.take()).user_data(row);
             if mode != WriteMode::LinkedSync {
                 self.parts_left = 1;
                 return [Some(write), None];
             }
             // A linked fsync starts when the write has completed, and is cancelled if the write fails or is short.
-            let sync = sync_entry(*fd, true).user_data(slot | PART_SYNC);
+            let sync = sync_entry(*fd, true).user_data(row | PART_SYNC);
             self.parts_left = 2;
             return [Some(write.flags(Flags::IO_LINK)), Some(sync)];
         }
@@ -215,7 +215,7 @@ impl Request {
             }
         };
         self.parts_left = 1;
-        [Some(entry.user_data(slot)), None]
+        [Some(entry.user_data(row)), None]
     }
 
     /// Notes that one of the request's SQEs was pushed.
@@ -390,11 +390,11 @@ fn outcome(step: RequestStep, result: i32) -> Result<Outcome, i32> {
     }
 }
 
-fn write_entry(fd: RawFd, offset: u64, buffer: &[u8], mode: WriteMode, slot: Option<u16>) -> squeue::Entry {
+fn write_entry(fd: RawFd, offset: u64, buffer: &[u8], mode: WriteMode, row: Option<u16>) -> squeue::Entry {
     let flags = if matches!(mode, WriteMode::Dsync | WriteMode::Adaptive) { libc::RWF_DSYNC } else { 0 };
     let (fd, start, len) = (types::Fd(fd), buffer.as_ptr(), io_len(buffer.len()));
-    match slot {
-        Some(slot) => opcode::WriteFixed::new(fd, start, len, slot).offset(offset).rw_flags(flags).build(),
+    match row {
+        Some(row) => opcode::WriteFixed::new(fd, start, len, row).offset(offset).rw_flags(flags).build(),
         None => opcode::Write::new(fd, start, len).offset(offset).rw_flags(flags).build(),
     }
 }
@@ -422,7 +422,7 @@ mod tests {
     /// start.
     fn ends(step: RequestStep, parts: &[(i32, i32)]) -> Result<i32, u64> {
         let mut request = Request::new(OWNER, "write", step);
-        for (slot, (main, sync)) in parts.iter().enumerate() {
+        for (row, (main, sync)) in parts.iter().enumerate() {
             let linked = request.entries(0).into_iter().flatten().count() == 2;
             let mut last = request.handle(false, *main);
             if linked {
@@ -431,7 +431,7 @@ mod tests {
             assert!(last, "nothing is left in flight");
             request = match request.finish() {
                 Ok((_, outcome)) => {
-                    assert_eq!(slot + 1, parts.len(), "it ended early");
+                    assert_eq!(row + 1, parts.len(), "it ended early");
                     return Ok(match outcome {
                         Ok(Outcome::NoRoom(_)) => libc::ENOSPC,
                         Ok(_) => 0,

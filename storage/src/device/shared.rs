@@ -19,7 +19,7 @@ use std::time::Duration;
 const ENTRIES: u32 = 256;
 /// Size of the completion queue.
 const COMPLETIONS: u32 = 4096;
-/// Maximum number of disk operations in flight. The submission queue always has free slots for all of them.
+/// Maximum number of disk operations in flight. The submission queue always has space for all of them.
 const DISK_OPERATIONS_MAX: usize = 32;
 /// Maximum length of the submission queue at which the caller may add an SQE.
 const QUEUED_MAX: usize = ENTRIES as usize - DISK_OPERATIONS_MAX * ENTRIES_PER_OPERATION;
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_has_free_slots_however_many_operations_the_caller_queues() {
+    fn the_disk_has_space_however_many_operations_the_caller_queues() {
         let (mut ring, file, _dir) = ring_with_file();
         let (nops, writes) = (2 * QUEUED_MAX as u64, DISK_OPERATIONS_MAX + 1);
         (0..nops).for_each(|number| push_nop(&mut ring, number));

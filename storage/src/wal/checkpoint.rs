@@ -16,7 +16,7 @@ use crate::format::segment::BatchPlace;
 use crate::incarnations::Incarnation;
 use crate::wal::batch::{ActiveBatch, Recorder, Space};
 use crate::wal::config::WalConfig;
-use crate::wal::index::{Away, Index, Slot};
+use crate::wal::index::{Away, Index, Row};
 use raftyard_raft::GroupId;
 use raftyard_raft::planted::{Bug, planted};
 
@@ -70,8 +70,8 @@ struct InProgress {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The group in this slot is next.
-    Groups(Slot),
+    /// The group in this row is next.
+    Groups(Row),
     /// The removed groups with a higher id than this group are next.
     Removed(GroupId),
     /// The groups that moved away and have a higher id than this group are next.
@@ -245,11 +245,11 @@ impl InProgress {
     fn next_items(&mut self, index: &Index, wanted: usize, items: &mut Vec<u8>) {
         while items.len() < wanted {
             match self.stage {
-                Stage::Groups(slot) if slot < index.slots_end() => {
-                    if let Some(tracked) = index.get(slot) {
+                Stage::Groups(row) if row < index.rows_end() => {
+                    if let Some(tracked) = index.get(row) {
                         Item::Group(Box::new(tracked.item())).write(items);
                     }
-                    self.stage = Stage::Groups(slot + 1);
+                    self.stage = Stage::Groups(row + 1);
                 }
                 Stage::Groups(_) => self.stage = Stage::Removed(GroupId(0)),
                 Stage::Removed(after) => {

@@ -39,7 +39,7 @@ pub(super) fn load_snapshot(
     group: GroupId,
 ) -> Result<Vec<u8>, WalError> {
     let mut bytes = Vec::new();
-    let Some(tracked) = index.slot(group).map(|slot| index.at(slot)) else { return Ok(bytes) };
+    let Some(tracked) = index.row(group).map(|row| index.at(row)) else { return Ok(bytes) };
     for (offset, location) in tracked.snapshot().into_iter().flat_map(|snapshot| &snapshot.chunks) {
         let whose = (group, tracked.replica, *offset);
         // The read may have been misdirected, so a chunk that does not match is read a second time.

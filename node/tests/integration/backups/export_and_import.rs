@@ -265,7 +265,7 @@ fn export_to_a_path_without_a_file_name_is_rejected() {
 }
 
 #[test]
-fn failed_exports_free_their_slots() {
+fn failed_exports_free_their_berths() {
     let dir = tempfile::tempdir().expect("a directory");
     let cluster = TestCluster::new(1);
     let node = [cluster.open(NodeId(1), |_| Text::default())];

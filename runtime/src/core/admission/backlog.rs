@@ -6,7 +6,7 @@
 use super::proposals::ProposeReply;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::throughput::{UNIT_BYTES, units_of};
 use crate::request::Request;
 use bytes::Bytes;
@@ -118,13 +118,13 @@ impl Backlog {
         let count = self.held.len();
         for (group, until) in std::mem::take(&mut self.held) {
             // A leader that aborted a transfer may campaign in a new term. Hold the group until that election is decided.
-            let renews = |slot: &Slot| {
-                let campaigns = replicas[*slot].raft.role() == Role::Candidate;
+            let renews = |row: &Row| {
+                let campaigns = replicas[*row].raft.role() == Role::Candidate;
                 campaigns && cx.now < until.after(cx.settings.election_timeout_min)
             };
-            let in_time = |slot: &&Slot| cx.phase == Phase::Running && (cx.now < until || renews(slot));
-            let slot = replicas.index.get(&group).filter(in_time);
-            let held = slot.map(|slot| &replicas[*slot]).filter(|held| held.runs());
+            let in_time = |row: &&Row| cx.phase == Phase::Running && (cx.now < until || renews(row));
+            let row = replicas.index.get(&group).filter(in_time);
+            let held = row.map(|row| &replicas[*row]).filter(|held| held.runs());
             let waits = |raft: &Raft| raft.transferee().is_some() || raft.leader().is_none();
             if held.is_some_and(|held| waits(&held.raft)) {
                 self.held.push((group, until));

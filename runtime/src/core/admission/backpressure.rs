@@ -11,7 +11,7 @@
 use super::Admission;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use raftyard_raft::Instant;
 
 /// A group may use this many times the remaining capacity. A larger factor leaves less capacity for other groups when one group
@@ -35,8 +35,8 @@ impl Admission {
 
     /// Whether a group may have another proposal in flight.
     #[inline(always)]
-    pub(super) fn has_capacity_for(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
-        let replica = &replicas[slot];
+    pub(super) fn has_capacity_for(&mut self, cx: &Context, replicas: &ReplicaTable, row: Row) -> bool {
+        let replica = &replicas[row];
         let (own, max) = (replica.proposals() + self.backlog.of(replica.raft.group()), cx.config.proposals_max);
         self.used_capacity(replicas) + own / SHARE + max / RESERVE_SHARE < max
             || self.may_use_reserve(cx, replicas, own)
@@ -66,11 +66,11 @@ mod tests {
     #[test]
     fn greedy_group_leaves_capacity_for_other_groups() {
         let mut host = TestHost::with(|config| config.proposals_max = 90);
-        let (mut admission, slots) = (Admission::default(), [1, 2].map(|group| host.lead_group(group, &[1, 2], &[])));
+        let (mut admission, rows) = (Admission::default(), [1, 2].map(|group| host.lead_group(group, &[1, 2], &[])));
         let mut taken = [0; 2];
-        for (slot, taken) in slots.into_iter().zip(&mut taken) {
-            while admission.has_capacity_for(&host.parts.cx, &host.parts.replicas, slot) {
-                host.append_proposal(Instant(u64::MAX), slot, Bytes::new(), oneshot::channel().0);
+        for (row, taken) in rows.into_iter().zip(&mut taken) {
+            while admission.has_capacity_for(&host.parts.cx, &host.parts.replicas, row) {
+                host.append_proposal(Instant(u64::MAX), row, Bytes::new(), oneshot::channel().0);
                 *taken += 1;
             }
         }
@@ -82,12 +82,12 @@ mod tests {
     fn many_greedy_groups_leave_capacity_for_a_light_group() {
         let mut host = TestHost::with(|config| config.proposals_max = 1000);
         let mut admission = Admission::default();
-        let slots: Vec<_> = (1..=101).map(|group| host.lead_group(group, &[1, 2], &[])).collect();
-        let (&light, greedy) = slots.split_first().unwrap();
-        let mut offer = |host: &mut TestHost, slot| {
-            let is_taken = admission.has_capacity_for(&host.parts.cx, &host.parts.replicas, slot);
+        let rows: Vec<_> = (1..=101).map(|group| host.lead_group(group, &[1, 2], &[])).collect();
+        let (&light, greedy) = rows.split_first().unwrap();
+        let mut offer = |host: &mut TestHost, row| {
+            let is_taken = admission.has_capacity_for(&host.parts.cx, &host.parts.replicas, row);
             if is_taken {
-                host.append_proposal(Instant(u64::MAX), slot, Bytes::new(), oneshot::channel().0);
+                host.append_proposal(Instant(u64::MAX), row, Bytes::new(), oneshot::channel().0);
             }
             is_taken
         };
@@ -96,7 +96,7 @@ mod tests {
             let last = host.replicas[completes].raft.last().index;
             host.receive_message(completes, 2, 1, raftyard_raft::Body::AppendAccepted { matched: last });
             host.settle(completes);
-            while greedy.iter().filter(|&&slot| offer(&mut host, slot)).count() > 0 {}
+            while greedy.iter().filter(|&&row| offer(&mut host, row)).count() > 0 {}
         }
         assert!(host.replicas.proposals > 850, "{}", host.replicas.proposals);
         assert_eq!([(); 4].map(|()| offer(&mut host, light)), [true; 4]);

@@ -16,9 +16,9 @@ use super::{Admission, AdmissionView};
 use crate::core::context::{Context, Phase};
 use crate::core::group::replica::Replica;
 use crate::core::group::{LastRecorded, ReplicaTable};
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
-use crate::core::operations::limits::slot_for_proposal;
+use crate::core::operations::limits::row_for_proposal;
 use crate::core::throughput::{UNIT_BYTES, duration_of, units_of};
 use crate::core::transport::Links;
 use crate::request::{Answer, Limit, NotProposed, ProposeError};
@@ -44,15 +44,15 @@ impl Admission {
         reply: ProposeReply,
     ) {
         let expires = view.cx.proposal_deadline(now);
-        let admitted = slot_for_proposal(view.cx, view.replicas, view.wal, group, data.len());
+        let admitted = row_for_proposal(view.cx, view.replicas, view.wal, group, data.len());
         match admitted
-            .and_then(|slot| Ok((slot, self.has_to_wait(view.cx, view.replicas, view.wal, slot, group, data.len())?)))
+            .and_then(|row| Ok((row, self.has_to_wait(view.cx, view.replicas, view.wal, row, group, data.len())?)))
         {
             Ok((_, true)) => {
                 view.cx.counters.proposals_deferred += 1;
                 self.backlog.push(group, Deferred { data, expires, reply });
             }
-            Ok((slot, false)) => append_proposal(view.cx, view.replicas, view.links, expires, slot, data, reply),
+            Ok((row, false)) => append_proposal(view.cx, view.replicas, view.links, expires, row, data, reply),
             Err(why) => view.cx.answer(Answer::Propose(reply, Err(ProposeError::NotProposed(why)))),
         }
     }
@@ -64,25 +64,25 @@ impl Admission {
         cx: &Context,
         replicas: &ReplicaTable,
         wal: &Wal,
-        slot: Slot,
+        row: Row,
         group: GroupId,
         bytes: usize,
     ) -> Result<bool, NotProposed> {
         let held = self.backlog.is_held(group);
-        if replicas[slot].raft.role() != Role::Leader && !held {
+        if replicas[row].raft.role() != Role::Leader && !held {
             // A follower immediately redirects to the leader, however busy this core is.
             return Ok(false);
         }
-        if !self.has_capacity_for(cx, replicas, slot) {
+        if !self.has_capacity_for(cx, replicas, row) {
             return Err(NotProposed::Overloaded(cx.overload(Limit::Proposals)));
         }
         let units = units_of(bytes);
         let waits = held
-            || has_used_share(cx, replicas, wal, slot)
+            || has_used_share(cx, replicas, wal, row)
             || self.backlog.of(group) > 0
-            || (!joins_fast_turn(&replicas[slot], units) && exceeded_window(cx, replicas, slot, units).is_some());
+            || (!joins_fast_turn(&replicas[row], units) && exceeded_window(cx, replicas, row, units).is_some());
         if waits {
-            self.check_waiting(cx, replicas, slot, bytes, held)?;
+            self.check_waiting(cx, replicas, row, bytes, held)?;
         }
         Ok(waits)
     }
@@ -93,11 +93,11 @@ impl Admission {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        slot: Slot,
+        row: Row,
         bytes: usize,
         held: bool,
     ) -> Result<(), NotProposed> {
-        let group = replicas[slot].raft.group();
+        let group = replicas[row].raft.group();
         let (count, waiting_bytes) = self.backlog.size_of(group);
         if count > 0 && waiting_bytes + bytes > cx.settings.uncommitted_bytes_max {
             return Err(NotProposed::Overloaded(cx.overload(Limit::Uncommitted)));
@@ -105,11 +105,11 @@ impl Admission {
         if replicas.log_bytes + self.backlog.bytes() > cx.config.log_bytes_max {
             return Err(NotProposed::Overloaded(cx.overload(Limit::LogMemory)));
         }
-        let exceeded = |own| exceeded_window(cx, replicas, slot, self.backlog.units_of(group).saturating_add(own));
+        let exceeded = |own| exceeded_window(cx, replicas, row, self.backlog.units_of(group).saturating_add(own));
         let window = exceeded(units_of(bytes)).filter(|_| !held);
         // A large proposal has the same chance as a small one. Otherwise small proposals would never leave enough space for it.
         let full = window.filter(|window| *window == Window::Core || exceeded(1).is_some());
-        if let Some(why) = full.and_then(|window| self.waiting_time.rejection(cx, &replicas[slot], window)) {
+        if let Some(why) = full.and_then(|window| self.waiting_time.rejection(cx, &replicas[row], window)) {
             return Err(why);
         }
         if count == 0 && window.is_none() {
@@ -119,17 +119,17 @@ impl Admission {
     }
 
     /// Notes that a group has used up its share of the current batch.
-    pub(in crate::core) fn wait_for_next_batch(&mut self, slot: Slot) {
-        if !self.over_share.contains(&slot) {
-            self.over_share.push(slot);
+    pub(in crate::core) fn wait_for_next_batch(&mut self, row: Row) {
+        if !self.over_share.contains(&row) {
+            self.over_share.push(row);
         }
     }
 
     /// Called when the log has started a new batch. The groups that waited for it get a new share.
     pub(in crate::core) fn resume_recording(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) {
-        for slot in std::mem::take(&mut self.over_share) {
-            if replicas[slot].runs() {
-                replicas.poll_again(cx, links, slot);
+        for row in std::mem::take(&mut self.over_share) {
+            if replicas[row].runs() {
+                replicas.poll_again(cx, links, row);
             }
         }
     }
@@ -166,30 +166,30 @@ impl Admission {
     fn serve(&mut self, view: &mut AdmissionView<'_>, group: GroupId, served: &mut usize) -> bool {
         while let Some(next) = self.backlog.front(group) {
             // If the group is gone or has failed, all of its proposals are taken and refused.
-            let serves = |slot: &Slot| view.cx.phase == Phase::Running && view.replicas[*slot].runs();
-            let slot = view.replicas.index.get(&group).copied().filter(serves);
+            let serves = |row: &Row| view.cx.phase == Phase::Running && view.replicas[*row].runs();
+            let row = view.replicas.index.get(&group).copied().filter(serves);
             let units = units_of(next.data.len());
-            let leader = slot.filter(|slot| view.replicas[*slot].raft.role() == Role::Leader);
-            let is_blocked = leader.is_some_and(|slot| exceeded_window(view.cx, view.replicas, slot, units).is_some());
+            let leader = row.filter(|row| view.replicas[*row].raft.role() == Role::Leader);
+            let is_blocked = leader.is_some_and(|row| exceeded_window(view.cx, view.replicas, row, units).is_some());
             // Reviews may be too rare to find a proposal that has too little time left.
-            let needed = leader
-                .map_or(0, |slot| time_needed(view.cx, view.replicas[slot].throughput().target(&view.cx.targets)));
+            let needed =
+                leader.map_or(0, |row| time_needed(view.cx, view.replicas[row].throughput().target(&view.cx.targets)));
             let is_late = view.cx.now.after(duration_of(needed)) >= next.expires;
             let has_room = !(is_blocked || (is_late && leader.is_some()))
-                && slot.is_none_or(|slot| !has_used_share(view.cx, view.replicas, view.wal, slot));
+                && row.is_none_or(|row| !has_used_share(view.cx, view.replicas, view.wal, row));
             if !has_room && !is_late {
                 return is_blocked;
             }
             let Some(next) = self.backlog.pop(group) else { break };
             *served += 1;
-            let slot = if has_room {
-                slot_for_proposal(view.cx, view.replicas, view.wal, group, next.data.len())
+            let row = if has_room {
+                row_for_proposal(view.cx, view.replicas, view.wal, group, next.data.len())
             } else {
                 Err(NotProposed::Overloaded(view.cx.overload(Limit::Proposals)))
             };
-            match slot {
-                Ok(slot) => {
-                    append_proposal(view.cx, view.replicas, view.links, next.expires, slot, next.data, next.reply)
+            match row {
+                Ok(row) => {
+                    append_proposal(view.cx, view.replicas, view.links, next.expires, row, next.data, next.reply)
                 }
                 Err(why) => view.cx.answer(Answer::Propose(next.reply, Err(ProposeError::NotProposed(why)))),
             }
@@ -205,22 +205,22 @@ fn joins_fast_turn(replica: &Replica, units: u32) -> bool {
     replica.share_used() > 0 && replica.throughput().is_fast_with(u32::from(replica.share_used()) + units)
 }
 
-fn has_used_share(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> bool {
-    usize::from(replicas[slot].share_used()) >= share_of(cx, replicas, wal, slot)
+fn has_used_share(cx: &Context, replicas: &ReplicaTable, wal: &Wal, row: Row) -> bool {
+    usize::from(replicas[row].share_used()) >= share_of(cx, replicas, wal, row)
 }
 
 /// The units that a group may use of one turn, and of one batch.
-fn share_of(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usize {
-    let LastRecorded { slot: last, since } = replicas.recorded;
-    let alone = last == slot && wal.active_batch().0 > since.0 + ALONE_AFTER;
+fn share_of(cx: &Context, replicas: &ReplicaTable, wal: &Wal, row: Row) -> usize {
+    let LastRecorded { row: last, since } = replicas.recorded;
+    let alone = last == row && wal.active_batch().0 > since.0 + ALONE_AFTER;
     usize::from(cx.config.turn_share) * if alone { ALONE_TIMES } else { 1 }
 }
 
 /// How many more bytes of a group's entries the current batch may take. A single entry may exceed this, whatever
 /// its size.
-pub(in crate::core) fn free_bytes_in_batch(cx: &Context, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> usize {
-    let taken = replicas[slot].stored.bytes_in(wal.active_batch());
-    (share_of(cx, replicas, wal, slot) * UNIT_BYTES).saturating_sub(taken)
+pub(in crate::core) fn free_bytes_in_batch(cx: &Context, replicas: &ReplicaTable, wal: &Wal, row: Row) -> usize {
+    let taken = replicas[row].stored.bytes_in(wal.active_batch());
+    (share_of(cx, replicas, wal, row) * UNIT_BYTES).saturating_sub(taken)
 }
 
 /// Whether every group may have `bytes` bytes of entries in one batch.
@@ -258,31 +258,31 @@ mod tests {
     }
 
     /// In each turn a group may propose four commands.
-    fn two_groups() -> (Admission, TestHost, [Slot; 2]) {
+    fn two_groups() -> (Admission, TestHost, [Row; 2]) {
         let mut host = TestHost::with(|config| config.turn_share = 4);
-        let slots = [host.lead_group(1, &[1], &[2]), host.lead_group(2, &[1], &[])];
-        (Admission::default(), host, slots)
+        let rows = [host.lead_group(1, &[1], &[2]), host.lead_group(2, &[1], &[])];
+        (Admission::default(), host, rows)
     }
 
     #[test]
     fn greedy_group_does_not_delay_other_groups() {
-        let (mut admission, mut host, slots) = two_groups();
+        let (mut admission, mut host, rows) = two_groups();
         let greedy: Vec<_> = (0..10).map(|_| propose(&mut admission, &mut host, 1, b"many")).collect();
         let modest = [propose(&mut admission, &mut host, 2, b"one")];
-        slots.iter().for_each(|slot| host.settle(*slot));
+        rows.iter().for_each(|row| host.settle(*row));
         assert_eq!((applied(&mut host, &greedy), applied(&mut host, &modest)), (4, 1));
         assert_eq!(admission.backlog.of(GroupId(1)), 6);
     }
 
     #[test]
     fn deferred_proposals_are_applied_in_arrival_order() {
-        let (mut admission, mut host, [slot, _]) = two_groups();
+        let (mut admission, mut host, [row, _]) = two_groups();
         let mut answers: Vec<_> = (b'a'..b'g').map(|c| propose(&mut admission, &mut host, 1, &[c])).collect();
-        host.settle(slot);
+        host.settle(row);
         // In the next turn the group has its full share again, but earlier proposals are still queued.
         answers.push(propose(&mut admission, &mut host, 1, b"g"));
         admission.serve_backlog(&mut host.admission_view());
-        host.settle(slot);
+        host.settle(row);
         host.deliver();
         let places = answers.iter().map(|answer| answer.try_recv().expect("answered").expect("applied").index);
         assert!(places.is_sorted(), "the proposals were reordered");
@@ -290,11 +290,11 @@ mod tests {
 
     #[test]
     fn groups_that_wait_have_equal_shares_of_the_next_turn() {
-        let (mut admission, mut host, slots) = two_groups();
+        let (mut admission, mut host, rows) = two_groups();
         let first: Vec<_> = (0..20).map(|_| propose(&mut admission, &mut host, 1, b"1")).collect();
         let second: Vec<_> = (0..20).map(|_| propose(&mut admission, &mut host, 2, b"2")).collect();
         for turn in 1..=3 {
-            slots.iter().for_each(|slot| host.settle(*slot));
+            rows.iter().for_each(|row| host.settle(*row));
             let new = (applied(&mut host, &first), applied(&mut host, &second));
             assert_eq!(new, (4, 4), "turn {turn}");
             admission.serve_backlog(&mut host.admission_view());
@@ -303,9 +303,9 @@ mod tests {
 
     #[test]
     fn large_commands_count_for_several() {
-        let (mut admission, mut host, [slot, _]) = two_groups();
+        let (mut admission, mut host, [row, _]) = two_groups();
         let answers: Vec<_> = (0..4).map(|_| propose(&mut admission, &mut host, 1, &[0; UNIT_BYTES])).collect();
-        host.settle(slot);
+        host.settle(row);
         assert_eq!(applied(&mut host, &answers), 2);
     }
 
@@ -325,31 +325,31 @@ mod tests {
     #[test]
     fn deferred_bytes_are_bounded_and_freed() {
         let mut host = TestHost::with(|config| (config.turn_share, config.raft.uncommitted_bytes_max) = (1, 1000));
-        let (mut admission, slot) = (Admission::default(), host.lead_group(1, &[1], &[]));
+        let (mut admission, row) = (Admission::default(), host.lead_group(1, &[1], &[]));
         let taken = [(); 2].map(|()| propose(&mut admission, &mut host, 1, &[0; 800]));
         let refused = propose(&mut admission, &mut host, 1, &[0; 800]);
         host.deliver();
         let why = refused.try_recv().expect("it is answered at once").expect_err("the backlog is full");
         let ProposeError::NotProposed(NotProposed::Overloaded(overload)) = why else { panic!("{why:?}") };
         assert_eq!(overload.limit, Limit::Uncommitted);
-        host.settle(slot);
+        host.settle(row);
         admission.serve_backlog(&mut host.admission_view());
-        host.settle(slot);
+        host.settle(row);
         assert_eq!((applied(&mut host, &taken), admission.backlog.bytes()), (2, 0));
     }
 
     #[test]
     fn proposals_wait_during_a_transfer_and_are_redirected_to_the_new_leader() {
         let (mut admission, mut host, _) = two_groups();
-        let slot = host.lead_group(3, &[1, 2], &[]);
+        let row = host.lead_group(3, &[1, 2], &[]);
         let now = host.cx.now;
-        host.replicas[slot].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
+        host.replicas[row].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
         admission.backlog.hold(GroupId(3), now.after(Duration::from_secs(1)));
         let answer = propose(&mut admission, &mut host, 3, b"x");
         admission.serve_backlog(&mut host.admission_view());
         host.deliver();
         assert!(is_awaited(&answer), "the new leader is not known yet");
-        host.receive_message(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+        host.receive_message(row, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
         admission.serve_backlog(&mut host.admission_view());
         host.deliver();
         let leader = Some(NodeId(2));

@@ -10,7 +10,7 @@ mod waiting_time;
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use crate::group::GroupLoad;
@@ -29,7 +29,7 @@ pub(super) struct Admission {
     /// Set while all groups in the backlog wait for a window, to the core's count of completed work at the last attempt.
     blocked_at: Option<u64>,
     /// Groups that have more to record than their share of the current batch; each once.
-    over_share: Vec<Slot>,
+    over_share: Vec<Row>,
     /// Until this time, the last part of the core's capacity is reserved for light groups.
     crowded_until: Instant,
     waiting_time: WaitingTime,

@@ -1,7 +1,7 @@
 //! Appends an admitted proposal to its replica.
 
 use crate::core::context::Context;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::{Replicas, SyncedReplica};
 use crate::core::throughput::units_of;
 use crate::core::transport::Links;
@@ -29,7 +29,7 @@ pub(in crate::core) fn append_proposal(
     replicas: &mut Replicas,
     links: &Links,
     expires: Instant,
-    slot: Slot,
+    row: Row,
     data: Bytes,
     reply: ProposeReply,
 ) {
@@ -37,7 +37,7 @@ pub(in crate::core) fn append_proposal(
     let proposed = replicas.update(
         cx,
         links,
-        slot,
+        row,
         #[inline(always)]
         |replica, cx| match propose(replica, data) {
             Ok(position) => {

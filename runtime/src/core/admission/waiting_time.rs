@@ -15,7 +15,7 @@ use super::backlog::Backlog;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::throughput::{Speed, Tick, duration_of, ticks_of, units_of};
 use crate::pace::retry_after;
 use crate::request::{Answer, Limit, NotProposed, Overload, ProposeError};
@@ -43,10 +43,10 @@ pub(super) struct WaitingTime {
     overloaded_until: Instant,
 }
 
-/// Returns the window that prevents the leader in `slot` from appending `units` more units now.
+/// Returns the window that prevents the leader in `row` from appending `units` more units now.
 #[inline(always)]
-pub(super) fn exceeded_window(cx: &Context, replicas: &ReplicaTable, slot: Slot, units: u32) -> Option<Window> {
-    let (replica, now) = (&replicas[slot], Tick::of(cx.now));
+pub(super) fn exceeded_window(cx: &Context, replicas: &ReplicaTable, row: Row, units: u32) -> Option<Window> {
+    let (replica, now) = (&replicas[row], Tick::of(cx.now));
     if planted(Bug::WaitingTimeIgnored) {
         None
     } else if !fits_group(cx, replicas, replica, now, units) {
@@ -120,17 +120,17 @@ impl WaitingTime {
         // The first proposals of the idle groups that wait for the core's window, in the order in which they are served.
         let mut ahead = 0;
         for group in backlog.groups() {
-            let leads = |slot: &Slot| replicas[*slot].raft.role() == Role::Leader;
-            let Some(slot) = replicas.index.get(&group).copied().filter(leads) else { continue };
+            let leads = |row: &Row| replicas[*row].raft.role() == Role::Leader;
+            let Some(row) = replicas.index.get(&group).copied().filter(leads) else { continue };
             let Some(units) = backlog.front(group).map(|front| units_of(front.data.len())) else { continue };
-            match exceeded_window(cx, replicas, slot, units) {
+            match exceeded_window(cx, replicas, row, units) {
                 None => {}
-                Some(Window::Group) => review_group(cx, &mut replicas[slot], backlog),
+                Some(Window::Group) => review_group(cx, &mut replicas[row], backlog),
                 Some(Window::Core) => {
                     let is_known = backlog.note_review(group, cx.throughput.is_slow()) >= SLOW_REVIEWS_MIN;
                     let wait = if is_known { cx.throughput.time_for(ahead, &cx.targets) } else { 0 };
                     let target = cx.throughput.target(&cx.targets);
-                    if reject_late(cx, &replicas[slot], backlog, target, |_| wait) {
+                    if reject_late(cx, &replicas[row], backlog, target, |_| wait) {
                         self.note_core_overloaded(cx);
                     }
                     ahead += if backlog.of(group) > 0 { u64::from(units) } else { 0 };

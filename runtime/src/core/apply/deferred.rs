@@ -6,7 +6,7 @@ use super::backlog::PendingWork;
 use crate::apply::{ApplyStatus, PeerApplyStatus};
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
@@ -53,25 +53,25 @@ impl ApplyTracker {
         group: GroupId,
         reply: StatusReply,
     ) {
-        let slot = match replicas.available(cx, group) {
-            Ok(slot) if self.status_requests.len() < STATUS_REQUESTS_MAX => slot,
+        let row = match replicas.available(cx, group) {
+            Ok(row) if self.status_requests.len() < STATUS_REQUESTS_MAX => row,
             Ok(_) => {
                 let overloaded = Unavailable::Overloaded(cx.overload(Limit::Surveys));
                 return cx.answer(Answer::ApplyStatus(reply, Err(overloaded)));
             }
             Err(error) => return cx.answer(Answer::ApplyStatus(reply, Err(error))),
         };
-        let status = self.local_apply_status(replicas, slot);
+        let status = self.local_apply_status(replicas, row);
         let asked =
-            status.peers.iter().filter(|peer| self.send_report(replicas, links, slot, status.state, peer.node, true));
+            status.peers.iter().filter(|peer| self.send_report(replicas, links, row, status.state, peer.node, true));
         let awaited = asked.map(|peer| peer.replica).collect();
         self.flush_reports(links);
         let expires = cx.now.after(cx.settings.election_timeout_min);
         self.status_requests.push(StatusRequest { status, awaited, expires, reply });
     }
 
-    fn local_apply_status(&self, replicas: &ReplicaTable, slot: Slot) -> ApplyStatus {
-        let hosted = &replicas[slot];
+    fn local_apply_status(&self, replicas: &ReplicaTable, row: Row) -> ApplyStatus {
+        let hosted = &replicas[row];
         let peers = hosted.raft.peers().map(|peer| PeerApplyStatus {
             replica: peer.member.replica,
             node: peer.member.node,
@@ -84,8 +84,8 @@ impl ApplyTracker {
             commit_index: hosted.raft.commit(),
             applied_index: hosted.applied_index(),
             lag_entries: hosted.apply_lag(),
-            state: self.state(slot),
-            waiting_for: self.waiting_for(slot),
+            state: self.state(row),
+            waiting_for: self.waiting_for(row),
             peers: peers.collect(),
         }
     }
@@ -105,13 +105,13 @@ impl ApplyTracker {
 
     /// Whether this core leads `group` and knows that the voter on `node` is not ready to take over.
     fn is_transfer_premature(&self, cx: &Context, replicas: &ReplicaTable, group: GroupId, node: NodeId) -> bool {
-        let Ok(slot) = replicas.available(cx, group) else { return false };
-        let raft = &replicas[slot].raft;
+        let Ok(row) = replicas.available(cx, group) else { return false };
+        let raft = &replicas[row].raft;
         let voter =
             raft.configuration().member_on(node).filter(|member| raft.configuration().keeps_vote(member.replica));
         raft.role() == Role::Leader
             && raft.transferee().is_none()
-            && voter.is_some_and(|voter| self.is_unfit_to_lead(&replicas.lagging, slot, voter.replica))
+            && voter.is_some_and(|voter| self.is_unfit_to_lead(&replicas.lagging, row, voter.replica))
     }
 }
 
@@ -124,13 +124,13 @@ fn refresh_durable(
     group: GroupId,
     index: LogIndex,
 ) -> Option<PendingWork> {
-    let slot = replicas.available(cx, group).ok()?;
-    let replica = &mut replicas[slot];
+    let row = replicas.available(cx, group).ok()?;
+    let replica = &mut replicas[row];
     let (applied, mark) = (replica.raft.applied(), PendingWork::of(replica).with_next_job());
     let engine = replica.engine()?;
     engine.durable.as_ref().filter(|durable| durable.position.index < index && index <= applied)?;
     replica.ask_engine_to_sync();
-    replicas.poll_again(cx, links, slot);
+    replicas.poll_again(cx, links, row);
     Some(mark)
 }
 
@@ -198,7 +198,7 @@ impl DeferredRequests {
                     watch.is_transfer_premature(cx, replicas, *group, *to)
                 }
                 (Request::Compact { group, .. }, Some(mark)) => {
-                    replicas.available(cx, *group).is_ok_and(|slot| !mark.is_reached(&replicas[slot]))
+                    replicas.available(cx, *group).is_ok_and(|row| !mark.is_reached(&replicas[row]))
                 }
                 _ => false,
             };

@@ -6,7 +6,7 @@
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use raftyard_raft::Instant;
@@ -21,20 +21,20 @@ const RECHECKED_MAX: u32 = 256;
 
 #[derive(Default)]
 pub(in crate::core) struct DurabilityChecks {
-    /// The replicas whose logs were due for compaction, and when that was noted. Each slot appears at most once.
-    due: VecDeque<(Instant, Slot)>,
-    listed: FxHashSet<Slot>,
-    /// The slot that was checked last because the disk is full.
-    cursor: Slot,
+    /// The replicas whose logs were due for compaction, and when that was noted. Each row appears at most once.
+    due: VecDeque<(Instant, Row)>,
+    listed: FxHashSet<Row>,
+    /// The row that was checked last because the disk is full.
+    cursor: Row,
 }
 
 impl DurabilityChecks {
     /// Notes that a replica's log is due for compaction. The check polls the replica, which calls this again if the log is
     /// still too long.
     #[cold]
-    pub(in crate::core) fn note_long_log(&mut self, now: Instant, slot: Slot) {
-        if self.listed.insert(slot) {
-            self.due.push_back((now, slot));
+    pub(in crate::core) fn note_long_log(&mut self, now: Instant, row: Row) {
+        if self.listed.insert(row) {
+            self.due.push_back((now, row));
         }
     }
 
@@ -47,11 +47,11 @@ impl DurabilityChecks {
     ) {
         let (now, interval) = (cx.now, cx.config.heartbeat_interval * RECHECK_AFTER);
         for _ in 0..RECHECKED_MAX {
-            let Some((_, slot)) = self.due.pop_front_if(|(since, _)| now.since(*since) >= interval) else { break };
-            self.listed.remove(&slot);
-            if replicas[slot].runs() {
-                ask_engine(cx, replicas, slot);
-                replicas.poll_again(cx, links, slot);
+            let Some((_, row)) = self.due.pop_front_if(|(since, _)| now.since(*since) >= interval) else { break };
+            self.listed.remove(&row);
+            if replicas[row].runs() {
+                ask_engine(cx, replicas, row);
+                replicas.poll_again(cx, links, row);
             }
         }
         // On a full disk, compaction visits every group anyway, but it sees only the position that an engine last reported.
@@ -68,12 +68,12 @@ impl DurabilityChecks {
 
 /// Asks an engine that has applied more than it last reported as durable. Returns whether it was asked. A busy engine reports
 /// its position anyway, but a store syncs only when it is asked.
-fn ask_engine(cx: &Context, replicas: &mut ReplicaTable, slot: Slot) -> bool {
-    let Some(engine) = replicas[slot].engine() else { return false };
+fn ask_engine(cx: &Context, replicas: &mut ReplicaTable, row: Row) -> bool {
+    let Some(engine) = replicas[row].engine() else { return false };
     let is_unsynced = engine.durable.as_ref().is_some_and(|durable| durable.position.index < engine.applied);
     let asks = is_unsynced && (engine.is_idle() || cx.jobs.has_store());
     if asks {
-        replicas[slot].ask_engine_to_sync();
+        replicas[row].ask_engine_to_sync();
     }
     asks
 }

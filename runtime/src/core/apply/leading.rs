@@ -6,7 +6,7 @@ use super::{ApplyTracker, ApplyView, WatchedReplica};
 use crate::apply::ApplyState;
 use crate::core::context::Phase;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::transport::Links;
 use crate::wire::{ApplyReport, DrainLevel};
 use raftyard_raft::{GroupId, Instant, LogIndex, Member};
@@ -44,67 +44,67 @@ impl LeaderApplyState {
 impl ApplyTracker {
     /// Holds back the automatic promotion of learners until they report that they have applied the log. Call this when a
     /// replica becomes the leader, and when a leader's configuration changes.
-    pub(in crate::core) fn hold_promotions(&mut self, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
-        for learner in promoting_learners(replicas, slot) {
-            if !runs_older_release(replicas, links, slot, learner) {
-                replicas[slot].raft.hold_promotion(learner.replica);
-                self.watch_replica(replicas, slot);
+    pub(in crate::core) fn hold_promotions(&mut self, replicas: &mut ReplicaTable, links: &Links, row: Row) {
+        for learner in promoting_learners(replicas, row) {
+            if !runs_older_release(replicas, links, row, learner) {
+                replicas[row].raft.hold_promotion(learner.replica);
+                self.watch_replica(replicas, row);
             }
         }
     }
 
-    pub(super) fn handle_follower_report(&mut self, view: &mut ApplyView<'_>, slot: Slot, report: ApplyReport) {
+    pub(super) fn handle_follower_report(&mut self, view: &mut ApplyView<'_>, row: Row, report: ApplyReport) {
         let now = view.cx.now;
         self.status_requests.iter_mut().for_each(|request| request.handle_report(report));
         if report.state != ApplyState::Current {
-            self.watched(view.replicas, slot);
+            self.watched(view.replicas, row);
         }
-        let Some(WatchedReplica { leading, .. }) = self.entries.get_mut(&slot) else { return };
-        let mut lagging = view.replicas.lagging.take(slot);
+        let Some(WatchedReplica { leading, .. }) = self.entries.get_mut(&row) else { return };
+        let mut lagging = view.replicas.lagging.take(row);
         lagging.retain(|(known, _)| known.replica != report.replica);
         if report.state != ApplyState::Current {
             lagging.push((report, now));
         }
-        view.replicas.lagging.put(slot, lagging);
+        view.replicas.lagging.put(row, lagging);
         let Some((target, _)) = leading.promotion else { return };
         if report.applied >= target && report.state != ApplyState::Stalled {
             view.replicas
-                .update(view.cx, &view.links, slot, |replica, _| replica.raft_mut().release_promotion(report.replica));
+                .update(view.cx, &view.links, row, |replica, _| replica.raft_mut().release_promotion(report.replica));
         } else {
-            view.replicas[slot].raft.hold_promotion(report.replica);
+            view.replicas[row].raft.hold_promotion(report.replica);
         }
     }
 
     /// Asks for the reports that a leader is waiting for.
-    pub(super) fn poll_followers(&mut self, view: &mut ApplyView<'_>, slot: Slot, watched: &mut WatchedReplica) {
+    pub(super) fn poll_followers(&mut self, view: &mut ApplyView<'_>, row: Row, watched: &mut WatchedReplica) {
         let (now, timeout, state) = (view.cx.now, view.cx.settings.election_timeout_max, watched.backlog.state());
         let leading = &mut watched.leading;
-        let mut lagging = view.replicas.lagging.take(slot);
+        let mut lagging = view.replicas.lagging.take(row);
         lagging.retain_mut(|(report, heard)| {
-            let Some(node) = view.replicas[slot].raft.configuration().node_of(report.replica) else { return false };
+            let Some(node) = view.replicas[row].raft.configuration().node_of(report.replica) else { return false };
             if now.since(*heard) >= timeout * ASK_AFTER
-                && self.send_report(view.replicas, &view.links, slot, state, node, true)
+                && self.send_report(view.replicas, &view.links, row, state, node, true)
             {
                 *heard = now;
             }
             view.links.supports(node, ApplyReport::WIRE_VERSION)
         });
-        view.replicas.lagging.put(slot, lagging);
-        let learners = promoting_learners(view.replicas, slot);
+        view.replicas.lagging.put(row, lagging);
+        let learners = promoting_learners(view.replicas, row);
         // Under load a learner never matches the leader at any one moment, so it gets the stall timeout for each target.
         let current = leading.promotion.filter(|(_, chosen)| now.since(*chosen) < view.cx.stall_timeout());
-        let applied = view.replicas[slot].applied_index();
+        let applied = view.replicas[row].applied_index();
         leading.promotion = (!learners.is_empty()).then(|| current.unwrap_or((applied, now)));
         for learner in learners {
-            if !runs_older_release(view.replicas, &view.links, slot, learner) {
-                self.send_report(view.replicas, &view.links, slot, state, learner.node, true);
+            if !runs_older_release(view.replicas, &view.links, row, learner) {
+                self.send_report(view.replicas, &view.links, row, state, learner.node, true);
             } else if view
                 .replicas
-                .peers_of(view.cx, &view.links, slot)
+                .peers_of(view.cx, &view.links, row)
                 .iter()
                 .any(|peer| peer.replica == learner.replica && peer.is_healthy())
             {
-                view.replicas.update(view.cx, &view.links, slot, |replica, _| {
+                view.replicas.update(view.cx, &view.links, row, |replica, _| {
                     replica.raft_mut().release_promotion(learner.replica)
                 });
             }
@@ -116,27 +116,27 @@ impl ApplyTracker {
         &mut self,
         replicas: &ReplicaTable,
         links: &Links,
-        slot: Slot,
+        row: Row,
         backlog: &ApplyBacklog,
     ) {
-        let (raft, state) = (&replicas[slot].raft, backlog.state());
+        let (raft, state) = (&replicas[row].raft, backlog.state());
         let node = raft.transferee().and_then(|to| raft.configuration().node_of(to));
         if let Some(node) = node.filter(|_| state != ApplyState::Current || !backlog.waited().is_zero()) {
-            self.send_report(replicas, links, slot, state, node, false);
+            self.send_report(replicas, links, row, state, node, false);
         }
     }
 }
 
 /// The learners that are waiting for an automatic promotion.
-fn promoting_learners(replicas: &ReplicaTable, slot: Slot) -> Vec<Member> {
-    let configuration = replicas[slot].raft.configuration();
+fn promoting_learners(replicas: &ReplicaTable, row: Row) -> Vec<Member> {
+    let configuration = replicas[row].raft.configuration();
     let is_promoting = |member: &&Member| configuration.is_promoting(member.replica);
     configuration.members().iter().filter(is_promoting).copied().collect()
 }
 
 /// Whether a member is known to send no reports. The wire version of a node is unknown until it is connected.
-fn runs_older_release(replicas: &ReplicaTable, links: &Links, slot: Slot, member: Member) -> bool {
-    links.reaches(member.node, replicas[slot].raft.group()) && !links.supports(member.node, ApplyReport::WIRE_VERSION)
+fn runs_older_release(replicas: &ReplicaTable, links: &Links, row: Row, member: Member) -> bool {
+    links.reaches(member.node, replicas[row].raft.group()) && !links.supports(member.node, ApplyReport::WIRE_VERSION)
 }
 
 impl ApplyTracker {
@@ -145,7 +145,7 @@ impl ApplyTracker {
     pub(super) fn hand_over_if_stalled(
         &mut self,
         view: &mut ApplyView<'_>,
-        slot: Slot,
+        row: Row,
         watched: &mut WatchedReplica,
     ) -> Option<GroupId> {
         let (now, WatchedReplica { backlog, leading, .. }) = (view.cx.now, watched);
@@ -153,24 +153,24 @@ impl ApplyTracker {
             leading.attempts = 0;
             return None;
         }
-        let raft = &view.replicas[slot].raft;
+        let raft = &view.replicas[row].raft;
         if now < leading.next_attempt || raft.transferee().is_some() || view.cx.phase != Phase::Running {
             return None;
         }
         // Until their reports arrive, a new leader would mistake all its followers for current.
-        if now.since(view.replicas[slot].leading().since) < view.cx.config.heartbeat_interval * REPORTED_AFTER {
+        if now.since(view.replicas[row].leading().since) < view.cx.config.heartbeat_interval * REPORTED_AFTER {
             return None;
         }
         let (group, timeout) = (raft.group(), view.cx.settings.election_timeout_max);
-        let successors = successors_of_stalled(view, slot, backlog);
+        let successors = successors_of_stalled(view, row, backlog);
         let Some(&to) = successors.get(leading.attempts as usize % successors.len().max(1)) else {
             leading.next_attempt = now.after(view.cx.settings.election_timeout_min);
             return None;
         };
         // The report signals to the successor that it should take over even if it is late.
-        self.send_report(view.replicas, &view.links, slot, ApplyState::Stalled, to.node, false);
+        self.send_report(view.replicas, &view.links, row, ApplyState::Stalled, to.node, false);
         view.replicas
-            .update(view.cx, &view.links, slot, |replica, _| replica.raft_mut().transfer_leadership(now, to.replica))
+            .update(view.cx, &view.links, row, |replica, _| replica.raft_mut().transfer_leadership(now, to.replica))
             .ok()?;
         tracing::warn!(%group, to = %to.node, "the leader's state machine is stalled; transferring the leadership");
         leading.attempts = leading.attempts.saturating_add(1);
@@ -183,8 +183,8 @@ impl ApplyTracker {
 /// The voters that may take over from a stalled leader, best first. A voter that is not current qualifies only if it
 /// has applied more than the leader and the leader is clearly worse off. The leadership therefore stays where it is
 /// when all state machines hang at the same entry, or are about equally slow.
-fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &ApplyBacklog) -> Vec<Member> {
-    let (hosted, timeout, hung_for) = (&view.replicas[slot], view.cx.stall_timeout(), backlog.hung_for(view.cx.now));
+fn successors_of_stalled(view: &ApplyView<'_>, row: Row, backlog: &ApplyBacklog) -> Vec<Member> {
+    let (hosted, timeout, hung_for) = (&view.replicas[row], view.cx.stall_timeout(), backlog.hung_for(view.cx.now));
     let is_ahead = |report: ApplyReport| match report.state {
         _ if report.applied <= hosted.applied_index() => false,
         ApplyState::Stalled => hung_for >= timeout.saturating_mul(2) && backlog.is_overtaken_at(report.applied),
@@ -192,19 +192,19 @@ fn successors_of_stalled(view: &ApplyView<'_>, slot: Slot, backlog: &ApplyBacklo
     };
     // Admission control limits the load to the leader's speed, so a voter that is only slightly faster can be current.
     let is_clearly_slow = hung_for >= timeout / 4 * 3 || backlog.is_overdue(timeout.saturating_mul(2));
-    let (mut successors, lagging) = (view.replicas.live_peers(view.cx, &view.links, slot), &view.replicas.lagging);
+    let (mut successors, lagging) = (view.replicas.live_peers(view.cx, &view.links, row), &view.replicas.lagging);
     successors.retain(|(peer, drain_level)| {
-        let does_better = lagging.report(slot, peer.replica).map_or(is_clearly_slow, is_ahead);
+        let does_better = lagging.report(row, peer.replica).map_or(is_clearly_slow, is_ahead);
         does_better && *drain_level < DrainLevel::DiskFull && hosted.could_hand_over_to(peer)
     });
     // A stalled voter may be slow or may hang too, so it is the last resort.
-    let is_stalled = |replica| lagging.report(slot, replica).is_some_and(|peer| peer.state == ApplyState::Stalled);
+    let is_stalled = |replica| lagging.report(row, replica).is_some_and(|peer| peer.state == ApplyState::Stalled);
     if !successors.iter().all(|(peer, _)| is_stalled(peer.replica)) {
         successors.retain(|(peer, _)| !is_stalled(peer.replica));
     }
     successors.sort_by_key(|(peer, drain_level)| {
         let is_unknown = !view.links.supports(peer.node, ApplyReport::WIRE_VERSION);
-        let lags = lagging.report(slot, peer.replica).is_some();
+        let lags = lagging.report(row, peer.replica).is_some();
         (lags, is_unknown, *drain_level, peer.match_index < hosted.raft.commit())
     });
     successors.iter().map(|(peer, _)| Member { replica: peer.replica, node: peer.node }).collect()

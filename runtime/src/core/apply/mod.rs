@@ -16,7 +16,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::lagging::LaggingFollowers;
 use crate::core::group::replica::Replica;
-use crate::core::ids::{CoreId, Slot};
+use crate::core::ids::{CoreId, Row};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::outbox::Outbox;
 use backlog::ApplyBacklog;
@@ -36,12 +36,12 @@ const SAMPLED_MAX: usize = 8192;
 pub(super) struct ApplyTracker {
     /// The number of leadership transfers that were started because the leader's state machine was stalled.
     pub(super) handovers: u64,
-    /// The slots whose replicas are watched, each once.
-    list: VecDeque<Slot>,
-    /// The replicas that still needed watching when they were last sampled. At most one entry per slot.
-    entries: FxHashMap<Slot, WatchedReplica>,
-    /// Requests to take over a leadership that wait for the state machine. At most one per slot.
-    takeovers: FxHashMap<Slot, Takeover>,
+    /// The rows whose replicas are watched, each once.
+    list: VecDeque<Row>,
+    /// The replicas that still needed watching when they were last sampled. At most one entry per row.
+    entries: FxHashMap<Row, WatchedReplica>,
+    /// Requests to take over a leadership that wait for the state machine. At most one per row.
+    takeovers: FxHashMap<Row, Takeover>,
     /// Status requests that wait for reports from peers. Bounded by `STATUS_REQUESTS_MAX`.
     status_requests: Vec<StatusRequest>,
     /// Encoded reports by destination. Flushed before the input that caused them is complete.
@@ -69,39 +69,39 @@ pub(super) struct ApplyView<'a> {
 }
 
 impl ApplyTracker {
-    /// The state of the replica in `slot` when it was last sampled.
-    pub(super) fn state(&self, slot: Slot) -> ApplyState {
-        self.entries.get(&slot).map_or(ApplyState::Current, |watched| watched.backlog.state())
+    /// The state of the replica in `row` when it was last sampled.
+    pub(super) fn state(&self, row: Row) -> ApplyState {
+        self.entries.get(&row).map_or(ApplyState::Current, |watched| watched.backlog.state())
     }
 
-    /// How long the replica in `slot` had been working on its backlog when it was last sampled.
-    pub(super) fn waiting_for(&self, slot: Slot) -> Duration {
-        self.entries.get(&slot).map_or(Duration::ZERO, |watched| watched.backlog.waited())
+    /// How long the replica in `row` had been working on its backlog when it was last sampled.
+    pub(super) fn waiting_for(&self, row: Row) -> Duration {
+        self.entries.get(&row).map_or(Duration::ZERO, |watched| watched.backlog.waited())
     }
 
     /// Whether a follower's state machine is a reason not to transfer the leadership to it. A lagging follower is
     /// acceptable if the leader lags too, or a cluster whose engines are all slow could never move a leader.
-    pub(super) fn is_unfit_to_lead(&self, lagging: &LaggingFollowers, slot: Slot, replica: ReplicaId) -> bool {
-        lagging.state(slot, replica) > self.state(slot).min(ApplyState::Lagging)
+    pub(super) fn is_unfit_to_lead(&self, lagging: &LaggingFollowers, row: Row, replica: ReplicaId) -> bool {
+        lagging.state(row, replica) > self.state(row).min(ApplyState::Lagging)
     }
 
-    /// Discards the state of a replica that leaves its slot.
-    pub(super) fn forget(&mut self, slot: Slot) {
-        self.entries.remove(&slot);
-        self.takeovers.remove(&slot);
+    /// Discards the state of a replica that leaves its row.
+    pub(super) fn forget(&mut self, row: Row) {
+        self.entries.remove(&row);
+        self.takeovers.remove(&row);
     }
 
     /// Samples a replica with each heartbeat from now on, until nothing about it needs attention.
     #[inline]
-    pub(super) fn watch_replica(&mut self, replicas: &mut ReplicaTable, slot: Slot) {
-        self.watch(&mut replicas[slot], slot);
+    pub(super) fn watch_replica(&mut self, replicas: &mut ReplicaTable, row: Row) {
+        self.watch(&mut replicas[row], row);
     }
 
     /// Like [`watch_replica`](Self::watch_replica), for a caller that has borrowed the replica.
     #[inline]
-    pub(super) fn watch(&mut self, replica: &mut Replica, slot: Slot) {
+    pub(super) fn watch(&mut self, replica: &mut Replica, row: Row) {
         if replica.join_watch_list() {
-            self.list.push_back(slot);
+            self.list.push_back(row);
         }
     }
 
@@ -110,12 +110,12 @@ impl ApplyTracker {
         let (now, mut handed_over) = (view.cx.now, Vec::new());
         self.takeovers.retain(|_, takeover| !takeover.has_expired(now));
         for _ in 0..self.list.len().min(SAMPLED_MAX) {
-            let Some(slot) = self.list.pop_front() else { break };
+            let Some(row) = self.list.pop_front() else { break };
             // A replica that is paused for a move may resume on this core.
-            if view.replicas[slot].state().moves().is_some() || self.sample_replica(view, slot, &mut handed_over) {
-                self.list.push_back(slot);
+            if view.replicas[row].state().moves().is_some() || self.sample_replica(view, row, &mut handed_over) {
+                self.list.push_back(row);
             } else {
-                view.replicas[slot].leave_watch_list();
+                view.replicas[row].leave_watch_list();
             }
         }
         self.flush_reports(&mut view.links);
@@ -123,37 +123,37 @@ impl ApplyTracker {
     }
 
     /// Returns whether the replica must be sampled again.
-    fn sample_replica(&mut self, view: &mut ApplyView<'_>, slot: Slot, handed_over: &mut Vec<GroupId>) -> bool {
-        let mut watched = self.entries.remove(&slot).unwrap_or_default();
-        if !view.replicas[slot].runs() {
-            view.replicas.lagging.forget(slot);
+    fn sample_replica(&mut self, view: &mut ApplyView<'_>, row: Row, handed_over: &mut Vec<GroupId>) -> bool {
+        let mut watched = self.entries.remove(&row).unwrap_or_default();
+        if !view.replicas[row].runs() {
+            view.replicas.lagging.forget(row);
             return false;
         }
-        watched.backlog.sample(&view.replicas[slot], view.cx.now, view.cx.stall_timeout());
-        if view.replicas[slot].raft.role() == Role::Leader {
+        watched.backlog.sample(&view.replicas[row], view.cx.now, view.cx.stall_timeout());
+        if view.replicas[row].raft.role() == Role::Leader {
             watched.reported = None;
-            self.poll_followers(view, slot, &mut watched);
-            self.report_to_transferee(view.replicas, &view.links, slot, &watched.backlog);
-            handed_over.extend(self.hand_over_if_stalled(view, slot, &mut watched));
+            self.poll_followers(view, row, &mut watched);
+            self.report_to_transferee(view.replicas, &view.links, row, &watched.backlog);
+            handed_over.extend(self.hand_over_if_stalled(view, row, &mut watched));
         } else {
             watched.leading.step_down();
-            view.replicas.lagging.forget(slot);
-            self.report_to_leader(view, slot, &mut watched);
+            view.replicas.lagging.forget(row);
+            self.report_to_leader(view, row, &mut watched);
         }
         let needs_watching = watched.backlog.is_pending()
             || watched.reported.is_some()
             || watched.leading.is_waiting()
-            || view.replicas.lagging.has_any(slot)
+            || view.replicas.lagging.has_any(row)
             || view.cx.now < watched.leader_stalled_until;
         if needs_watching {
-            self.entries.insert(slot, watched);
+            self.entries.insert(row, watched);
         }
         needs_watching
     }
 
     /// The entry of a replica, which is watched from now on.
-    fn watched(&mut self, replicas: &mut ReplicaTable, slot: Slot) -> &mut WatchedReplica {
-        self.watch_replica(replicas, slot);
-        self.entries.entry(slot).or_default()
+    fn watched(&mut self, replicas: &mut ReplicaTable, row: Row) -> &mut WatchedReplica {
+        self.watch_replica(replicas, row);
+        self.entries.entry(row).or_default()
     }
 }

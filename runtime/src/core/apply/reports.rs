@@ -6,7 +6,7 @@
 use super::{ApplyTracker, ApplyView, WatchedReplica};
 use crate::apply::ApplyState;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{CoreId, Slot};
+use crate::core::ids::{CoreId, Row};
 use crate::core::transport::Links;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::error::LinkError;
@@ -27,25 +27,25 @@ impl ApplyTracker {
     ) -> Result<(), LinkError> {
         let node = remote.from.node;
         for report in ApplyReport::read_all(body)? {
-            let Some(&slot) = view.replicas.index.get(&report.group) else { continue };
-            let (runs, raft) = (view.replicas[slot].runs(), &view.replicas[slot].raft);
+            let Some(&row) = view.replicas.index.get(&report.group) else { continue };
+            let (runs, raft) = (view.replicas[row].runs(), &view.replicas[row].raft);
             if !runs {
                 continue;
             }
             let from_leader =
                 raft.leader().is_some_and(|leader| (leader.replica, leader.node) == (report.replica, node));
             if raft.role() == Role::Leader && raft.configuration().node_of(report.replica) == Some(node) {
-                self.handle_follower_report(view, slot, report);
+                self.handle_follower_report(view, row, report);
             } else if from_leader {
                 if report.state == ApplyState::Stalled {
-                    self.watched(view.replicas, slot).leader_stalled_until = view.cx.now.after(view.cx.stall_timeout());
+                    self.watched(view.replicas, row).leader_stalled_until = view.cx.now.after(view.cx.stall_timeout());
                 }
                 if !report.wants_reply {
-                    self.relax_takeover(view, slot, report);
+                    self.relax_takeover(view, row, report);
                 }
             }
             if report.wants_reply {
-                self.queue_report(view.replicas, &view.links, slot, self.state(slot), (node, remote.core), false);
+                self.queue_report(view.replicas, &view.links, row, self.state(row), (node, remote.core), false);
             }
         }
         self.flush_reports(&mut view.links);
@@ -53,8 +53,8 @@ impl ApplyTracker {
     }
 
     /// Sends a follower's state to its leader if that is due.
-    pub(super) fn report_to_leader(&mut self, view: &ApplyView<'_>, slot: Slot, watched: &mut WatchedReplica) {
-        let (raft, now, state) = (&view.replicas[slot].raft, view.cx.now, watched.backlog.state());
+    pub(super) fn report_to_leader(&mut self, view: &ApplyView<'_>, row: Row, watched: &mut WatchedReplica) {
+        let (raft, now, state) = (&view.replicas[row].raft, view.cx.now, watched.backlog.state());
         let term = raft.term();
         let is_due = watched.reported.map_or(state != ApplyState::Current, |(reported, in_term, at)| {
             (reported, in_term) != (state, term) || now.since(at) >= view.cx.settings.election_timeout_max
@@ -64,7 +64,7 @@ impl ApplyTracker {
         }
         let sent = raft
             .leader()
-            .is_some_and(|leader| self.send_report(view.replicas, &view.links, slot, state, leader.node, false));
+            .is_some_and(|leader| self.send_report(view.replicas, &view.links, row, state, leader.node, false));
         watched.reported = (sent && state != ApplyState::Current).then_some((state, term, now));
     }
 
@@ -73,21 +73,21 @@ impl ApplyTracker {
         &mut self,
         replicas: &ReplicaTable,
         links: &Links,
-        slot: Slot,
+        row: Row,
         state: ApplyState,
         node: NodeId,
         wants_reply: bool,
     ) -> bool {
-        let group = replicas[slot].raft.group();
+        let group = replicas[row].raft.group();
         let core = links.core_hosting(node, group).filter(|_| links.reaches(node, group));
-        core.is_some_and(|core| self.queue_report(replicas, links, slot, state, (node, core), wants_reply))
+        core.is_some_and(|core| self.queue_report(replicas, links, row, state, (node, core), wants_reply))
     }
 
     fn queue_report(
         &mut self,
         replicas: &ReplicaTable,
         links: &Links,
-        slot: Slot,
+        row: Row,
         state: ApplyState,
         to: (NodeId, CoreId),
         wants_reply: bool,
@@ -95,7 +95,7 @@ impl ApplyTracker {
         if !links.supports(to.0, ApplyReport::WIRE_VERSION) {
             return false;
         }
-        let hosted = &replicas[slot];
+        let hosted = &replicas[row];
         let (group, replica, applied) = (hosted.raft.group(), hosted.raft.replica(), hosted.applied_index());
         ApplyReport { group, replica, applied, state, wants_reply }.write(self.outbox.entry(to).or_default());
         true

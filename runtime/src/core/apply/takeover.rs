@@ -10,7 +10,7 @@ use super::{ApplyTracker, ApplyView};
 use crate::apply::ApplyState;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::transport::Links;
@@ -43,11 +43,11 @@ impl ApplyTracker {
         &mut self,
         view: &mut ApplyView<'_>,
         sender: Sender,
-        slot: Slot,
+        row: Row,
         message: &Message<'_>,
     ) -> bool {
         let Message { group, from, to, term, body: Body::TimeoutNow { last } } = *message else { return false };
-        let (replica, now) = (&view.replicas[slot], view.cx.now);
+        let (replica, now) = (&view.replicas[row], view.cx.now);
         let from_leader =
             replica.raft.leader().is_some_and(|leader| (leader.replica, leader.node) == (from, sender.node));
         let unapplied = replica.raft.commit().0.saturating_sub(replica.applied_index().0);
@@ -56,31 +56,31 @@ impl ApplyTracker {
             return false;
         }
         let message = Message { group, from, to, term, body: Body::TimeoutNow { last } };
-        let earlier = self.takeovers.get_mut(&slot);
+        let earlier = self.takeovers.get_mut(&row);
         if let Some(earlier) = earlier.filter(|earlier| earlier.message.term == term && !earlier.has_expired(now)) {
             earlier.message = message;
             return true;
         }
         // A healthy leader resumes after an election timeout, and a much later campaign would only disturb it.
-        let leader_stalled = self.entries.get(&slot).is_some_and(|watched| now < watched.leader_stalled_until);
+        let leader_stalled = self.entries.get(&row).is_some_and(|watched| now < watched.leader_stalled_until);
         let patience = view.cx.stall_timeout() / if leader_stalled { 1 } else { LAG_DIVISOR };
         let expires = now.after(patience.max(view.cx.settings.election_timeout_min));
         let mut mark = PendingWork::of(replica);
-        view.replicas.update(view.cx, &view.links, slot, |replica, _| {
+        view.replicas.update(view.cx, &view.links, row, |replica, _| {
             if replica.engine().is_some_and(|engine| engine.is_idle()) {
                 replica.ask_engine();
                 mark = mark.with_next_job();
             }
         });
-        self.takeovers.insert(slot, Takeover { sender, message, mark, expires });
+        self.takeovers.insert(row, Takeover { sender, message, mark, expires });
         true
     }
 
     /// Lets a replica take over as soon as it is no worse than its busy leader, which has sent `report`. Under load,
     /// a slow state machine would never complete its whole backlog before the request expires.
-    pub(super) fn relax_takeover(&mut self, view: &mut ApplyView<'_>, slot: Slot, report: ApplyReport) {
-        let (held, now, state) = (&view.replicas[slot], view.cx.now, self.state(slot));
-        let Some(takeover) = self.takeovers.get_mut(&slot) else { return };
+    pub(super) fn relax_takeover(&mut self, view: &mut ApplyView<'_>, row: Row, report: ApplyReport) {
+        let (held, now, state) = (&view.replicas[row], view.cx.now, self.state(row));
+        let Some(takeover) = self.takeovers.get_mut(&row) else { return };
         takeover.mark = match (report.state, state) {
             (ApplyState::Stalled, ApplyState::Current) => return,
             // One more job shows that this state machine does not hang as well.
@@ -89,7 +89,7 @@ impl ApplyTracker {
             _ => takeover.mark.reduced(held, report.applied, 0),
         };
         takeover.expires = takeover.expires.max(now.after(view.cx.settings.election_timeout_min));
-        view.replicas.poll_again(view.cx, &view.links, slot);
+        view.replicas.poll_again(view.cx, &view.links, row);
     }
 
     /// Whether any replica of this core has delayed a `TimeoutNow` message.
@@ -106,25 +106,25 @@ impl ApplyTracker {
         replicas: &mut Replicas,
         log: &Log,
         links: &Links,
-        slot: Slot,
+        row: Row,
     ) {
-        let (replica, now) = (&replicas[slot], cx.now);
-        if !self.takeovers.get(&slot).is_some_and(|takeover| takeover.mark.is_reached(replica)) {
+        let (replica, now) = (&replicas[row], cx.now);
+        if !self.takeovers.get(&row).is_some_and(|takeover| takeover.mark.is_reached(replica)) {
             return;
         }
-        let Some(takeover) = self.takeovers.remove(&slot) else { return };
+        let Some(takeover) = self.takeovers.remove(&row) else { return };
         let is_current = replica.runs() && replica.raft.term() == takeover.message.term && !takeover.has_expired(now);
         if is_current && !log.is_stalled(cx) {
-            replicas.update(cx, links, slot, |replica, _| {
+            replicas.update(cx, links, row, |replica, _| {
                 replica.raft_mut().handle_message(now, takeover.sender, takeover.message).is_ok()
             });
         }
     }
 
     /// Whether a replica that would campaign now leaves the election to the others because its state machine lags.
-    pub(in crate::core) fn abstains_for_lag(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
-        let (raft, now) = (&replicas[slot].raft, cx.now);
-        let Some(watched) = self.entries.get_mut(&slot) else { return false };
+    pub(in crate::core) fn abstains_for_lag(&mut self, cx: &Context, replicas: &ReplicaTable, row: Row) -> bool {
+        let (raft, now) = (&replicas[row].raft, cx.now);
+        let Some(watched) = self.entries.get_mut(&row) else { return false };
         if watched.backlog.state() == ApplyState::Current || raft.role() != Role::Follower || raft.is_alone() {
             return false;
         }
@@ -141,11 +141,11 @@ impl ApplyTracker {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        slot: Slot,
+        row: Row,
         last: LogPosition,
     ) -> bool {
-        let raft = &replicas[slot].raft;
-        let Some(watched) = self.entries.get_mut(&slot) else { return false };
+        let raft = &replicas[row].raft;
+        let Some(watched) = self.entries.get_mut(&row) else { return false };
         let lags = watched.backlog.state() != ApplyState::Current;
         if lags && cx.now >= raft.promise() && (last.term, last.index) < (raft.last().term, raft.last().index) {
             watched.abstains = Some((raft.term(), Instant(0)));

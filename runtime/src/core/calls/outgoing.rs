@@ -222,8 +222,8 @@ fn resolve(view: &CallView<'_>, target: Target, operation: Operation) -> Result<
     match (target, operation.group()) {
         (Target::Node(node), _) => Ok(node),
         (Target::Leader, group) => {
-            let slot = view.replicas.available(view.cx, group.expect("only a group has a leader"))?;
-            let replica = &view.replicas[slot];
+            let row = view.replicas.available(view.cx, group.expect("only a group has a leader"))?;
+            let replica = &view.replicas[row];
             if replica.is_former_member() {
                 // No leader contacts this replica again.
                 return Err(NotHandled::Removed);

@@ -5,7 +5,7 @@ use super::CheckView;
 use crate::consistency::{Checksum, ChecksumOutcome};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{CoreId, Slot};
+use crate::core::ids::{CoreId, Row};
 use crate::core::jobs::{Lane, Outcome};
 use crate::core::machine::checksum::{Progress, Stage, step};
 use crate::core::machine::{Contained, MachineFailed, contain};
@@ -31,7 +31,7 @@ pub(super) struct LocalChecks {
 
 struct LocalCheck {
     id: u64,
-    slot: Slot,
+    row: Row,
     request: ChecksumRequest,
     requester: CheckRequester,
     expires: Instant,
@@ -59,15 +59,15 @@ impl LocalChecks {
             // The request has arrived over both connections.
             return Ok(());
         }
-        let slot = find(view.cx, view.replicas, &request).filter(|_| self.checks.len() < LOCAL_CHECKS_MAX);
-        let slot = slot.ok_or(ChecksumOutcome::Unavailable)?;
-        if view.replicas[slot].is_witness() {
+        let row = find(view.cx, view.replicas, &request).filter(|_| self.checks.len() < LOCAL_CHECKS_MAX);
+        let row = row.ok_or(ChecksumOutcome::Unavailable)?;
+        if view.replicas[row].is_witness() {
             return Err(ChecksumOutcome::Witness);
         }
         self.started += 1;
         let expires = view.cx.now.after(request.timeout);
-        self.checks.push(LocalCheck { id: self.started, slot, request, requester, expires, stage: Stage::Applying });
-        self.limit_apply(view, slot);
+        self.checks.push(LocalCheck { id: self.started, row, request, requester, expires, stage: Stage::Applying });
+        self.limit_apply(view, row);
         Ok(())
     }
 
@@ -89,24 +89,24 @@ impl LocalChecks {
             let was_applying = matches!(check.stage, Stage::Applying);
             check.advance(view, &mut may_compute);
             if was_applying && !matches!(check.stage, Stage::Applying) {
-                unpaused.push(check.slot);
+                unpaused.push(check.row);
             }
             match check.stage {
                 Stage::Done(outcome) => ended.push((check.requester, check.request, outcome)),
                 _ => self.checks.push(check),
             }
         }
-        unpaused.into_iter().for_each(|slot| self.limit_apply(view, slot));
+        unpaused.into_iter().for_each(|row| self.limit_apply(view, row));
         ended
     }
 
     /// Stops a replica from applying beyond the lowest index that a check waits for.
-    fn limit_apply(&self, view: &mut CheckView<'_>, slot: Slot) {
-        let waiting = self.checks.iter().filter(|check| check.slot == slot && matches!(check.stage, Stage::Applying));
+    fn limit_apply(&self, view: &mut CheckView<'_>, row: Row) {
+        let waiting = self.checks.iter().filter(|check| check.row == row && matches!(check.stage, Stage::Applying));
         let limit = waiting.map(|check| check.request.index).min();
-        view.replicas[slot].raft.limit_apply(limit);
-        if view.replicas[slot].runs() {
-            view.replicas.poll_again(view.cx, &view.links, slot);
+        view.replicas[row].raft.limit_apply(limit);
+        if view.replicas[row].runs() {
+            view.replicas.poll_again(view.cx, &view.links, row);
         }
     }
 }
@@ -114,13 +114,13 @@ impl LocalChecks {
 impl LocalCheck {
     /// Only one step per turn runs on the core itself. `may_compute` is true while that step is still available.
     fn advance(&mut self, view: &mut CheckView<'_>, may_compute: &mut bool) {
-        let (group, is_engine) = (self.request.group, view.replicas[self.slot].has_engine());
-        let abandoned = if find(view.cx, view.replicas, &self.request) != Some(self.slot) {
+        let (group, is_engine) = (self.request.group, view.replicas[self.row].has_engine());
+        let abandoned = if find(view.cx, view.replicas, &self.request) != Some(self.row) {
             Some(ChecksumOutcome::Unavailable)
         } else {
             (self.expires <= view.cx.now).then_some(ChecksumOutcome::TimedOut)
         };
-        let applied = view.replicas[self.slot].raft.applied();
+        let applied = view.replicas[self.row].raft.applied();
         self.stage = match (std::mem::replace(&mut self.stage, Stage::InJob), abandoned) {
             (Stage::Computing(checksum), Some(outcome)) if view.cx.has_engines() => {
                 view.cx.jobs.discard(group, checksum);
@@ -142,7 +142,7 @@ impl LocalCheck {
             Some(checksum) => Stage::Computing(Contained::new(Box::new(checksum))),
             None => Stage::Done(ChecksumOutcome::NotOffered),
         };
-        let replica = &mut view.replicas[self.slot];
+        let replica = &mut view.replicas[self.row];
         match replica.engine().map(|engine| engine.cell.clone()) {
             Some(cell) => {
                 self.in_job(view.cx, move || cell.call(|engine| contain(|| engine.checksum())).map(computing))
@@ -158,14 +158,14 @@ impl LocalCheck {
     }
 
     fn fail_replica(&self, view: &mut CheckView<'_>, failed: MachineFailed) -> Stage {
-        if find(view.cx, view.replicas, &self.request) == Some(self.slot) {
-            fail_replica(view.cx, view.replicas, &mut view.links, self.slot, failed);
+        if find(view.cx, view.replicas, &self.request) == Some(self.row) {
+            fail_replica(view.cx, view.replicas, &mut view.links, self.row, failed);
         }
         Stage::Done(ChecksumOutcome::Unavailable)
     }
 }
 
-/// The slot of the replica that a request is for, if the replica runs.
-fn find(cx: &Context, replicas: &ReplicaTable, request: &ChecksumRequest) -> Option<Slot> {
-    replicas.available(cx, request.group).ok().filter(|&slot| replicas[slot].raft.replica() == request.replica)
+/// The row of the replica that a request is for, if the replica runs.
+fn find(cx: &Context, replicas: &ReplicaTable, request: &ChecksumRequest) -> Option<Row> {
+    replicas.available(cx, request.group).ok().filter(|&row| replicas[row].raft.replica() == request.replica)
 }

@@ -109,8 +109,7 @@ impl Checks {
         let (request, requester) =
             (ChecksumRequest::read(frame.body)?, CheckRequester::Peer(from.from.node, from.core));
         let request = ChecksumRequest { timeout: request.timeout.min(TIMEOUT_MAX), ..request };
-        let own =
-            view.replicas.index.get(&request.group).map(|&slot| view.replicas[slot].identity()).unwrap_or_default();
+        let own = view.replicas.index.get(&request.group).map(|&row| view.replicas[row].identity()).unwrap_or_default();
         let started = match own.conflicts_with(GroupIdentity::read(frame.payload)) {
             true => Err(ChecksumOutcome::Unavailable),
             false => self.local.start(view, request, requester),

@@ -70,15 +70,15 @@ impl Core {
             node,
             core,
         );
-        for slot in self.host.replicas.slots() {
-            let group = self.host.replicas[slot].raft.group();
+        for row in self.host.replicas.rows() {
+            let group = self.host.replicas[row].raft.group();
             let hosting = self.host.links.core_hosting(node, group);
             if hosting != core && hosting.is_some_and(|hosting| self.host.links.knows(node, hosting)) {
                 // The group is on another core of that node, which has a separate connection. Groups on a core without a
                 // connection are not skipped, because that core is dialled only when their leaders first send something.
                 continue;
             }
-            self.host.replicas.update_reachable(&mut self.host.cx, &self.host.links, slot, node);
+            self.host.replicas.update_reachable(&mut self.host.cx, &self.host.links, row, node);
         }
     }
 

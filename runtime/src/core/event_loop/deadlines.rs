@@ -72,13 +72,13 @@ impl Core {
         let grace = if self.host.cx.behind { self.host.cx.settings.election_timeout_min.as_nanos() } else { 0 };
         let due = Instant(now.0.saturating_sub(u64::try_from(grace).unwrap_or(u64::MAX)));
         for _ in 0..DUE_MAX {
-            let Some(slot) = self.host.replicas.pop_due(due) else { break };
-            if self.host.replicas.is_idle(slot) {
+            let Some(row) = self.host.replicas.pop_due(due) else { break };
+            if self.host.replicas.is_idle(row) {
                 continue;
             }
-            let update = self.host.replicas.begin_update(&mut self.host.cx, &self.host.links, slot);
+            let update = self.host.replicas.begin_update(&mut self.host.cx, &self.host.links, row);
             self.leadership.handle_replica_deadline(&mut self.host.campaign_view(), now, &update);
-            self.host.replicas[slot].expire(now, &mut self.host.cx.outputs);
+            self.host.replicas[row].expire(now, &mut self.host.cx.outputs);
             self.host.replicas.finish_deadline(&mut self.host.cx, &self.host.links, update);
         }
     }

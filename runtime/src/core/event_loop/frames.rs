@@ -1,7 +1,7 @@
 //! Dispatches the frames from other nodes, and passes protocol messages to their replicas.
 
 use super::Core;
-use crate::core::ids::{LinkId, Slot};
+use crate::core::ids::{LinkId, Row};
 use crate::core::operations::reads::{reject_reads_before_snapshot, reject_unservable_read};
 use crate::core::operations::removal::{is_from_former_member, note_removal};
 use crate::core::transport::accepted::RemoteCore;
@@ -127,7 +127,7 @@ impl Core {
                     true => self.host.note_hosting_core(remote, request.group),
                     false => self.host.links.redirect(&self.host.cx, &self.host.log.wal, remote, request.group),
                 }
-                let own = self.host.replicas.index.get(&request.group).map(|&slot| self.host.replicas[slot].identity());
+                let own = self.host.replicas.index.get(&request.group).map(|&row| self.host.replicas[row].identity());
                 if !own.is_some_and(|own| own.conflicts_with(GroupIdentity::read(frame.payload))) {
                     self.lifecycle.handle_replacement_request(
                         &mut self.host.cx,
@@ -169,20 +169,20 @@ impl Core {
         // Only the general code filters the messages of a provisional peer.
         let is_recorded = !self.host.links.is_provisional(remote.from.node);
         let mut allows_shortcuts = is_recorded && self.allows_shortcuts();
-        let mut slots = [0; Self::PREFETCH_MAX];
+        let mut rows = [0; Self::PREFETCH_MAX];
         loop {
-            let count = self.host.replicas.find_and_prefetch(batch.receivers(), &mut slots);
-            for &slot in &slots[..count] {
+            let count = self.host.replicas.find_and_prefetch(batch.receivers(), &mut rows);
+            for &row in &rows[..count] {
                 let is_handled = batch.offer_compact::<false>(
                     #[inline(always)]
-                    |message| self.handle_steady_message(now, remote, slot, message, allows_shortcuts),
+                    |message| self.handle_steady_message(now, remote, row, message, allows_shortcuts),
                 );
-                if !is_handled && !self.handle_wide_message(now, remote, slot, &mut batch, allows_shortcuts) {
+                if !is_handled && !self.handle_wide_message(now, remote, row, &mut batch, allows_shortcuts) {
                     self.handle_next_message(now, remote, &mut batch)?;
                     allows_shortcuts = is_recorded && self.allows_shortcuts();
                 }
             }
-            if count < slots.len() {
+            if count < rows.len() {
                 // This checks that the frame has no data left.
                 return self.handle_next_message(now, remote, &mut batch);
             }
@@ -195,11 +195,11 @@ impl Core {
         &mut self,
         now: Instant,
         remote: RemoteCore,
-        slot: Slot,
+        row: Row,
         batch: &mut Batch<'_>,
         allows_shortcuts: bool,
     ) -> bool {
-        batch.offer_compact::<true>(|message| self.handle_steady_message(now, remote, slot, message, allows_shortcuts))
+        batch.offer_compact::<true>(|message| self.handle_steady_message(now, remote, row, message, allows_shortcuts))
     }
 
     #[inline(never)]
@@ -226,12 +226,12 @@ impl Core {
         match frame.kind {
             FrameKind::SnapshotBegin => {
                 let begin = SnapshotBegin::read(frame.body)?;
-                if let Some(&slot) = self.host.replicas.index.get(&begin.group) {
-                    if !self.admits(slot, from.node, GroupIdentity::read(frame.payload), &begin.message())
+                if let Some(&row) = self.host.replicas.index.get(&begin.group) {
+                    if !self.admits(row, from.node, GroupIdentity::read(frame.payload), &begin.message())
                         || is_from_former_member(
                             &self.host.replicas,
                             &mut self.host.links.outbox(),
-                            slot,
+                            row,
                             from.node,
                             &begin.message(),
                         )
@@ -239,7 +239,7 @@ impl Core {
                         return Ok(());
                     }
                     self.host.note_hosting_core(self.host.links.remote(link, from), begin.group);
-                    reject_reads_before_snapshot(&mut self.host.cx, &mut self.host.replicas, slot, &begin.message());
+                    reject_reads_before_snapshot(&mut self.host.cx, &mut self.host.replicas, row, &begin.message());
                 }
                 self.snapshots.handle_snapshot_begin(&mut self.host.snapshot_view(), now, link, from, begin);
             }
@@ -272,15 +272,15 @@ impl Core {
 
     /// Whether a replica may act on a message from a replica with this identity.
     #[inline]
-    fn admits(&mut self, slot: Slot, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
-        let own = self.host.replicas[slot].identity();
+    fn admits(&mut self, row: Row, node: NodeId, identity: GroupIdentity, message: &Message<'_>) -> bool {
+        let own = self.host.replicas[row].identity();
         if identity == own {
             return true;
         }
-        let admitted = self.conflicts.admit(&mut self.host.identity_view(), slot, (node, identity), message);
-        if own.is_known() && own != self.host.replicas[slot].identity() {
+        let admitted = self.conflicts.admit(&mut self.host.identity_view(), row, (node, identity), message);
+        if own.is_known() && own != self.host.replicas[row].identity() {
             // A snapshot that is being received belongs to the previous identity.
-            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
         }
         admitted
     }
@@ -298,7 +298,7 @@ impl Core {
         if self.host.links.must_ignore(remote.from.node, &message.body, !entries.is_empty()) {
             return;
         }
-        let Some(&slot) = self.host.replicas.index.get(&message.group) else {
+        let Some(&row) = self.host.replicas.index.get(&message.group) else {
             // The group may not be created here yet. No message creates a replica: only a creation record does.
             self.host.cx.counters.messages_without_group += 1;
             self.lifecycle.handle_missing_replica(
@@ -311,36 +311,36 @@ impl Core {
             self.host.links.redirect(&self.host.cx, &self.host.log.wal, remote, message.group);
             return;
         };
-        if !self.admits(slot, remote.from.node, identity, message) {
+        if !self.admits(row, remote.from.node, identity, message) {
             return;
         }
-        if !self.host.replicas[slot].runs() {
+        if !self.host.replicas[row].runs() {
             return self.lifecycle.handle_message_for_stopped(
                 &mut self.host.cx,
                 &mut self.host.replicas,
                 &mut self.host.log,
-                slot,
+                row,
                 message,
             );
         }
-        if is_from_former_member(&self.host.replicas, &mut self.host.links.outbox(), slot, remote.from.node, message) {
+        if is_from_former_member(&self.host.replicas, &mut self.host.links.outbox(), row, remote.from.node, message) {
             return;
         }
         if let Body::NotMember { index } = message.body {
-            note_removal(&mut self.host.cx, &mut self.host.replicas, slot, message, index);
+            note_removal(&mut self.host.cx, &mut self.host.replicas, row, message, index);
         }
         if let Body::ReadRequest { id } = message.body
             && reject_unservable_read(
                 &self.host.replicas,
                 &mut self.host.links.outbox(),
-                slot,
+                row,
                 Member { replica: message.from, node: remote.from.node },
                 id,
             )
         {
             return;
         }
-        let raft = &self.host.replicas[slot].raft;
+        let raft = &self.host.replicas[row].raft;
         if leads_to_vote(&message.body, raft) && self.host.log.is_out_of_space_for(raft.next_to_persist()) {
             // The vote could not become durable, so the election would only raise the term and depose a later leader.
             return;
@@ -349,20 +349,20 @@ impl Core {
             // A candidate can't win while its disk is stalled, and would only depose the leader.
             let is_stalled = self.host.log.is_stalled(&self.host.cx);
             let (watch, mut view) = self.host.watch_and_view();
-            if is_stalled || watch.delay_takeover(&mut view, remote.from, slot, message) {
+            if is_stalled || watch.delay_takeover(&mut view, remote.from, row, message) {
                 return;
             }
         }
-        self.leadership.draining.note_candidate(&self.host.replicas, slot, message);
+        self.leadership.draining.note_candidate(&self.host.replicas, row, message);
         let favoured = self.leadership.draining.favour_candidate(
             &self.host.cx,
             &self.host.replicas,
             &mut self.host.watch,
-            slot,
+            row,
             message,
         );
         let message = favoured.as_ref().unwrap_or(message);
-        self.host.deliver_message(now, remote, slot, message, entries);
+        self.host.deliver_message(now, remote, row, message, entries);
     }
 }
 

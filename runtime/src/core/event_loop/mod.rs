@@ -318,7 +318,7 @@ impl Core {
     /// Returns the replicas of this core, for tests that check their invariants.
     pub fn replicas(&self) -> impl Iterator<Item = &Raft> {
         let all = self.host.replicas.index.between(GroupId(0), GroupId(u64::MAX));
-        let replica = all.map(|(_, slot)| &self.host.replicas[slot]);
+        let replica = all.map(|(_, row)| &self.host.replicas[row]);
         // The replica of a group that is being moved is paused, and its invariants hold too.
         let whole = replica.filter(|replica| {
             matches!(replica.state(), ReplicaState::Running | ReplicaState::Moving(_) | ReplicaState::Stranded(_))
@@ -329,15 +329,15 @@ impl Core {
     /// Returns the replica of a group. Returns `None` if this core doesn't host the group or its replica has failed.
     #[must_use]
     pub fn replica(&self, group: GroupId) -> Option<&Raft> {
-        let slot = *self.host.replicas.index.get(&group)?;
-        let group = &self.host.replicas[slot];
+        let row = *self.host.replicas.index.get(&group)?;
+        let group = &self.host.replicas[row];
         group.runs().then_some(&*group.raft)
     }
 
     /// Returns the groups that have failed on this core, with the cause of each failure.
     pub fn failures(&self) -> impl Iterator<Item = (GroupId, String)> {
         let all = self.host.replicas.index.between(GroupId(0), GroupId(u64::MAX));
-        all.filter_map(|(group, slot)| Some((group, self.host.replicas[slot].state().failure()?.into_owned())))
+        all.filter_map(|(group, row)| Some((group, self.host.replicas[row].state().failure()?.into_owned())))
     }
 
     /// Lets the core measure how long state machines take to apply entries. The figures appear in

@@ -3,7 +3,7 @@
 use super::Core;
 use crate::core::group::handoff::{LiveReplica, MoveMessage};
 use crate::core::group::replica::Replica;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::jobs::Lane;
 use crate::core::lifecycle::creation::restore_replica;
 use crate::core::lifecycle::departure::{Departure, PendingStep, send_to_core_of_node};
@@ -39,8 +39,8 @@ impl Core {
         while let Some(next) = self.lifecycle.next_step() {
             match next {
                 PendingStep::Stop(group) => self.stop_to_move(group),
-                PendingStep::Leave(Departure { id, slot, to, reply, requests, .. }) => {
-                    let (replica, reply) = (self.leave(slot), reply.expect("the destination core sends the reply"));
+                PendingStep::Leave(Departure { id, row, to, reply, requests, .. }) => {
+                    let (replica, reply) = (self.leave(row), reply.expect("the destination core sends the reply"));
                     let requests = requests.into_iter().map(|(_, request)| request);
                     let requests = requests.chain(self.host.readers.take_requests(replica.raft.group())).collect();
                     let live = MoveMessage::LiveReplica(Box::new(LiveReplica { replica, requests, reply }));
@@ -56,7 +56,7 @@ impl Core {
                 PendingStep::Stranded(group) => {
                     self.host.readers.fail_group(&mut self.host.cx, group, Unknown::GroupFailed)
                 }
-                PendingStep::Lost(slot, loss) => self.handle_loss(slot, loss),
+                PendingStep::Lost(row, loss) => self.handle_loss(row, loss),
                 PendingStep::Request(request) => self.handle_request(self.host.cx.now, request),
             }
         }
@@ -66,12 +66,12 @@ impl Core {
     /// or exported, or is installed but not yet recorded. Those operations must finish first, so that the copy includes their
     /// results.
     fn stop_to_move(&mut self, group: GroupId) {
-        let slot = self.lifecycle.departing(group);
-        let installed = self.host.replicas[slot].stored.is_reset_due() && !planted(Bug::InstalledOvertaken);
+        let row = self.lifecycle.departing(group);
+        let installed = self.host.replicas[row].stored.is_reset_due() && !planted(Bug::InstalledOvertaken);
         let (now, stall_timeout) = (self.host.cx.now, self.host.cx.stall_timeout());
-        if installed || self.snapshots.is_busy_with(slot) {
-            resume_engine(&mut self.host.cx, &mut self.host.replicas, &self.host.links, slot);
-            if self.host.watch.waiting_for(slot) >= stall_timeout {
+        if installed || self.snapshots.is_busy_with(row) {
+            resume_engine(&mut self.host.cx, &mut self.host.replicas, &self.host.links, row);
+            if self.host.watch.waiting_for(row) >= stall_timeout {
                 self.lifecycle.abort_move(
                     &mut self.host.cx,
                     &mut self.host.replicas,
@@ -83,7 +83,7 @@ impl Core {
             return;
         }
         // The replica keeps running while its engine finishes, because the group may need it for a majority.
-        if let Some(quiesced_for) = self.host.replicas[slot].quiesce_engine(now) {
+        if let Some(quiesced_for) = self.host.replicas[row].quiesce_engine(now) {
             if quiesced_for >= stall_timeout {
                 self.lifecycle.abort_move(
                     &mut self.host.cx,
@@ -95,21 +95,21 @@ impl Core {
             }
             return;
         }
-        let requests = self.snapshots.take_requests(slot).into_iter();
+        let requests = self.snapshots.take_requests(row).into_iter();
         let waiting = requests.chain(self.admission.take(group)).collect();
         self.lifecycle.pause_to_move(&mut self.host.departure_view(), group, waiting);
     }
 
     /// **The only way for a group to move away from this core.** Everything else that the core keeps for the group must
     /// end here.
-    fn leave(&mut self, slot: Slot) -> Replica {
-        let raft = &self.host.replicas[slot].raft;
+    fn leave(&mut self, row: Row) -> Replica {
+        let raft = &self.host.replicas[row].raft;
         let (group, replica): (GroupId, ReplicaId) = (raft.group(), raft.replica());
         self.host.replicas.index.remove(&group);
-        self.snapshots.forget(&mut self.host.snapshot_view(), slot);
-        self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
+        self.snapshots.forget(&mut self.host.snapshot_view(), row);
+        self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, row);
         self.lifecycle.forget_request(group);
-        self.host.log.losses.retain(|(lost, ..)| *lost != slot);
+        self.host.log.losses.retain(|(lost, ..)| *lost != row);
         let vacant = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
         let no_machine = OpenedMachine {
             machine: Machine::OnCore(Contained::new(Box::new(NoMachine))),
@@ -121,9 +121,9 @@ impl Core {
             restore_replica(&self.host.cx, &self.host.log.wal, vacant, no_machine, Duration::ZERO, self.host.cx.now)
                 .expect("a fresh replica can be made");
         vacant.vacate();
-        let held = self.exchange(slot, vacant);
+        let held = self.exchange(row, vacant);
         self.host.cx.jobs.leave(Lane::of(group));
-        self.host.replicas.free.push(slot);
+        self.host.replicas.free.push(row);
         held
     }
 
@@ -136,10 +136,10 @@ impl Core {
         }
         // The requester of the snapshot stayed on the other core.
         hosted.drop_engine_snapshot(&self.host.cx.jobs);
-        let slot = self.host.replicas.take_free_slot();
-        self.host.replicas.index.insert(group, slot);
-        self.put(slot, hosted);
-        self.host.replicas.update(&mut self.host.cx, &self.host.links, slot, |replica, _| {
+        let row = self.host.replicas.take_free_row();
+        self.host.replicas.index.insert(group, row);
+        self.put(row, hosted);
+        self.host.replicas.update(&mut self.host.cx, &self.host.links, row, |replica, _| {
             let members = Arc::clone(replica.raft.configuration());
             for peer in members.members().iter().map(|member| member.replica) {
                 // Messages between the old core and this peer may be lost.

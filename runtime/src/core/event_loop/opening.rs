@@ -1,9 +1,9 @@
-//! Opens, creates and removes groups, and puts their replicas into slots.
+//! Opens, creates and removes groups, and puts their replicas into rows.
 
 use super::{Core, LoadSnapshot, OpenError};
 use crate::core::group::replica::Replica;
 use crate::core::group::state::ReplicaState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::jobs::OpeningId;
 use crate::core::lifecycle::creation::{check_removable, restore_replica};
 use crate::core::lifecycle::opening::OpenReason;
@@ -63,13 +63,13 @@ impl Core {
         if opened.members_lost {
             lost = self.host.log.record_unknown_members(&mut group);
         }
-        let slot = self.restore(group, opened, promise, now);
-        let slot = slot.map_err(|error| OpenError::Restore { group: id, error })?;
+        let row = self.restore(group, opened, promise, now);
+        let row = row.map_err(|error| OpenError::Restore { group: id, error })?;
         // The loss must be durable before the replica responds to any peer.
-        self.host.replicas[slot].stored.note_recorded(lost, 0);
-        let raft = &self.host.replicas[slot].raft;
+        self.host.replicas[row].stored.note_recorded(lost, 0);
+        let raft = &self.host.replicas[row].raft;
         if raft.vote() == Some(raft.replica()) {
-            self.leadership.campaign_first(&self.host.replicas, slot);
+            self.leadership.campaign_first(&self.host.replicas, row);
         }
         Ok(())
     }
@@ -93,9 +93,9 @@ impl Core {
             false => Machine::OnCore(Contained::new(Box::new(NoMachine))),
         };
         let stopped = OpenedMachine { machine, holds: Some(holds), preloaded: false, members_lost: false };
-        let slot = self.restore(group, stopped, promise, now);
-        let slot = slot.map_err(|error| OpenError::Restore { group: id, error })?;
-        self.fail_group(slot, MachineFailed { reason, at: Some(LogIndex(0)) });
+        let row = self.restore(group, stopped, promise, now);
+        let row = row.map_err(|error| OpenError::Restore { group: id, error })?;
+        self.fail_group(row, MachineFailed { reason, at: Some(LogIndex(0)) });
         Ok(())
     }
 
@@ -105,23 +105,23 @@ impl Core {
         opened: OpenedMachine,
         promised_for: Duration,
         now: Instant,
-    ) -> Result<Slot, RestoreError> {
+    ) -> Result<Row, RestoreError> {
         let replica = restore_replica(&self.host.cx, &self.host.log.wal, group, opened, promised_for, now)?;
-        let slot = self.host.replicas.take_free_slot();
-        self.host.replicas.index.insert(replica.raft.group(), slot);
-        self.put(slot, replica);
-        Ok(slot)
+        let row = self.host.replicas.take_free_row();
+        self.host.replicas.index.insert(replica.raft.group(), row);
+        self.put(row, replica);
+        Ok(row)
     }
 
     /// Opens the replica of a new group, once the record of its creation is durable.
     pub(super) fn create(&mut self, now: Instant, creation: Creation) {
         let Creation { group, replica, configuration, identity, preferred, machine, replaces, requester } = creation;
         self.lifecycle.end_creation(group);
-        if let Some(slot) = replaces {
-            let lost = self.host.replicas[slot].raft.limit() == raftyard_raft::DiskLoss::Amnesia;
+        if let Some(row) = replaces {
+            let lost = self.host.replicas[row].raft.limit() == raftyard_raft::DiskLoss::Amnesia;
             self.host.cx.counters.replicas_renewed += u64::from(lost);
             // The removal of the old replica was recorded before the creation, so it is durable too.
-            self.host.replicas.free.push(slot);
+            self.host.replicas.free.push(row);
             // The old replica was stopped in the meantime, so subscribers see this as a restart.
             self.host.cx.report(Event::GroupRestarted { group });
         } else if matches!(requester, Requester::Core) {
@@ -130,21 +130,21 @@ impl Core {
         let configuration = self.host.log.wal.configuration(group).unwrap_or_else(|| Arc::new(configuration));
         let created = RecoveredGroup { identity, ..RecoveredGroup::created(group, replica, configuration) };
         // A replica that did not exist before can't have promised anything.
-        let slot = self.restore(created, machine, Duration::ZERO, now);
-        let slot = slot.expect("a fresh replica with a fresh machine fits");
+        let row = self.restore(created, machine, Duration::ZERO, now);
+        let row = row.expect("a fresh replica with a fresh machine fits");
         if preferred {
-            let hosted = &mut self.host.replicas[slot];
+            let hosted = &mut self.host.replicas[row];
             hosted.raft.set_priority(hosted.election_priority().max(u8::from(!hosted.is_witness())));
-            self.leadership.campaign_first(&self.host.replicas, slot);
+            self.leadership.campaign_first(&self.host.replicas, row);
         }
-        let alone = self.host.replicas[slot].raft.is_alone();
+        let alone = self.host.replicas[row].raft.is_alone();
         if self.lifecycle.may_have_lost_replicas()
             && !alone
             && matches!(requester, Requester::Single(_) | Requester::Bulk(_))
         {
             // The group was created before a peer reported that this node may have lost replicas. An earlier replica
             // may have voted, so this one counts as lost and is re-created under another id.
-            self.stop_to_reopen(slot, Loss::Everything);
+            self.stop_to_reopen(row, Loss::Everything);
         }
         self.lifecycle.respond_to_creation(&mut self.host.cx, requester, group, Ok(()));
     }
@@ -158,18 +158,18 @@ impl Core {
         reply: Reply<Result<(), CreateGroupError>>,
     ) {
         let group = joining.group;
-        let Ok(slot) = self.host.replicas.available(&self.host.cx, group) else {
+        let Ok(row) = self.host.replicas.available(&self.host.cx, group) else {
             return self.lifecycle.handle_join(&mut self.host.creation_view(), joining, identity, reply);
         };
-        let replica = &self.host.replicas[slot];
+        let replica = &self.host.replicas[row];
         let has_state = !replica.raft.configuration().is_empty() || replica.raft.last().index > LogIndex(0);
         let error = if replica.identity() == identity || has_state && !replica.identity().is_known() {
             CreateGroupError::Exists(group)
         } else if has_state || replica.raft.leader().is_some() {
             CreateGroupError::Machine { group, error: RestoreError::OtherHistory }
-        } else if set_identity(&mut self.host.replicas, &mut self.host.log.wal, slot, identity, true) {
+        } else if set_identity(&mut self.host.replicas, &mut self.host.log.wal, row, identity, true) {
             // A snapshot that is being received belongs to the previous identity.
-            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
             CreateGroupError::Exists(group)
         } else {
             CreateGroupError::Overloaded
@@ -177,15 +177,15 @@ impl Core {
         self.host.cx.answer(Answer::CreateGroup(reply, Err(error)));
     }
 
-    /// Puts a replica into a slot, replacing the one that is there.
-    pub(super) fn put(&mut self, slot: Slot, replica: Replica) {
-        if slot == self.host.replicas.count() {
+    /// Puts a replica into a row, replacing the one that is there.
+    pub(super) fn put(&mut self, row: Row, replica: Replica) {
+        if row == self.host.replicas.count() {
             self.host.replicas.push(replica);
         } else {
-            self.exchange(slot, replica);
+            self.exchange(row, replica);
         }
-        self.host.replicas.update(&mut self.host.cx, &self.host.links, slot, |_, _| ());
-        self.lifecycle.check_membership(&self.host.cx, &self.host.replicas, slot);
+        self.host.replicas.update(&mut self.host.cx, &self.host.links, row, |_, _| ());
+        self.lifecycle.check_membership(&self.host.cx, &self.host.replicas, row);
     }
 
     /// Removes a group. Requests for it fail from now on. The removal is recorded when the batch has space, and the reply is sent
@@ -194,26 +194,26 @@ impl Core {
         let is_ready =
             self.host.cx.check_running().and(self.lifecycle.check_not_replacing(group)).map_err(RemoveError::from);
         match is_ready.and_then(|()| check_removable(&self.host.cx, &self.host.replicas, group, anyway)) {
-            Ok(slot) => {
+            Ok(row) => {
                 self.host.replicas.index.remove(&group);
                 self.lifecycle.forget_request(group);
-                let failed = !self.host.replicas[slot].runs();
-                let has_engine = self.host.replicas[slot].has_engine();
-                self.stop_replica(slot, ReplicaState::Vacant, Unknown::GroupRemoved);
-                self.note_leader(slot);
-                self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
-                self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
-                // The group may be created again before another group takes this slot, and its new state machine may
+                let failed = !self.host.replicas[row].runs();
+                let has_engine = self.host.replicas[row].has_engine();
+                self.stop_replica(row, ReplicaState::Vacant, Unknown::GroupRemoved);
+                self.note_leader(row);
+                self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, row);
+                self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
+                // The group may be created again before another group takes this row, and its new state machine may
                 // need the same files.
                 if has_engine {
-                    return self.lifecycle.destroy_engine(&self.host.cx, &self.host.replicas, slot, reply);
+                    return self.lifecycle.destroy_engine(&self.host.cx, &self.host.replicas, row, reply);
                 }
                 let machines = Arc::clone(&self.host.cx.machines);
-                let fresh = (failed && !self.host.replicas[slot].is_witness()).then_some(|| machines.open(group));
-                if let Err(MachineFailed { reason, .. }) = self.host.replicas[slot].destroy_machine(fresh) {
+                let fresh = (failed && !self.host.replicas[row].is_witness()).then_some(|| machines.open(group));
+                if let Err(MachineFailed { reason, .. }) = self.host.replicas[row].destroy_machine(fresh) {
                     tracing::warn!(%group, %reason, "the removed group's state machine may not have deleted all of its data");
                 }
-                self.lifecycle.enqueue_removal(slot, reply);
+                self.lifecycle.enqueue_removal(row, reply);
             }
             Err(error) => self.host.cx.answer(Answer::RemoveGroup(reply, Err(error))),
         }
@@ -235,20 +235,20 @@ impl Core {
             Some(OpenReason::Create(wanted, requester)) => {
                 self.lifecycle.finish_creation(&mut self.host.cx, wanted, requester, result);
             }
-            Some(OpenReason::Reopen(slot)) if self.is_reopening(slot, &recovered) => {
-                self.finish_reopening(slot, self.host.cx.now, recovered, result);
+            Some(OpenReason::Reopen(row)) if self.is_reopening(row, &recovered) => {
+                self.finish_reopening(row, self.host.cx.now, recovered, result);
             }
-            Some(OpenReason::Replace(slot, replica))
+            Some(OpenReason::Replace(row, replica))
                 if self.lifecycle.may_replace(
                     &self.host.cx,
                     &self.host.replicas,
                     &self.host.log.wal,
                     group,
-                    slot,
+                    row,
                     replica,
                 ) =>
             {
-                self.finish_replacement(group, slot, replica, result);
+                self.finish_replacement(group, row, replica, result);
             }
             // The group was removed or replaced meanwhile.
             Some(OpenReason::Reopen(_) | OpenReason::Replace(..)) | None => drop(result),
@@ -259,11 +259,11 @@ impl Core {
         }
     }
 
-    /// Puts a replica into an occupied slot and returns the previous replica, which is subtracted from the core's totals.
-    pub(super) fn exchange(&mut self, slot: Slot, replica: Replica) -> Replica {
-        let mut before = self.host.replicas.exchange(slot, replica);
-        self.host.watch.forget(slot);
-        self.snapshots.forget_expiry(slot);
+    /// Puts a replica into an occupied row and returns the previous replica, which is subtracted from the core's totals.
+    pub(super) fn exchange(&mut self, row: Row, replica: Replica) -> Replica {
+        let mut before = self.host.replicas.exchange(row, replica);
+        self.host.watch.forget(row);
+        self.snapshots.forget_expiry(row);
         self.leadership.forget(&mut before);
         before
     }

@@ -4,7 +4,7 @@
 use super::Core;
 use crate::core::admission::fairness::{free_bytes_in_batch, smallest_share_bytes};
 use crate::core::host::Host;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::leadership::witness::hand_over_as_witness;
 use crate::core::log::disk::evict_applied;
 use crate::core::log::durable::{HeldMessage, Waiting};
@@ -44,8 +44,8 @@ impl Core {
             if turn.budget.is_zero() {
                 return;
             }
-            let Some(slot) = self.host.replicas.pop_postponed() else { return };
-            self.poll_group(slot, turn);
+            let Some(row) = self.host.replicas.pop_postponed() else { return };
+            self.poll_group(row, turn);
         }
     }
 
@@ -57,8 +57,8 @@ impl Core {
                 break;
             }
             let bytes_max = self.record_bytes_max();
-            if let Some(slot) = self.host.replicas.pop_unrecorded(bytes_max) {
-                self.poll_group(slot, turn);
+            if let Some(row) = self.host.replicas.pop_unrecorded(bytes_max) {
+                self.poll_group(row, turn);
             }
         }
     }
@@ -72,9 +72,9 @@ impl Core {
     #[cold]
     fn poll_resumed(&mut self, turn: &mut Turn) {
         for _ in 0..POLLED_MAX {
-            let Some(Paused { slot, to }) = self.host.links.next_resumed() else { return };
-            if self.host.replicas[slot].raft.resume_appends(to) {
-                self.poll_group(slot, turn);
+            let Some(Paused { row, to }) = self.host.links.next_resumed() else { return };
+            if self.host.replicas[row].raft.resume_appends(to) {
+                self.poll_group(row, turn);
             }
         }
     }
@@ -109,14 +109,14 @@ impl Core {
         self.poll_postponed(&mut turn);
         let mut dirty = std::mem::take(&mut self.host.replicas.dirty);
         let polled = dirty.len().min(POLLED_MAX);
-        for slots in dirty[..polled].chunks(Self::PREFETCH_MAX) {
+        for rows in dirty[..polled].chunks(Self::PREFETCH_MAX) {
             if dirty.len() > 1 && self.host.replicas.prefetches() {
-                self.prefetch_polls(slots, dirty.len());
+                self.prefetch_polls(rows, dirty.len());
             }
-            for &slot in slots {
+            for &row in rows {
                 turn.has_room &= !self.host.log.wal.is_batch_full();
-                if !self.poll_steady_group(slot, &mut turn) {
-                    self.poll_group(slot, &mut turn);
+                if !self.poll_steady_group(row, &mut turn) {
+                    self.poll_group(row, &mut turn);
                 }
             }
         }
@@ -126,11 +126,11 @@ impl Core {
         self.host.replicas.dirty = dirty;
     }
 
-    /// Prefetches the state that the polls of `slots` need. The inputs of this turn have changed `changed` replicas.
-    fn prefetch_polls(&self, slots: &[Slot], changed: usize) {
+    /// Prefetches the state that the polls of `rows` need. The inputs of this turn have changed `changed` replicas.
+    fn prefetch_polls(&self, rows: &[Row], changed: usize) {
         let replicas = &self.host.replicas;
-        replicas.prefetch_again(slots.iter().copied(), changed);
-        for replica in slots.iter().map(|&slot| &replicas[slot]) {
+        replicas.prefetch_again(rows.iter().copied(), changed);
+        for replica in rows.iter().map(|&row| &replicas[row]) {
             if replica.raft.has_entries_in_flight() {
                 self.host.log.wal.prefetch_hinted(replica.wal_hint);
             }
@@ -139,28 +139,28 @@ impl Core {
 
     /// Runs the steps that have work. Most polls need only two or three steps, so each step has a cheap guard.
     #[inline(never)]
-    fn poll_group(&mut self, slot: Slot, turn: &mut Turn) {
-        let group = &mut self.host.replicas[slot];
+    fn poll_group(&mut self, row: Row, turn: &mut Turn) {
+        let group = &mut self.host.replicas[row];
         if !group.runs() {
             return;
         }
         group.reset_share();
         if group.raft.may_persist() {
-            self.poll_persist(slot);
+            self.poll_persist(row);
         }
-        self.poll_messages(slot);
-        let group = &self.host.replicas[slot];
+        self.poll_messages(row);
+        let group = &self.host.replicas[row];
         if group.has_engine() {
-            self.host.feed_engine(slot);
+            self.host.feed_engine(row);
         } else if group.may_apply() {
-            self.apply(slot, &mut turn.budget);
+            self.apply(row, &mut turn.budget);
         }
-        self.end_poll(slot, turn);
+        self.end_poll(row, turn);
     }
 
     /// The steps of a poll that follow the applying of entries.
-    pub(super) fn end_poll(&mut self, slot: Slot, turn: &Turn) {
-        let group = &mut self.host.replicas[slot];
+    pub(super) fn end_poll(&mut self, row: Row, turn: &Turn) {
+        let group = &mut self.host.replicas[row];
         if group.runs() {
             evict_applied(group, |entry| self.host.links.reader.recycle(entry.data));
             let needs_maintenance = group.needs_log_maintenance(&self.host.cx.config, turn.is_disk_full);
@@ -168,59 +168,59 @@ impl Core {
                 group.update_quietness(needs_maintenance);
             }
             if needs_maintenance {
-                self.maintain_log(slot);
+                self.maintain_log(row);
             }
         }
-        self.host.replicas[slot].check_leadership(&mut self.host.cx.outputs);
-        self.host.replicas.end_poll(&self.host.cx, slot);
-        let group = &self.host.replicas[slot];
+        self.host.replicas[row].check_leadership(&mut self.host.cx.outputs);
+        self.host.replicas.end_poll(&self.host.cx, row);
+        let group = &self.host.replicas[row];
         if group.has_leadership_changed()
             || group.is_witness()
             || group.is_former_member()
             || self.host.watch.has_takeovers()
         {
-            self.update_role(slot);
+            self.update_role(row);
         }
     }
 
     /// Reads the entries that a replica needs from the disk, and queues its log for compaction if the log is too long.
     #[cold]
-    fn maintain_log(&mut self, slot: Slot) {
-        if self.host.replicas[slot].raft.may_fetch() {
-            self.host.poll_fetches(slot);
+    fn maintain_log(&mut self, row: Row) {
+        if self.host.replicas[row].raft.may_fetch() {
+            self.host.poll_fetches(row);
         }
         self.snapshots.check_log_length(
             &self.host.cx,
             &mut self.host.replicas,
             &self.host.log.wal,
             &mut self.host.links.outbox(),
-            slot,
+            row,
         );
-        if self.host.replicas[slot].stored.is_queued() {
-            self.durability.note_long_log(self.host.cx.now, slot);
+        if self.host.replicas[row].stored.is_queued() {
+            self.durability.note_long_log(self.host.cx.now, row);
         }
     }
 
     /// Handles a replica that has gained or lost its leadership or its membership, or that may have to pass on or take over a
     /// leadership.
     #[cold]
-    fn update_role(&mut self, slot: Slot) {
-        self.note_leader(slot);
-        if self.host.replicas[slot].is_witness() {
-            hand_over_as_witness(&mut self.host.cx, &mut self.host.replicas, &self.host.links, slot);
+    fn update_role(&mut self, row: Row) {
+        self.note_leader(row);
+        if self.host.replicas[row].is_witness() {
+            hand_over_as_witness(&mut self.host.cx, &mut self.host.replicas, &self.host.links, row);
         }
         self.host.watch.resume_takeover(
             &mut self.host.cx,
             &mut self.host.replicas,
             &self.host.log,
             &self.host.links,
-            slot,
+            row,
         );
-        report_former_member(&mut self.host.cx, &mut self.host.replicas, slot);
+        report_former_member(&mut self.host.cx, &mut self.host.replicas, row);
     }
 
-    fn apply(&mut self, slot: Slot, budget: &mut Duration) {
-        let group = &mut self.host.replicas[slot];
+    fn apply(&mut self, row: Row, budget: &mut Duration) {
+        let group = &mut self.host.replicas[row];
         let applies = group.has_entries_to_apply();
         let (before, notified) = (group.raft.applied(), group.notified());
         let (id, responses, outputs) = (group.raft.group(), &mut self.responses, &mut self.host.cx.outputs);
@@ -233,53 +233,53 @@ impl Core {
             Ok(answered) => {
                 let advanced = group.raft.applied() > before;
                 if group.has_entries_to_apply() {
-                    self.continue_applying(slot, advanced, *budget);
+                    self.continue_applying(row, advanced, *budget);
                 } else if group.reads.len() > 0 {
-                    self.postpone_if_exhausted(slot, *budget);
+                    self.postpone_if_exhausted(row, *budget);
                 }
                 if let Some(completed) = answered {
-                    self.host.replicas[slot].note_completed(&mut self.host.cx, completed);
+                    self.host.replicas[row].note_completed(&mut self.host.cx, completed);
                 }
                 if advanced {
-                    self.host.readers.note_applied(&self.host.replicas, slot);
+                    self.host.readers.note_applied(&self.host.replicas, row);
                     if let Some(tracer) = &self.host.cx.tracer {
-                        tracer.note_applied(&self.host.replicas[slot].raft, before);
+                        tracer.note_applied(&self.host.replicas[row].raft, before);
                     }
                 }
-                report_changes(&mut self.host.cx, &self.host.replicas, &mut self.host.links.outbox(), slot, notified);
+                report_changes(&mut self.host.cx, &self.host.replicas, &mut self.host.links.outbox(), row, notified);
             }
-            Err(failed) => self.fail_group(slot, failed),
+            Err(failed) => self.fail_group(row, failed),
         }
     }
 
     /// Makes sure that a replica applies the rest of its committed entries. `advanced` is whether this poll has applied any.
     #[cold]
-    pub(super) fn continue_applying(&mut self, slot: Slot, advanced: bool, budget: Duration) {
-        self.postpone_if_exhausted(slot, budget);
+    pub(super) fn continue_applying(&mut self, row: Row, advanced: bool, budget: Duration) {
+        self.postpone_if_exhausted(row, budget);
         // If nothing could be applied, the next entries are being read from disk, and their arrival marks the group again.
         if advanced {
-            self.host.replicas.poll_again(&mut self.host.cx, &self.host.links, slot);
+            self.host.replicas.poll_again(&mut self.host.cx, &self.host.links, row);
         }
-        self.host.watch.watch_replica(&mut self.host.replicas, slot);
+        self.host.watch.watch_replica(&mut self.host.replicas, row);
     }
 
-    fn postpone_if_exhausted(&mut self, slot: Slot, budget: Duration) {
+    fn postpone_if_exhausted(&mut self, row: Row, budget: Duration) {
         if budget.is_zero() {
-            self.host.replicas.postpone(slot);
+            self.host.replicas.postpone(row);
         }
     }
 
-    fn poll_persist(&mut self, slot: Slot) {
-        if self.host.replicas[slot].engine().is_some_and(|engine| engine.installing) {
+    fn poll_persist(&mut self, row: Row) {
+        if self.host.replicas[row].engine().is_some_and(|engine| engine.installing) {
             // The log must not be reset to a snapshot that the engine does not hold durably yet.
             return;
         }
-        while let Some(capacity) = self.capacity_for_next_record(slot) {
-            let room = free_bytes_in_batch(&self.host.cx, &self.host.replicas, &self.host.log.wal, slot);
-            let group = &mut self.host.replicas[slot];
+        while let Some(capacity) = self.capacity_for_next_record(row) {
+            let room = free_bytes_in_batch(&self.host.cx, &self.host.replicas, &self.host.log.wal, row);
+            let group = &mut self.host.replicas[row];
             let (id, replica) = (group.raft.group(), group.raft.replica());
             if room == 0 && group.raft.has_to_persist() {
-                return self.admission.wait_for_next_batch(slot);
+                return self.admission.wait_for_next_batch(row);
             }
             let Some(persist) = group.raft.poll_persist(capacity.min(room)) else { return };
             let Persist { base, hard_state, limit, entries, receipt } = persist;
@@ -307,56 +307,56 @@ impl Core {
             if let Some(tracer) = &mut self.host.cx.tracer {
                 tracer.note_recorded(seq, id, entries);
             }
-            self.host.log.durable.push(seq, Waiting::Receipt(slot, receipt));
-            self.host.replicas.note_recorded(slot, seq, bytes as usize);
-            if !self.host.replicas[slot].raft.may_persist() {
+            self.host.log.durable.push(seq, Waiting::Receipt(row, receipt));
+            self.host.replicas.note_recorded(row, seq, bytes as usize);
+            if !self.host.replicas[row].raft.may_persist() {
                 return;
             }
         }
-        self.wait_for_space(slot);
+        self.wait_for_space(row);
     }
 
     /// Makes a replica wait for a later batch, because the current batch does not accept its next record.
     #[cold]
-    fn wait_for_space(&mut self, slot: Slot) {
+    fn wait_for_space(&mut self, row: Row) {
         let Host { cx, replicas, log, links, .. } = &mut self.host;
         if log.wal.is_confined() {
             // A full disk may still have space for small records, so no group may wait behind another.
-            replicas.poll_again(cx, links, slot);
+            replicas.poll_again(cx, links, row);
         } else {
             let bytes_max = self.record_bytes_max();
-            self.host.replicas.wait_for_batch(slot, bytes_max);
+            self.host.replicas.wait_for_batch(row, bytes_max);
         }
     }
 
     /// How many bytes of entries the batch accepts, or `None` if it does not accept the replica's next record.
     #[inline]
-    fn capacity_for_next_record(&self, slot: Slot) -> Option<usize> {
+    fn capacity_for_next_record(&self, row: Row) -> Option<usize> {
         let wal = &self.host.log.wal;
         let capacity = wal.room_bytes();
         let fits = if wal.is_confined() {
-            wal.has_room() || wal.has_room_for(self.host.replicas[slot].raft.next_to_persist())
+            wal.has_room() || wal.has_room_for(self.host.replicas[row].raft.next_to_persist())
         } else {
             capacity > 0
         };
         fits.then_some(capacity)
     }
 
-    fn poll_messages(&mut self, slot: Slot) {
+    fn poll_messages(&mut self, row: Row) {
         let stable = self.host.log.wal.last_stable();
         let mut need_snapshot: Vec<(NodeId, ReplicaId, Term)> = Vec::new();
-        let replica = &mut self.host.replicas[slot];
+        let replica = &mut self.host.replicas[row];
         let (identity, last_batch, raft) = (replica.identity(), replica.stored.last_batch(), &mut replica.raft);
         let held_until = (last_batch > stable && !planted(Bug::AnswerBeforeDurable)).then_some(last_batch);
         let (group, links) = (raft.group(), &mut self.host.links);
-        while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(slot, group, offer)) {
+        while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(row, group, offer)) {
             let Outgoing { message, node, durability } = outgoing;
             if let Body::Snapshot { .. } = message.body {
                 need_snapshot.push((node, message.to, message.term));
                 continue;
             }
             if let (Durability::AfterPersist, Some(seq)) = (durability, held_until) {
-                self.host.log.durable.push(seq, Waiting::Message(slot, HeldMessage::new(node, &message)));
+                self.host.log.durable.push(seq, Waiting::Message(row, HeldMessage::new(node, &message)));
                 continue;
             }
             let to = message.to;
@@ -367,15 +367,15 @@ impl Core {
             }
         }
         for (node, to, term) in need_snapshot {
-            self.snapshots.queue_snapshot(&mut self.host.snapshot_view(), slot, node, to, term);
+            self.snapshots.queue_snapshot(&mut self.host.snapshot_view(), row, node, to, term);
         }
     }
 
     /// Called after every event that may have made a replica the leader, or ended its leadership.
     #[inline(always)]
-    pub(super) fn note_leader(&mut self, slot: Slot) {
-        if self.leadership.note_leader(&self.host.cx, &mut self.host.replicas, slot) {
-            self.host.watch.hold_promotions(&mut self.host.replicas, &self.host.links, slot);
+    pub(super) fn note_leader(&mut self, row: Row) {
+        if self.leadership.note_leader(&self.host.cx, &mut self.host.replicas, row) {
+            self.host.watch.hold_promotions(&mut self.host.replicas, &self.host.links, row);
         }
     }
 }

@@ -3,7 +3,7 @@
 use super::Core;
 use crate::core::group::state::ReplicaState;
 use crate::core::host::fetches::FetchOutcome;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::lifecycle::creation::restore_replica;
 use crate::core::lifecycle::opening::OpenReason;
 use crate::core::lifecycle::restoring::ChunkOutcome;
@@ -22,8 +22,8 @@ use std::time::Duration;
 
 impl Core {
     /// Stops one group on this node because its state machine failed.
-    pub(super) fn fail_group(&mut self, slot: Slot, failed: MachineFailed) {
-        fail_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), slot, failed);
+    pub(super) fn fail_group(&mut self, row: Row, failed: MachineFailed) {
+        fail_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), row, failed);
         self.clean_up_failed();
     }
 
@@ -31,24 +31,24 @@ impl Core {
     pub(super) fn close_group(&mut self, group: GroupId) -> Result<(), Unavailable> {
         self.host.cx.check_running()?;
         self.lifecycle.check_not_replacing(group)?;
-        let slot = *self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
-        if self.host.replicas[slot].runs() {
-            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), slot);
+        let row = *self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+        if self.host.replicas[row].runs() {
+            close_replica(&mut self.host.cx, &mut self.host.replicas, &mut self.host.links.outbox(), row);
             self.clean_up_failed();
-        } else if !matches!(self.host.replicas[slot].state(), ReplicaState::Failed(_))
-            || self.lifecycle.is_restarting(slot)
+        } else if !matches!(self.host.replicas[row].state(), ReplicaState::Failed(_))
+            || self.lifecycle.is_restarting(row)
         {
             return Err(Unavailable::GroupFailed);
         }
-        close_engine(&self.host.cx, &self.host.replicas, slot);
-        self.host.replicas[slot].discard_machine();
+        close_engine(&self.host.cx, &self.host.replicas, row);
+        self.host.replicas[row].discard_machine();
         Ok(())
     }
 
     /// Handles an engine failure. If the group is paused for a move to another core, the move is aborted.
-    pub(super) fn fail_engine(&mut self, slot: Slot, failed: MachineFailed) {
-        let group = self.host.replicas[slot].raft.group();
-        if !self.host.replicas[slot].runs() {
+    pub(super) fn fail_engine(&mut self, row: Row, failed: MachineFailed) {
+        let group = self.host.replicas[row].raft.group();
+        if !self.host.replicas[row].runs() {
             self.lifecycle.abort_move(
                 &mut self.host.cx,
                 &mut self.host.replicas,
@@ -57,60 +57,60 @@ impl Core {
                 Unavailable::GroupFailed.into(),
             );
         }
-        self.fail_group(slot, failed);
+        self.fail_group(row, failed);
         self.run_move_steps();
     }
 
     /// Drops what other parts of the core keep for groups that failed.
     pub(super) fn clean_up_failed(&mut self) {
-        while let Some(slot) = self.host.replicas.failed.pop() {
-            let group = self.host.replicas[slot].raft.group();
+        while let Some(row) = self.host.replicas.failed.pop() {
+            let group = self.host.replicas[row].raft.group();
             self.host.readers.fail_group(&mut self.host.cx, group, Unknown::GroupFailed);
-            self.note_leader(slot);
-            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
-            self.lifecycle.watch_failed(&self.host.cx, &self.host.replicas, slot);
+            self.note_leader(row);
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
+            self.lifecycle.watch_failed(&self.host.cx, &self.host.replicas, row);
         }
     }
 
     /// Handles the loss of entries that this replica may have acknowledged. The replica stops, records a restriction based on the
     /// log that it used to have, and is reopened with the remaining entries. Its peers then repair it.
-    pub(super) fn handle_loss(&mut self, slot: Slot, loss: Loss) {
-        let replica = &self.host.replicas[slot];
+    pub(super) fn handle_loss(&mut self, row: Row, loss: Loss) {
+        let replica = &self.host.replicas[row];
         if !replica.runs() {
-            return self.lifecycle.note_loss(slot, loss);
+            return self.lifecycle.note_loss(row, loss);
         }
         let group = replica.raft.group();
         tracing::error!(%group, ?loss, "this replica may have lost entries that it acknowledged; the replica will be repaired from its peers");
-        self.stop_to_reopen(slot, loss);
+        self.stop_to_reopen(row, loss);
     }
 
     /// Stops a replica until its loss is recorded. It is then reopened with the remaining entries.
-    pub(super) fn stop_to_reopen(&mut self, slot: Slot, loss: Loss) {
-        let raft = &self.host.replicas[slot].raft;
+    pub(super) fn stop_to_reopen(&mut self, row: Row, loss: Loss) {
+        let raft = &self.host.replicas[row].raft;
         let (group, replica) = (raft.group(), raft.replica());
-        self.stop_replica(slot, ReplicaState::Reopening, Unknown::GroupFailed);
-        self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
-        self.lifecycle.expect_restart(slot);
-        self.host.log.losses.push((slot, group, replica, loss));
+        self.stop_replica(row, ReplicaState::Reopening, Unknown::GroupFailed);
+        self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
+        self.lifecycle.expect_restart(row);
+        self.host.log.losses.push((row, group, replica, loss));
     }
 
     /// Reopens a replica from disk after a data loss or a failure. All of its records are durable by now.
-    pub(super) fn reopen(&mut self, slot: Slot, now: Instant, recovered: RecoveredGroup) {
-        if !self.is_reopening(slot, &recovered) {
+    pub(super) fn reopen(&mut self, row: Row, now: Instant, recovered: RecoveredGroup) {
+        if !self.is_reopening(row, &recovered) {
             return;
         }
         match recovered.snapshot {
             Some(_) => {
-                self.snapshot_loader.begin_restoring(&mut WalReader::new(&mut self.host.log.wal), slot, recovered)
+                self.snapshot_loader.begin_restoring(&mut WalReader::new(&mut self.host.log.wal), row, recovered)
             }
-            None => self.reopen_machine(slot, now, recovered, None),
+            None => self.reopen_machine(row, now, recovered, None),
         }
     }
 
     /// Whether this replica still waits to be opened again. It may have been removed or replaced in the meantime.
-    pub(super) fn is_reopening(&self, slot: Slot, recovered: &RecoveredGroup) -> bool {
-        self.host.replicas[slot].raft.replica() == recovered.replica
-            && self.host.replicas.index.get(&recovered.group) == Some(&slot)
+    pub(super) fn is_reopening(&self, row: Row, recovered: &RecoveredGroup) -> bool {
+        self.host.replicas[row].raft.replica() == recovered.replica
+            && self.host.replicas.index.get(&recovered.group) == Some(&row)
     }
 
     /// Dispatches completed log reads to their requesters, and handles the losses that the log found.
@@ -118,13 +118,13 @@ impl Core {
         while let Some(fetched) = self.host.log.wal.poll_fetched() {
             match self.host.handle_fetch_result(fetched) {
                 FetchOutcome::Taken => {}
-                FetchOutcome::Lost(slot, first) => self.handle_loss(slot, Loss::From(first)),
+                FetchOutcome::Lost(row, first) => self.handle_loss(row, Loss::From(first)),
                 FetchOutcome::Others(id, result) => self.handle_other_fetch(id, result),
             }
         }
         while let Some((group, first)) = self.host.log.wal.poll_lost() {
-            if let Some(&slot) = self.host.replicas.index.get(&group) {
-                self.handle_loss(slot, Loss::From(first));
+            if let Some(&row) = self.host.replicas.index.get(&group) {
+                self.handle_loss(row, Loss::From(first));
             }
         }
     }
@@ -138,14 +138,14 @@ impl Core {
         let log = &mut self.host.log;
         match self.snapshot_loader.take_chunk(&self.host.cx, &mut self.host.replicas, log, id, result) {
             ChunkOutcome::Taken => {}
-            ChunkOutcome::Last(slot, recovered, bytes) => {
-                self.reopen_machine(slot, self.host.cx.now, *recovered, Some(bytes))
+            ChunkOutcome::Last(row, recovered, bytes) => {
+                self.reopen_machine(row, self.host.cx.now, *recovered, Some(bytes))
             }
-            ChunkOutcome::Refused(slot) => {
+            ChunkOutcome::Refused(row) => {
                 self.lifecycle.finish_restart(
                     &mut self.host.cx,
                     &self.host.replicas,
-                    slot,
+                    row,
                     Err(RestartError::NotOpened),
                 );
             }
@@ -153,24 +153,24 @@ impl Core {
     }
 
     /// Reopens a replica. `snapshot` is the state machine's snapshot from the log, if there is one.
-    fn reopen_machine(&mut self, slot: Slot, now: Instant, recovered: RecoveredGroup, snapshot: Option<Vec<u8>>) {
+    fn reopen_machine(&mut self, row: Row, now: Instant, recovered: RecoveredGroup, snapshot: Option<Vec<u8>>) {
         if self.host.cx.has_engines() {
-            let cell = self.host.replicas[slot].engine().map(|engine| engine.cell.clone()).unwrap_or_default();
-            return self.lifecycle.open_engine(&self.host.cx, OpenReason::Reopen(slot), cell, recovered, snapshot);
+            let cell = self.host.replicas[row].engine().map(|engine| engine.cell.clone()).unwrap_or_default();
+            return self.lifecycle.open_engine(&self.host.cx, OpenReason::Reopen(row), cell, recovered, snapshot);
         }
-        self.host.replicas[slot].discard_machine();
+        self.host.replicas[row].discard_machine();
         let machine = Machine::open(&*self.host.cx.machines, recovered.group, EngineCell::default());
         let opened = machine.map_err(|failed| format!("its state machine can't be opened again: {}", failed.reason));
         let opened = opened.and_then(|machine| {
             open_machine_with(machine, &recovered, snapshot.as_deref()).map_err(|error| error.to_string())
         });
-        self.finish_reopening(slot, now, recovered, opened);
+        self.finish_reopening(row, now, recovered, opened);
     }
 
     /// Continues a restart with the result of reopening the state machine.
     pub(super) fn finish_reopening(
         &mut self,
-        slot: Slot,
+        row: Row,
         now: Instant,
         recovered: RecoveredGroup,
         opened: Result<OpenedMachine, String>,
@@ -183,9 +183,9 @@ impl Core {
         };
         let fits = opened.as_ref().map_or(Ok(()), |opened| check_matches_log(opened, &recovered));
         if fits.is_ok() && opened.as_ref().is_ok_and(|opened| opened.members_lost) {
-            return self.host.log.losses.push((slot, group, recovered.replica, Loss::Everything));
+            return self.host.log.losses.push((row, group, recovered.replica, Loss::Everything));
         }
-        let raft = &self.host.replicas[slot].raft;
+        let raft = &self.host.replicas[row].raft;
         // If the only voter's log is dropped while it adds a second voter, no other replica may have the entries that it
         // acknowledged.
         let others = raft.committed_configuration().0.voters().any(|member| member.replica != raft.replica());
@@ -198,7 +198,7 @@ impl Core {
                 &self.host.cx,
                 &self.host.replicas,
                 &mut self.host.log,
-                slot,
+                row,
                 applied,
             );
         }
@@ -209,20 +209,20 @@ impl Core {
         });
         match reopened {
             Ok(reopened) => {
-                self.put(slot, reopened);
-                self.lifecycle.finish_restart(&mut self.host.cx, &self.host.replicas, slot, Ok(()));
-                if let Some(loss) = self.lifecycle.take_loss(slot) {
+                self.put(row, reopened);
+                self.lifecycle.finish_restart(&mut self.host.cx, &self.host.replicas, row, Ok(()));
+                if let Some(loss) = self.lifecycle.take_loss(row) {
                     // The log found this loss after the replica's remaining state had been read.
-                    self.handle_loss(slot, loss);
+                    self.handle_loss(row, loss);
                 }
             }
             Err(reason) => {
                 tracing::error!(%group, %reason, "the group can't be opened again on this node");
-                self.host.replicas[slot].stay_stopped(reason);
+                self.host.replicas[row].stay_stopped(reason);
                 self.lifecycle.finish_restart(
                     &mut self.host.cx,
                     &self.host.replicas,
-                    slot,
+                    row,
                     Err(RestartError::NotOpened),
                 );
             }
@@ -230,9 +230,9 @@ impl Core {
     }
 
     /// Stops a replica, and fails all requests that wait for it or for its entries.
-    pub(super) fn stop_replica(&mut self, slot: Slot, state: ReplicaState, why: Unknown) {
-        self.host.replicas.stop(&mut self.host.cx, &self.host.links, slot, state, why);
-        let group = self.host.replicas[slot].raft.group();
+    pub(super) fn stop_replica(&mut self, row: Row, state: ReplicaState, why: Unknown) {
+        self.host.replicas.stop(&mut self.host.cx, &self.host.links, row, state, why);
+        let group = self.host.replicas[row].raft.group();
         self.host.readers.fail_group(&mut self.host.cx, group, why);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Core;
 use crate::core::group::state::ReplicaState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::lifecycle::creation::may_have_had_other_replica;
 use crate::core::lifecycle::opening::OpenReason;
 use crate::core::log::disk::Loss;
@@ -24,57 +24,57 @@ impl Core {
     /// are already in use. Their leaders then assign new replicas to this node.
     pub(super) fn handle_other_directory(&mut self, peer: NodeId) {
         self.lifecycle.note_lost_replicas();
-        let suspects: Vec<Slot> = self
+        let suspects: Vec<Row> = self
             .host
             .replicas
-            .slots()
-            .filter(|slot| may_have_had_other_replica(&self.host.replicas, *slot, peer))
+            .rows()
+            .filter(|row| may_have_had_other_replica(&self.host.replicas, *row, peer))
             .collect();
-        suspects.into_iter().for_each(|slot| self.handle_loss(slot, Loss::Everything));
+        suspects.into_iter().for_each(|row| self.handle_loss(row, Loss::Everything));
     }
 
     /// Handles a leader's report of the highest replica id in use.
     pub(super) fn handle_replacement_answer(&mut self, answer: &ReplacementAnswer) {
-        if let Some((slot, replica)) =
+        if let Some((row, replica)) =
             self.lifecycle.next_replica(&self.host.cx, &self.host.replicas, &self.host.log.wal, answer)
         {
-            self.replace(answer.group, slot, replica);
+            self.replace(answer.group, row, replica);
         }
     }
 
-    /// Creates a new replica that replaces the one in `slot`, if there is one.
-    fn replace(&mut self, group: GroupId, slot: Option<Slot>, replica: ReplicaId) {
+    /// Creates a new replica that replaces the one in `row`, if there is one.
+    fn replace(&mut self, group: GroupId, row: Option<Row>, replica: ReplicaId) {
         let created = RecoveredGroup::created(group, replica, Arc::new(Configuration::joining()));
-        if let Some(slot) = slot.filter(|_| !planted(Bug::OpenedTwice)) {
-            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
-            self.host.replicas[slot].discard_machine();
+        if let Some(row) = row.filter(|_| !planted(Bug::OpenedTwice)) {
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
+            self.host.replicas[row].discard_machine();
         }
         if self.host.cx.has_engines() {
             if self.lifecycle.is_opening(group) {
                 return;
             }
-            let engine = slot.and_then(|slot| self.host.replicas[slot].engine());
+            let engine = row.and_then(|row| self.host.replicas[row].engine());
             let cell = engine.map(|engine| engine.cell.clone()).unwrap_or_default();
-            if let Some(slot) = slot {
+            if let Some(row) = row {
                 // The next engine opens in the same cell, so the current engine must receive no further work.
-                self.stop_replica(slot, ReplicaState::Reopening, Unknown::GroupFailed);
-                self.lifecycle.expect_restart(slot);
+                self.stop_replica(row, ReplicaState::Reopening, Unknown::GroupFailed);
+                self.lifecycle.expect_restart(row);
             }
-            return self.lifecycle.open_engine(&self.host.cx, OpenReason::Replace(slot, replica), cell, created, None);
+            return self.lifecycle.open_engine(&self.host.cx, OpenReason::Replace(row, replica), cell, created, None);
         }
         let machine = Machine::open(&*self.host.cx.machines, group, EngineCell::default());
         let opened = machine
             .map_err(|failed| failed.reason)
             .and_then(|machine| open_machine_with(machine, &created, None).map_err(|error| error.to_string()));
-        self.finish_replacement(group, slot, replica, opened);
+        self.finish_replacement(group, row, replica, opened);
     }
 
-    /// Continues a replacement with the result of opening the state machine for the replica that replaces the one in `slot`. A
+    /// Continues a replacement with the result of opening the state machine for the replica that replaces the one in `row`. A
     /// state machine with its own durable storage has lost nothing, so the new replica continues from its state.
     pub(super) fn finish_replacement(
         &mut self,
         group: GroupId,
-        slot: Option<Slot>,
+        row: Option<Row>,
         replica: ReplicaId,
         opened: Result<OpenedMachine, String>,
     ) {
@@ -88,16 +88,16 @@ impl Core {
             Err(reason) => {
                 tracing::error!(%group, %reason, "cannot replace the replica that the disk lost");
                 // The old state machine is gone already. Restarting the group tries again.
-                match slot {
-                    Some(slot) if self.host.replicas[slot].runs() => {
-                        self.fail_group(slot, MachineFailed { reason, at: None });
+                match row {
+                    Some(row) if self.host.replicas[row].runs() => {
+                        self.fail_group(row, MachineFailed { reason, at: None });
                     }
-                    Some(slot) => {
-                        self.host.replicas[slot].stay_stopped(reason);
+                    Some(row) => {
+                        self.host.replicas[row].stay_stopped(reason);
                         self.lifecycle.finish_restart(
                             &mut self.host.cx,
                             &self.host.replicas,
-                            slot,
+                            row,
                             Err(RestartError::NotOpened),
                         );
                     }
@@ -107,7 +107,7 @@ impl Core {
             }
         };
         tracing::warn!(%group, %replica, "the disk lost this node's replica; replacing it with a new replica");
-        if slot.is_none() && machine.holds.as_ref().is_some_and(|holds| holds.position.index > LogIndex(0)) {
+        if row.is_none() && machine.holds.as_ref().is_some_and(|holds| holds.position.index > LogIndex(0)) {
             tracing::warn!(
                 %group,
                 "the state machine has existing data, but the log has no record of this group. The node therefore \
@@ -116,17 +116,17 @@ impl Core {
             );
         }
         self.lifecycle.forget_request(group);
-        if let Some(slot) = slot {
+        if let Some(row) = row {
             self.host.replicas.index.remove(&group);
-            self.stop_replica(slot, ReplicaState::Vacant, Unknown::GroupRemoved);
-            self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, slot);
-            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), slot);
+            self.stop_replica(row, ReplicaState::Vacant, Unknown::GroupRemoved);
+            self.lifecycle.forget_failure(&mut self.host.cx, &mut self.host.replicas, row);
+            self.snapshots.drop_snapshots(&mut self.host.snapshot_view(), row);
         }
         let (preferred, requester) = (false, Requester::Core);
         // The new replica may continue with the state machine of the old one, so it belongs to the same history.
-        let identity = slot.map_or(0, |slot| self.host.replicas[slot].identity().stored(false));
+        let identity = row.map_or(0, |row| self.host.replicas[row].identity().stored(false));
         let creation =
-            Creation { group, replica, configuration, identity, preferred, machine, replaces: slot, requester };
+            Creation { group, replica, configuration, identity, preferred, machine, replaces: row, requester };
         self.lifecycle.enqueue_creation(creation);
     }
 }

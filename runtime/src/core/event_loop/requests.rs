@@ -239,9 +239,9 @@ impl Core {
     fn handle_status_request(&mut self, request: Request) {
         match request {
             Request::Status { group, reply } => {
-                let slot = self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup);
+                let row = self.host.replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup);
                 let status =
-                    slot.map(|&slot| Box::new(status_of(&self.host.cx, &self.host.replicas, &self.host.links, slot)));
+                    row.map(|&row| Box::new(status_of(&self.host.cx, &self.host.replicas, &self.host.links, row)));
                 self.host.cx.answer(Answer::Status(reply, status));
             }
             Request::ApplyStatus { group, reply } => self.host.watch.handle_apply_status(

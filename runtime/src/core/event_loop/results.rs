@@ -16,7 +16,7 @@ impl Core {
             results.iter().skip(count).take(count).filter_map(Done::work).for_each(prefetch);
             let works = results.iter().take(count).filter_map(Done::work);
             works.clone().flat_map(|work| work.entries.first()).for_each(prefetch);
-            self.host.replicas.prefetch_for_results(works.map(|work| work.slot));
+            self.host.replicas.prefetch_for_results(works.map(|work| work.row));
             for done in results.drain(..count) {
                 self.handle_done(done);
                 if !self.host.replicas.failed.is_empty() {
@@ -33,12 +33,12 @@ impl Core {
             Finished::Work(work) => work,
             Finished::Other(outcome) => return self.handle_outcome(*outcome),
         };
-        if !work.cell.as_ref().is_some_and(|cell| self.host.replicas.expects_result_from(work.slot, cell)) {
+        if !work.cell.as_ref().is_some_and(|cell| self.host.replicas.expects_result_from(work.row, cell)) {
             if let Some(snapshot) = work.other.and_then(|unwanted| unwanted.snapshot) {
                 self.host.cx.jobs.discard(work.group, snapshot);
             }
         } else if let Some(failed) = work.failure.take() {
-            self.fail_engine(work.slot, *failed);
+            self.fail_engine(work.row, *failed);
         } else {
             self.host.handle_engine_result(work);
         }
@@ -47,25 +47,25 @@ impl Core {
     #[inline(never)]
     fn handle_outcome(&mut self, outcome: Outcome) {
         match outcome {
-            Outcome::Read { slot, claim, response } => {
+            Outcome::Read { row, claim, response } => {
                 self.host.cx.jobs.note_read_done();
-                self.host.replicas[slot].handle_read_result(&claim, response, &mut self.host.cx.outputs);
-                self.host.replicas.count_waiting(slot);
+                self.host.replicas[row].handle_read_result(&claim, response, &mut self.host.cx.outputs);
+                self.host.replicas.count_waiting(row);
             }
-            Outcome::Installed { slot, engine, result } => {
-                if self.host.replicas.expects_result_from(slot, &engine)
-                    && self.snapshots.engine_installed(&mut self.host.snapshot_view(), slot, result)
+            Outcome::Installed { row, engine, result } => {
+                if self.host.replicas.expects_result_from(row, &engine)
+                    && self.snapshots.engine_installed(&mut self.host.snapshot_view(), row, result)
                 {
-                    self.host.readers.note_applied(&self.host.replicas, slot);
+                    self.host.readers.note_applied(&self.host.replicas, row);
                 }
             }
             Outcome::Opened { id, group, result } => self.handle_engine_opened(id, *group, result),
-            Outcome::Destroyed { id, slot, result } => {
+            Outcome::Destroyed { id, row, result } => {
                 if let Err(MachineFailed { reason, .. }) = result {
-                    let group = self.host.replicas[slot].raft.group();
+                    let group = self.host.replicas[row].raft.group();
                     tracing::warn!(%group, %reason, "the removed group's engine may not have deleted all of its data");
                 }
-                self.lifecycle.engine_destroyed(id, slot);
+                self.lifecycle.engine_destroyed(id, row);
             }
             Outcome::Checksum(progress) => self.checks.take_progress(&mut self.host.check_view(), progress),
             Outcome::Woken => {}

@@ -27,9 +27,9 @@ impl Core {
             group.raft.step_down(now);
             group.fail_pending(Unknown::WalFailed, &mut self.host.cx.outputs);
         }
-        for slot in self.host.replicas.slots() {
-            self.host.replicas.count_waiting(slot);
-            self.note_leader(slot);
+        for row in self.host.replicas.rows() {
+            self.host.replicas.count_waiting(row);
+            self.note_leader(row);
         }
         self.host.readers.fail_all(&mut self.host.cx);
         self.calls.fail_all(&mut self.host.cx, Unavailable::WalFailed);

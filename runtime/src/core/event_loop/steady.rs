@@ -11,7 +11,7 @@ use crate::core::context::Context;
 use crate::core::group::changing::Changing;
 use crate::core::group::replica::Replica;
 use crate::core::host::Host;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::log::Log;
 use crate::core::log::disk::evict_applied;
 use crate::core::log::durable::{HeldAcceptance, HeldMessage, Waiting};
@@ -28,14 +28,14 @@ impl Core {
         self.uses_shortcuts && !log.wal.is_full() && !watch.has_takeovers()
     }
 
-    /// Handles a compact message. `slot` was the slot of its group shortly before, and is verified. Returns false if
+    /// Handles a compact message. `row` was the row of its group shortly before, and is verified. Returns false if
     /// the general code must handle the message.
     #[inline(always)]
     pub(super) fn handle_steady_message<const WIDE: bool>(
         &mut self,
         now: Instant,
         remote: RemoteCore,
-        slot: Slot,
+        row: Row,
         message: CompactMessage<'_, '_, WIDE>,
         allows_shortcuts: bool,
     ) -> bool {
@@ -49,7 +49,7 @@ impl Core {
         let allows_shortcuts = allows_shortcuts
             && cx.tracer.as_deref().is_none_or(|tracer| {
                 let commands = if let CompactMessage::Append(_, commands) = &message { commands.len() } else { 0 };
-                replicas.get(slot).is_some_and(|replica| !tracer.may_stamp(&replica.raft, commands))
+                replicas.get(row).is_some_and(|replica| !tracer.may_stamp(&replica.raft, commands))
             });
         let applies =
             |replica: &Replica| replica.runs() && !replica.is_witness() && replica.identity() == head.identity();
@@ -57,7 +57,7 @@ impl Core {
             CompactMessage::Acceptance(_) => replicas.try_message(
                 cx,
                 links,
-                slot,
+                row,
                 applies,
                 #[inline(always)]
                 |replica| {
@@ -77,7 +77,7 @@ impl Core {
                 replicas.try_message(
                     cx,
                     links,
-                    slot,
+                    row,
                     applies,
                     #[inline(always)]
                     |replica| {
@@ -92,17 +92,17 @@ impl Core {
 
     /// Takes a replica off the list of changed groups, and polls it. Returns false if the general poll must follow.
     #[inline(always)]
-    pub(super) fn poll_steady_group(&mut self, slot: Slot, turn: &mut Turn) -> bool {
+    pub(super) fn poll_steady_group(&mut self, row: Row, turn: &mut Turn) -> bool {
         let Host { cx, replicas, log, links, readers, .. } = &mut self.host;
-        let mut changing = replicas.change(slot);
+        let mut changing = replicas.change(row);
         changing.replica.leave_poll_list();
         let may_start = turn.allows_shortcuts && !turn.budget.is_zero();
-        if !may_start || !record_and_send(cx, log, links, &mut self.admission, (slot, turn.has_room), &mut changing) {
+        if !may_start || !record_and_send(cx, log, links, &mut self.admission, (row, turn.has_room), &mut changing) {
             return false;
         }
         let replica = &mut *changing.replica;
         if replica.has_engine() {
-            self.end_steady_engine_poll(slot, turn);
+            self.end_steady_engine_poll(row, turn);
             return true;
         }
         if replica.has_entries_to_apply() {
@@ -117,8 +117,8 @@ impl Core {
                 Ok(Some(completed)) => replica.note_completed(cx, completed),
                 Ok(None) => {}
                 Err(failed) => {
-                    self.fail_group(slot, failed);
-                    self.end_poll(slot, turn);
+                    self.fail_group(row, failed);
+                    self.end_poll(row, turn);
                     return true;
                 }
             }
@@ -130,8 +130,8 @@ impl Core {
                 }
             }
             if replica.has_entries_to_apply() {
-                self.continue_applying(slot, advanced, turn.budget);
-                self.end_poll(slot, turn);
+                self.continue_applying(row, advanced, turn.budget);
+                self.end_poll(row, turn);
                 return true;
             }
         }
@@ -141,31 +141,31 @@ impl Core {
             |entry| links.reader.recycle(entry.data),
         );
         if replica.needs_log_maintenance(&cx.config, false) {
-            self.end_poll(slot, turn);
+            self.end_poll(row, turn);
         } else if changing.end_steady_poll() {
-            replicas.queue_waiting_follower(cx, slot);
+            replicas.queue_waiting_follower(cx, row);
         }
         true
     }
 
     /// The rest of [`poll_steady_group`](Core::poll_steady_group) for a replica with an engine.
     #[inline(never)]
-    fn end_steady_engine_poll(&mut self, slot: Slot, turn: &Turn) {
+    fn end_steady_engine_poll(&mut self, row: Row, turn: &Turn) {
         let Host { cx, replicas, links, watch, .. } = &mut self.host;
-        let mut changing = replicas.change(slot);
+        let mut changing = replicas.change(row);
         let replica = &mut *changing.replica;
         if !replica.engine().is_some_and(|engine| engine.is_quiet()) {
-            self.host.feed_engine(slot);
-            return self.end_poll(slot, turn);
+            self.host.feed_engine(row);
+            return self.end_poll(row, turn);
         }
-        if replica.has_entries_to_apply() && replica.feed_commands(cx.now, slot, cx.config.apply_bytes_max, &cx.jobs) {
-            watch.watch(replica, slot);
+        if replica.has_entries_to_apply() && replica.feed_commands(cx.now, row, cx.config.apply_bytes_max, &cx.jobs) {
+            watch.watch(replica, row);
         }
         evict_applied(replica, |entry| links.reader.recycle(entry.data));
         if replica.has_entries_to_apply() || replica.needs_log_maintenance(&cx.config, false) {
-            self.end_poll(slot, turn);
+            self.end_poll(row, turn);
         } else if changing.end_steady_poll() {
-            replicas.queue_waiting_follower(cx, slot);
+            replicas.queue_waiting_follower(cx, row);
         }
     }
 }
@@ -178,7 +178,7 @@ fn record_and_send(
     log: &mut Log,
     links: &mut Links,
     admission: &mut Admission,
-    (slot, has_room): (Slot, bool),
+    (row, has_room): (Row, bool),
     Changing { replica, recorded, .. }: &mut Changing<'_>,
 ) -> bool {
     if !replica.is_steady() {
@@ -212,21 +212,21 @@ fn record_and_send(
         if let Some(tracer) = &mut cx.tracer {
             tracer.note_recorded(batch, group, entries);
         }
-        recorded.note(slot, batch);
+        recorded.note(row, batch);
         let receipt = raft.hand_out_entries();
         if !planted(Bug::AnswerBeforeDurable)
             && let Some((node, message)) = raft.poll_acceptance()
         {
             match HeldAcceptance::new(receipt, node, &message) {
-                Some(held) => log.durable.push(batch, Waiting::Acceptance(slot, held)),
+                Some(held) => log.durable.push(batch, Waiting::Acceptance(row, held)),
                 None => {
-                    log.durable.push(batch, Waiting::Receipt(slot, receipt));
-                    log.durable.push(batch, Waiting::Message(slot, HeldMessage::new(node, &message)));
+                    log.durable.push(batch, Waiting::Receipt(row, receipt));
+                    log.durable.push(batch, Waiting::Message(row, HeldMessage::new(node, &message)));
                 }
             }
             return true;
         }
-        log.durable.push(batch, Waiting::Receipt(slot, receipt));
+        log.durable.push(batch, Waiting::Receipt(row, receipt));
     }
     raft.offer_appends(
         #[inline(always)]

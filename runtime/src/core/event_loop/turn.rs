@@ -117,8 +117,8 @@ impl Core {
         }
         self.host.liveness().check_idle_groups();
         self.host.log.wal.select_share(Share::ReceivedSnapshots);
-        for slot in self.snapshots.receive_snapshots(&mut self.host.snapshot_view()) {
-            self.host.readers.note_applied(&self.host.replicas, slot);
+        for row in self.snapshots.receive_snapshots(&mut self.host.snapshot_view()) {
+            self.host.readers.note_applied(&self.host.replicas, row);
         }
         self.host.log.wal.select_share(Share::Entries);
         self.poll_groups();
@@ -149,12 +149,12 @@ impl Core {
             let Some(waiting) = self.host.log.durable.pop_stable(stable) else { return };
             match waiting {
                 Waiting::Receipt(..) | Waiting::Acceptance(..) => unreachable!("these receipts were just removed"),
-                Waiting::Message(slot, held) => self.host.send_held(slot, held),
+                Waiting::Message(row, held) => self.host.send_held(row, held),
                 Waiting::Creation(creation) => self.create(now, *creation),
-                Waiting::Reopening(slot, recovered) => self.reopen(slot, now, *recovered),
-                Waiting::Removal(slot, reply) => {
-                    self.host.replicas.free.push(slot);
-                    self.host.cx.report(Event::GroupRemoved { group: self.host.replicas[slot].raft.group() });
+                Waiting::Reopening(row, recovered) => self.reopen(row, now, *recovered),
+                Waiting::Removal(row, reply) => {
+                    self.host.replicas.free.push(row);
+                    self.host.cx.report(Event::GroupRemoved { group: self.host.replicas[row].raft.group() });
                     self.host.cx.answer(Answer::RemoveGroup(reply, Ok(())));
                 }
                 Waiting::Peer(link) => self.peer_recorded(now, link),

@@ -3,7 +3,7 @@
 
 use super::replica::Replica;
 use super::{FirstProposals, LastRecorded, ReplicaTable};
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use raftyard_raft::Instant;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -12,9 +12,9 @@ use std::collections::BinaryHeap;
 pub(in crate::core) struct Changing<'a> {
     pub(in crate::core) replica: &'a mut Replica,
     pub(in crate::core) recorded: &'a mut LastRecorded,
-    slot: Slot,
-    dirty: &'a mut Vec<Slot>,
-    deadlines: &'a mut BinaryHeap<Reverse<(Instant, Slot)>>,
+    row: Row,
+    dirty: &'a mut Vec<Row>,
+    deadlines: &'a mut BinaryHeap<Reverse<(Instant, Row)>>,
     log_bytes: &'a mut usize,
     reads: &'a mut usize,
     proposals: &'a mut usize,
@@ -23,12 +23,12 @@ pub(in crate::core) struct Changing<'a> {
 
 impl ReplicaTable {
     #[inline(always)]
-    pub(in crate::core) fn change(&mut self, slot: Slot) -> Changing<'_> {
+    pub(in crate::core) fn change(&mut self, row: Row) -> Changing<'_> {
         let ReplicaTable { table, recorded, dirty, deadlines, log_bytes, reads, proposals, first_proposals, .. } = self;
         Changing {
-            replica: &mut table[slot as usize],
+            replica: &mut table[row as usize],
             recorded,
-            slot,
+            row,
             dirty,
             deadlines,
             log_bytes,
@@ -70,7 +70,7 @@ impl Changing<'_> {
     #[inline(always)]
     pub(in crate::core) fn queue_poll(&mut self) {
         if !std::mem::replace(&mut self.replica.dirty, true) {
-            self.dirty.push(self.slot);
+            self.dirty.push(self.row);
         }
     }
 
@@ -79,7 +79,7 @@ impl Changing<'_> {
     pub(in crate::core) fn schedule_at(&mut self, at: Instant) {
         if at < self.replica.scheduled {
             self.replica.scheduled = at;
-            push_deadline(self.deadlines, at, self.slot);
+            push_deadline(self.deadlines, at, self.row);
         }
     }
 
@@ -123,6 +123,6 @@ fn recount(total: &mut usize, count: usize, counted: &mut u32) {
 }
 
 #[inline(never)]
-fn push_deadline(deadlines: &mut BinaryHeap<Reverse<(Instant, Slot)>>, at: Instant, slot: Slot) {
-    deadlines.push(Reverse((at, slot)));
+fn push_deadline(deadlines: &mut BinaryHeap<Reverse<(Instant, Row)>>, at: Instant, row: Row) {
+    deadlines.push(Reverse((at, row)));
 }

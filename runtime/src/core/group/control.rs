@@ -317,7 +317,7 @@ mod tests {
     #[test]
     fn all_callers_of_the_same_transfer_get_its_result() {
         let mut host = TestHost::new();
-        let slot = host.lead_group(1, &[1, 2, 3], &[]);
+        let row = host.lead_group(1, &[1, 2, 3], &[]);
         let (mut control, mut answers) = (Control::default(), Vec::new());
         let waiting = [(2, 10), (2, 20)].map(|(to, expires)| {
             let (reply, answer) = oneshot::channel();
@@ -326,8 +326,8 @@ mod tests {
         });
         control.expire(Instant(10), &mut answers);
         assert!(answers.is_empty(), "the later one still has time, and both get the same answer");
-        host.receive_message(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
-        control.check_transfer(&host.replicas[slot].raft, &mut answers);
+        host.receive_message(row, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+        control.check_transfer(&host.replicas[row].raft, &mut answers);
         deliver(&mut answers);
         assert_eq!(waiting.map(|answer| answer.try_recv()), [Ok(Ok(())), Ok(Ok(()))]);
     }
@@ -345,15 +345,15 @@ mod tests {
         let outcomes = [(2, Ok(())), (3, Err(TransferError::LeaderChanged { leader: Some(NodeId(3)) }))];
         for (leader, expected) in outcomes {
             let mut host = TestHost::new();
-            let slot = host.lead_group(1, &[1, 2, 3], &[]);
+            let row = host.lead_group(1, &[1, 2, 3], &[]);
             let now = host.cx.now;
-            host.replicas[slot].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
+            host.replicas[row].raft.transfer_leadership(now, ReplicaId(2)).expect("it is a voter");
             let (mut control, mut answers, (reply, answer)) = (Control::default(), Vec::new(), oneshot::channel());
             control.await_transfer(ReplicaId(2), now.after(Duration::from_secs(9)), reply, &mut answers);
-            control.check_transfer(&host.replicas[slot].raft, &mut answers);
+            control.check_transfer(&host.replicas[row].raft, &mut answers);
             assert!(answers.is_empty(), "the transfer is in progress");
-            host.receive_message(slot, leader, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
-            control.check_transfer(&host.replicas[slot].raft, &mut answers);
+            host.receive_message(row, leader, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+            control.check_transfer(&host.replicas[row].raft, &mut answers);
             deliver(&mut answers);
             assert_eq!(answer.try_recv(), Ok(expected));
         }

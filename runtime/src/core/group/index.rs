@@ -1,34 +1,34 @@
-//! The index of a core's groups: finds the slot of a group by its id, and lists groups in the order of their ids. Two
+//! The index of a core's groups: finds the row of a group by its id, and lists groups in the order of their ids. Two
 //! cores use that order to refer to many groups by a range of ids.
 
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use raftyard_raft::GroupId;
 use rustc_hash::FxHashMap;
 use std::collections::BTreeMap;
 
 /// Marks an id without a group in [`GroupIndex::dense`].
-const VACANT: Slot = Slot::MAX;
-/// The array of slots grows to at most this many ids per group. With consecutive ids, that is enough for a node with 16 cores.
+const VACANT: Row = Row::MAX;
+/// The array of rows grows to at most this many ids per group. With consecutive ids, that is enough for a node with 16 cores.
 const DENSE_IDS_PER_GROUP_MAX: u64 = 32;
 
 /// The groups of a core.
 #[derive(Debug, Default)]
 pub(in crate::core) struct GroupIndex {
-    /// The slots of the groups with low ids, indexed by id. Most programs number their groups consecutively. The array is then much
+    /// The rows of the groups with low ids, indexed by id. Most programs number their groups consecutively. The array is then much
     /// smaller than a hash table, and a lookup has at most one cache miss instead of two.
-    dense: Vec<Slot>,
-    /// The slots of the groups whose ids are beyond `dense`.
-    sparse: FxHashMap<GroupId, Slot>,
+    dense: Vec<Row>,
+    /// The rows of the groups whose ids are beyond `dense`.
+    sparse: FxHashMap<GroupId, Row>,
     /// Invariant: holds the same groups as `dense` and `sparse` together.
-    in_order: BTreeMap<GroupId, Slot>,
+    in_order: BTreeMap<GroupId, Row>,
 }
 
 impl GroupIndex {
     #[inline(always)]
-    pub(in crate::core) fn get(&self, group: &GroupId) -> Option<&Slot> {
+    pub(in crate::core) fn get(&self, group: &GroupId) -> Option<&Row> {
         match self.dense.get(position(*group)) {
             Some(&VACANT) => None,
-            Some(slot) => Some(slot),
+            Some(row) => Some(row),
             None => self.sparse.get(group),
         }
     }
@@ -37,11 +37,11 @@ impl GroupIndex {
         self.get(group).is_some()
     }
 
-    pub(in crate::core) fn insert(&mut self, group: GroupId, slot: Slot) {
-        self.in_order.insert(group, slot);
+    pub(in crate::core) fn insert(&mut self, group: GroupId, row: Row) {
+        self.in_order.insert(group, row);
         match self.dense.get_mut(position(group)) {
-            Some(element) => *element = slot,
-            None => _ = self.sparse.insert(group, slot),
+            Some(element) => *element = row,
+            None => _ = self.sparse.insert(group, row),
         }
         self.extend_dense();
     }
@@ -50,10 +50,10 @@ impl GroupIndex {
     fn extend_dense(&mut self) {
         let limit = self.len() as u64 * DENSE_IDS_PER_GROUP_MAX;
         let beyond = self.in_order.range(GroupId(self.dense.len() as u64)..);
-        for (group, &slot) in beyond.take_while(|(group, _)| group.0 < limit) {
+        for (group, &row) in beyond.take_while(|(group, _)| group.0 < limit) {
             self.sparse.remove(group);
             self.dense.resize(position(*group), VACANT);
-            self.dense.push(slot);
+            self.dense.push(row);
         }
     }
 
@@ -74,10 +74,10 @@ impl GroupIndex {
     }
 
     /// The groups from `first` to `last`, both included.
-    pub(in crate::core) fn between(&self, first: GroupId, last: GroupId) -> impl Iterator<Item = (GroupId, Slot)> + '_ {
+    pub(in crate::core) fn between(&self, first: GroupId, last: GroupId) -> impl Iterator<Item = (GroupId, Row)> + '_ {
         // `BTreeMap::range` panics if `last` is below `first`.
         let range = (first <= last).then(|| self.in_order.range(first..=last));
-        range.into_iter().flatten().map(|(&group, &slot)| (group, slot))
+        range.into_iter().flatten().map(|(&group, &row)| (group, row))
     }
 }
 
@@ -93,8 +93,8 @@ mod tests {
     #[test]
     fn between_lists_an_inclusive_id_range_in_order() {
         let mut index = GroupIndex::default();
-        for (slot, group) in [7, 2, 9, 4].into_iter().enumerate() {
-            index.insert(GroupId(group), slot as Slot);
+        for (row, group) in [7, 2, 9, 4].into_iter().enumerate() {
+            index.insert(GroupId(group), row as Row);
         }
         index.remove(&GroupId(4));
         let between = |first, last| index.between(GroupId(first), GroupId(last)).collect::<Vec<_>>();
@@ -108,16 +108,16 @@ mod tests {
         let (mut index, mut expected, mut random) =
             (GroupIndex::default(), BTreeMap::new(), raftyard_testkit::Rng::new(1));
         let ids: Vec<GroupId> = (1..200).map(|n| n * n).chain([1 << 32, u64::MAX]).map(GroupId).collect();
-        for slot in 0..2000 {
+        for row in 0..2000 {
             let group = ids[random.index(ids.len())];
             if random.chance(70) {
-                index.insert(group, slot);
-                expected.insert(group, slot);
+                index.insert(group, row);
+                expected.insert(group, row);
             } else {
                 index.remove(&group);
                 expected.remove(&group);
             }
-            assert!(ids.iter().all(|group| index.get(group) == expected.get(group)), "step {slot}");
+            assert!(ids.iter().all(|group| index.get(group) == expected.get(group)), "step {row}");
         }
         assert!((1000..=ids.len() * DENSE_IDS_PER_GROUP_MAX as usize).contains(&index.dense.len()));
     }
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn consecutive_ids_need_no_hash_table_even_if_they_are_inserted_in_descending_order() {
         let mut index = GroupIndex::default();
-        (1..=1000).rev().for_each(|id| index.insert(GroupId(id), id as Slot));
+        (1..=1000).rev().for_each(|id| index.insert(GroupId(id), id as Row));
         assert_eq!((index.dense.len(), index.sparse.len()), (1001, 0));
     }
 }

@@ -17,7 +17,7 @@ pub(super) mod state;
 
 use crate::core::context::Context;
 use crate::core::fair_queue::FairQueue;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::machine::engine::EngineCell;
 use crate::event::Event;
 use crate::group::Failure;
@@ -47,15 +47,15 @@ pub(super) struct FailingEntry {
 /// The last group that recorded anything, and the batch since which no other group has.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LastRecorded {
-    pub(super) slot: Slot,
+    pub(super) row: Row,
     pub(super) since: BatchSeq,
 }
 
 impl LastRecorded {
     #[inline]
-    pub(super) fn note(&mut self, slot: Slot, batch: BatchSeq) {
-        if self.slot != slot {
-            *self = LastRecorded { slot, since: batch };
+    pub(super) fn note(&mut self, row: Row, batch: BatchSeq) {
+        if self.row != row {
+            *self = LastRecorded { row, since: batch };
         }
     }
 }
@@ -78,25 +78,25 @@ impl FirstProposals {
     }
 }
 
-/// The groups of a core. A replica's slot is its index in the table.
+/// The groups of a core. A replica's row is its index in the table.
 #[derive(Default)]
 pub(super) struct ReplicaTable {
     table: Vec<Replica>,
-    /// Slots whose groups were removed. The removal is durable, and nothing still refers to these slots.
-    pub(super) free: Vec<Slot>,
+    /// Rows whose groups were removed. The removal is durable, and nothing still refers to these rows.
+    pub(super) free: Vec<Row>,
     pub(super) index: GroupIndex,
     /// Groups to poll at the end of the turn; each at most once.
-    pub(super) dirty: Vec<Slot>,
+    pub(super) dirty: Vec<Row>,
     /// Groups whose costly commands or reads wait for the budget of a later turn; each at most once.
-    postponed: VecDeque<Slot>,
+    postponed: VecDeque<Row>,
     /// Groups whose records wait for space in a batch of the log; each at most once.
-    unrecorded: FairQueue<Slot>,
-    /// The deadlines of the slots, including stale ones. See `scheduling`.
-    deadlines: BinaryHeap<Reverse<(Instant, Slot)>>,
+    unrecorded: FairQueue<Row>,
+    /// The deadlines of the rows, including stale ones. See `scheduling`.
+    deadlines: BinaryHeap<Reverse<(Instant, Row)>>,
     /// Groups that have just failed, and whose state the other components of the core have yet to drop.
-    pub(super) failed: Vec<Slot>,
+    pub(super) failed: Vec<Row>,
     /// Groups whose engines are producing a snapshot, or have produced one that is still uncollected. Bounded by `snapshots_max`.
-    pub(super) snapshots: Vec<Slot>,
+    pub(super) snapshots: Vec<Row>,
     /// Kept across restarts of a group, to recognise repeated failures. At most one entry per group.
     pub(super) failing: FxHashMap<GroupId, FailingEntry>,
     /// Groups that were removed from this core, kept for location queries.
@@ -118,14 +118,14 @@ impl ReplicaTable {
         (ReplicaTable { table: Vec::with_capacity(groups), ..ReplicaTable::default() }, ProtocolKey(()))
     }
 
-    /// All slots, including free ones.
-    pub(super) fn slots(&self) -> Range<Slot> {
+    /// All rows, including free ones.
+    pub(super) fn rows(&self) -> Range<Row> {
         0..self.count()
     }
 
-    /// The number of slots, including free ones.
-    pub(super) fn count(&self) -> Slot {
-        Slot::try_from(self.table.len()).expect("a core hosts fewer than 2^32 groups")
+    /// The number of rows, including free ones.
+    pub(super) fn count(&self) -> Row {
+        Row::try_from(self.table.len()).expect("a core hosts fewer than 2^32 groups")
     }
 
     pub(super) fn iter(&self) -> std::slice::Iter<'_, Replica> {
@@ -136,32 +136,32 @@ impl ReplicaTable {
         self.table.iter_mut()
     }
 
-    /// The slot for a new group: a free one, or the next one at the end of the table.
-    pub(super) fn take_free_slot(&mut self) -> Slot {
+    /// The row for a new group: a free one, or the next one at the end of the table.
+    pub(super) fn take_free_row(&mut self) -> Row {
         self.free.pop().unwrap_or_else(|| self.count())
     }
 
     #[inline(always)]
-    pub(super) fn get(&self, slot: Slot) -> Option<&Replica> {
-        self.table.get(slot as usize)
+    pub(super) fn get(&self, row: Row) -> Option<&Replica> {
+        self.table.get(row as usize)
     }
 
     /// Updates the total of entry bytes after a change to one group.
     #[inline(always)]
-    pub(super) fn count_log_bytes(&mut self, slot: Slot) {
-        self.change(slot).count_log_bytes();
+    pub(super) fn count_log_bytes(&mut self, row: Row) {
+        self.change(row).count_log_bytes();
     }
 
     /// Updates the totals of waiting reads and proposals after a change to one group.
-    pub(super) fn count_waiting(&mut self, slot: Slot) {
-        self.change(slot).count_waiting();
+    pub(super) fn count_waiting(&mut self, row: Row) {
+        self.change(row).count_waiting();
     }
 
-    /// Puts a replica into an occupied slot, and returns the previous replica, which is subtracted from the totals. The core's
-    /// lists hold slots, so the new replica inherits the flags that record which lists the slot is on.
-    pub(super) fn exchange(&mut self, slot: Slot, replica: Replica) -> Replica {
-        self.lagging.forget(slot);
-        let after = &mut self.table[slot as usize];
+    /// Puts a replica into an occupied row, and returns the previous replica, which is subtracted from the totals. The core's
+    /// lists hold rows, so the new replica inherits the flags that record which lists the row is on.
+    pub(super) fn exchange(&mut self, row: Row, replica: Replica) -> Replica {
+        self.lagging.forget(row);
+        let after = &mut self.table[row as usize];
         let mut before = std::mem::replace(after, replica);
         self.log_bytes -= std::mem::take(&mut before.log_bytes_counted);
         self.reads -= std::mem::take(&mut before.reads_counted) as usize;
@@ -178,61 +178,61 @@ impl ReplicaTable {
         before
     }
 
-    /// Adds a replica in a new slot at the end of the table.
+    /// Adds a replica in a new row at the end of the table.
     pub(super) fn push(&mut self, replica: Replica) {
         self.table.push(replica);
     }
 
     /// The replica of a group, if it runs and this core accepts new requests.
     #[inline(always)]
-    pub(super) fn available(&self, cx: &Context, group: GroupId) -> Result<Slot, Unavailable> {
+    pub(super) fn available(&self, cx: &Context, group: GroupId) -> Result<Row, Unavailable> {
         cx.check_running()?;
-        let slot = *self.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
-        if self[slot].runs() { Ok(slot) } else { Err(Unavailable::GroupFailed) }
+        let row = *self.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+        if self[row].runs() { Ok(row) } else { Err(Unavailable::GroupFailed) }
     }
 
     /// Notes how many bytes of entries were recorded for a group, and in which batch.
-    pub(super) fn note_recorded(&mut self, slot: Slot, seq: BatchSeq, bytes: usize) {
-        self.recorded.note(slot, seq);
-        self[slot].stored.note_recorded(seq, bytes);
+    pub(super) fn note_recorded(&mut self, row: Row, seq: BatchSeq, bytes: usize) {
+        self.recorded.note(row, seq);
+        self[row].stored.note_recorded(seq, bytes);
     }
 
     /// Why a replica has stopped, if the reason is a failure.
-    pub(super) fn failure_of(&self, slot: Slot) -> Option<Box<Failure>> {
-        let replica = &self[slot];
+    pub(super) fn failure_of(&self, row: Row) -> Option<Box<Failure>> {
+        let replica = &self[row];
         replica.state.failure().map(|reason| {
             let entry = self.failing.get(&replica.raft.group()).copied().unwrap_or_default();
             Box::new(Failure { reason: reason.into_owned(), index: entry.index, times: entry.times })
         })
     }
 
-    /// Whether the replica in `slot` still expects results from this engine. It does not if it has stopped or has another engine.
-    pub(super) fn expects_result_from(&self, slot: Slot, engine: &EngineCell) -> bool {
-        let replica = &self[slot];
+    /// Whether the replica in `row` still expects results from this engine. It does not if it has stopped or has another engine.
+    pub(super) fn expects_result_from(&self, row: Row, engine: &EngineCell) -> bool {
+        let replica = &self[row];
         matches!(replica.state, ReplicaState::Running | ReplicaState::Moving(_))
             && replica.engine.as_ref().is_some_and(|known| known.cell.is(engine))
     }
 
     /// Reports that a replica has stopped, if the reason is a failure.
-    pub(super) fn report_failure(&self, cx: &mut Context, slot: Slot) {
-        if let Some(failure) = self.failure_of(slot) {
-            let group = self[slot].raft.group();
+    pub(super) fn report_failure(&self, cx: &mut Context, row: Row) {
+        if let Some(failure) = self.failure_of(row) {
+            let group = self[row].raft.group();
             cx.report(Event::GroupFailed { group, failure });
         }
     }
 }
 
-impl Index<Slot> for ReplicaTable {
+impl Index<Row> for ReplicaTable {
     type Output = Replica;
 
-    fn index(&self, slot: Slot) -> &Replica {
-        &self.table[slot as usize]
+    fn index(&self, row: Row) -> &Replica {
+        &self.table[row as usize]
     }
 }
 
-impl IndexMut<Slot> for ReplicaTable {
-    fn index_mut(&mut self, slot: Slot) -> &mut Replica {
-        &mut self.table[slot as usize]
+impl IndexMut<Row> for ReplicaTable {
+    fn index_mut(&mut self, row: Row) -> &mut Replica {
+        &mut self.table[row as usize]
     }
 }
 
@@ -240,7 +240,7 @@ impl IndexMut<Slot> for ReplicaTable {
 mod tests {
     use crate::core::group::reads::Wait;
     use crate::core::host::Host;
-    use crate::core::ids::Slot;
+    use crate::core::ids::Row;
     use crate::core::testing::TestHost;
     use bytes::Bytes;
     use raftyard_raft::{Instant, LogIndex};
@@ -250,45 +250,45 @@ mod tests {
     }
 
     /// A leader with one uncommitted proposal and one pending read.
-    fn busy_group(host: &mut TestHost) -> Slot {
-        let slot = host.lead_group(1, &[1, 2], &[]);
-        host.append_proposal(Instant(u64::MAX), slot, Bytes::from_static(b"x"), oneshot::channel().0);
-        host.update(slot, |held, _| {
+    fn busy_group(host: &mut TestHost) -> Row {
+        let row = host.lead_group(1, &[1, 2], &[]);
+        host.append_proposal(Instant(u64::MAX), row, Bytes::from_static(b"x"), oneshot::channel().0);
+        host.update(row, |held, _| {
             held.reads.push(Wait::Applied(LogIndex(9)), Some(Bytes::new()), Instant(u64::MAX), oneshot::channel().0);
         });
-        slot
+        row
     }
 
     #[test]
-    fn totals_exclude_a_replica_that_leaves_its_slot() {
+    fn totals_exclude_a_replica_that_leaves_its_row() {
         let mut host = TestHost::new();
-        let slot = busy_group(&mut host);
+        let row = busy_group(&mut host);
         assert_eq!(sums(&host), (true, 1, 1));
         let fresh = host.detached_replica();
-        let left = host.replicas.exchange(slot, fresh);
+        let left = host.replicas.exchange(row, fresh);
         assert_eq!(sums(&host), (false, 0, 0));
         // The replica returns to this core, or enters another core, with its pending requests.
-        host.replicas.exchange(slot, left);
-        host.update(slot, |_, _| ());
+        host.replicas.exchange(row, left);
+        host.update(row, |_, _| ());
         assert_eq!(sums(&host), (true, 1, 1));
     }
 
     #[test]
-    fn slot_is_queued_for_polling_only_once_after_an_exchange() {
+    fn row_is_queued_for_polling_only_once_after_an_exchange() {
         let mut host = TestHost::new();
-        let slot = busy_group(&mut host);
+        let row = busy_group(&mut host);
         let fresh = host.detached_replica();
-        host.replicas.exchange(slot, fresh);
-        host.update(slot, |_, _| ());
-        assert_eq!(host.replicas.dirty.iter().filter(|dirty| **dirty == slot).count(), 1);
+        host.replicas.exchange(row, fresh);
+        host.update(row, |_, _| ());
+        assert_eq!(host.replicas.dirty.iter().filter(|dirty| **dirty == row).count(), 1);
     }
 
     #[test]
-    fn the_slot_of_a_removed_group_is_used_again() {
+    fn the_row_of_a_removed_group_is_used_again() {
         let mut host = TestHost::new();
-        let slot = host.add_group(1, &[1], &[]);
-        assert_eq!(host.replicas.take_free_slot(), slot + 1);
-        host.replicas.free.push(slot);
-        assert_eq!(host.replicas.take_free_slot(), slot);
+        let row = host.add_group(1, &[1], &[]);
+        assert_eq!(host.replicas.take_free_row(), row + 1);
+        host.replicas.free.push(row);
+        assert_eq!(host.replicas.take_free_row(), row);
     }
 }

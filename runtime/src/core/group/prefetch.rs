@@ -3,17 +3,17 @@
 
 use super::ReplicaTable;
 use super::replica::Replica;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use raftyard_raft::{GroupId, Viewer};
 use raftyard_storage::prefetch::{prefetch, prefetch_start};
 
 /// Maximum number of groups per prefetch. More groups would evict each other from the cache.
 pub(in crate::core) const PREFETCH_MAX: usize = 32;
 /// A core with at most this many groups keeps them all in its cache, and does not prefetch.
-const CACHED_GROUPS: Slot = 128;
+const CACHED_GROUPS: Row = 128;
 
-/// Stands for the slot of a group that the core does not host.
-const NO_SLOT: Slot = Slot::MAX;
+/// Stands for the row of a group that the core does not host.
+const NO_ROW: Row = Row::MAX;
 
 /// A visitor that prefetches each part that it visits.
 pub(in crate::core) struct Prefetcher;
@@ -38,30 +38,30 @@ impl ReplicaTable {
     pub(in crate::core) fn prefetch_inline_state(&self, groups: impl Iterator<Item = GroupId>) {
         if self.prefetches() {
             let mut cold = ColdReplicas::default();
-            groups.take(PREFETCH_MAX).filter_map(|group| self.index.get(&group)).for_each(|slot| cold.push(*slot));
-            cold.slots[..cold.count].iter().for_each(|slot| prefetch(&self[*slot]));
+            groups.take(PREFETCH_MAX).filter_map(|group| self.index.get(&group)).for_each(|row| cold.push(*row));
+            cold.rows[..cold.count].iter().for_each(|row| prefetch(&self[*row]));
         }
     }
 
-    /// Fills `slots` with the slots of the groups of the next messages, and prefetches those that are probably not
-    /// cached. Returns the number of slots. A group
-    /// that the core does not host gets a slot beyond the table. The flag of each message is whether it acknowledges entries.
+    /// Fills `rows` with the rows of the groups of the next messages, and prefetches those that are probably not
+    /// cached. Returns the number of rows. A group
+    /// that the core does not host gets a row beyond the table. The flag of each message is whether it acknowledges entries.
     #[inline]
     pub(in crate::core) fn find_and_prefetch(
         &self,
         mut messages: impl Iterator<Item = (GroupId, bool)>,
-        slots: &mut [Slot; PREFETCH_MAX],
+        rows: &mut [Row; PREFETCH_MAX],
     ) -> usize {
         // An acknowledgement follows a proposal, whose group is still in the cache unless many proposals are in flight.
         let is_busy = self.proposals > CACHED_GROUPS as usize;
         let (mut count, mut cold) = (0, ColdReplicas::default());
         // The cache misses of these lookups overlap only if no prefetches are issued between them.
         messages.all(|(group, is_acceptance)| {
-            let slot = self.index.get(&group).copied().unwrap_or(NO_SLOT);
+            let row = self.index.get(&group).copied().unwrap_or(NO_ROW);
             if is_busy || !is_acceptance {
-                cold.push(slot);
+                cold.push(row);
             }
-            slots[count % PREFETCH_MAX] = slot;
+            rows[count % PREFETCH_MAX] = row;
             count += 1;
             count < PREFETCH_MAX
         });
@@ -70,25 +70,25 @@ impl ReplicaTable {
     }
 
     /// Prefetches replicas that were last used together with `used` others, if so many no longer fit into the cache.
-    pub(in crate::core) fn prefetch_again(&self, slots: impl Iterator<Item = Slot>, used: usize) {
+    pub(in crate::core) fn prefetch_again(&self, rows: impl Iterator<Item = Row>, used: usize) {
         if used > CACHED_GROUPS as usize {
-            self.prefetch(slots);
+            self.prefetch(rows);
         }
     }
 
-    pub(in crate::core) fn prefetch(&self, slots: impl Iterator<Item = Slot>) {
+    pub(in crate::core) fn prefetch(&self, rows: impl Iterator<Item = Row>) {
         if self.prefetches() {
             let mut cold = ColdReplicas::default();
-            slots.take(PREFETCH_MAX).for_each(|slot| cold.push(slot));
+            rows.take(PREFETCH_MAX).for_each(|row| cold.push(row));
             self.prefetch_cold(&cold);
         }
     }
 
     /// Prefetches the replicas whose engines have completed jobs.
-    pub(in crate::core) fn prefetch_for_results(&self, slots: impl Iterator<Item = Slot> + Clone) {
+    pub(in crate::core) fn prefetch_for_results(&self, rows: impl Iterator<Item = Row> + Clone) {
         if self.prefetches() {
-            slots.clone().for_each(|slot| prefetch(&self[slot]));
-            slots.for_each(|slot| self[slot].prefetch_for_result());
+            rows.clone().for_each(|row| prefetch(&self[row]));
+            rows.for_each(|row| self[row].prefetch_for_result());
         }
     }
 
@@ -99,8 +99,8 @@ impl ReplicaTable {
             return;
         }
         let mut found = [&self[0]; PREFETCH_MAX];
-        for (element, &slot) in found.iter_mut().zip(&cold.slots[..cold.count]) {
-            *element = self.get(slot).unwrap_or(element);
+        for (element, &row) in found.iter_mut().zip(&cold.rows[..cold.count]) {
+            *element = self.get(row).unwrap_or(element);
             prefetch(*element);
         }
         let groups = || found[..cold.count].iter().copied();
@@ -115,17 +115,17 @@ impl ReplicaTable {
     }
 }
 
-/// The slots of up to [`PREFETCH_MAX`] replicas that are probably not in the cache.
+/// The rows of up to [`PREFETCH_MAX`] replicas that are probably not in the cache.
 #[derive(Default)]
 struct ColdReplicas {
-    slots: [Slot; PREFETCH_MAX],
+    rows: [Row; PREFETCH_MAX],
     count: usize,
 }
 
 impl ColdReplicas {
     #[inline(always)]
-    fn push(&mut self, slot: Slot) {
-        self.slots[self.count % PREFETCH_MAX] = slot;
+    fn push(&mut self, row: Row) {
+        self.rows[self.count % PREFETCH_MAX] = row;
         self.count += 1;
     }
 }

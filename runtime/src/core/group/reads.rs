@@ -212,15 +212,15 @@ mod tests {
     #[test]
     fn read_waits_until_its_index_is_applied() {
         let (mut host, mut reads, mut answers) = (TestHost::new(), Reads::default(), Vec::new());
-        let slot = host.lead_group(1, &[1], &[]);
+        let row = host.lead_group(1, &[1], &[]);
         let read = wait(&mut reads, Wait::Applied(LogIndex(2)), 100);
-        let raft = &mut host.replicas[slot].raft;
+        let raft = &mut host.replicas[row].raft;
         reads.serve(raft, &mut Memory(b"old".to_vec()), &mut { Duration::MAX }, &mut answers).expect("no panic");
         assert!(answers.is_empty());
         raft.propose(Bytes::from_static(b"new")).expect("it leads");
-        host.settle(slot);
+        host.settle(row);
         reads
-            .serve(&host.replicas[slot].raft, &mut Memory(b"new".to_vec()), &mut { Duration::MAX }, &mut answers)
+            .serve(&host.replicas[row].raft, &mut Memory(b"new".to_vec()), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");
         answers.drain(..).for_each(Answer::deliver);
         let expected = ReadAnswer { index: LogIndex(2), response: Bytes::from_static(b"new") };
@@ -230,18 +230,18 @@ mod tests {
     #[test]
     fn unconfirmed_read_fails_when_leadership_is_lost() {
         let (mut host, mut reads, mut answers) = (TestHost::new(), Reads::default(), Vec::new());
-        let slot = host.lead_group(1, &[1, 2], &[]);
-        host.receive_message(slot, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
+        let row = host.lead_group(1, &[1, 2], &[]);
+        host.receive_message(row, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
         let now = host.cx.now;
-        let ticket = host.replicas[slot].raft.read_index(now).expect("it has committed");
+        let ticket = host.replicas[row].raft.read_index(now).expect("it has committed");
         let read = wait(&mut reads, Wait::Ticket(ticket), 100);
         reads
-            .serve(&host.replicas[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
+            .serve(&host.replicas[row].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");
         assert!(answers.is_empty(), "the read is not confirmed yet");
-        host.receive_message(slot, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
+        host.receive_message(row, 2, 2, Body::Heartbeat { commit: LogIndex(0), sent: Instant(1) });
         reads
-            .serve(&host.replicas[slot].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
+            .serve(&host.replicas[row].raft, &mut Memory::default(), &mut { Duration::MAX }, &mut answers)
             .expect("no panic");
         answers.drain(..).for_each(Answer::deliver);
         assert_eq!(read.try_recv(), Ok(Err(ReadError::LeaderChanged)));
@@ -258,10 +258,10 @@ mod tests {
             }
         }
         let (mut host, mut reads, mut answers) = (TestHost::new(), Reads::default(), Vec::new());
-        let slot = host.lead_group(1, &[1], &[]);
+        let row = host.lead_group(1, &[1], &[]);
         let waiting = [(); 3].map(|()| wait(&mut reads, Wait::Applied(LogIndex(0)), 100));
         let mut machine = Once(0);
-        assert!(reads.serve(&host.replicas[slot].raft, &mut machine, &mut { Duration::MAX }, &mut answers).is_err());
+        assert!(reads.serve(&host.replicas[row].raft, &mut machine, &mut { Duration::MAX }, &mut answers).is_err());
         answers.drain(..).for_each(Answer::deliver);
         let failed = Err(ReadError::Unavailable(Unavailable::GroupFailed));
         assert!(waiting.iter().all(|read| read.try_recv().as_ref() == Ok(&failed)));
@@ -298,8 +298,8 @@ mod tests {
     /// Each command and each read of `machine` must cost 5 ms.
     fn assert_spread_over_turns(machine: Box<dyn StateMachine>) {
         let (mut host, mut answers) = (TestHost::new(), Vec::new());
-        let slot = host.lead_group(1, &[1], &[]);
-        let group = &mut host.replicas[slot];
+        let row = host.lead_group(1, &[1], &[]);
+        let group = &mut host.replicas[row];
         group.machine = Contained::new(machine);
         for _ in 0..5 {
             group.raft.propose(Bytes::from_static(b"slow")).expect("it leads");

@@ -65,7 +65,7 @@ pub(in crate::core) struct Replica {
     pub(super) control: Option<Box<Control>>,
     /// The leader and the term of which the state machine was last notified. A busy engine is notified later.
     pub(super) notified_leader: (Option<NodeId>, Term),
-    /// The time of the slot's valid entry in the core's deadlines, or the time until which its deadlines are deferred.
+    /// The time of the row's valid entry in the core's deadlines, or the time until which its deadlines are deferred.
     /// Otherwise [`Instant::NEVER`].
     pub(super) scheduled: Instant,
     /// Whether it is on the core's list of groups to poll.

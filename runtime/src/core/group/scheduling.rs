@@ -1,42 +1,42 @@
 //! Decides whether a replica needs a deadline, and schedules that deadline.
 //!
-//! Only one heap entry per slot is valid: the one that matches the replica's `scheduled` time. Stale entries are skipped when they
+//! Only one heap entry per row is valid: the one that matches the replica's `scheduled` time. Stale entries are skipped when they
 //! reach the top, so postponing a deadline on every heartbeat costs nothing.
 
 use super::ReplicaTable;
 use super::replica::coalescing::HeartbeatListing;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use raftyard_raft::Instant;
 use std::cmp::Reverse;
 
 impl ReplicaTable {
     /// Schedules a replica's next deadline, so that it is handled even while the replica waits to be polled.
     #[inline(always)]
-    pub(in crate::core) fn schedule(&mut self, slot: Slot) {
-        self.schedule_at(slot, self[slot].next_deadline());
+    pub(in crate::core) fn schedule(&mut self, row: Row) {
+        self.schedule_at(row, self[row].next_deadline());
     }
 
-    /// Makes sure that `slot` becomes due at `at` or earlier.
+    /// Makes sure that `row` becomes due at `at` or earlier.
     #[inline]
-    pub(in crate::core) fn schedule_at(&mut self, slot: Slot, at: Instant) {
-        self.change(slot).schedule_at(at);
+    pub(in crate::core) fn schedule_at(&mut self, row: Row, at: Instant) {
+        self.change(row).schedule_at(at);
     }
 
-    /// Keeps the deadlines from `until` on out of the heap, unless the slot is already in the heap. The caller must call
+    /// Keeps the deadlines from `until` on out of the heap, unless the row is already in the heap. The caller must call
     /// [`end_deferral`](ReplicaTable::end_deferral) by that time.
     #[inline]
-    pub(in crate::core) fn defer_deadlines(&mut self, slot: Slot, until: Instant) {
-        let replica = &mut self[slot];
+    pub(in crate::core) fn defer_deadlines(&mut self, row: Row, until: Instant) {
+        let replica = &mut self[row];
         if replica.scheduled == Instant::NEVER {
             replica.scheduled = until;
         }
     }
 
-    /// Returns whether the slot's deadlines were still deferred. In that case, the caller must schedule the next deadline.
+    /// Returns whether the row's deadlines were still deferred. In that case, the caller must schedule the next deadline.
     #[inline]
     #[must_use]
-    pub(in crate::core) fn end_deferral(&mut self, slot: Slot, until: Instant) -> bool {
-        let replica = &mut self[slot];
+    pub(in crate::core) fn end_deferral(&mut self, row: Row, until: Instant) -> bool {
+        let replica = &mut self[row];
         let is_deferred = replica.scheduled == until;
         if is_deferred {
             replica.scheduled = Instant::NEVER;
@@ -44,13 +44,13 @@ impl ReplicaTable {
         is_deferred
     }
 
-    /// Removes and returns the next slot that is due at `now`. The caller must schedule the slot's next deadline.
-    pub(in crate::core) fn pop_due(&mut self, now: Instant) -> Option<Slot> {
+    /// Removes and returns the next row that is due at `now`. The caller must schedule the row's next deadline.
+    pub(in crate::core) fn pop_due(&mut self, now: Instant) -> Option<Row> {
         while self.next_deadline()? <= now {
-            let Reverse((at, slot)) = self.deadlines.pop()?;
-            if self[slot].scheduled == at {
-                self[slot].scheduled = Instant::NEVER;
-                return Some(slot);
+            let Reverse((at, row)) = self.deadlines.pop()?;
+            if self[row].scheduled == at {
+                self[row].scheduled = Instant::NEVER;
+                return Some(row);
             }
         }
         None
@@ -62,8 +62,8 @@ impl ReplicaTable {
     }
 
     /// Whether a replica is idle and has no deadline that could expire.
-    pub(in crate::core) fn is_idle(&self, slot: Slot) -> bool {
-        let replica = &self[slot];
+    pub(in crate::core) fn is_idle(&self, row: Row) -> bool {
+        let replica = &self[row];
         replica.coalescing.listed == HeartbeatListing::No
             && replica.next_expiry().is_none()
             && replica.has_coalesced_deadline()
@@ -80,14 +80,14 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn only_the_earliest_deadline_of_a_slot_counts() {
+    fn only_the_earliest_deadline_of_a_row_counts() {
         let mut host = TestHost::new();
         host.lead_group(1, &[1], &[]);
         host.lead_group(2, &[1], &[]);
         let replicas = &mut host.parts.replicas;
         while replicas.pop_due(Instant::NEVER).is_some() {}
-        for (slot, at) in [(1, 50), (1, 20), (1, 30), (0, 40)] {
-            replicas.schedule_at(slot, Instant(at));
+        for (row, at) in [(1, 50), (1, 20), (1, 30), (0, 40)] {
+            replicas.schedule_at(row, Instant(at));
         }
         assert_eq!(replicas.next_deadline(), Some(Instant(20)));
         assert_eq!(replicas.pop_due(Instant(10)), None);
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn deadline_stays_with_its_slot_when_the_replica_leaves() {
+    fn deadline_stays_with_its_row_when_the_replica_leaves() {
         let (mut source, mut destination) = (TestHost::new(), TestHost::new());
         source.lead_group(1, &[1], &[]);
         destination.lead_group(2, &[1], &[]);

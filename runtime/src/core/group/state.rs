@@ -20,7 +20,7 @@ pub(in crate::core) enum ReplicaState {
     /// This destination core failed when its log may already have contained the group. The next node restart determines which
     /// core owns the group.
     Stranded(CoreId),
-    /// The slot is free: its group was removed, replaced, or moved away.
+    /// The row is free: its group was removed, replaced, or moved away.
     Vacant,
 }
 

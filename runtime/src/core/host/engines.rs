@@ -2,7 +2,7 @@
 
 use super::Host;
 use crate::core::context::Phase;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::machine::engine::EngineWork;
 use crate::core::operations::events::{report_changes, report_members};
 
@@ -10,8 +10,8 @@ impl Host {
     /// Handles the result of a successful job.
     #[inline]
     pub(in crate::core) fn handle_engine_result(&mut self, mut work: Box<EngineWork>) {
-        let (now, slot) = (self.cx.now, work.slot);
-        let replica = &mut self.replicas[slot];
+        let (now, row) = (self.cx.now, work.row);
+        let replica = &mut self.replicas[row];
         let (applied, is_quiet) = (replica.applied_index(), replica.engine().is_some_and(|engine| engine.is_quiet()));
         if !work.entries.is_empty() {
             self.cx.latencies.applies.record(now.since(work.submitted_at));
@@ -19,37 +19,37 @@ impl Host {
         let needs_poll = (!is_quiet || self.watch.has_takeovers()) && replica.runs() && self.cx.phase != Phase::Failed;
         let answered = if needs_poll {
             self.replicas
-                .update(&mut self.cx, &self.links, slot, |replica, cx| {
+                .update(&mut self.cx, &self.links, row, |replica, cx| {
                     Ok::<_, ()>(replica.handle_engine_result(now, &mut work, &mut cx.outputs))
                 })
                 .unwrap_or_default()
         } else {
             // Either nothing else waits for this result, or the replica is paused for a move that waits for it.
             let answered = replica.handle_engine_result(now, &mut work, &mut self.cx.outputs);
-            self.replicas.count_waiting(slot);
+            self.replicas.count_waiting(row);
             answered
         };
         if let Some(tracer) = &self.cx.tracer {
-            tracer.note_applied_up_to(&self.replicas[slot].raft, applied, work.applied);
+            tracer.note_applied_up_to(&self.replicas[row].raft, applied, work.applied);
         }
         // A follower's entries came from the reader's pool.
         let is_recycled = !work.needs_responses;
         work.entries.drain(..).filter(|_| is_recycled).for_each(|entry| self.links.reader.recycle(entry.data));
         self.cx.jobs.reuse(work);
         if let Some(completed) = answered {
-            self.replicas[slot].note_completed(&mut self.cx, completed);
+            self.replicas[row].note_completed(&mut self.cx, completed);
         }
-        self.readers.note_applied(&self.replicas, slot);
-        report_members(&mut self.cx, &self.replicas, &mut self.links.outbox(), slot, applied);
+        self.readers.note_applied(&self.replicas, row);
+        report_members(&mut self.cx, &self.replicas, &mut self.links.outbox(), row, applied);
     }
 
     /// Submits a replica's pending work to its engine.
-    pub(in crate::core) fn feed_engine(&mut self, slot: Slot) {
-        let notified = self.replicas[slot].notified();
-        self.replicas[slot].feed_engine(self.cx.now, slot, &self.cx.config, &self.cx.jobs, &mut self.cx.outputs);
-        if self.replicas[slot].engine().is_some_and(|engine| !engine.is_idle()) {
-            self.watch.watch_replica(&mut self.replicas, slot);
+    pub(in crate::core) fn feed_engine(&mut self, row: Row) {
+        let notified = self.replicas[row].notified();
+        self.replicas[row].feed_engine(self.cx.now, row, &self.cx.config, &self.cx.jobs, &mut self.cx.outputs);
+        if self.replicas[row].engine().is_some_and(|engine| !engine.is_idle()) {
+            self.watch.watch_replica(&mut self.replicas, row);
         }
-        report_changes(&mut self.cx, &self.replicas, &mut self.links.outbox(), slot, notified);
+        report_changes(&mut self.cx, &self.replicas, &mut self.links.outbox(), row, notified);
     }
 }

@@ -4,7 +4,7 @@ use super::Host;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::prefetch::PREFETCH_MAX;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Update;
 use crate::core::log::disk::evict_applied;
 use crate::core::log::durable::{HeldMessage, Waiting};
@@ -19,11 +19,11 @@ impl Host {
         &mut self,
         now: Instant,
         remote: RemoteCore,
-        slot: Slot,
+        row: Row,
         message: &Message<'_>,
         entries: &mut [Entry],
     ) {
-        let update = self.replicas.begin_update(&mut self.cx, &self.links, slot);
+        let update = self.replicas.begin_update(&mut self.cx, &self.links, row);
         let has_work = self.step_replica(now, remote, &update, message, entries);
         self.replicas.finish_message(&mut self.cx, &self.links, update, has_work);
     }
@@ -41,7 +41,7 @@ impl Host {
         if !entries.is_empty() && !has_capacity_for_entries(&mut self.cx, &self.replicas, &self.log.wal) {
             return false;
         }
-        let (slot, raft) = (update.slot(), self.replicas.raft_mut(update));
+        let (row, raft) = (update.row(), self.replicas.raft_mut(update));
         if let Some(tracer) = &self.cx.tracer {
             tracer.note_message(raft, remote.from.node, &message.with_entries(entries));
         }
@@ -50,15 +50,15 @@ impl Host {
             log_rejected(&mut self.cx, now, remote.from.node, message.group, error);
             return false;
         }
-        let group = &self.replicas[slot];
+        let group = &self.replicas[row];
         let quiet = matches!(message.body, Body::AppendAccepted { .. }) && !group.has_output();
         if group.is_witness() {
             self.liveness().identify_as_witness(remote, &message.with_entries(entries));
         }
         self.note_hosting_core(remote, message.group);
         if quiet {
-            evict_applied(&mut self.replicas[slot], drop);
-            self.replicas.count_log_bytes(slot);
+            evict_applied(&mut self.replicas[row], drop);
+            self.replicas.count_log_bytes(row);
         }
         !quiet
     }
@@ -76,12 +76,12 @@ impl Host {
             for (seq, waiting) in next {
                 match waiting {
                     _ if *seq > stable => break,
-                    Waiting::Receipt(slot, receipt) => replicas.update_durable(cx, links, *slot, *receipt),
-                    Waiting::Acceptance(slot, held) => {
-                        let identity = replicas[*slot].identity();
-                        replicas.update_durable(cx, links, *slot, held.receipt);
+                    Waiting::Receipt(row, receipt) => replicas.update_durable(cx, links, *row, *receipt),
+                    Waiting::Acceptance(row, held) => {
+                        let identity = replicas[*row].identity();
+                        replicas.update_durable(cx, links, *row, held.receipt);
                         if !links.send_inline(held.leader.node, identity, &held.message()) {
-                            replicas[*slot].raft.handle_unreachable(held.leader.replica);
+                            replicas[*row].raft.handle_unreachable(held.leader.replica);
                         }
                     }
                     _ => break,
@@ -95,9 +95,9 @@ impl Host {
         }
     }
 
-    pub(in crate::core) fn send_held(&mut self, slot: Slot, held: HeldMessage) {
-        if !self.links.send(held.node, self.replicas[slot].identity(), &held.message()) {
-            self.replicas[slot].raft.handle_unreachable(held.to);
+    pub(in crate::core) fn send_held(&mut self, row: Row, held: HeldMessage) {
+        if !self.links.send(held.node, self.replicas[row].identity(), &held.message()) {
+            self.replicas[row].raft.handle_unreachable(held.to);
         }
     }
 }

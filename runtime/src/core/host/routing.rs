@@ -23,8 +23,8 @@ impl Host {
         if self.links.core_hosting(node, group) == Some(core) {
             return;
         }
-        if let Some(&slot) = self.replicas.index.get(&group) {
-            self.liveness().leave_core(slot, node);
+        if let Some(&row) = self.replicas.index.get(&group) {
+            self.liveness().leave_core(row, node);
         }
         self.links.learn_core_of(node, cores, group, core);
     }
@@ -43,17 +43,17 @@ impl Host {
     /// once, but only once per interval: after a replica was removed, two cores may each redirect to the other.
     pub(in crate::core) fn handle_redirect(&mut self, node: NodeId, redirect: Redirect, asks: bool) {
         let Redirect { group, core } = redirect;
-        let slot = self.replicas.index.get(&group).copied();
+        let row = self.replicas.index.get(&group).copied();
         let Some(cores) = self.links.cores_of(node) else { return };
         // A node that has lost its replica needs the group's leader to replace it.
-        if slot.is_some() || asks {
+        if row.is_some() || asks {
             self.learn_core_of(node, cores, group, core);
         }
-        let Some(slot) = slot else { return };
+        let Some(row) = row else { return };
         if !self.links.may_follow_up(node, group) && !planted(Bug::ToAndFro) {
             return;
         }
-        self.replicas.update(&mut self.cx, &self.links, slot, |hosted, _| {
+        self.replicas.update(&mut self.cx, &self.links, row, |hosted, _| {
             for replica in hosted.replicas_on(node) {
                 hosted.raft.handle_unreachable(replica);
                 hosted.raft_mut().handle_reachable(replica);

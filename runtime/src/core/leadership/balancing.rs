@@ -11,7 +11,7 @@ use super::Leadership;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::members::LeaderState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::heartbeats::HeartbeatPairing;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
@@ -56,7 +56,7 @@ enum Health {
 /// A leadership transfer in progress.
 #[derive(Debug)]
 struct Handover {
-    slot: Slot,
+    row: Row,
     group: GroupId,
     to: NodeId,
 }
@@ -76,7 +76,7 @@ pub(super) struct Balancing {
     pub(super) led: usize,
     pub(super) misplaced: usize,
     /// The groups that are not on their preferred leader, each listed once. Some entries may be stale.
-    list: VecDeque<Slot>,
+    list: VecDeque<Row>,
     /// The number of listed groups that have not been checked since the last change.
     unchecked: usize,
     /// The health of the peer of each pairing at the last heartbeat.
@@ -116,19 +116,19 @@ impl Balancing {
 
 /// Whether a group can change its leader now. An idle group can do so after `HEALTHY_AFTER`, and a busy group after
 /// `BUSY_AFTER`.
-fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot, to: Member, waited: Duration) -> bool {
-    let replica = &replicas[slot];
+fn can_hand_over(cx: &Context, replicas: &Replicas, links: &Links, row: Row, to: Member, waited: Duration) -> bool {
+    let replica = &replicas[row];
     let raft = &replica.raft;
     let timeout = cx.settings.election_timeout_max;
     if waited < timeout * HEALTHY_AFTER || replica.is_departing() || has_change_in_progress(raft) {
         return false;
     }
-    if replicas.lagging.report(slot, to.replica).is_some() {
+    if replicas.lagging.report(row, to.replica).is_some() {
         return false;
     }
     // The node may be healthy while its replica of this group is stopped.
     let answers = |peer: &PeerStatus| peer.replica == to.replica && peer.down_for.is_none();
-    if !replicas.peers_of(cx, links, slot).iter().any(answers) && !planted(Bug::HandedToFailed) {
+    if !replicas.peers_of(cx, links, row).iter().any(answers) && !planted(Bug::HandedToFailed) {
         return false;
     }
     let member_index = raft.configuration().member_index(to.replica).map_or(0, |member_index| 1 << member_index);
@@ -145,19 +145,19 @@ impl Leadership {
     /// Updates whether a group is led here, and whether it should be. Called after every event that may change either.
     /// Returns true if the replica has become the leader, or leads a new configuration.
     #[inline(always)]
-    pub(in crate::core) fn note_leader(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) -> bool {
-        let replica = &replicas[slot];
+    pub(in crate::core) fn note_leader(&mut self, cx: &Context, replicas: &mut ReplicaTable, row: Row) -> bool {
+        let replica = &replicas[row];
         if !replica.has_leadership_changed() {
             return false;
         }
         let leads = replica.leads();
-        self.note_change(cx, replicas, slot, leads);
+        self.note_change(cx, replicas, row, leads);
         leads
     }
 
     #[cold]
-    fn note_change(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot, leads: bool) {
-        let replica = &mut replicas[slot];
+    fn note_change(&mut self, cx: &Context, replicas: &mut ReplicaTable, row: Row, leads: bool) {
+        let replica = &mut replicas[row];
         self.balancing.uncount(replica.leading());
         if !leads {
             replica.forget_leadership();
@@ -170,7 +170,7 @@ impl Leadership {
         self.balancing.led += 1;
         self.balancing.misplaced += usize::from(misplaced);
         if replica.note_leadership(cx.now, misplaced) {
-            self.balancing.list.push_front(slot);
+            self.balancing.list.push_front(row);
             self.balancing.unchecked += 1;
         } else if misplaced {
             // The group is still on the list from an earlier period of leadership, at an unknown position.
@@ -200,20 +200,20 @@ impl Leadership {
             if self.balancing.next > now || self.balancing.handovers.len() >= HANDOVERS_MAX {
                 return handed_over;
             }
-            let Some(slot) = self.balancing.list.pop_front() else { return handed_over };
+            let Some(row) = self.balancing.list.pop_front() else { return handed_over };
             self.balancing.unchecked -= 1;
-            let verdict = self.evaluate_handover(cx, replicas, links, now, slot);
+            let verdict = self.evaluate_handover(cx, replicas, links, now, row);
             if matches!(verdict, Verdict::Done) {
-                self.balancing.misplaced -= usize::from(replicas[slot].leave_misplaced_list());
+                self.balancing.misplaced -= usize::from(replicas[row].leave_misplaced_list());
                 continue;
             }
-            self.balancing.list.push_back(slot);
+            self.balancing.list.push_back(row);
             if !matches!(verdict, Verdict::NoTarget) {
                 self.balancing.unchecked = self.balancing.list.len();
             }
             if let Verdict::To(member) = verdict {
                 self.balancing.next = self.balancing.next.after(Duration::from_secs(1) / per_second);
-                handed_over.extend(self.begin_handover(cx, replicas, links, now, slot, member));
+                handed_over.extend(self.begin_handover(cx, replicas, links, now, row, member));
             }
         }
         handed_over
@@ -225,15 +225,15 @@ impl Leadership {
         replicas: &mut Replicas,
         links: &Links,
         now: Instant,
-        slot: Slot,
+        row: Row,
         to: Member,
     ) -> Option<GroupId> {
-        let group = replicas[slot].raft.group();
+        let group = replicas[row].raft.group();
         // Applying the latest heartbeats may make the replica step down, in which case the transfer fails.
         let begins = replicas
-            .update(cx, links, slot, |replica, _| replica.raft_mut().transfer_leadership(now, to.replica).is_ok());
+            .update(cx, links, row, |replica, _| replica.raft_mut().transfer_leadership(now, to.replica).is_ok());
         if begins {
-            self.balancing.handovers.push(Handover { slot, group, to: to.node });
+            self.balancing.handovers.push(Handover { row, group, to: to.node });
         }
         begins.then_some(group)
     }
@@ -241,8 +241,8 @@ impl Leadership {
     /// Checks the outcome of the transfers in progress.
     fn end_handovers(&mut self, cx: &mut Context, replicas: &ReplicaTable, now: Instant) {
         for handover in std::mem::take(&mut self.balancing.handovers) {
-            let Handover { slot, group, to } = handover;
-            let raft = &replicas[slot].raft;
+            let Handover { row, group, to } = handover;
+            let raft = &replicas[row].raft;
             if raft.group() != group {
                 continue;
             }
@@ -316,8 +316,8 @@ impl Leadership {
         if lasts && !backs_off { Health::Healthy } else { Health::Unhealthy }
     }
 
-    fn evaluate_handover(&self, cx: &Context, replicas: &Replicas, links: &Links, now: Instant, slot: Slot) -> Verdict {
-        let replica = &replicas[slot];
+    fn evaluate_handover(&self, cx: &Context, replicas: &Replicas, links: &Links, now: Instant, row: Row) -> Verdict {
+        let replica = &replicas[row];
         if !replica.leading().misplaced {
             return Verdict::Done;
         }
@@ -331,12 +331,12 @@ impl Leadership {
             return Verdict::Done;
         }
         for node in rather {
-            let pairing = replicas.pairing_for(links, node, slot);
+            let pairing = replicas.pairing_for(links, node, row);
             match (self.health(cx, now, pairing, node), configuration.member_on(node), pairing) {
                 (Health::Healthy, Some(member), Some(pairing)) => {
                     let waited =
                         now.since(replica.leading().since).min(pairing.uninterrupted_duration(now, &cx.settings));
-                    let can = can_hand_over(cx, replicas, links, slot, member, waited);
+                    let can = can_hand_over(cx, replicas, links, row, member, waited);
                     return if can { Verdict::To(member) } else { Verdict::Later };
                 }
                 (Health::Gone, ..) => {}
@@ -374,9 +374,9 @@ mod tests {
         let members = [1, 2].map(|n| Member { replica: ReplicaId(n), node: NodeId(n) });
         let members = Configuration::new(members.into()).expect("distinct nodes").preferring(NodeId(2));
         for group in 1..=groups {
-            let slot = leader.add_replica(group, members.clone());
-            leader.elect(slot);
-            leadership.note_leader(&leader.parts.cx, &mut leader.parts.replicas, slot);
+            let row = leader.add_replica(group, members.clone());
+            leader.elect(row);
+            leadership.note_leader(&leader.parts.cx, &mut leader.parts.replicas, row);
             other.add_replica(group, members.clone());
         }
         (leadership, leader, other)

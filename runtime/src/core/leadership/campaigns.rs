@@ -8,7 +8,7 @@ use super::Leadership;
 use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::{Replicas, Update};
 use crate::core::transport::outbox::Outbox;
 use raftyard_raft::{GroupId, Instant, Role};
@@ -26,14 +26,14 @@ const OUTCOME_TIMEOUT: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct Campaigns {
     /// New replicas that are the preferred leader, and replicas that led when their node stopped. Each appears once.
-    first: VecDeque<(Slot, GroupId)>,
+    first: VecDeque<(Row, GroupId)>,
     /// Replicas from `first` that cannot reach a quorum yet.
-    unreachable: Vec<(Slot, GroupId)>,
+    unreachable: Vec<(Row, GroupId)>,
     /// Replicas whose election timeout expired while the limit was reached, each listed once. Replicas that were queued in an
     /// earlier timeout period go first, so that none starves. Within a period, the most recently written replicas go first.
-    waiting: BinaryHeap<(Reverse<u64>, BatchSeq, Slot)>,
+    waiting: BinaryHeap<(Reverse<u64>, BatchSeq, Row)>,
     /// The replicas that campaign, and since when. Bounded by `CAMPAIGNS_MAX`.
-    running: VecDeque<(Slot, Instant)>,
+    running: VecDeque<(Row, Instant)>,
 }
 
 /// The state that campaigns borrow. A campaign dials the voters of its group, and a lagging replica records that it abstains.
@@ -49,9 +49,9 @@ pub(in crate::core) struct CampaignView<'a> {
 impl Leadership {
     /// Queues a replica to campaign with priority. It is either new and the preferred leader, or it voted for itself before its
     /// node stopped. After a restart of all nodes, one replica per group therefore campaigns immediately.
-    pub(in crate::core) fn campaign_first(&mut self, replicas: &ReplicaTable, slot: Slot) {
-        let group = replicas[slot].raft.group();
-        self.campaigns.first.push_back((slot, group));
+    pub(in crate::core) fn campaign_first(&mut self, replicas: &ReplicaTable, row: Row) {
+        let group = replicas[row].raft.group();
+        self.campaigns.first.push_back((row, group));
     }
 
     /// Retries the replicas that could not reach a quorum. Called when a connection to or from another core is established.
@@ -62,31 +62,31 @@ impl Leadership {
     /// Starts queued campaigns, up to the limit.
     pub(in crate::core) fn begin_campaigns(&mut self, view: &mut CampaignView<'_>) {
         while !self.campaigns.first.is_empty() && self.may_start_campaign(view, view.cx.now) {
-            let Some((slot, group)) = self.campaigns.first.pop_front() else { return };
-            if view.replicas[slot].raft.group() != group {
+            let Some((row, group)) = self.campaigns.first.pop_front() else { return };
+            if view.replicas[row].raft.group() != group {
                 // Removed meanwhile.
-            } else if could_win(view.replicas, &mut view.links, slot) {
-                self.begin_campaign(view, slot);
+            } else if could_win(view.replicas, &mut view.links, row) {
+                self.begin_campaign(view, row);
             } else {
-                self.campaigns.unreachable.push((slot, group));
+                self.campaigns.unreachable.push((row, group));
             }
         }
         while !self.campaigns.waiting.is_empty() && self.may_start_campaign(view, view.cx.now) {
-            let Some((.., slot)) = self.campaigns.waiting.pop() else { return };
-            view.replicas[slot].leave_campaign_queue();
-            self.begin_campaign(view, slot);
+            let Some((.., row)) = self.campaigns.waiting.pop() else { return };
+            view.replicas[row].leave_campaign_queue();
+            self.begin_campaign(view, row);
         }
     }
 
-    fn begin_campaign(&mut self, view: &mut CampaignView<'_>, slot: Slot) {
-        if self.abstains(view.cx, view.replicas, view.watch, slot) {
+    fn begin_campaign(&mut self, view: &mut CampaignView<'_>, row: Row) {
+        if self.abstains(view.cx, view.replicas, view.watch, row) {
             return;
         }
         // A learner cannot campaign, and the replica may have found a leader by now.
-        if view.replicas.update(view.cx, &view.links, slot, |replica, cx| {
+        if view.replicas.update(view.cx, &view.links, row, |replica, cx| {
             replica.runs() && replica.raft_mut().campaign(cx.now).is_ok()
         }) {
-            self.campaigns.running.push_back((slot, view.cx.now));
+            self.campaigns.running.push_back((row, view.cx.now));
         }
     }
 
@@ -97,24 +97,24 @@ impl Leadership {
         now: Instant,
         update: &Update,
     ) {
-        let slot = update.slot();
-        if !view.replicas[slot].runs() {
+        let row = update.row();
+        if !view.replicas[row].runs() {
             return;
         }
-        let raft = &view.replicas[slot].raft;
+        let raft = &view.replicas[row].raft;
         let campaigns = raft.role() != Role::Leader && raft.deadline().is_some_and(|deadline| deadline <= now);
-        if campaigns && self.abstains(view.cx, view.replicas, view.watch, slot) {
+        if campaigns && self.abstains(view.cx, view.replicas, view.watch, row) {
             return view.replicas.raft_mut(update).postpone_election(now);
         }
         // Replicas in `first` have priority, and this replica may be among them.
         let room = self.campaigns.first.is_empty() && self.may_start_campaign(view, now);
         if campaigns && !room {
             view.replicas.raft_mut(update).postpone_election(now);
-            let replica = &mut view.replicas[slot];
+            let replica = &mut view.replicas[row];
             if replica.join_campaign_queue() {
                 let timeouts =
                     now.0 / u64::try_from(view.cx.settings.election_timeout_min.as_nanos()).unwrap_or(u64::MAX).max(1);
-                self.campaigns.waiting.push((Reverse(timeouts), replica.stored.last_batch(), slot));
+                self.campaigns.waiting.push((Reverse(timeouts), replica.stored.last_batch(), row));
             }
             return;
         }
@@ -126,14 +126,14 @@ impl Leadership {
         }
         raft.handle_deadline(now);
         if campaigns && matches!(raft.role(), Role::PreCandidate | Role::Candidate) {
-            self.campaigns.running.push_back((slot, now));
+            self.campaigns.running.push_back((row, now));
         }
     }
 
     /// Whether a replica leaves the election to the others for now. Both reasons are evaluated, so that their time limits
     /// run concurrently.
-    fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, watch: &mut ApplyTracker, slot: Slot) -> bool {
-        self.draining.abstains(cx, replicas, slot) | watch.abstains_for_lag(cx, replicas, slot)
+    fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, watch: &mut ApplyTracker, row: Row) -> bool {
+        self.draining.abstains(cx, replicas, row) | watch.abstains_for_lag(cx, replicas, row)
     }
 
     fn may_start_campaign(&mut self, view: &CampaignView<'_>, now: Instant) -> bool {
@@ -143,8 +143,8 @@ impl Leadership {
         }
         let timeout = if view.cx.behind { view.cx.settings.election_timeout_min } else { OUTCOME_TIMEOUT };
         let running = &mut self.campaigns.running;
-        while let Some(&(slot, since)) = running.front() {
-            let role = view.replicas[slot].raft.role();
+        while let Some(&(row, since)) = running.front() {
+            let role = view.replicas[row].raft.role();
             if matches!(role, Role::PreCandidate | Role::Candidate) && now < since.after(timeout) {
                 break;
             }
@@ -155,8 +155,8 @@ impl Leadership {
 }
 
 /// Whether this core is connected to a quorum in both directions.
-fn could_win(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot) -> bool {
-    let raft = &replicas[slot].raft;
+fn could_win(replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row) -> bool {
+    let raft = &replicas[row].raft;
     raft.configuration().members().iter().for_each(|member| links.connect(member.node, raft.group()));
     let reachable = raft.configuration().members().iter().enumerate().filter(|(_, member)| {
         let core = links.core_hosting(member.node, raft.group());
@@ -178,8 +178,8 @@ mod tests {
     #[test]
     fn preferred_leader_campaigns_only_once_it_reaches_a_quorum() {
         let (mut leadership, mut host) = (Leadership::new(Instant(0)), TestHost::new());
-        let slot = host.add_group(1, &[1, 2, 3], &[]);
-        leadership.campaign_first(&host.parts.replicas, slot);
+        let row = host.add_group(1, &[1, 2, 3], &[]);
+        leadership.campaign_first(&host.parts.replicas, row);
         leadership.begin_campaigns(&mut host.campaign_view());
         assert_eq!(campaigning(&host), 0);
         host.connect(2);
@@ -191,11 +191,11 @@ mod tests {
     #[test]
     fn campaigns_beyond_the_limit_start_after_the_outcome_timeout() {
         let (mut leadership, mut host) = (Leadership::new(Instant(0)), TestHost::new());
-        let slots: Vec<_> = (1..=CAMPAIGNS_MAX as u64 + 3).map(|group| host.add_group(group, &[1, 2], &[])).collect();
+        let rows: Vec<_> = (1..=CAMPAIGNS_MAX as u64 + 3).map(|group| host.add_group(group, &[1, 2], &[])).collect();
         let timeout = host.cx.settings.election_timeout_max;
         let now = host.pass(timeout);
-        for &slot in &slots {
-            let update = host.parts.replicas.begin_update(&mut host.parts.cx, &host.parts.links, slot);
+        for &row in &rows {
+            let update = host.parts.replicas.begin_update(&mut host.parts.cx, &host.parts.links, row);
             leadership.handle_replica_deadline(&mut host.campaign_view(), now, &update);
             host.parts.replicas.finish_deadline(&mut host.parts.cx, &host.parts.links, update);
         }
@@ -203,16 +203,16 @@ mod tests {
         assert_eq!(campaigning(&host), CAMPAIGNS_MAX);
         host.pass(OUTCOME_TIMEOUT);
         leadership.begin_campaigns(&mut host.campaign_view());
-        assert_eq!(campaigning(&host), slots.len());
+        assert_eq!(campaigning(&host), rows.len());
     }
 
     #[test]
     fn failed_core_does_not_campaign() {
         let (mut leadership, mut host) = (Leadership::new(Instant(0)), TestHost::new());
-        let slot = host.add_group(1, &[1], &[]);
+        let row = host.add_group(1, &[1], &[]);
         host.cx.phase = crate::core::context::Phase::Failed;
-        leadership.campaign_first(&host.parts.replicas, slot);
+        leadership.campaign_first(&host.parts.replicas, row);
         leadership.begin_campaigns(&mut host.campaign_view());
-        assert_eq!(host.replicas[slot].raft.role(), Role::Follower);
+        assert_eq!(host.replicas[row].raft.role(), Role::Follower);
     }
 }

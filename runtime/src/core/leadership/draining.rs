@@ -13,7 +13,7 @@ use crate::apply::ApplyState;
 use crate::core::apply::ApplyTracker;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
 use crate::core::transport::outbox::Outbox;
@@ -27,7 +27,7 @@ use rustc_hash::FxHashMap;
 /// Maximum number of concurrent transfers.
 const TRANSFERS_MAX: usize = 256;
 /// Maximum number of groups visited per turn.
-const VISITED_MAX: Slot = 4096;
+const VISITED_MAX: Row = 4096;
 /// The number of election timeouts before a member that did not take over is asked again.
 const RETRY_AFTER: u32 = 5;
 /// The number of election timeouts that the other members get to elect a leader. Their first attempt may fail.
@@ -38,16 +38,16 @@ pub(in crate::core) struct Draining {
     /// Whether the application has requested draining.
     pub(in crate::core) requested: bool,
     drain_level: DrainLevel,
-    /// The slot to visit next, during a pass over all groups.
-    next: Option<Slot>,
+    /// The row to visit next, during a pass over all groups.
+    next: Option<Row>,
     /// Bounded by `TRANSFERS_MAX`.
-    transfers: Vec<(Slot, GroupId, NodeId)>,
+    transfers: Vec<(Row, GroupId, NodeId)>,
     /// Members that did not take over, and when they may be asked again.
     failed: FxHashMap<(GroupId, NodeId), Instant>,
     /// For each follower that has lost its leader: the term, and when it started to abstain.
-    leaderless: FxHashMap<Slot, (Term, Instant)>,
+    leaderless: FxHashMap<Row, (Term, Instant)>,
     /// For each leader whose peers could commit without this core: its group and term, and since when that has been possible.
-    replaceable: FxHashMap<Slot, (GroupId, Term, Instant)>,
+    replaceable: FxHashMap<Row, (GroupId, Term, Instant)>,
 }
 
 impl Draining {
@@ -96,26 +96,26 @@ impl Draining {
         self.end_transfers(view.cx, view.replicas);
         let mut begun = Vec::new();
         let Some(first) = self.next.take().filter(|_| view.cx.phase == Phase::Running) else { return begun };
-        for slot in first..view.replicas.count() {
-            if slot - first == VISITED_MAX || self.transfers.len() == TRANSFERS_MAX {
-                self.next = Some(slot);
+        for row in first..view.replicas.count() {
+            if row - first == VISITED_MAX || self.transfers.len() == TRANSFERS_MAX {
+                self.next = Some(row);
                 break;
             }
-            if !view.replicas[slot].leads() {
+            if !view.replicas[row].leads() {
                 continue;
             }
-            let has_quorum = self.has_writable_quorum(view, slot);
-            if self.drain_level == DrainLevel::DiskFull && self.is_overdue(view, slot, has_quorum) {
-                view.replicas.update(view.cx, view.links, slot, |replica, cx| replica.raft_mut().step_down(cx.now));
+            let has_quorum = self.has_writable_quorum(view, row);
+            if self.drain_level == DrainLevel::DiskFull && self.is_overdue(view, row, has_quorum) {
+                view.replicas.update(view.cx, view.links, row, |replica, cx| replica.raft_mut().step_down(cx.now));
                 view.cx.counters.leaders_resigned += 1;
                 continue;
             }
-            let Some(to) = has_quorum.then(|| self.successor(view, slot)).flatten() else { continue };
-            if view.replicas.update(view.cx, view.links, slot, |replica, cx| {
+            let Some(to) = has_quorum.then(|| self.successor(view, row)).flatten() else { continue };
+            if view.replicas.update(view.cx, view.links, row, |replica, cx| {
                 replica.raft_mut().transfer_leadership(cx.now, to.replica).is_ok()
             }) {
-                let group = view.replicas[slot].raft.group();
-                self.transfers.push((slot, group, to.node));
+                let group = view.replicas[row].raft.group();
+                self.transfers.push((row, group, to.node));
                 begun.push(group);
             }
         }
@@ -124,8 +124,8 @@ impl Draining {
 
     fn end_transfers(&mut self, cx: &mut Context, replicas: &ReplicaTable) {
         let retry_at = cx.now.after(cx.settings.election_timeout_max * RETRY_AFTER);
-        self.transfers.retain(|&(slot, group, to)| {
-            let replica = &replicas[slot];
+        self.transfers.retain(|&(row, group, to)| {
+            let replica = &replicas[row];
             if replica.raft.group() != group || !replica.runs() {
                 return false;
             }
@@ -144,32 +144,32 @@ impl Draining {
 
     /// Whether a quorum has disk space. A new leader serves no reads until it has committed an entry, so the current leader is
     /// more useful otherwise.
-    fn has_writable_quorum(&self, view: &HandoverView<'_>, slot: Slot) -> bool {
-        let raft = &view.replicas[slot].raft;
+    fn has_writable_quorum(&self, view: &HandoverView<'_>, row: Row) -> bool {
+        let raft = &view.replicas[row].raft;
         let is_quorum = |writers: Vec<ReplicaId>| {
             let indexes = writers.into_iter().filter_map(|replica| raft.configuration().member_index(replica));
             raft.configuration().is_quorum(indexes.map(|index| 1 << index).sum())
         };
         if self.drain_level == DrainLevel::DiskFull {
-            let peers = view.replicas.writable_peers(view.cx, view.links, slot);
+            let peers = view.replicas.writable_peers(view.cx, view.links, row);
             return is_quorum(peers.iter().map(|peer| peer.replica).collect());
         }
         // This leader can still commit, so it does not interrupt a snapshot that the quorum needs.
-        let live = view.replicas.live_peers(view.cx, view.links, slot);
+        let live = view.replicas.live_peers(view.cx, view.links, row);
         let peers = live.iter().filter(|(_, drain_level)| *drain_level < DrainLevel::DiskFull);
         is_quorum(peers.map(|(peer, _)| peer.replica).chain([raft.replica()]).collect())
     }
 
     /// Whether a leader with a full disk must step down, because its peers could commit and no transfer has succeeded within an
     /// election timeout. For example, the only member that has all entries may be a witness.
-    fn is_overdue(&mut self, view: &HandoverView<'_>, slot: Slot, has_quorum: bool) -> bool {
-        let (hosted, now) = (&view.replicas[slot], view.cx.now);
+    fn is_overdue(&mut self, view: &HandoverView<'_>, row: Row, has_quorum: bool) -> bool {
+        let (hosted, now) = (&view.replicas[row], view.cx.now);
         let (group, term) = (hosted.raft.group(), hosted.raft.term());
-        let mut heirs = if has_quorum { view.replicas.writable_peers(view.cx, view.links, slot) } else { Vec::new() };
+        let mut heirs = if has_quorum { view.replicas.writable_peers(view.cx, view.links, row) } else { Vec::new() };
         heirs.retain(|peer| {
             hosted.raft.configuration().keeps_vote(peer.replica)
                 && !hosted.knows_as_witness(peer.replica)
-                && view.replicas.lagging.state(slot, peer.replica) != ApplyState::Stalled
+                && view.replicas.lagging.state(row, peer.replica) != ApplyState::Stalled
         });
         // Stepping down would abort a snapshot. If no witness has the entries, only this replica can send that snapshot, and it
         // cannot be elected again without space for a vote.
@@ -177,10 +177,10 @@ impl Draining {
             peer.reachable && peer.down_for.is_none() && hosted.raft.is_sending_snapshot_to(peer.replica)
         };
         if heirs.iter().all(receives_snapshot) {
-            self.replaceable.remove(&slot);
+            self.replaceable.remove(&row);
             return false;
         }
-        let known = self.replaceable.entry(slot).or_insert((group, term, now));
+        let known = self.replaceable.entry(row).or_insert((group, term, now));
         if (known.0, known.1) != (group, term) {
             *known = (group, term, now);
         }
@@ -189,26 +189,26 @@ impl Draining {
 
     /// The voter that should take over a group that is led here. Voters are ranked by lowest reluctance, then by the state of
     /// their state machine, then by whether they have all committed entries, and then by preference.
-    fn successor(&self, view: &HandoverView<'_>, slot: Slot) -> Option<Member> {
-        let hosted = &view.replicas[slot];
+    fn successor(&self, view: &HandoverView<'_>, row: Row) -> Option<Member> {
+        let hosted = &view.replicas[row];
         let (raft, group) = (&hosted.raft, hosted.raft.group());
         if raft.transferee().is_some() || hosted.is_departing() {
             return None;
         }
         let configuration = raft.configuration();
-        let live = view.replicas.live_peers(view.cx, view.links, slot);
+        let live = view.replicas.live_peers(view.cx, view.links, row);
         let can_lead = |peer: &PeerStatus| {
             // A provisional peer could not acknowledge the entries that it lacks.
             let is_ready = hosted.could_hand_over_to(peer)
                 && (!view.links.is_provisional(peer.node) || peer.match_index == raft.last().index)
-                && !view.watch.is_unfit_to_lead(&view.replicas.lagging, slot, peer.replica);
+                && !view.watch.is_unfit_to_lead(&view.replicas.lagging, row, peer.replica);
             is_ready && !self.failed.contains_key(&(group, peer.node))
         };
         preferred_leaders(group, configuration)
             .filter_map(|node| live.iter().find(|(peer, _)| peer.node == node))
             .filter(|(peer, drain_level)| *drain_level < self.drain_level && can_lead(peer))
             .min_by_key(|(peer, drain_level)| {
-                (*drain_level, view.replicas.lagging.state(slot, peer.replica), peer.match_index < raft.commit())
+                (*drain_level, view.replicas.lagging.state(row, peer.replica), peer.match_index < raft.commit())
             })
             .map(|(peer, _)| Member { replica: peer.replica, node: peer.node })
     }
@@ -222,34 +222,34 @@ impl Draining {
         cx: &Context,
         replicas: &ReplicaTable,
         watch: &mut ApplyTracker,
-        slot: Slot,
+        row: Row,
         message: &Message<'a>,
     ) -> Option<Message<'a>> {
         let Body::PreVote { last, .. } = message.body else { return None };
         let body = Body::PreVote { last, priority: u8::MAX };
-        (watch.yields_to_candidate(cx, replicas, slot, last) || self.drain_level != DrainLevel::Willing)
+        (watch.yields_to_candidate(cx, replicas, row, last) || self.drain_level != DrainLevel::Willing)
             .then_some(Message { body, ..*message })
     }
 
     /// Ends the abstention of a draining replica that rejects a pre-vote because its own log is longer. It may be the only
     /// replica that can win.
     #[inline]
-    pub(in crate::core) fn note_candidate(&mut self, replicas: &ReplicaTable, slot: Slot, message: &Message<'_>) {
+    pub(in crate::core) fn note_candidate(&mut self, replicas: &ReplicaTable, row: Row, message: &Message<'_>) {
         let (Body::PreVote { last, .. }, DrainLevel::Draining) = (&message.body, self.drain_level) else { return };
-        let raft = &replicas[slot].raft;
+        let raft = &replicas[row].raft;
         if (last.term, last.index) < (raft.last().term, raft.last().index) {
-            self.leaderless.insert(slot, (raft.term(), Instant(0)));
+            self.leaderless.insert(row, (raft.term(), Instant(0)));
         }
     }
 
     /// Whether a replica that would campaign now leaves the election to the others. It abstains for at most `ABSTAIN_FOR`
     /// timeouts.
-    pub(super) fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
-        let (raft, now) = (&replicas[slot].raft, cx.now);
+    pub(super) fn abstains(&mut self, cx: &Context, replicas: &ReplicaTable, row: Row) -> bool {
+        let (raft, now) = (&replicas[row].raft, cx.now);
         if self.drain_level == DrainLevel::Willing || raft.role() != Role::Follower || raft.is_alone() {
             return false;
         }
-        let (term, since) = self.leaderless.entry(slot).or_insert((raft.term(), now));
+        let (term, since) = self.leaderless.entry(row).or_insert((raft.term(), now));
         if *term != raft.term() {
             (*term, *since) = (raft.term(), now);
         }

@@ -47,7 +47,7 @@ impl Leadership {
         (self.balancing.led, self.balancing.misplaced)
     }
 
-    /// Stops counting a replica that has left its slot.
+    /// Stops counting a replica that has left its row.
     pub(super) fn forget(&mut self, replica: &mut Replica) {
         self.balancing.uncount(replica.leading());
         replica.forget_leadership();

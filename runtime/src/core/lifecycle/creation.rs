@@ -10,7 +10,7 @@ use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
 use crate::core::group::state::ReplicaState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::jobs::Lane;
 use crate::core::log::Log;
 use crate::core::log::durable::{Creation, Requester, Waiting};
@@ -213,9 +213,9 @@ impl Lifecycle {
     pub(in crate::core) fn record_creations(&mut self, replicas: &ReplicaTable, log: &mut Log) {
         while log.wal.has_room() {
             let Some(creation) = self.creations.pop_front() else { return };
-            if let Some(slot) = creation.replaces {
+            if let Some(row) = creation.replaces {
                 // In the same batch, so that after a crash the node has a record of one of the two replicas.
-                record_removal_of(replicas, log, slot);
+                record_removal_of(replicas, log, row);
             }
             let seq = log.wal.record_creation(creation.group, creation.replica, &creation.configuration);
             if creation.identity != 0 {
@@ -410,10 +410,10 @@ impl Lifecycle {
     /// Records pending removals until the batch is full.
     pub(in crate::core) fn record_removals(&mut self, replicas: &ReplicaTable, log: &mut Log) {
         while log.wal.has_room_for(0)
-            && let Some((slot, reply)) = self.removals.pop_front()
+            && let Some((row, reply)) = self.removals.pop_front()
         {
-            let seq = record_removal_of(replicas, log, slot);
-            log.durable.push(seq, Waiting::Removal(slot, reply));
+            let seq = record_removal_of(replicas, log, row);
+            log.durable.push(seq, Waiting::Removal(row, reply));
         }
     }
 }
@@ -421,8 +421,8 @@ impl Lifecycle {
 /// Whether this node may have had another replica of a group that it shares with `peer`. A replica that contains commands is
 /// never discarded on a peer's claim. An adopted replica has data without any command, so any entry protects it: a wrong claim could
 /// otherwise stop all idle replicas of such a group.
-pub(in crate::core) fn may_have_had_other_replica(replicas: &ReplicaTable, slot: Slot, peer: NodeId) -> bool {
-    let replica = &replicas[slot];
+pub(in crate::core) fn may_have_had_other_replica(replicas: &ReplicaTable, row: Row, peer: NodeId) -> bool {
+    let replica = &replicas[row];
     let (raft, base) = (&replica.raft, replica.raft.base());
     let all_in_memory = base.position.index == LogIndex(0) && raft.first_in_memory() <= LogIndex(1);
     let (left, right) = raft.entries(LogIndex(1), raft.last().index);
@@ -442,24 +442,24 @@ pub(in crate::core) fn check_removable(
     replicas: &ReplicaTable,
     group: GroupId,
     anyway: bool,
-) -> Result<Slot, RemoveError> {
+) -> Result<Row, RemoveError> {
     cx.check_running()?;
-    let slot = *replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
-    let raft = &replicas[slot].raft;
+    let row = *replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+    let raft = &replicas[row].raft;
     let replica = raft.replica();
     // Until its removal is committed, the replica may still be needed.
     let member = raft.configuration().member_index(replica).is_some() || raft.configuration_index() > raft.commit();
     // The replica was created to replace a lost member, and no other replica would fill that position.
     let member =
-        member || pending_member(cx, replicas, slot) == Some(replica) && !raft.committed_configuration().0.is_empty();
+        member || pending_member(cx, replicas, row) == Some(replica) && !raft.committed_configuration().0.is_empty();
     // A replica that missed its removal learns of it when it campaigns.
     let member = member && (!raft.is_removed() || planted(Bug::RemovedStays));
-    if member && !anyway { Err(RemoveError::Member { group, replica }) } else { Ok(slot) }
+    if member && !anyway { Err(RemoveError::Member { group, replica }) } else { Ok(row) }
 }
 
-fn record_removal_of(replicas: &ReplicaTable, log: &mut Log, slot: Slot) -> BatchSeq {
-    log.losses.retain(|(lost, ..)| *lost != slot);
-    let raft = &replicas[slot].raft;
+fn record_removal_of(replicas: &ReplicaTable, log: &mut Log, row: Row) -> BatchSeq {
+    log.losses.retain(|(lost, ..)| *lost != row);
+    let raft = &replicas[row].raft;
     log.wal.record_removal(raft.group(), raft.replica())
 }
 

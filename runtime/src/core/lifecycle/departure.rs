@@ -21,7 +21,7 @@ use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
 use crate::core::group::handoff::{CoreMessage, FinalState, LiveReplica, MoveMessage, MoveReply};
 use crate::core::group::state::{MoveId, MoveStep, ReplicaState};
-use crate::core::ids::{CoreId, Slot};
+use crate::core::ids::{CoreId, Row};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
@@ -53,7 +53,7 @@ pub(super) type QueuedRequests = Vec<(Instant, Request)>;
 /// A group that is moving away. Once the group is paused, its [`ReplicaState`] tracks the progress of the move.
 pub(in crate::core) struct Departure {
     pub(in crate::core) id: MoveId,
-    pub(in crate::core) slot: Slot,
+    pub(in crate::core) row: Row,
     pub(in crate::core) to: CoreId,
     pub(in crate::core) reply: Option<MoveReply>,
     /// The log's base and snapshot when the copy started. If either changes, the copy restarts.
@@ -82,7 +82,7 @@ pub(in crate::core) enum PendingStep {
     /// The group moved in: run it, and handle the requests that waited for it here.
     Enter(Box<LiveReplica>, Vec<Request>),
     /// The disk lost entries of a group that stays on this core.
-    Lost(Slot, Loss),
+    Lost(Row, Loss),
     /// The group is stopped until the node restarts: fail the callers that wait for its entries.
     Stranded(GroupId),
     /// A request that was queued during a move that has been aborted.
@@ -104,13 +104,13 @@ pub(super) struct Moves {
 impl Moves {
     /// Whether no move is in progress. Moves whose other core was lost do not count, because only a restart resolves them.
     pub(in crate::core) fn is_empty(&self, groups: &ReplicaTable) -> bool {
-        let stranded = |departure: &Departure| matches!(groups[departure.slot].state(), ReplicaState::Stranded(_));
+        let stranded = |departure: &Departure| matches!(groups[departure.row].state(), ReplicaState::Stranded(_));
         self.departures.values().all(stranded) && self.arrivals.values().all(|arrival| arrival.lost)
     }
 
     /// Whether a move is waiting for space in a batch.
     pub(in crate::core) fn has_work(&self, groups: &ReplicaTable) -> bool {
-        let arrived = |departure: &Departure| groups[departure.slot].state().moves() == Some(MoveStep::Arrived);
+        let arrived = |departure: &Departure| groups[departure.row].state().moves() == Some(MoveStep::Arrived);
         self.departures.values().any(arrived) || self.arrivals.values().any(Arrival::needs_batch_space)
     }
 
@@ -135,8 +135,8 @@ impl Lifecycle {
         self.moves.arrivals.keys().copied().collect()
     }
 
-    pub(in crate::core) fn departing(&self, group: GroupId) -> Slot {
-        self.moves.departures[&group].slot
+    pub(in crate::core) fn departing(&self, group: GroupId) -> Row {
+        self.moves.departures[&group].row
     }
 
     /// The departure for move `id`, unless that move has ended.
@@ -155,11 +155,11 @@ impl Lifecycle {
         match self.movable(cx, replicas, group, to) {
             Ok(_) if to == cx.config.core => cx.answer(Answer::MoveGroup(reply, Ok(()))),
             Err(error) => cx.answer(Answer::MoveGroup(reply, Err(error))),
-            Ok(slot) => {
+            Ok(row) => {
                 self.moves.number = self.moves.number.wrapping_add(1);
                 let departure = Departure {
                     id: MoveId { group, from: cx.config.core, number: self.moves.number },
-                    slot,
+                    row,
                     to,
                     reply: Some(reply),
                     base: LogPosition::default(),
@@ -173,19 +173,13 @@ impl Lifecycle {
                     requests: Vec::new(),
                 };
                 self.moves.departures.insert(group, departure);
-                replicas[slot].start_departure();
+                replicas[row].start_departure();
             }
         }
     }
 
-    fn movable(
-        &mut self,
-        cx: &Context,
-        replicas: &ReplicaTable,
-        group: GroupId,
-        to: CoreId,
-    ) -> Result<Slot, MoveError> {
-        let slot = replicas.available(cx, group)?;
+    fn movable(&mut self, cx: &Context, replicas: &ReplicaTable, group: GroupId, to: CoreId) -> Result<Row, MoveError> {
+        let row = replicas.available(cx, group)?;
         let cores = cx.config.cores;
         if to.0 >= cores {
             return Err(MoveError::NoSuchCore { core: to, cores });
@@ -196,7 +190,7 @@ impl Lifecycle {
         if self.moves.departures.len() >= MOVES_MAX {
             return Err(Unavailable::Overloaded(cx.overload(Limit::Moves)).into());
         }
-        Ok(slot)
+        Ok(row)
     }
 
     /// Whether no group is moving or has moved away, so that [`route_request`](Self::route_request) returns every request.
@@ -220,7 +214,7 @@ impl Lifecycle {
         let moves = &mut self.moves;
         let Some(group) = request.group() else { return Some(request) };
         let departing = moves.departures.get_mut(&group);
-        let departing = departing.filter(|departure| replicas[departure.slot].state().moves().is_some());
+        let departing = departing.filter(|departure| replicas[departure.row].state().moves().is_some());
         let arriving = moves.arrivals.get_mut(&group);
         let lost = arriving.as_ref().is_some_and(|arrival| arrival.lost);
         let requests =
@@ -249,10 +243,10 @@ impl Lifecycle {
         let waits = departures.values_mut().map(|departure| &mut departure.requests);
         let waits = waits.chain(arrivals.values_mut().map(|arrival| &mut arrival.requests));
         let late: Vec<_> = waits.flat_map(|requests| requests.extract_if(.., |(until, _)| *until <= now)).collect();
-        let slots = departures.values().map(|departure| departure.slot);
-        for slot in slots.filter(|slot| replicas[*slot].state().moves().is_some()).collect::<Vec<_>>() {
-            replicas[slot].expire(now, &mut cx.outputs);
-            replicas.count_waiting(slot);
+        let rows = departures.values().map(|departure| departure.row);
+        for row in rows.filter(|row| replicas[*row].state().moves().is_some()).collect::<Vec<_>>() {
+            replicas[row].expire(now, &mut cx.outputs);
+            replicas.count_waiting(row);
         }
         let why = Unavailable::Overloaded(cx.overload(Limit::Moves));
         late.into_iter().for_each(|(_, request)| reject_request(cx, request, why));
@@ -266,11 +260,11 @@ impl Lifecycle {
         waiting: Vec<Request>,
     ) {
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
-        let (slot, until) = (departure.slot, view.cx.now.after(view.cx.config.proposal_timeout));
+        let (row, until) = (departure.row, view.cx.now.after(view.cx.config.proposal_timeout));
         departure.requests.extend(waiting.into_iter().map(|request| (until, request)));
-        view.replicas[slot].stored.end_hold_for_move();
-        view.replicas.pause(view.cx, view.links, slot, MoveStep::Copying);
-        view.log.forget_fetches(view.replicas, slot);
+        view.replicas[row].stored.end_hold_for_move();
+        view.replicas.pause(view.cx, view.links, row, MoveStep::Copying);
+        view.log.forget_fetches(view.replicas, row);
         self.copy(view, group);
     }
 
@@ -287,7 +281,7 @@ impl Lifecycle {
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
         departure.busy = true;
         departure.copied = entries.last().map_or(departure.copied, Entry::position);
-        let replica = &mut replicas[departure.slot];
+        let replica = &mut replicas[departure.row];
         let paused = replica.state().moves().is_some();
         let all = known.as_ref().filter(|known| paused && departure.copied == known.last);
         let end = all.map(|known| FinalState { hard_state: known.hard_state, limit: known.limit });
@@ -302,7 +296,7 @@ impl Lifecycle {
     pub(in crate::core) fn fail_moves(&mut self, cx: &mut Context, replicas: &mut ReplicaTable) {
         for departure in std::mem::take(&mut self.moves.departures).into_values() {
             let begun = departure.attempts > 0;
-            let replica = &mut replicas[departure.slot];
+            let replica = &mut replicas[departure.row];
             let body = match replica.state() {
                 ReplicaState::Moving(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving)
                 | ReplicaState::Stranded(_) => MoveMessage::Lost,
@@ -324,11 +318,11 @@ impl Lifecycle {
 
     pub(in crate::core) fn advance_departure(&mut self, view: &mut DepartureView<'_>, group: GroupId) {
         let stops = view.cx.phase != Phase::Running;
-        let Some(&Departure { slot, to, busy, epoch, .. }) = self.moves.departures.get(&group) else {
+        let Some(&Departure { row, to, busy, epoch, .. }) = self.moves.departures.get(&group) else {
             return;
         };
-        let here = view.replicas.index.get(&group) == Some(&slot);
-        let hosted = &mut view.replicas[slot];
+        let here = view.replicas.index.get(&group) == Some(&row);
+        let hosted = &mut view.replicas[row];
         match hosted.state().moves() {
             None if matches!(hosted.state(), ReplicaState::Stranded(_)) => {}
             None if stops => self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::Stopped.into()),
@@ -357,7 +351,7 @@ impl Lifecycle {
         let Some(known) = view.log.wal.describe(group) else { return };
         let epoch = view.log.wal.epoch(group);
         let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
-        let (id, slot, to) = (departure.id, departure.slot, departure.to);
+        let (id, row, to) = (departure.id, departure.row, departure.to);
         let same = (departure.base, departure.snapshot) == (known.base, known.snapshot);
         if departure.attempts == 0 || !(same || planted(Bug::CopyNotRenewed)) {
             departure.attempts += 1;
@@ -366,10 +360,10 @@ impl Lifecycle {
             }
             (departure.base, departure.snapshot) = (known.base, known.snapshot);
             (departure.copied, departure.snapshot_copied, departure.busy) = (known.base, 0, true);
-            if departure.attempts > 1 && view.replicas[slot].runs() {
+            if departure.attempts > 1 && view.replicas[row].runs() {
                 // A busy group's log would be compacted during every attempt. The hold is short, because this attempt pauses the
                 // group once the present entries are copied.
-                view.replicas[slot].stored.hold_for_move();
+                view.replicas[row].stored.hold_for_move();
                 departure.ended = known.last.index;
             }
             return send_to_core_of_node(view.cx, to, id, MoveMessage::Begin(Box::new(known), epoch));
@@ -385,11 +379,11 @@ impl Lifecycle {
             departure.copied = known.base;
         }
         let (copied, last) = (departure.copied.index, known.last.index);
-        let paused = view.replicas[slot].state().moves().is_some();
+        let paused = view.replicas[row].state().moves().is_some();
         if !paused && (copied == last || (copied > known.base.index && copied >= departure.ended)) {
             return self.moves.next.push_back(PendingStep::Stop(group));
         }
-        if paused && !is_drained(view.replicas, view.log, slot) {
+        if paused && !is_drained(view.replicas, view.log, row) {
             return;
         }
         if copied < last {
@@ -397,7 +391,7 @@ impl Lifecycle {
             self.moves.reading.insert(read, id);
             let departure = self.moves.departures.get_mut(&group).expect("the group is departing");
             departure.busy = true;
-            if !view.replicas[slot].stored.is_held_for_move() {
+            if !view.replicas[row].stored.is_held_for_move() {
                 departure.ended = last;
             }
             return;
@@ -414,7 +408,7 @@ impl Lifecycle {
     ) -> Option<Result<FetchedData, FetchError>> {
         let Some(id) = self.moves.reading.remove(&read) else { return Some(result) };
         let (group, departure) = (id.group, self.departure(id)?);
-        let (slot, to) = (departure.slot, departure.to);
+        let (row, to) = (departure.row, departure.to);
         match result {
             Ok(FetchedData::Entries(entries)) => {
                 self.send_entries(view.cx, view.replicas, &view.log.wal, group, entries)
@@ -437,7 +431,7 @@ impl Lifecycle {
             }
             Err(FetchError::Lost { first }) => {
                 self.abort_move(view.cx, view.replicas, view.links, group, Unavailable::GroupFailed.into());
-                self.moves.next.push_back(PendingStep::Lost(slot, Loss::From(first)));
+                self.moves.next.push_back(PendingStep::Lost(row, Loss::From(first)));
             }
         }
         None
@@ -458,7 +452,7 @@ impl Lifecycle {
             MoveMessage::Ack => departure.busy = false,
             MoveMessage::MovedIn(epoch) => {
                 departure.epoch = *epoch;
-                replicas[departure.slot].reach_move_step(MoveStep::Arrived);
+                replicas[departure.row].reach_move_step(MoveStep::Arrived);
             }
             MoveMessage::Refused(why) => self.abort_move(cx, replicas, links, group, (*why).into()),
             MoveMessage::Lost => self.strand(cx, replicas, links, group),
@@ -480,23 +474,23 @@ impl Lifecycle {
         why: MoveError,
     ) {
         let Some(mut departure) = self.moves.departures.remove(&group) else { return };
-        let slot = departure.slot;
+        let row = departure.row;
         if departure.attempts > 0 {
             send_to_core_of_node(cx, departure.to, departure.id, MoveMessage::Abandoned);
         }
         if let Some(reply) = departure.reply.take() {
             cx.answer(Answer::MoveGroup(reply, Err(why)));
         }
-        if replicas.index.get(&group) == Some(&slot) {
-            replicas[slot].cancel_departure();
-            resume_engine(cx, replicas, links, slot);
+        if replicas.index.get(&group) == Some(&row) {
+            replicas[row].cancel_departure();
+            resume_engine(cx, replicas, links, row);
         }
-        if replicas[slot].state().moves().is_some() {
-            replicas.update(cx, links, slot, |replica, _| replica.resume());
+        if replicas[row].state().moves().is_some() {
+            replicas.update(cx, links, row, |replica, _| replica.resume());
             // If the replica had a pending replacement request, that request was dropped during the pause.
-            self.check_membership(cx, replicas, slot);
-            if let Some(loss) = self.take_loss(slot) {
-                self.moves.next.push_back(PendingStep::Lost(slot, loss));
+            self.check_membership(cx, replicas, row);
+            if let Some(loss) = self.take_loss(row) {
+                self.moves.next.push_back(PendingStep::Lost(row, loss));
             }
         }
         self.moves.next.extend(departure.requests.into_iter().map(|(_, request)| PendingStep::Request(request)));
@@ -506,7 +500,7 @@ impl Lifecycle {
     /// group must not resume here.
     fn strand(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links, group: GroupId) {
         let Some(departure) = self.moves.departures.get_mut(&group) else { return };
-        let replica = &mut replicas[departure.slot];
+        let replica = &mut replicas[departure.row];
         match replica.state().moves() {
             None if matches!(replica.state(), ReplicaState::Stranded(_)) => return,
             None | Some(MoveStep::Copying) => {
@@ -515,9 +509,9 @@ impl Lifecycle {
             Some(MoveStep::Copied | MoveStep::Arrived | MoveStep::Leaving) => {}
         }
         let (reply, requests) = (departure.reply.take(), std::mem::take(&mut departure.requests));
-        let (slot, state) = (departure.slot, ReplicaState::Stranded(departure.to));
+        let (row, state) = (departure.row, ReplicaState::Stranded(departure.to));
         tracing::error!(%group, why = state.failure().as_deref(), "the group is stopped until the node restarts");
-        replicas.stop(cx, links, slot, state, Unknown::GroupFailed);
+        replicas.stop(cx, links, row, state, Unknown::GroupFailed);
         self.moves.next.push_back(PendingStep::Stranded(group));
         if let Some(reply) = reply {
             cx.answer(Answer::MoveGroup(reply, Err(Unavailable::WalFailed.into())));
@@ -529,7 +523,7 @@ impl Lifecycle {
     pub(in crate::core) fn moved_out(&mut self, replicas: &ReplicaTable, group: GroupId) {
         // If the destination core was lost meanwhile, the group stays stopped.
         let moves = &mut self.moves;
-        let leaves = |departure: &Departure| replicas[departure.slot].state().moves() == Some(MoveStep::Leaving);
+        let leaves = |departure: &Departure| replicas[departure.row].state().moves() == Some(MoveStep::Leaving);
         if !moves.departures.get(&group).is_some_and(leaves) {
             return;
         }
@@ -572,11 +566,11 @@ pub(in crate::core) fn send_to_core_of_node(cx: &mut Context, core: CoreId, id: 
 }
 
 /// Whether all records of a paused group are durable, its engine is idle, and no action still waits for those records.
-fn is_drained(replicas: &ReplicaTable, log: &Log, slot: Slot) -> bool {
-    let replica = &replicas[slot];
+fn is_drained(replicas: &ReplicaTable, log: &Log, row: Row) -> bool {
+    let replica = &replicas[row];
     replica.stored.last_batch() <= log.wal.last_stable()
         && replica.engine().is_none_or(|engine| engine.may_leave_core())
-        && !log.durable.holds(slot)
+        && !log.durable.holds(row)
 }
 
 /// Announces the groups that are here although their ids map to another core. Removed groups are not announced, because several

@@ -8,7 +8,7 @@
 use super::Lifecycle;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
 use crate::core::log::durable::Waiting;
@@ -25,11 +25,11 @@ type RestartReply = Reply<Result<(), RestartError>>;
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     /// The data that stopped groups have lost. The loss is recorded when the group restarts.
-    lost: FxHashMap<Slot, Loss>,
-    /// Restarts that wait for space in a batch. A slot appears at most once.
-    due: VecDeque<Slot>,
+    lost: FxHashMap<Row, Loss>,
+    /// Restarts that wait for space in a batch. A row appears at most once.
+    due: VecDeque<Row>,
     /// Replicas that are being restarted, and the caller that waits for each, if any.
-    restarting: FxHashMap<Slot, Option<RestartReply>>,
+    restarting: FxHashMap<Row, Option<RestartReply>>,
 }
 
 impl Lifecycle {
@@ -40,19 +40,19 @@ impl Lifecycle {
         group: GroupId,
         reply: RestartReply,
     ) {
-        let slot = match self.restartable(cx, replicas, group) {
-            Ok(slot) => slot,
+        let row = match self.restartable(cx, replicas, group) {
+            Ok(row) => row,
             Err(error) => return cx.answer(Answer::Restart(reply, Err(error))),
         };
-        if self.failures.restarting.insert(slot, Some(reply)).is_none() {
-            self.failures.due.push_back(slot);
+        if self.failures.restarting.insert(row, Some(reply)).is_none() {
+            self.failures.due.push_back(row);
         }
     }
 
-    fn restartable(&self, cx: &Context, replicas: &ReplicaTable, group: GroupId) -> Result<Slot, RestartError> {
+    fn restartable(&self, cx: &Context, replicas: &ReplicaTable, group: GroupId) -> Result<Row, RestartError> {
         cx.check_running()?;
-        let slot = *replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
-        if replicas[slot].runs() {
+        let row = *replicas.index.get(&group).ok_or(Unavailable::NoSuchGroup)?;
+        if replicas[row].runs() {
             return Err(RestartError::NotFailed);
         }
         if self.moves.holds(group) {
@@ -60,52 +60,52 @@ impl Lifecycle {
             return Err(RestartError::NotOpened);
         }
         // One caller may wait for a restart that the core started automatically.
-        if matches!(self.failures.restarting.get(&slot), Some(Some(_))) {
+        if matches!(self.failures.restarting.get(&row), Some(Some(_))) {
             Err(RestartError::InProgress)
         } else {
-            Ok(slot)
+            Ok(row)
         }
     }
 
     /// Starts pending restarts until the batch is full.
     pub(in crate::core) fn record_restarts(&mut self, replicas: &ReplicaTable, log: &mut Log) {
         while log.wal.has_room_for(0)
-            && let Some(slot) = self.failures.due.pop_front()
+            && let Some(row) = self.failures.due.pop_front()
         {
-            let raft = &replicas[slot].raft;
+            let raft = &replicas[row].raft;
             let (group, replica) = (raft.group(), raft.replica());
             // A snapshot that was being recorded will not be completed.
             log.wal.abandon_snapshot(group);
-            let (seq, recovered) = match self.failures.lost.remove(&slot) {
+            let (seq, recovered) = match self.failures.lost.remove(&row) {
                 Some(Loss::From(first)) => log.wal.record_loss(group, replica, first),
                 Some(Loss::Everything) => log.wal.record_amnesia(group, replica),
                 None => log.wal.record_as_is(group, replica),
             };
-            log.durable.push(seq, Waiting::Reopening(slot, Box::new(recovered)));
+            log.durable.push(seq, Waiting::Reopening(row, Box::new(recovered)));
         }
     }
 
     /// Remembers a data loss of a stopped group, keeping the worst loss so far.
-    pub(in crate::core) fn note_loss(&mut self, slot: Slot, loss: Loss) {
-        let lost = self.failures.lost.entry(slot).or_insert(loss);
+    pub(in crate::core) fn note_loss(&mut self, row: Row, loss: Loss) {
+        let lost = self.failures.lost.entry(row).or_insert(loss);
         *lost = match (*lost, loss) {
             (Loss::From(before), Loss::From(first)) => Loss::From(first.min(before)),
             _ => Loss::Everything,
         };
     }
 
-    pub(in crate::core) fn is_restarting(&self, slot: Slot) -> bool {
-        self.failures.restarting.contains_key(&slot)
+    pub(in crate::core) fn is_restarting(&self, row: Row) -> bool {
+        self.failures.restarting.contains_key(&row)
     }
 
     /// Notes that the core is restarting a replica automatically.
-    pub(in crate::core) fn expect_restart(&mut self, slot: Slot) {
-        self.failures.restarting.insert(slot, None);
+    pub(in crate::core) fn expect_restart(&mut self, row: Row) {
+        self.failures.restarting.insert(row, None);
     }
 
     /// Fails the caller of a restart that takes too long. The restart itself continues.
-    pub(super) fn respond_to_restart_caller(&mut self, cx: &mut Context, slot: Slot) {
-        if let Some(reply) = self.failures.restarting.get_mut(&slot).and_then(Option::take) {
+    pub(super) fn respond_to_restart_caller(&mut self, cx: &mut Context, row: Row) {
+        if let Some(reply) = self.failures.restarting.get_mut(&row).and_then(Option::take) {
             cx.answer(Answer::Restart(reply, Err(RestartError::NotOpened)));
         }
     }
@@ -115,41 +115,41 @@ impl Lifecycle {
         &mut self,
         cx: &mut Context,
         replicas: &ReplicaTable,
-        slot: Slot,
+        row: Row,
         result: Result<(), RestartError>,
     ) {
         match result {
             Ok(()) => {
-                let group = replicas[slot].raft.group();
+                let group = replicas[row].raft.group();
                 cx.report(Event::GroupRestarted { group });
             }
             // The replica remains failed, but now for a different reason.
             Err(RestartError::NotOpened) => {
-                if self.failed.since(replicas[slot].raft.group()).is_none() {
-                    self.watch_failed(cx, replicas, slot);
+                if self.failed.since(replicas[row].raft.group()).is_none() {
+                    self.watch_failed(cx, replicas, row);
                 }
-                replicas.report_failure(cx, slot);
+                replicas.report_failure(cx, row);
             }
             Err(_) => {}
         }
-        if let Some(Some(reply)) = self.failures.restarting.remove(&slot) {
+        if let Some(Some(reply)) = self.failures.restarting.remove(&row) {
             cx.answer(Answer::Restart(reply, result));
         }
     }
 
     /// Forgets the failure of a replica that is removed, replaced, or leaves this core.
-    pub(in crate::core) fn forget_failure(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, slot: Slot) {
-        let group = replicas[slot].raft.group();
+    pub(in crate::core) fn forget_failure(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, row: Row) {
+        let group = replicas[row].raft.group();
         replicas.failing.remove(&group);
-        self.failures.lost.remove(&slot);
-        self.discards.remove(&slot);
-        self.failures.due.retain(|due| *due != slot);
-        self.finish_restart(cx, replicas, slot, Err(Unavailable::NoSuchGroup.into()));
+        self.failures.lost.remove(&row);
+        self.discards.remove(&row);
+        self.failures.due.retain(|due| *due != row);
+        self.finish_restart(cx, replicas, row, Err(Unavailable::NoSuchGroup.into()));
     }
 
     /// Takes the loss that was noted while a group was stopped.
-    pub(in crate::core) fn take_loss(&mut self, slot: Slot) -> Option<Loss> {
-        self.failures.lost.remove(&slot)
+    pub(in crate::core) fn take_loss(&mut self, row: Row) -> Option<Loss> {
+        self.failures.lost.remove(&row)
     }
 
     /// Rejects all pending restarts, because the core is stopping or its log failed.

@@ -8,7 +8,7 @@ use super::Lifecycle;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::operations::removal::send_as_replica;
 use crate::core::transport::outbox::Outbox;
 use raftyard_raft::{Body, DiskLoss, GroupId, Instant, LogPosition, Member, NodeId, ReplicaId, Term};
@@ -35,8 +35,8 @@ impl FailedReplicas {
 
 impl Lifecycle {
     /// Notes that a replica has just failed.
-    pub(in crate::core) fn watch_failed(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) {
-        let (group, now) = (replicas[slot].raft.group(), cx.now);
+    pub(in crate::core) fn watch_failed(&mut self, cx: &Context, replicas: &ReplicaTable, row: Row) {
+        let (group, now) = (replicas[row].raft.group(), cx.now);
         if self.failed.since.insert(group, now).is_none() {
             self.failed.due.push_back((now.after(cx.settings.election_timeout_max), group));
         }
@@ -52,10 +52,10 @@ impl Lifecycle {
     ) {
         for _ in 0..QUESTIONS_MAX {
             let Some((_, group)) = self.failed.due.pop_front_if(|(due, _)| *due <= now) else { return };
-            let slot = replicas.index.get(&group).copied();
-            match slot.filter(|&slot| matches!(replicas[slot].state(), ReplicaState::Failed(_))) {
-                Some(slot) => {
-                    ask_for_membership(replicas, links, slot);
+            let row = replicas.index.get(&group).copied();
+            match row.filter(|&row| matches!(replicas[row].state(), ReplicaState::Failed(_))) {
+                Some(row) => {
+                    ask_for_membership(replicas, links, row);
                     self.failed.due.push_back((now.after(cx.settings.election_timeout_max), group));
                 }
                 None => drop(self.failed.since.remove(&group)),
@@ -66,30 +66,23 @@ impl Lifecycle {
 
 /// Sends a pre-vote for an empty log. It changes no state, and every released version responds with `NotMember` if the sender
 /// was removed.
-fn ask_for_membership(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot) {
-    let raft = &replicas[slot].raft;
+fn ask_for_membership(replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row) {
+    let raft = &replicas[row].raft;
     if raft.is_removed() || raft.limit() == DiskLoss::Amnesia || raft.term() == Term::MAX {
         return;
     }
     let (term, members) = (raft.term().next(), raft.configuration());
     let others = members.members().iter().filter(|member| member.replica != raft.replica());
     for voter in others.filter(|member| members.is_voter(member.replica)).copied().collect::<Vec<_>>() {
-        send_as_replica(
-            replicas,
-            links,
-            slot,
-            voter,
-            term,
-            Body::PreVote { last: LogPosition::default(), priority: 0 },
-        );
+        send_as_replica(replicas, links, row, voter, term, Body::PreVote { last: LogPosition::default(), priority: 0 });
     }
 }
 
 /// Notifies a node that has lost its replica that it is not a member of the group. The lost replica's id is not known here.
-pub(super) fn notify_lost_replica(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot, node: NodeId) {
-    let raft = &replicas[slot].raft;
+pub(super) fn notify_lost_replica(replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row, node: NodeId) {
+    let raft = &replicas[row].raft;
     if links.supports(node, 7) {
         let (term, index) = (raft.term(), raft.configuration_index());
-        send_as_replica(replicas, links, slot, Member { replica: ReplicaId(0), node }, term, Body::NotMember { index });
+        send_as_replica(replicas, links, row, Member { replica: ReplicaId(0), node }, term, Body::NotMember { index });
     }
 }

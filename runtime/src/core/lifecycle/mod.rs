@@ -14,7 +14,7 @@ pub(super) mod restoring;
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::Log;
 use crate::core::log::durable::{Creation, Requester, Waiting};
@@ -45,7 +45,7 @@ pub(super) struct Lifecycle {
     /// The groups in `creating` whose new replica is a replacement, which the application has not asked for.
     replacing: FxHashSet<GroupId>,
     /// Removals that wait for space in a batch.
-    removals: VecDeque<(Slot, Reply<Result<(), RemoveError>>)>,
+    removals: VecDeque<(Row, Reply<Result<(), RemoveError>>)>,
     failures: Failures,
     failed: FailedReplicas,
     discards: PendingDiscards,
@@ -112,13 +112,13 @@ impl Lifecycle {
     }
 
     /// Queues a removal until a batch has space for it.
-    pub(super) fn enqueue_removal(&mut self, slot: Slot, reply: Reply<Result<(), RemoveError>>) {
-        self.removals.push_back((slot, reply));
+    pub(super) fn enqueue_removal(&mut self, row: Row, reply: Reply<Result<(), RemoveError>>) {
+        self.removals.push_back((row, reply));
     }
 
     /// Takes the creations and removals that are not in a batch yet. Called after the log has failed.
     pub(super) fn take_unrecorded(&mut self) -> impl Iterator<Item = Waiting> {
-        let removals = self.removals.drain(..).map(|(slot, reply)| Waiting::Removal(slot, reply));
+        let removals = self.removals.drain(..).map(|(row, reply)| Waiting::Removal(row, reply));
         removals.chain(self.creations.drain(..).map(Waiting::Creation))
     }
 

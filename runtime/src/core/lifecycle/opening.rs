@@ -7,7 +7,7 @@ use super::engine_waits::{EngineWaits, JobProgress};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::jobs::{Lane, OpeningId, Outcome};
 use crate::core::log::durable::Requester;
 use crate::core::machine::engine::EngineCell;
@@ -26,9 +26,9 @@ pub(in crate::core) enum OpenReason {
     /// The group is being created.
     Create(NewReplica, Requester),
     /// The replica was stopped, and resumes from its log.
-    Reopen(Slot),
+    Reopen(Row),
     /// A new replica replaces a replica that the disk lost.
-    Replace(Option<Slot>, ReplicaId),
+    Replace(Option<Row>, ReplicaId),
 }
 
 /// The engines that are being opened or are deleting their data.
@@ -37,7 +37,7 @@ pub(super) struct Openings {
     number: u64,
     in_progress: BTreeMap<OpeningId, (GroupId, OpenReason)>,
     /// The replicas that are being removed, and the callers that are still waiting for that.
-    destroying: BTreeMap<OpeningId, (Slot, Option<RemoveReply>)>,
+    destroying: BTreeMap<OpeningId, (Row, Option<RemoveReply>)>,
     waits: EngineWaits,
 }
 
@@ -104,14 +104,14 @@ impl Lifecycle {
         replicas: &ReplicaTable,
         wal: &Wal,
         group: GroupId,
-        slot: Option<Slot>,
+        row: Option<Row>,
         replica: ReplicaId,
     ) -> bool {
-        match slot {
+        match row {
             None => self.lacks(cx, replicas, wal, group, None, replica),
-            Some(slot) => {
-                let hosted = &replicas[slot];
-                replicas.index.get(&group) == Some(&slot)
+            Some(row) => {
+                let hosted = &replicas[row];
+                replicas.index.get(&group) == Some(&row)
                     && matches!(hosted.state(), ReplicaState::Reopening)
                     && hosted.raft.replica() < replica
             }
@@ -128,19 +128,19 @@ impl Lifecycle {
         &mut self,
         cx: &Context,
         replicas: &ReplicaTable,
-        slot: Slot,
+        row: Row,
         reply: RemoveReply,
     ) {
-        let cell = replicas[slot].engine().expect("the caller has checked for an engine").cell.clone();
+        let cell = replicas[row].engine().expect("the caller has checked for an engine").cell.clone();
         let id = self.openings.next_id();
-        self.openings.destroying.insert(id, (slot, Some(reply)));
-        start_destroy_job(cx, replicas, id, slot, cell.clone(), self.openings.waits.begin(id, cell, cx.now));
+        self.openings.destroying.insert(id, (row, Some(reply)));
+        start_destroy_job(cx, replicas, id, row, cell.clone(), self.openings.waits.begin(id, cell, cx.now));
     }
 
-    pub(in crate::core) fn engine_destroyed(&mut self, id: OpeningId, slot: Slot) {
+    pub(in crate::core) fn engine_destroyed(&mut self, id: OpeningId, row: Row) {
         self.openings.waits.end(id);
         if let Some((_, reply)) = self.openings.destroying.remove(&id) {
-            self.enqueue_removal(slot, reply.unwrap_or_else(|| oneshot::channel().0));
+            self.enqueue_removal(row, reply.unwrap_or_else(|| oneshot::channel().0));
         }
     }
 
@@ -148,8 +148,8 @@ impl Lifecycle {
     /// when the engine responds.
     pub(in crate::core) fn expire_engine_waits(&mut self, cx: &mut Context, replicas: &ReplicaTable) {
         for id in self.openings.waits.expired(cx) {
-            if let Some((slot, reply)) = self.openings.destroying.get_mut(&id) {
-                let group = replicas[*slot].raft.group();
+            if let Some((row, reply)) = self.openings.destroying.get_mut(&id) {
+                let group = replicas[*row].raft.group();
                 tracing::warn!(
                     %group,
                     "the removal of the group is delayed, because the engine has not deleted its data yet; the removal \
@@ -166,9 +166,9 @@ impl Lifecycle {
                 "the engine has not opened in time; either the engine is stalled, or all apply threads are busy"
             );
             match *open_reason {
-                OpenReason::Reopen(slot) | OpenReason::Replace(Some(slot), _) => {
-                    if replicas.index.get(&group) == Some(&slot) {
-                        self.respond_to_restart_caller(cx, slot);
+                OpenReason::Reopen(row) | OpenReason::Replace(Some(row), _) => {
+                    if replicas.index.get(&group) == Some(&row) {
+                        self.respond_to_restart_caller(cx, row);
                     }
                 }
                 OpenReason::Create(..) | OpenReason::Replace(None, _) => self.abandon_opening(cx, id, group),
@@ -206,23 +206,23 @@ fn start_destroy_job(
     cx: &Context,
     replicas: &ReplicaTable,
     id: OpeningId,
-    slot: Slot,
+    row: Row,
     cell: EngineCell,
     progress: JobProgress,
 ) {
-    let (group, machines) = (replicas[slot].raft.group(), Arc::clone(&cx.machines));
+    let (group, machines) = (replicas[row].raft.group(), Arc::clone(&cx.machines));
     let store = cx.jobs.store();
     cx.jobs.give(Lane::of(group), move || {
         progress.track(&*machines, || {
             if let Some(store) = store.filter(|_| cell.open().is_none()) {
-                return Outcome::Destroyed { id, slot, result: contain(|| store.destroy(group)) };
+                return Outcome::Destroyed { id, row, result: contain(|| store.destroy(group)) };
             }
             let opened =
                 if cell.open().is_some() { Ok(()) } else { Machine::open(&*machines, group, cell.clone()).map(drop) };
             let engine = cell.open().take();
             let result = opened
                 .and_then(|()| engine.map_or(Ok(()), |engine| contain(|| Contained::into_inner(engine).destroy())));
-            Outcome::Destroyed { id, slot, result }
+            Outcome::Destroyed { id, row, result }
         })
     });
 }

@@ -25,7 +25,7 @@
 use super::Lifecycle;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{CoreId, Slot};
+use crate::core::ids::{CoreId, Row};
 use crate::core::operations::identity::identity_payload;
 use crate::core::placement::core_of;
 use crate::core::port::Output;
@@ -70,7 +70,7 @@ pub(super) struct Recreation {
 }
 
 impl Lifecycle {
-    /// Returns the slot of the lost replica and the id of its replacement, given the leader's response. Returns `None` if the
+    /// Returns the row of the lost replica and the id of its replacement, given the leader's response. Returns `None` if the
     /// response is for an earlier request, or if no replacement is needed or possible now.
     pub(in crate::core) fn next_replica(
         &self,
@@ -78,48 +78,48 @@ impl Lifecycle {
         replicas: &ReplicaTable,
         wal: &Wal,
         answer: &ReplacementAnswer,
-    ) -> Option<(Option<Slot>, ReplicaId)> {
+    ) -> Option<(Option<Row>, ReplicaId)> {
         let ReplacementAnswer { group, token, highest } = *answer;
         let requested = self.recreation.requests.get(&group).is_some_and(|request| request.token == token);
         let room = self.creations.len() < cx.config.creations_max && !wal.is_full();
         if !requested || !room || cx.phase != Phase::Running {
             return None;
         }
-        let slot = replicas.index.get(&group).copied();
+        let row = replicas.index.get(&group).copied();
         // The lost replica may have been new, so that its group never knew its id.
-        let here = slot.map(|slot| &replicas[slot].raft).filter(|raft| raft.limit() == DiskLoss::Amnesia);
+        let here = row.map(|row| &replicas[row].raft).filter(|raft| raft.limit() == DiskLoss::Amnesia);
         let here = here.filter(|_| !planted(Bug::SameReplacement)).map(|raft| raft.replica());
         let highest = highest.max(here.unwrap_or_default());
         if highest.0 == u64::MAX {
             return None;
         }
         let replica = ReplicaId(highest.0 + 1);
-        self.lacks(cx, replicas, wal, group, slot, replica).then_some((slot, replica))
+        self.lacks(cx, replicas, wal, group, row, replica).then_some((row, replica))
     }
 
-    /// Whether this node needs a new replica of a group. If `slot` is given, the new replica would replace the replica there.
+    /// Whether this node needs a new replica of a group. If `row` is given, the new replica would replace the replica there.
     pub(super) fn lacks(
         &self,
         cx: &Context,
         replicas: &ReplicaTable,
         wal: &Wal,
         group: GroupId,
-        slot: Option<Slot>,
+        row: Option<Row>,
         replica: ReplicaId,
     ) -> bool {
-        if replicas.index.get(&group).copied() != slot {
+        if replicas.index.get(&group).copied() != row {
             return false;
         }
-        match slot {
-            Some(slot) => pending_member(cx, replicas, slot).is_some() && replicas[slot].raft.replica() < replica,
+        match row {
+            Some(row) => pending_member(cx, replicas, row).is_some() && replicas[row].raft.replica() < replica,
             None => !self.creating.contains(&group) && wal.may_create(group, replica),
         }
     }
 
-    /// Starts a request if the replica in `slot` is lost, or is new and not yet a member.
-    pub(in crate::core) fn check_membership(&mut self, cx: &Context, replicas: &ReplicaTable, slot: Slot) {
-        if pending_member(cx, replicas, slot).is_some() {
-            self.begin_request(cx, replicas[slot].raft.group());
+    /// Starts a request if the replica in `row` is lost, or is new and not yet a member.
+    pub(in crate::core) fn check_membership(&mut self, cx: &Context, replicas: &ReplicaTable, row: Row) {
+        if pending_member(cx, replicas, row).is_some() {
+            self.begin_request(cx, replicas[row].raft.group());
         }
     }
 
@@ -201,9 +201,9 @@ impl Lifecycle {
             self.recreation.due.pop();
             let request = self.recreation.requests.get(&group).copied().filter(|request| request.due == at);
             let Some(mut request) = request else { continue };
-            let slot = replicas.index.get(&group).copied();
-            let newcomer = match slot {
-                Some(slot) => pending_member(cx, replicas, slot),
+            let row = replicas.index.get(&group).copied();
+            let newcomer = match row {
+                Some(row) => pending_member(cx, replicas, row),
                 None => (request.attempts < SOUGHT_ATTEMPTS_MAX).then_some(ReplicaId(0)),
             };
             let Some(newcomer) = newcomer else {
@@ -212,7 +212,7 @@ impl Lifecycle {
             };
             let body = ReplacementRequest { group, token: request.token, newcomer }.encode();
             let identity = identity_payload(replicas, links, group);
-            for node in request_targets(cx, replicas, links, slot, newcomer, request.attempts) {
+            for node in request_targets(cx, replicas, links, row, newcomer, request.attempts) {
                 links.send_with_payload(node, group, FrameKind::ReplacementRequest, &identity, &body);
             }
             request.attempts += 1;
@@ -223,10 +223,10 @@ impl Lifecycle {
     }
 }
 
-/// The id of the replica in `slot` if it still has to become a member. Zero if its replacement has yet to be created, and
+/// The id of the replica in `row` if it still has to become a member. Zero if its replacement has yet to be created, and
 /// `None` if nothing is needed.
-pub(super) fn pending_member(cx: &Context, replicas: &ReplicaTable, slot: Slot) -> Option<ReplicaId> {
-    let replica = &replicas[slot];
+pub(super) fn pending_member(cx: &Context, replicas: &ReplicaTable, row: Row) -> Option<ReplicaId> {
+    let replica = &replicas[row];
     let raft = &replica.raft;
     if !replica.runs() {
         None
@@ -253,12 +253,12 @@ fn request_targets(
     cx: &Context,
     replicas: &ReplicaTable,
     links: &Links,
-    slot: Option<Slot>,
+    row: Option<Row>,
     newcomer: ReplicaId,
     attempts: u32,
 ) -> Vec<NodeId> {
     let asks_all = newcomer != ReplicaId(0) || attempts % ASK_ALL_EVERY == ASK_ALL_EVERY - 1;
-    let members = slot.map(|slot| replicas[slot].raft.configuration().members());
+    let members = row.map(|row| replicas[row].raft.configuration().members());
     match members {
         Some(members) if !members.is_empty() && !asks_all => {
             members.iter().map(|member| member.node).filter(|node| *node != cx.config.node).collect()
@@ -311,20 +311,20 @@ mod tests {
     #[test]
     fn replica_with_a_configuration_older_than_itself_requests_membership() {
         let mut host = TestHost::with(|config| config.node = NodeId(9));
-        let slot = host.add_group(1, &[2, 3], &[]);
-        assert_eq!(pending_member(&host.parts.cx, &host.parts.replicas, slot), Some(ReplicaId(9)));
-        let slot = host.add_group(2, &[2, 9, 10], &[]);
-        assert_eq!(pending_member(&host.parts.cx, &host.parts.replicas, slot), None);
+        let row = host.add_group(1, &[2, 3], &[]);
+        assert_eq!(pending_member(&host.parts.cx, &host.parts.replicas, row), Some(ReplicaId(9)));
+        let row = host.add_group(2, &[2, 9, 10], &[]);
+        assert_eq!(pending_member(&host.parts.cx, &host.parts.replicas, row), None);
     }
 
     #[test]
     fn first_request_of_a_new_replica_reaches_nodes_outside_its_inherited_configuration() {
         let mut host = TestHost::with(|config| config.node = NodeId(9));
-        let slot = host.add_group(1, &[2, 4], &[]);
+        let row = host.add_group(1, &[2, 4], &[]);
         host.connect(2);
         host.connect(3);
         let mut lifecycle = Lifecycle::default();
-        lifecycle.check_membership(&host.parts.cx, &host.parts.replicas, slot);
+        lifecycle.check_membership(&host.parts.cx, &host.parts.replicas, row);
         assert_eq!(questions(&mut lifecycle, &mut host).len(), 2, "node 3 may have joined and become the leader");
     }
 
@@ -336,7 +336,7 @@ mod tests {
             let answer = ReplacementAnswer { group: GroupId(1), token, highest: ReplicaId(highest) };
             lifecycle
                 .next_replica(&host.parts.cx, &host.parts.replicas, &host.parts.log.wal, &answer)
-                .map(|(slot, replica)| (slot, replica.0))
+                .map(|(row, replica)| (row, replica.0))
         };
         assert_eq!(next(&lifecycle, &host, token, 7), Some((Some(0), 8)));
         assert_eq!(next(&lifecycle, &host, token + 1, 7), None);

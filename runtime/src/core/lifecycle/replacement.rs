@@ -6,9 +6,9 @@ use super::Lifecycle;
 use super::former_members::notify_lost_replica;
 use crate::core::context::{Context, Phase};
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::{Replicas, Update};
-use crate::core::operations::limits::slot_for_proposal;
+use crate::core::operations::limits::row_for_proposal;
 use crate::core::transport::outbox::Outbox;
 use crate::wire::{FrameKind, ReplacementAnswer, ReplacementRequest};
 use bytes::Bytes;
@@ -21,7 +21,7 @@ const PENDING_MAX: usize = 1024;
 /// A node that waits for the highest replica id in use.
 #[derive(Debug)]
 pub(in crate::core) struct PendingRequest {
-    slot: Slot,
+    row: Row,
     group: GroupId,
     node: NodeId,
     token: u64,
@@ -39,8 +39,8 @@ impl Lifecycle {
         node: NodeId,
         request: &ReplacementRequest,
     ) {
-        let Some(&slot) = replicas.index.get(&request.group) else { return };
-        let update = replicas.begin_update(cx, links, slot);
+        let Some(&row) = replicas.index.get(&request.group) else { return };
+        let update = replicas.begin_update(cx, links, row);
         let has_work = self.take_replacement_request(cx, replicas, wal, links, &update, (node, request));
         replicas.finish_update(cx, links, update, has_work);
     }
@@ -56,8 +56,8 @@ impl Lifecycle {
         (node, request): (NodeId, &ReplacementRequest),
     ) -> bool {
         let ReplacementRequest { group, token, newcomer } = *request;
-        let slot = update.slot();
-        let replica = &replicas[slot];
+        let row = update.row();
+        let replica = &replicas[row];
         let configuration = replica.raft.configuration();
         // The highest id is not final during a membership change. The sender will repeat the request.
         let stable = !configuration.is_joint() && replica.raft.configuration_index() <= replica.raft.commit();
@@ -67,7 +67,7 @@ impl Lifecycle {
         // A node that was removed from the group is not added back.
         let Some(member) = configuration.member_on(node).filter(|member| member.replica != newcomer) else {
             if newcomer.0 == 0 {
-                notify_lost_replica(replicas, links, slot, node);
+                notify_lost_replica(replicas, links, row, node);
             }
             return false;
         };
@@ -78,14 +78,14 @@ impl Lifecycle {
             return false;
         }
         let ticket = replicas.raft_mut(update).read_index(cx.now);
-        self.replacements.extend(ticket.ok().map(|ticket| PendingRequest { slot, group, node, token, ticket }));
+        self.replacements.extend(ticket.ok().map(|ticket| PendingRequest { row, group, node, token, ticket }));
         ticket.is_ok()
     }
 
     /// Responds to each pending request once a quorum has confirmed this leader after its arrival.
     pub(in crate::core) fn respond_to_replacements(&mut self, replicas: &ReplicaTable, links: &mut Outbox<'_>) {
         self.replacements.retain(|pending| {
-            let replica = &replicas[pending.slot];
+            let replica = &replicas[pending.row];
             if !replica.runs() || replica.raft.group() != pending.group {
                 return false;
             }
@@ -113,13 +113,13 @@ fn replace_member(
     lost: Member,
     newcomer: raftyard_raft::ReplicaId,
 ) -> bool {
-    let raft = &replicas[update.slot()].raft;
+    let raft = &replicas[update.row()].raft;
     let group = raft.group();
     let member = Member { replica: newcomer, node: lost.node };
     let configuration = raft.configuration();
     let votes = configuration.is_voter(lost.replica) || configuration.is_promoting(lost.replica);
     let add = if votes { MemberChange::AddVoterWhenCaughtUp(member) } else { MemberChange::AddLearner(member) };
-    if slot_for_proposal(cx, replicas, wal, group, ConfigurationEntry::OVERHEAD_BYTES_MAX).is_err() {
+    if row_for_proposal(cx, replicas, wal, group, ConfigurationEntry::OVERHEAD_BYTES_MAX).is_err() {
         return false;
     }
     let changes = [MemberChange::Remove(lost.replica), add];

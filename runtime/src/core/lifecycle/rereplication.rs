@@ -11,7 +11,7 @@ use super::Lifecycle;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
 use crate::core::operations::removal::handle_removal_of_failed;
@@ -26,7 +26,7 @@ const SILENT_TIMEOUTS: u32 = 2;
 const WAIT_TIMEOUTS: u32 = 6;
 
 /// The restarts that wait for evidence. At most one per replica.
-pub(super) type PendingDiscards = BTreeMap<Slot, PendingDiscard>;
+pub(super) type PendingDiscards = BTreeMap<Row, PendingDiscard>;
 
 #[derive(Debug)]
 pub(super) struct PendingDiscard {
@@ -44,20 +44,20 @@ impl Lifecycle {
         cx: &Context,
         replicas: &ReplicaTable,
         log: &mut Log,
-        slot: Slot,
+        row: Row,
         applied: LogIndex,
     ) {
-        let (raft, now) = (&replicas[slot].raft, cx.now);
+        let (raft, now) = (&replicas[row].raft, cx.now);
         let votes =
             [raft.configuration(), raft.committed_configuration().0].map(|members| members.is_voter(raft.replica()));
         let is_needed = votes.contains(&true) && raft.last().index > LogIndex(0);
         // Without a failure, the core is reopening the replica because its log is not intact.
         let failed_at =
-            self.failed.since(raft.group()).filter(|_| matches!(replicas[slot].state(), ReplicaState::Failed(_)));
-        let Some(failed_at) = failed_at.filter(|_| is_needed) else { return discard_log(replicas, log, slot) };
+            self.failed.since(raft.group()).filter(|_| matches!(replicas[row].state(), ReplicaState::Failed(_)));
+        let Some(failed_at) = failed_at.filter(|_| is_needed) else { return discard_log(replicas, log, row) };
         let timeout = cx.settings.election_timeout_max;
         let (counts_from, expires) = (failed_at.after(timeout * SILENT_TIMEOUTS), now.after(timeout * WAIT_TIMEOUTS));
-        self.discards.insert(slot, PendingDiscard { applied, counts_from, expires });
+        self.discards.insert(row, PendingDiscard { applied, counts_from, expires });
     }
 
     /// Handles a message for a replica that does not run.
@@ -67,10 +67,10 @@ impl Lifecycle {
         cx: &mut Context,
         replicas: &mut ReplicaTable,
         log: &mut Log,
-        slot: Slot,
+        row: Row,
         message: &Message<'_>,
     ) {
-        let replica = &replicas[slot];
+        let replica = &replicas[row];
         if message.to != replica.raft.replica() || !matches!(replica.state(), ReplicaState::Failed(_)) {
             return;
         }
@@ -87,19 +87,19 @@ impl Lifecycle {
             let sender = replica.raft.configuration().member_index(message.from);
             can_repair && cx.now >= discard.counts_from && sender.is_none_or(|index| witnesses & 1 << index == 0)
         };
-        if self.discards.get(&slot).is_some_and(is_evidence) {
-            self.discards.remove(&slot);
-            discard_log(replicas, log, slot);
+        if self.discards.get(&row).is_some_and(is_evidence) {
+            self.discards.remove(&row);
+            discard_log(replicas, log, row);
         } else if let Body::NotMember { index } = message.body {
-            handle_removal_of_failed(cx, replicas, slot, index);
+            handle_removal_of_failed(cx, replicas, row, index);
         }
     }
 
     /// Rejects the restarts for which no evidence has arrived.
     pub(in crate::core) fn expire_discards(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, now: Instant) {
         let expired: Vec<_> = self.discards.extract_if(.., |_, discard| discard.expires <= now).collect();
-        for (slot, PendingDiscard { applied, .. }) in expired {
-            let raft = &replicas[slot].raft;
+        for (row, PendingDiscard { applied, .. }) in expired {
+            let raft = &replicas[row].raft;
             let (group, base) = (raft.group(), raft.base().position.index);
             let remedy = if applied == LogIndex(0) { "" } else { "delete the state machine's files, " };
             let reason = format!(
@@ -110,15 +110,15 @@ impl Lifecycle {
                  again"
             );
             tracing::error!(%group, %reason, "the group was not restarted");
-            replicas[slot].stay_stopped(reason);
-            self.finish_restart(cx, replicas, slot, Err(RestartError::NotOpened));
+            replicas[row].stay_stopped(reason);
+            self.finish_restart(cx, replicas, row, Err(RestartError::NotOpened));
         }
     }
 }
 
-fn discard_log(replicas: &ReplicaTable, log: &mut Log, slot: Slot) {
-    let (group, replica) = (replicas[slot].raft.group(), replicas[slot].raft.replica());
+fn discard_log(replicas: &ReplicaTable, log: &mut Log, row: Row) {
+    let (group, replica) = (replicas[row].raft.group(), replicas[row].raft.replica());
     tracing::warn!(%group, "the state machine needs entries that were compacted; discarding the log so that the \
          leader re-replicates the group");
-    log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
+    log.losses.push((row, group, replica, Loss::From(LogIndex(0))));
 }

@@ -2,7 +2,7 @@
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::log::Log;
 use crate::core::log::disk::Loss;
 use crate::core::log::reader::WalReader;
@@ -16,7 +16,7 @@ const FAILURES_MAX: u32 = 50;
 /// A replica whose snapshot is being read from the log.
 #[derive(Debug)]
 pub(in crate::core) struct Restoring {
-    slot: Slot,
+    row: Row,
     recovered: RecoveredGroup,
     pub(in crate::core) bytes: Vec<u8>,
     /// The number of failed reads so far.
@@ -28,9 +28,9 @@ pub(in crate::core) enum ChunkOutcome {
     /// More chunks are being read, or the replica is gone.
     Taken,
     /// The last chunk was read. The caller opens the replica with the complete snapshot.
-    Last(Slot, Box<RecoveredGroup>, Vec<u8>),
+    Last(Row, Box<RecoveredGroup>, Vec<u8>),
     /// The snapshot cannot be read from disk, so the replica stays stopped.
-    Refused(Slot),
+    Refused(Row),
 }
 
 /// The snapshots that are being read from the log.
@@ -53,8 +53,8 @@ impl SnapshotLoader {
     }
 
     /// Starts reading a snapshot from the log, in order to reopen the replica with it.
-    pub(in crate::core) fn begin_restoring(&mut self, wal: &mut WalReader<'_>, slot: Slot, recovered: RecoveredGroup) {
-        self.read_next_chunk(wal, Restoring { slot, recovered, bytes: Vec::new(), failures: 0 });
+    pub(in crate::core) fn begin_restoring(&mut self, wal: &mut WalReader<'_>, row: Row, recovered: RecoveredGroup) {
+        self.read_next_chunk(wal, Restoring { row, recovered, bytes: Vec::new(), failures: 0 });
     }
 
     /// Reads the next chunk.
@@ -73,10 +73,10 @@ impl SnapshotLoader {
         result: Result<FetchedData, FetchError>,
     ) -> ChunkOutcome {
         let Some(mut restoring) = self.restoring.remove(&id) else { return ChunkOutcome::Taken };
-        let slot = restoring.slot;
+        let row = restoring.row;
         let (group, replica) = (restoring.recovered.group, restoring.recovered.replica);
-        let held = &replicas[slot].raft;
-        if replicas.index.get(&group) != Some(&slot) || held.replica() != replica {
+        let held = &replicas[row].raft;
+        if replicas.index.get(&group) != Some(&row) || held.replica() != replica {
             return ChunkOutcome::Taken;
         }
         let total = restoring.recovered.snapshot.map_or(0, |(_, bytes)| bytes);
@@ -90,12 +90,12 @@ impl SnapshotLoader {
             }
             Err(FetchError::Io(error)) => {
                 tracing::error!(%group, %error, "cannot read the group's snapshot from the log");
-                replicas[slot].stay_stopped(error.to_string());
-                return ChunkOutcome::Refused(slot);
+                replicas[row].stay_stopped(error.to_string());
+                return ChunkOutcome::Refused(row);
             }
             // The disk lost the snapshot, and with it the start of the log. The peers will re-replicate everything.
             _ => {
-                log.losses.push((slot, group, replica, Loss::From(LogIndex(0))));
+                log.losses.push((row, group, replica, Loss::From(LogIndex(0))));
                 return ChunkOutcome::Taken;
             }
         }
@@ -104,6 +104,6 @@ impl SnapshotLoader {
             self.read_next_chunk(&mut WalReader::new(&mut log.wal), restoring);
             return ChunkOutcome::Taken;
         }
-        ChunkOutcome::Last(slot, Box::new(restoring.recovered), restoring.bytes)
+        ChunkOutcome::Last(row, Box::new(restoring.recovered), restoring.bytes)
     }
 }

@@ -12,7 +12,7 @@
 use super::Liveness;
 use super::heartbeats::HeartbeatPairing;
 use super::witnesses::WITNESSED_MAX;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::wire::{Bucket, CoalescedGroup, CoreHeartbeat, FrameKind};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{GroupId, Instant, LogIndex, Raft, ReplicaId, Role};
@@ -69,7 +69,7 @@ struct Audit {
 #[derive(Debug, Default)]
 struct GroupRange {
     /// The groups, each with the member index of its follower.
-    led: Vec<(Slot, usize)>,
+    led: Vec<(Row, usize)>,
     digest: u128,
     last: GroupId,
     /// The first group id of the next run, if there is one.
@@ -151,7 +151,7 @@ impl Liveness<'_> {
             let run = self.run(pairing_index, (begin, GroupId(u64::MAX)), BUCKET_GROUPS_MAX, number, false);
             self.cx.counters.buckets_narrowed += u64::from(run.cut);
             if !run.led.is_empty() {
-                run.led.iter().for_each(|&(slot, index)| self.note_requested(slot, pairing_index, index, number));
+                run.led.iter().for_each(|&(row, index)| self.note_requested(row, pairing_index, index, number));
                 buckets.push(Bucket { first: begin, last: run.last, number, digest: run.digest });
             }
             first = run.next;
@@ -174,13 +174,13 @@ impl Liveness<'_> {
         coalesced: bool,
     ) -> GroupRange {
         let mut run = GroupRange { last, ..GroupRange::default() };
-        for (looked, (group, slot)) in self.replicas.index.between(first, last).enumerate() {
+        for (looked, (group, row)) in self.replicas.index.between(first, last).enumerate() {
             if looked == groups_max {
                 (run.last, run.next) = (GroupId(group.0 - 1), Some(group));
                 break;
             }
-            let Some((index, replica)) = self.remote_follower(slot, pairing_index) else { continue };
-            let hosted = &self.replicas[slot];
+            let Some((index, replica)) = self.remote_follower(row, pairing_index) else { continue };
+            let hosted = &self.replicas[row];
             let idle = hosted.raft.caught_up() & if coalesced { hosted.commit_known() } else { u32::MAX };
             if idle & (1 << index) == 0 {
                 (run.last, run.cut) = (GroupId(group.0 - 1), true);
@@ -188,14 +188,14 @@ impl Liveness<'_> {
                 break;
             }
             run.digest = run.digest.wrapping_add(hash(&hosted.raft, replica, key));
-            run.led.push((slot, index));
+            run.led.push((row, index));
         }
         run
     }
 
     /// The member index and replica id that a peer's core has in a group that is led here.
-    fn remote_follower(&self, slot: Slot, pairing_index: usize) -> Option<(usize, ReplicaId)> {
-        let (replica, pairing) = (&self.replicas[slot], &self.heartbeats.pairings[pairing_index]);
+    fn remote_follower(&self, row: Row, pairing_index: usize) -> Option<(usize, ReplicaId)> {
+        let (replica, pairing) = (&self.replicas[row], &self.heartbeats.pairings[pairing_index]);
         if replica.raft.role() != Role::Leader || !replica.runs() {
             return None;
         }
@@ -210,26 +210,26 @@ impl Liveness<'_> {
     /// frame.
     fn accept_bucket(&mut self, pairing_index: usize, bucket: &Bucket, witnessed: &mut Vec<GroupId>) -> bool {
         let (mut digest, mut agreed) = (0u128, Vec::new());
-        for (_, slot) in self.replicas.index.between(bucket.first, bucket.last) {
-            let raft = &self.replicas[slot].raft;
-            if self.may_coalesce(slot, pairing_index, bucket.number) && raft.commit() == raft.last().index {
+        for (_, row) in self.replicas.index.between(bucket.first, bucket.last) {
+            let raft = &self.replicas[row].raft;
+            if self.may_coalesce(row, pairing_index, bucket.number) && raft.commit() == raft.last().index {
                 digest = digest.wrapping_add(hash(raft, raft.replica(), bucket.number));
-                agreed.push(slot);
+                agreed.push(row);
             }
         }
         if digest != bucket.digest {
             self.cx.counters.digests_differed += 1;
             return false;
         }
-        for slot in agreed {
-            let replica = &self.replicas[slot];
+        for row in agreed {
+            let replica = &self.replicas[row];
             if replica.is_witness() && witnessed.len() < WITNESSED_MAX {
                 witnessed.push(replica.raft.group());
             } else if replica.is_witness() {
                 let pairing = &self.heartbeats.pairings[pairing_index];
                 self.announce_witness(pairing.node, pairing.core, replica.raft.group());
             }
-            self.coalesce(slot, pairing_index, bucket.number);
+            self.coalesce(row, pairing_index, bucket.number);
         }
         true
     }
@@ -243,8 +243,8 @@ impl Liveness<'_> {
             if run.digest != bucket.digest || run.cut {
                 continue;
             }
-            for (slot, index) in run.led {
-                let raft = &self.replicas[slot].raft;
+            for (row, index) in run.led {
+                let raft = &self.replicas[row].raft;
                 let (group, term, last) = (raft.group(), raft.term(), raft.last().index);
                 let replica = raft.configuration().members()[index].replica;
                 self.handle_coalesced(
@@ -254,12 +254,12 @@ impl Liveness<'_> {
                 );
                 if planted(Bug::DigestAcknowledges) {
                     let keeps_promises = self.heartbeats.pairings[pairing_index].keeps_promises;
-                    self.replicas[slot].raft.unlock(self.heartbeats.key).handle_heartbeat_acked(
+                    self.replicas[row].raft.unlock(self.heartbeats.key).handle_heartbeat_acked(
                         replica,
                         now,
                         keeps_promises,
                     );
-                    self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
+                    self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, row);
                 }
                 self.cx.counters.groups_returned += 1;
             }
@@ -312,12 +312,12 @@ impl Liveness<'_> {
     /// Whether the groups of a peer's bucket are coalesced here in the same state.
     fn matches(&self, pairing_index: usize, bucket: &Bucket) -> bool {
         let mut digest = 0u128;
-        for (looked, (_, slot)) in self.replicas.index.between(bucket.first, bucket.last).enumerate() {
+        for (looked, (_, row)) in self.replicas.index.between(bucket.first, bucket.last).enumerate() {
             if looked > COMPARED_MAX * 4 {
                 // This core has too many other groups between these ids to compare them with every heartbeat.
                 return true;
             }
-            let replica = &self.replicas[slot];
+            let replica = &self.replicas[row];
             let idle = replica.raft.commit() == replica.raft.last().index && replica.is_durable(self.stable);
             if replica.coalescing().follows && replica.coalescing().pairing == pairing_index && idle {
                 digest = digest.wrapping_add(hash(&replica.raft, replica.raft.replica(), bucket.number));

@@ -12,7 +12,7 @@ use super::idling::IDLE_BATCH;
 use super::notices::Notices;
 use super::{Heartbeats, Liveness};
 use crate::core::group::prefetch::PREFETCH_MAX;
-use crate::core::ids::{CoreId, LinkId, Slot};
+use crate::core::ids::{CoreId, LinkId, Row};
 use crate::core::transport::accepted::{Received, RemoteCore};
 use crate::core::transport::error::LinkError;
 use crate::request::Unknown;
@@ -217,9 +217,9 @@ impl Liveness<'_> {
         let (mut sent, patience) = (0, self.patience());
         let individual_max = if submitted && self.expects_recoalescing(now) { 0 } else { INDIVIDUAL_MAX };
         for _ in 0..self.heartbeats.active.len() {
-            let late = |(since, _): &mut (Instant, Slot)| sent < individual_max || now.since(*since) >= patience;
-            let Some((_, slot)) = self.heartbeats.active.pop_front_if(late) else { break };
-            sent += usize::from(self.heartbeat_group(now, slot));
+            let late = |(since, _): &mut (Instant, Row)| sent < individual_max || now.since(*since) >= patience;
+            let Some((_, row)) = self.heartbeats.active.pop_front_if(late) else { break };
+            sent += usize::from(self.heartbeat_group(now, row));
         }
     }
 
@@ -256,54 +256,54 @@ impl Liveness<'_> {
     }
 
     /// Returns whether the group needed an individual heartbeat.
-    pub(super) fn heartbeat_group(&mut self, now: Instant, slot: Slot) -> bool {
-        self.unlist(slot);
-        let replica = &self.replicas[slot];
+    pub(super) fn heartbeat_group(&mut self, now: Instant, row: Row) -> bool {
+        self.unlist(row);
+        let replica = &self.replicas[row];
         if !replica.runs() {
             return false;
         }
         let (leads, waits) = (replica.raft.role() == Role::Leader, replica.raft.is_waiting());
-        let mut behind = if leads && !self.announce_commit(slot) { self.behind(slot) } else { FollowerLag::Nothing };
+        let mut behind = if leads && !self.announce_commit(row) { self.behind(row) } else { FollowerLag::Nothing };
         if behind == FollowerLag::Entries {
             // An acknowledged heartbeat may complete the operation that made the group active, such as a read.
-            self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
-            behind = if self.announce_commit(slot) { FollowerLag::Nothing } else { self.behind(slot) };
+            self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, row);
+            behind = if self.announce_commit(row) { FollowerLag::Nothing } else { self.behind(row) };
         }
         if behind != FollowerLag::Nothing {
-            self.request_coalescing(slot);
+            self.request_coalescing(row);
         }
-        let replica = &self.replicas[slot];
+        let replica = &self.replicas[row];
         // A new leader's voters already know it, and a follower treats a coalescing request as a heartbeat. But the leader needs
         // responses to individual heartbeats to confirm that it has a quorum.
         let silent = now.since(replica.raft.round().max(replica.leading().since)) >= self.patience();
         let needs_heartbeat = match behind {
-            FollowerLag::Entries => !replica.raft.waits_for_bulk() || self.is_due_on_slow_link(slot, silent),
+            FollowerLag::Entries => !replica.raft.waits_for_bulk() || self.is_due_on_slow_link(row, silent),
             FollowerLag::Coalescing => silent,
             FollowerLag::Nothing | FollowerLag::CommitIndex => false,
         };
         if needs_heartbeat {
-            self.replicas[slot].raft.unlock(self.heartbeats.key).send_heartbeats(now);
+            self.replicas[row].raft.unlock(self.heartbeats.key).send_heartbeats(now);
         }
-        if needs_heartbeat || (waits && self.replicas[slot].raft.unlock(self.heartbeats.key).repeat_requests()) {
-            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
+        if needs_heartbeat || (waits && self.replicas[row].raft.unlock(self.heartbeats.key).repeat_requests()) {
+            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, row);
         } else if waits || behind != FollowerLag::Nothing {
-            self.heartbeats.queue_for_heartbeat(self.cx, self.replicas, slot);
+            self.heartbeats.queue_for_heartbeat(self.cx, self.replicas, row);
         } else {
-            self.note_idle(slot);
+            self.note_idle(row);
         }
         needs_heartbeat
     }
 
     /// Whether a leader whose appends wait for a bulk connection sends individual heartbeats in this interval. The heartbeats of a
     /// thousand such groups would take much of a slow link, and coalesced followers need them only to detect a lost append.
-    fn is_due_on_slow_link(&self, slot: Slot, is_silent: bool) -> bool {
-        let replica = &self.replicas[slot];
+    fn is_due_on_slow_link(&self, row: Row, is_silent: bool) -> bool {
+        let replica = &self.replicas[row];
         let is_uncovered = |(index, member): (usize, &Member)| {
             replica.coalescing().agreed & 1 << index == 0
                 && member.replica != replica.raft.replica()
                 && self.links.reaches(member.node, replica.raft.group())
         };
-        (self.heartbeats.intervals + u64::from(slot)).is_multiple_of(BULK_INTERVALS)
+        (self.heartbeats.intervals + u64::from(row)).is_multiple_of(BULK_INTERVALS)
             || is_silent && replica.raft.configuration().members().iter().enumerate().any(is_uncovered)
     }
 
@@ -448,9 +448,9 @@ impl Liveness<'_> {
             let mut agreed = std::mem::take(&mut self.heartbeats.pairings[pairing_index].requests_received);
             let mut witnessed = Vec::new();
             agreed.retain(|request| {
-                let slot = if stalled { None } else { self.accept_request(pairing_index, request) };
-                witnessed.extend(slot.filter(|slot| self.replicas[*slot].is_witness()).map(|_| request.group));
-                slot.is_some()
+                let row = if stalled { None } else { self.accept_request(pairing_index, request) };
+                witnessed.extend(row.filter(|row| self.replicas[*row].is_witness()).map(|_| request.group));
+                row.is_some()
             });
             if !agreed.is_empty() {
                 self.send_in_pairing(pairing_index, FrameKind::CoalesceAnswer, agreed, Vec::new(), &witnessed);
@@ -483,8 +483,8 @@ impl Liveness<'_> {
             .map(|(pairing_index, _)| pairing_index)
             .collect();
         if ending.iter().any(|&pairing_index| self.heartbeats.pairings[pairing_index].used) {
-            for slot in self.replicas.slots() {
-                self.leave_pairings(slot, node, only);
+            for row in self.replicas.rows() {
+                self.leave_pairings(row, node, only);
             }
         }
         for pairing_index in ending {
@@ -512,23 +512,23 @@ impl Liveness<'_> {
     /// Makes all leaders on this core resign. Stopping heartbeats is not enough: every append, and every heartbeat round for a
     /// read, shows the followers that their leader is alive. A busy group would keep a leader that cannot commit.
     fn resign_all(&mut self) {
-        for slot in self.replicas.slots() {
-            let raft = &self.replicas[slot].raft;
+        for row in self.replicas.rows() {
+            let raft = &self.replicas[row].raft;
             // A replica that forms a quorum alone has no follower that could take over.
-            if !self.replicas[slot].leads() || raft.is_alone() {
+            if !self.replicas[row].leads() || raft.is_alone() {
                 continue;
             }
-            self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, slot);
-            let replica = &mut self.replicas[slot];
+            self.heartbeats.sync_heartbeats(self.cx, self.replicas, &self.links, row);
+            let replica = &mut self.replicas[row];
             if let Some(outgoing) = replica.raft.unlock(self.heartbeats.key).resign(self.cx.now) {
                 self.links.send(outgoing.node, replica.identity(), &outgoing.message);
             }
             // The other replicas may still commit the pending proposals, but this replica cannot find out until its disk
             // recovers.
             replica.fail_proposals(Unknown::LeaderChanged, &mut self.cx.outputs);
-            self.replicas.count_waiting(slot);
+            self.replicas.count_waiting(row);
             self.cx.counters.leaders_resigned += 1;
-            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
+            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, row);
         }
     }
 }

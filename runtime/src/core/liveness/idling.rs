@@ -9,7 +9,7 @@ use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::prefetch::PREFETCH_MAX;
 use crate::core::group::replica::coalescing::HeartbeatListing;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use raftyard_raft::{Instant, LogIndex, Role};
 
 /// How often per interval the core checks for groups that may have become idle.
@@ -26,7 +26,7 @@ const OVERDUE_INTERVALS: u32 = 2;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IdleCheck {
     since: Instant,
-    slot: Slot,
+    row: Row,
     last: LogIndex,
 }
 
@@ -42,7 +42,7 @@ impl IdleCheck {
 
     /// Whether a rarely written group has completed its write, or there is no reason to wait for that any longer.
     fn is_ready(&self, cx: &Context, replicas: &ReplicaTable) -> bool {
-        let replica = &replicas[self.slot];
+        let replica = &replicas[self.row];
         let is_complete = !replica.is_dirty() && replica.proposals() == 0 && replica.raft.needed_by_none() >= self.last;
         is_complete || replica.raft.last().index != self.last || self.is_due(cx)
     }
@@ -50,14 +50,14 @@ impl IdleCheck {
 
 impl Heartbeats {
     /// Queues a coalesced group that has changed for a check.
-    pub(super) fn queue_idle_check(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
-        let replica = &mut replicas[slot];
-        let check = IdleCheck { since: cx.now, slot, last: replica.raft.last().index };
+    pub(super) fn queue_idle_check(&mut self, cx: &Context, replicas: &mut ReplicaTable, row: Row) {
+        let replica = &mut replicas[row];
+        let check = IdleCheck { since: cx.now, row, last: replica.raft.last().index };
         let is_rare = (self.intervals as u16).wrapping_sub(replica.coalescing().checked_in) >= RARE_INTERVALS;
         let list = if is_rare && replica.raft.role() == Role::Leader { &mut self.woken } else { &mut self.idling };
         list.push_back(check);
         replica.join_heartbeat_list(HeartbeatListing::Later);
-        replicas.defer_deadlines(slot, check.latest(cx));
+        replicas.defer_deadlines(row, check.latest(cx));
     }
 }
 
@@ -87,20 +87,20 @@ impl Liveness<'_> {
     fn check_woken(&mut self) {
         for looked in 0..self.heartbeats.woken.len() {
             if looked % PREFETCH_MAX == 0 {
-                self.replicas.prefetch(self.heartbeats.woken.iter().map(|check| check.slot));
+                self.replicas.prefetch(self.heartbeats.woken.iter().map(|check| check.row));
             }
             let next = self.heartbeats.woken.pop_front_if(|check| check.is_ready(self.cx, self.replicas));
             let Some(check) = next else { return };
-            self.run_check(check, |this, slot| {
-                let replica = &this.replicas[slot];
-                if replica.runs() && !replica.raft.is_waiting() && this.announce_commit(slot) {
-                    this.unlist(slot);
-                    this.note_idle(slot);
-                } else if check.is_due(this.cx) && !this.replicas[slot].is_replicating_since(check.last) {
-                    this.heartbeat_group(this.cx.now, slot);
+            self.run_check(check, |this, row| {
+                let replica = &this.replicas[row];
+                if replica.runs() && !replica.raft.is_waiting() && this.announce_commit(row) {
+                    this.unlist(row);
+                    this.note_idle(row);
+                } else if check.is_due(this.cx) && !this.replicas[row].is_replicating_since(check.last) {
+                    this.heartbeat_group(this.cx.now, row);
                 } else {
-                    this.unlist(slot);
-                    this.heartbeats.queue_for_heartbeat(this.cx, this.replicas, slot);
+                    this.unlist(row);
+                    this.heartbeats.queue_for_heartbeat(this.cx, this.replicas, row);
                 }
             });
         }
@@ -111,16 +111,16 @@ impl Liveness<'_> {
         for looked in 0..self.heartbeats.idling.len() {
             if looked % PREFETCH_MAX == 0 {
                 let due = self.heartbeats.idling.iter().take_while(|check| check.is_due(self.cx));
-                self.replicas.prefetch(due.map(|check| check.slot));
+                self.replicas.prefetch(due.map(|check| check.row));
             }
             let Some(check) = self.heartbeats.idling.pop_front_if(|check| check.is_due(self.cx)) else { return };
-            self.run_check(check, |this, slot| {
-                let replica = &this.replicas[slot];
+            self.run_check(check, |this, row| {
+                let replica = &this.replicas[row];
                 if replica.is_replicating_since(check.last) {
                     let last = replica.raft.last().index;
-                    this.heartbeats.idling.push_back(IdleCheck { since: this.cx.now, slot, last });
+                    this.heartbeats.idling.push_back(IdleCheck { since: this.cx.now, row, last });
                 } else {
-                    this.heartbeat_group(this.cx.now, slot);
+                    this.heartbeat_group(this.cx.now, row);
                 }
             });
         }
@@ -128,13 +128,13 @@ impl Liveness<'_> {
 
     /// Runs `examine` unless the check is stale, and then schedules the deadlines for which the check has stood in.
     #[inline(always)]
-    fn run_check(&mut self, check: IdleCheck, examine: impl FnOnce(&mut Self, Slot)) {
-        let was_deferred = self.replicas.end_deferral(check.slot, check.latest(self.cx));
-        if self.replicas[check.slot].coalescing().listed == HeartbeatListing::Later {
-            examine(self, check.slot);
+    fn run_check(&mut self, check: IdleCheck, examine: impl FnOnce(&mut Self, Row)) {
+        let was_deferred = self.replicas.end_deferral(check.row, check.latest(self.cx));
+        if self.replicas[check.row].coalescing().listed == HeartbeatListing::Later {
+            examine(self, check.row);
         }
         if was_deferred {
-            self.replicas.schedule(check.slot);
+            self.replicas.schedule(check.row);
         }
     }
 
@@ -144,21 +144,21 @@ impl Liveness<'_> {
         let patience = self.cx.config.heartbeat_interval.saturating_mul(OVERDUE_INTERVALS);
         for list in [&self.heartbeats.woken, &self.heartbeats.idling] {
             for check in list.iter().take_while(|check| self.cx.now.since(check.since) >= patience) {
-                if self.replicas.end_deferral(check.slot, check.latest(self.cx)) {
-                    self.replicas.schedule(check.slot);
+                if self.replicas.end_deferral(check.row, check.latest(self.cx)) {
+                    self.replicas.schedule(check.row);
                 }
             }
         }
     }
 
     /// Takes a group off its list, because it is being checked.
-    pub(super) fn unlist(&mut self, slot: Slot) {
-        self.replicas[slot].leave_heartbeat_list(self.heartbeats.intervals);
+    pub(super) fn unlist(&mut self, row: Row) {
+        self.replicas[row].leave_heartbeat_list(self.heartbeats.intervals);
     }
 
     /// Frees the memory that a group needs only while it is written.
-    pub(super) fn note_idle(&mut self, slot: Slot) {
-        let raft = &mut self.replicas[slot].raft;
+    pub(super) fn note_idle(&mut self, row: Row) {
+        let raft = &mut self.replicas[row].raft;
         raft.shrink_to_fit();
         self.cx.counters.groups_settled += u64::from(raft.role() == Role::Leader);
     }

@@ -16,7 +16,7 @@ mod witnesses;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::protocol::ProtocolKey;
-use crate::core::ids::{CoreId, Slot};
+use crate::core::ids::{CoreId, Row};
 use crate::core::transport::outbox::Outbox;
 use crate::wire::HeartbeatPart;
 use heartbeats::HeartbeatPairing;
@@ -37,7 +37,7 @@ struct Heartbeats {
     /// Incremented for every heartbeat and acknowledgement received. A replica that was synced at a lower value is out of date.
     generation: u64,
     /// Groups to check with the next heartbeat, each with the time at which it was queued. A group appears at most once.
-    active: VecDeque<(Instant, Slot)>,
+    active: VecDeque<(Instant, Row)>,
     /// Coalesced groups to check once they may be idle, each at most once. A group that moves to `active` leaves a
     /// stale entry here.
     idling: VecDeque<IdleCheck>,

@@ -6,7 +6,7 @@
 
 use super::Liveness;
 use crate::core::group::prefetch::PREFETCH_MAX;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::transport::accepted::RemoteCore;
 use crate::core::transport::error::LinkError;
 use crate::wire::{CommitNotice, EncodedNotice, Frame, FrameKind, NoticeHead};
@@ -73,8 +73,8 @@ impl Notices {
 impl Liveness<'_> {
     /// Queues a notice for each coalesced follower that is caught up, but does not know that its whole log is committed. Returns
     /// whether this replica leads and all of its followers are informed now.
-    pub(super) fn announce_commit(&mut self, slot: Slot) -> bool {
-        let replica = &mut self.replicas[slot];
+    pub(super) fn announce_commit(&mut self, row: Row) -> bool {
+        let replica = &mut self.replicas[row];
         let caught_up = if planted(Bug::NoticeBeforeCommit) { u32::MAX } else { replica.raft.caught_up() };
         if caught_up == 0 || !replica.is_coalescing_valid() {
             return false;
@@ -157,11 +157,11 @@ impl Liveness<'_> {
     /// Advances the commit index of a follower that is coalesced in this pairing. Any other replica has been revoked, and its
     /// leader sends it a new request.
     fn receive_notice(&mut self, pairing_index: usize, notice: CommitNotice) {
-        let Some(&slot) = self.replicas.index.get(&notice.group) else { return };
-        let replica = &mut self.replicas[slot];
+        let Some(&row) = self.replicas.index.get(&notice.group) else { return };
+        let replica = &mut self.replicas[row];
         let follows = replica.coalescing().follows && replica.coalescing().pairing == pairing_index;
         if follows && replica.raft.unlock(self.heartbeats.key).handle_committed(notice.committed) {
-            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, slot);
+            self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, row);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::core::group::protocol::ProtocolKey;
 use crate::core::group::reads::Reads;
 use crate::core::group::replica::Replica;
 use crate::core::group::state::{MoveStep, ReplicaState};
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
 use crate::request::Unknown;
@@ -38,7 +38,7 @@ pub(in crate::core) struct SyncedReplica<'a> {
 /// Proves that the pending heartbeats have been applied to one replica. Pass it to one of the `finish_*` methods afterwards.
 #[must_use]
 pub(in crate::core) struct Update {
-    slot: Slot,
+    row: Row,
     /// Whether the heartbeats have changed the replica.
     synced: bool,
 }
@@ -93,30 +93,30 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         links: &Links,
-        slot: Slot,
+        row: Row,
         change: impl FnOnce(&mut SyncedReplica<'_>, &mut Context) -> T,
     ) -> T {
-        let update = self.begin_update(cx, links, slot);
-        let outcome = change(&mut SyncedReplica { replica: &mut self.table[slot], key: self.heartbeats.key }, cx);
+        let update = self.begin_update(cx, links, row);
+        let outcome = change(&mut SyncedReplica { replica: &mut self.table[row], key: self.heartbeats.key }, cx);
         self.finish_update(cx, links, update, outcome.changed());
         outcome
     }
 
     /// The first half of [`update`](Replicas::update), for a change that involves other state of the core too.
     #[inline(always)]
-    pub(in crate::core) fn begin_update(&mut self, cx: &mut Context, links: &Links, slot: Slot) -> Update {
-        let synced = self.table[slot].coalescing().synced_at != self.heartbeats.generation
-            && self.heartbeats.apply_heartbeats(cx, &mut self.table, links, slot);
+    pub(in crate::core) fn begin_update(&mut self, cx: &mut Context, links: &Links, row: Row) -> Update {
+        let synced = self.table[row].coalescing().synced_at != self.heartbeats.generation
+            && self.heartbeats.apply_heartbeats(cx, &mut self.table, links, row);
         if synced {
-            self.heartbeats.revalidate(cx, &mut self.table, links, slot);
+            self.heartbeats.revalidate(cx, &mut self.table, links, row);
         }
-        Update { slot, synced }
+        Update { row, synced }
     }
 
     /// The Raft state of the replica that is being updated.
     #[inline]
     pub(in crate::core) fn raft_mut(&mut self, update: &Update) -> &mut Raft {
-        self.table[update.slot].raft.unlock(self.heartbeats.key)
+        self.table[update.row].raft.unlock(self.heartbeats.key)
     }
 
     /// The second half of [`update`](Replicas::update).
@@ -125,21 +125,21 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         links: &Links,
-        Update { slot, synced }: Update,
+        Update { row, synced }: Update,
         changed: bool,
     ) {
         if synced || changed {
-            let mut changing = self.table.change(slot);
+            let mut changing = self.table.change(row);
             changing.count_log_bytes();
             changing.count_waiting();
             changing.queue_poll();
             let expiry = changing.replica.next_expiry();
             if changing.replica.needs_list_update() {
-                self.heartbeats.update_lists(cx, &mut self.table, links, slot);
+                self.heartbeats.update_lists(cx, &mut self.table, links, row);
             }
             // Requests that wait for the replica may time out before it is polled.
             if let Some(at) = expiry {
-                self.table.schedule_at(slot, at);
+                self.table.schedule_at(row, at);
             }
         }
     }
@@ -149,8 +149,8 @@ impl Replicas {
     #[inline(always)]
     pub(in crate::core) fn finish_message(&mut self, cx: &mut Context, links: &Links, update: Update, changed: bool) {
         if update.synced || changed {
-            self.table.count_log_bytes(update.slot);
-            self.heartbeats.mark_dirty(cx, &mut self.table, links, update.slot);
+            self.table.count_log_bytes(update.row);
+            self.heartbeats.mark_dirty(cx, &mut self.table, links, update.row);
         }
     }
 
@@ -162,15 +162,15 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         links: &Links,
-        slot: Slot,
+        row: Row,
         applies: impl FnOnce(&Replica) -> bool,
         handle: impl FnOnce(&mut SyncedReplica<'_>) -> Option<bool>,
     ) -> bool {
-        let Some(replica) = self.table.get(slot).filter(|replica| applies(replica)) else { return false };
+        let Some(replica) = self.table.get(row).filter(|replica| applies(replica)) else { return false };
         if replica.coalescing().synced_at != self.heartbeats.generation {
-            self.heartbeats.sync_heartbeats(cx, &mut self.table, links, slot);
+            self.heartbeats.sync_heartbeats(cx, &mut self.table, links, row);
         }
-        let mut changing = self.table.change(slot);
+        let mut changing = self.table.change(row);
         let Some(has_work) = handle(&mut SyncedReplica { replica: changing.replica, key: self.heartbeats.key }) else {
             return false;
         };
@@ -178,7 +178,7 @@ impl Replicas {
         if has_work {
             changing.queue_poll();
             if changing.replica.needs_list_update() {
-                self.heartbeats.update_lists(cx, &mut self.table, links, slot);
+                self.heartbeats.update_lists(cx, &mut self.table, links, row);
             }
         }
         true
@@ -187,32 +187,32 @@ impl Replicas {
     /// Finishes the update for an expired deadline. The replica was removed from the deadline queue, so its next deadline is
     /// scheduled here.
     pub(in crate::core) fn finish_deadline(&mut self, cx: &mut Context, links: &Links, update: Update) {
-        self.table.schedule(update.slot);
+        self.table.schedule(update.row);
         self.finish_update(cx, links, update, true);
     }
 
     /// Reports that a replica's write is durable. Durability does not depend on peers, so heartbeats need not be synced first.
     /// Most receipts have no effect, because the rest of the quorum has already committed the entries or will commit them later.
     #[inline(always)]
-    pub(in crate::core) fn update_durable(&mut self, cx: &mut Context, links: &Links, slot: Slot, receipt: Receipt) {
-        let replica = &mut self.table[slot];
+    pub(in crate::core) fn update_durable(&mut self, cx: &mut Context, links: &Links, row: Row, receipt: Receipt) {
+        let replica = &mut self.table[row];
         replica.raft.handle_persisted(receipt);
         if replica.has_output() {
-            self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
+            self.heartbeats.mark_dirty(cx, &mut self.table, links, row);
         }
     }
 
     /// Called when `node` is reachable again, so that a leader immediately sends its replicas the entries that they lack. This
     /// runs for every group. Heartbeats need not be synced, because the call gives a replica no information about its peers'
     /// progress.
-    pub(in crate::core) fn update_reachable(&mut self, cx: &mut Context, links: &Links, slot: Slot, node: NodeId) {
-        let replica = &mut self.table[slot];
+    pub(in crate::core) fn update_reachable(&mut self, cx: &mut Context, links: &Links, row: Row, node: NodeId) {
+        let replica = &mut self.table[row];
         for peer in replica.replicas_on(node) {
             replica.raft.unlock(self.heartbeats.key).handle_reachable(peer);
         }
         if replica.raft.role() == Role::Leader {
             replica.forget_witness(node);
-            self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
+            self.heartbeats.mark_dirty(cx, &mut self.table, links, row);
         }
     }
 
@@ -227,22 +227,22 @@ impl Replicas {
     }
 
     /// Polls a replica again in the next turn, because it has more work than one poll may do.
-    pub(in crate::core) fn poll_again(&mut self, cx: &mut Context, links: &Links, slot: Slot) {
-        self.heartbeats.mark_dirty(cx, &mut self.table, links, slot);
+    pub(in crate::core) fn poll_again(&mut self, cx: &mut Context, links: &Links, row: Row) {
+        self.heartbeats.mark_dirty(cx, &mut self.table, links, row);
     }
 
     /// Updates the core's totals after a replica was polled, and schedules the replica's next deadline.
     #[inline(always)]
-    pub(in crate::core) fn end_poll(&mut self, cx: &Context, slot: Slot) {
-        if self.table.change(slot).end_poll() {
-            self.queue_waiting_follower(cx, slot);
+    pub(in crate::core) fn end_poll(&mut self, cx: &Context, row: Row) {
+        if self.table.change(row).end_poll() {
+            self.queue_waiting_follower(cx, row);
         }
     }
 
     /// Makes a coalesced follower repeat its requests with the next check by the heartbeats.
     #[cold]
-    pub(in crate::core) fn queue_waiting_follower(&mut self, cx: &Context, slot: Slot) {
-        self.heartbeats.queue_for_heartbeat(cx, &mut self.table, slot);
+    pub(in crate::core) fn queue_waiting_follower(&mut self, cx: &Context, row: Row) {
+        self.heartbeats.queue_for_heartbeat(cx, &mut self.table, row);
     }
 
     /// Stops a replica, fails all requests that wait for it, and revokes its coalescing. The callers that wait to read its
@@ -251,28 +251,28 @@ impl Replicas {
         &mut self,
         cx: &mut Context,
         links: &Links,
-        slot: Slot,
+        row: Row,
         state: ReplicaState,
         why: Unknown,
     ) {
-        let replica = &mut self.table[slot];
+        let replica = &mut self.table[row];
         replica.stop(state, why, &mut cx.outputs);
         let (group, id, members) = (replica.raft.group(), replica.raft.replica(), replica.raft.configuration());
         if why == Unknown::GroupRemoved {
             let members = Arc::clone(members);
             self.table.removed.remember(group, id, members);
         }
-        self.table.count_waiting(slot);
-        self.heartbeats.revalidate(cx, &mut self.table, links, slot);
-        self.table.report_failure(cx, slot);
+        self.table.count_waiting(row);
+        self.heartbeats.revalidate(cx, &mut self.table, links, row);
+        self.table.report_failure(cx, row);
     }
 
     /// Pauses a replica while it moves to another core. Heartbeats are synced first, so that the replica keeps their
     /// confirmations.
-    pub(in crate::core) fn pause(&mut self, cx: &mut Context, links: &Links, slot: Slot, step: MoveStep) {
-        self.heartbeats.sync_heartbeats(cx, &mut self.table, links, slot);
-        self.table[slot].reach_move_step(step);
-        self.heartbeats.revalidate(cx, &mut self.table, links, slot);
+    pub(in crate::core) fn pause(&mut self, cx: &mut Context, links: &Links, row: Row, step: MoveStep) {
+        self.heartbeats.sync_heartbeats(cx, &mut self.table, links, row);
+        self.table[row].reach_move_step(step);
+        self.heartbeats.revalidate(cx, &mut self.table, links, row);
     }
 }
 
@@ -320,7 +320,7 @@ impl DerefMut for SyncedReplica<'_> {
 }
 
 impl Update {
-    pub(in crate::core) const fn slot(&self) -> Slot {
-        self.slot
+    pub(in crate::core) const fn row(&self) -> Row {
+        self.row
     }
 }

@@ -6,7 +6,7 @@ use super::coalescing::members_at;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::coalescing::HeartbeatListing;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::transport::Links;
 use crate::wire::CoalescedGroup;
 use raftyard_raft::planted::{Bug, planted};
@@ -15,21 +15,15 @@ use raftyard_raft::{GroupId, Instant, LogIndex, Member, NodeId, ReplicaId, Role,
 impl Heartbeats {
     /// Brings a replica up to date with the heartbeats since it was last synced. Must run before anything else happens
     /// to it.
-    pub(super) fn sync_heartbeats(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
-        if self.apply_heartbeats(cx, replicas, links, slot) {
-            self.mark_dirty(cx, replicas, links, slot);
+    pub(super) fn sync_heartbeats(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, row: Row) {
+        if self.apply_heartbeats(cx, replicas, links, row) {
+            self.mark_dirty(cx, replicas, links, row);
         }
     }
 
     /// Returns whether there was anything to sync.
-    pub(super) fn apply_heartbeats(
-        &self,
-        cx: &Context,
-        replicas: &mut ReplicaTable,
-        links: &Links,
-        slot: Slot,
-    ) -> bool {
-        let Some((raft, coalescing)) = replicas[slot].start_sync(self.generation) else { return false };
+    pub(super) fn apply_heartbeats(&self, cx: &Context, replicas: &mut ReplicaTable, links: &Links, row: Row) -> bool {
+        let Some((raft, coalescing)) = replicas[row].start_sync(self.generation) else { return false };
         let raft = raft.unlock(self.key);
         if coalescing.follows {
             raft.handle_leader_heard(self.pairings[coalescing.pairing].heard);
@@ -53,65 +47,65 @@ impl Heartbeats {
 
     /// Queues a replica that has changed for polling, and for the next heartbeats if it leads.
     #[inline(always)]
-    pub(super) fn mark_dirty(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
-        let mut changing = replicas.change(slot);
+    pub(super) fn mark_dirty(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, row: Row) {
+        let mut changing = replicas.change(row);
         changing.queue_poll();
         if changing.replica.needs_list_update() {
-            self.update_lists(cx, replicas, links, slot);
+            self.update_lists(cx, replicas, links, row);
         }
     }
 
     /// Revokes a replica that has changed if that is necessary, and queues a leader for the next heartbeats.
     #[inline(never)]
-    pub(super) fn update_lists(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
-        self.revalidate(cx, replicas, links, slot);
-        if replicas[slot].raft.role() == Role::Leader {
-            self.queue_for_heartbeat(cx, replicas, slot);
+    pub(super) fn update_lists(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, row: Row) {
+        self.revalidate(cx, replicas, links, row);
+        if replicas[row].raft.role() == Role::Leader {
+            self.queue_for_heartbeat(cx, replicas, row);
         }
     }
 
     /// Queues a group that has changed for the next check by the heartbeats.
     #[inline(always)]
-    pub(super) fn queue_for_heartbeat(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
-        let replica = &mut replicas[slot];
+    pub(super) fn queue_for_heartbeat(&mut self, cx: &Context, replicas: &mut ReplicaTable, row: Row) {
+        let replica = &mut replicas[row];
         if replica.is_listed_as_needed() {
             return;
         }
         if replica.is_fully_coalesced() {
-            self.queue_idle_check(cx, replicas, slot);
+            self.queue_idle_check(cx, replicas, row);
         } else {
             replica.join_heartbeat_list(HeartbeatListing::Next);
-            self.active.push_back((cx.now, slot));
+            self.active.push_back((cx.now, row));
         }
     }
 
     /// Revokes a group if its replica has left the state in which it was coalesced. Runs after every change to a replica.
     #[inline]
-    pub(super) fn revalidate(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
-        if !replicas[slot].is_coalescing_valid() {
-            self.revoke_group(cx, replicas, links, slot);
+    pub(super) fn revalidate(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, row: Row) {
+        if !replicas[row].is_coalescing_valid() {
+            self.revoke_group(cx, replicas, links, row);
         }
     }
 
     #[cold]
-    fn revoke_group(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, slot: Slot) {
-        let (raft, coalescing) = (&replicas[slot].raft, replicas[slot].coalescing());
+    fn revoke_group(&mut self, cx: &mut Context, replicas: &mut ReplicaTable, links: &Links, row: Row) {
+        let (raft, coalescing) = (&replicas[row].raft, replicas[row].coalescing());
         let (group, replica, term) = (raft.group(), raft.replica(), coalescing.term);
         if coalescing.follows {
             self.send_revocation(cx, coalescing.pairing, group, replica, term);
-            replicas[slot].stop_following_pairing();
-            return replicas.schedule(slot);
+            replicas[row].stop_following_pairing();
+            return replicas.schedule(row);
         }
         let (members, asked) = (&coalescing.members, coalescing.asked);
         self.send_revocations(
             cx,
             replicas,
             links,
-            slot,
+            row,
             term,
             members.iter().flat_map(|members| members_at(members, asked)),
         );
-        replicas[slot].drop_all_requests(self.number);
+        replicas[row].drop_all_requests(self.number);
     }
 
     /// Revokes followers that were sent a coalescing request.
@@ -120,13 +114,13 @@ impl Heartbeats {
         cx: &mut Context,
         replicas: &ReplicaTable,
         links: &Links,
-        slot: Slot,
+        row: Row,
         term: Term,
         followers: impl Iterator<Item = Member>,
     ) {
-        let group = replicas[slot].raft.group();
+        let group = replicas[row].raft.group();
         for member in followers {
-            let Some(pairing_index) = self.pairing_with(replicas, links, member.node, slot) else { continue };
+            let Some(pairing_index) = self.pairing_with(replicas, links, member.node, row) else { continue };
             self.send_revocation(cx, pairing_index, group, member.replica, term);
         }
     }
@@ -147,14 +141,8 @@ impl Heartbeats {
     }
 
     /// The pairing with the core of a node that hosts a group.
-    pub(super) fn pairing_with(
-        &self,
-        replicas: &ReplicaTable,
-        links: &Links,
-        node: NodeId,
-        slot: Slot,
-    ) -> Option<usize> {
-        self.pairing_for_group(links, node, replicas[slot].raft.group())
+    pub(super) fn pairing_with(&self, replicas: &ReplicaTable, links: &Links, node: NodeId, row: Row) -> Option<usize> {
+        self.pairing_for_group(links, node, replicas[row].raft.group())
     }
 
     /// Like [`pairing_with`](Heartbeats::pairing_with), for a caller that has borrowed the replica.
@@ -169,13 +157,13 @@ impl Heartbeats {
         &self,
         replicas: &ReplicaTable,
         links: &Links,
-        slot: Slot,
+        row: Row,
         member: Member,
     ) -> Instant {
-        let coalescing = replicas[slot].coalescing();
+        let coalescing = replicas[row].coalescing();
         let index = coalescing.members.as_ref().and_then(|members| members.member_index(member.replica));
         let pairing = index.filter(|index| coalescing.agreed & (1 << index) != 0);
-        let pairing = pairing.and_then(|_| self.pairing_with(replicas, links, member.node, slot));
+        let pairing = pairing.and_then(|_| self.pairing_with(replicas, links, member.node, row));
         pairing.map_or(Instant(0), |pairing_index| self.pairings[pairing_index].acked)
     }
 }

@@ -25,7 +25,7 @@ fn idle_pair(groups: u64) -> (TestHost, TestHost) {
     for _ in 0..10 {
         leader.exchange_with(&mut follower);
     }
-    assert!(follower.replicas.slots().all(|slot| follower.replicas.is_idle(slot)));
+    assert!(follower.replicas.rows().all(|row| follower.replicas.is_idle(row)));
     (leader, follower)
 }
 
@@ -58,8 +58,8 @@ fn idle_leader_steps_down_without_acknowledgements() {
         let now = leader.pass(interval);
         leader.send_heartbeats(now);
         leader.turn();
-        while let Some(slot) = leader.replicas.pop_due(now) {
-            leader.handle_deadline(now, slot);
+        while let Some(row) = leader.replicas.pop_due(now) {
+            leader.handle_deadline(now, row);
         }
         assert!(
             now.since(began) <= leader.cx.settings.election_timeout_max * 2,
@@ -98,7 +98,7 @@ fn reconnected_cores_coalesce_again_without_per_group_messages() {
     assert!(!follower.replicas.is_idle(0));
     let bytes: usize = (0..5).map(|_| leader.exchange_with(&mut follower)).sum();
     assert!(bytes < 600, "{bytes} bytes");
-    assert!(follower.replicas.slots().all(|slot| follower.replicas.is_idle(slot)));
+    assert!(follower.replicas.rows().all(|row| follower.replicas.is_idle(row)));
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn diverged_group_is_not_coalesced_with_its_bucket() {
         leader.exchange_with(&mut follower);
     }
     assert_eq!((follower.cx.counters.digests_differed, leader.cx.counters.groups_returned), (1, 0));
-    let rest: Vec<_> = follower.replicas.slots().filter(|slot| follower.replicas.is_idle(*slot)).collect();
+    let rest: Vec<_> = follower.replicas.rows().filter(|row| follower.replicas.is_idle(*row)).collect();
     assert_eq!(rest, [0, 1, 2, 4], "the other groups are coalesced individually");
 }
 

@@ -49,8 +49,8 @@ impl Liveness<'_> {
     /// Records that `node` is a witness of the groups listed in the payload of an agreement.
     pub(super) fn note_witnessed(&mut self, node: NodeId, payload: &[u8]) {
         for group in payload.as_chunks().0 {
-            let Some(&slot) = self.replicas.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
-            let replica = &mut self.replicas[slot];
+            let Some(&row) = self.replicas.index.get(&GroupId(u64::from_le_bytes(*group))) else { continue };
+            let replica = &mut self.replicas[row];
             replica.note_witness(node);
             let (group, members) = (replica.raft.group(), replica.raft.configuration());
             let index = members.member_on(node).and_then(|member| members.member_index(member.replica));

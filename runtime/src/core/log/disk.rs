@@ -6,7 +6,7 @@ use super::durable::Waiting;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, Entry, Fetch, GroupId, Instant, LogIndex, Raft, ReplicaId, Role};
 use raftyard_storage::wal::{BatchSeq, FetchId, RecoveredGroup};
@@ -23,7 +23,7 @@ pub(in crate::core) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// Entries that are being read for a replica.
 #[derive(Debug)]
 pub(in crate::core) struct PendingFetch {
-    pub(in crate::core) slot: Slot,
+    pub(in crate::core) row: Row,
     pub(in crate::core) replica: ReplicaId,
     pub(in crate::core) fetch: Fetch,
 }
@@ -31,10 +31,10 @@ pub(in crate::core) struct PendingFetch {
 /// The state of the eviction of entries from memory.
 #[derive(Debug, Default)]
 pub(super) struct EvictionState {
-    /// The slot that was visited last.
-    cursor: Slot,
+    /// The row that was visited last.
+    cursor: Row,
     /// For groups with unapplied entries: their commit index (applied index for an engine), and when it last changed.
-    stuck: FxHashMap<Slot, (LogIndex, Instant)>,
+    stuck: FxHashMap<Row, (LogIndex, Instant)>,
 }
 
 /// The part of a replica's data that the disk lost, although the replica may have acknowledged it.
@@ -92,10 +92,10 @@ impl Log {
     pub(in crate::core) fn start_fetches(
         &mut self,
         replicas: &mut ReplicaTable,
-        slot: Slot,
+        row: Row,
         is_allowed: impl Fn(&Raft, &Fetch, usize) -> bool,
     ) -> bool {
-        let raft = &mut replicas[slot].raft;
+        let raft = &mut replicas[row].raft;
         let mut known = false;
         while let Some(fetch) = raft.poll_fetch() {
             if let Some(entries) = raft.known_entries(&fetch) {
@@ -108,19 +108,19 @@ impl Log {
                 continue;
             }
             let id = self.wal.fetch(raft.group(), fetch.first, raft.unknown_until(&fetch), fetch.bytes_max);
-            self.fetching.insert(id, PendingFetch { slot, replica: raft.replica(), fetch });
+            self.fetching.insert(id, PendingFetch { row, replica: raft.replica(), fetch });
         }
         known
     }
 
     /// Cancels the reads of a replica that leaves this core.
-    pub(in crate::core) fn forget_fetches(&mut self, replicas: &mut ReplicaTable, slot: Slot) {
-        let raft = &mut replicas[slot].raft;
-        for (_, PendingFetch { fetch, .. }) in self.fetching.extract_if(|_, fetching| fetching.slot == slot) {
+    pub(in crate::core) fn forget_fetches(&mut self, replicas: &mut ReplicaTable, row: Row) {
+        let raft = &mut replicas[row].raft;
+        for (_, PendingFetch { fetch, .. }) in self.fetching.extract_if(|_, fetching| fetching.row == row) {
             raft.handle_fetch_failed(fetch);
         }
         for (_, PendingFetch { fetch, .. }) in
-            self.failed_fetches.extract_if(.., |(_, failed_fetches)| failed_fetches.slot == slot)
+            self.failed_fetches.extract_if(.., |(_, failed_fetches)| failed_fetches.row == row)
         {
             raft.handle_fetch_failed(fetch);
         }
@@ -136,13 +136,13 @@ impl Log {
     /// Records pending losses until the batch is full.
     pub(in crate::core) fn record_losses(&mut self) {
         while self.wal.has_room_for(0)
-            && let Some((slot, group, replica, loss)) = self.losses.pop()
+            && let Some((row, group, replica, loss)) = self.losses.pop()
         {
             let (seq, group) = match loss {
                 Loss::From(first) => self.wal.record_loss(group, replica, first),
                 Loss::Everything => self.wal.record_amnesia(group, replica),
             };
-            self.durable.push(seq, Waiting::Reopening(slot, Box::new(group)));
+            self.durable.push(seq, Waiting::Reopening(row, Box::new(group)));
         }
     }
 
@@ -158,9 +158,9 @@ impl Log {
             let replica = &mut replicas[self.evicting.cursor];
             if replica.runs() {
                 replica.raft.evict(LogIndex::MAX);
-                let slot = Slot::try_from(self.evicting.cursor).expect("a core hosts fewer than 2^32 groups");
-                replicas.count_log_bytes(slot);
-                self.evict_stuck(cx, replicas, slot);
+                let row = Row::try_from(self.evicting.cursor).expect("a core hosts fewer than 2^32 groups");
+                replicas.count_log_bytes(row);
+                self.evict_stuck(cx, replicas, row);
             }
             if replicas.log_bytes <= high / 2 {
                 return;
@@ -174,19 +174,19 @@ impl Log {
     ///
     /// A core whose memory is full accepts neither proposals nor appends. If entries could be evicted only after a quorum had
     /// them, full cores would deadlock, and a group without a quorum would block all other groups on its core.
-    fn evict_stuck(&mut self, cx: &Context, replicas: &mut ReplicaTable, slot: Slot) {
-        let (has_engine, raft) = (replicas[slot].has_engine(), &mut replicas[slot].raft);
+    fn evict_stuck(&mut self, cx: &Context, replicas: &mut ReplicaTable, row: Row) {
+        let (has_engine, raft) = (replicas[row].has_engine(), &mut replicas[row].raft);
         // Committed entries that a slow engine has not consumed can be evicted too. They are read back when the engine is ready.
         let (now, commit) = (cx.now, if has_engine { raft.applied() } else { raft.commit() });
         if raft.last().index == raft.applied() || planted(Bug::UncommittedStay) {
-            self.evicting.stuck.remove(&slot);
+            self.evicting.stuck.remove(&row);
             return;
         }
-        let (seen, since) = *self.evicting.stuck.entry(slot).or_insert((commit, now));
+        let (seen, since) = *self.evicting.stuck.entry(row).or_insert((commit, now));
         if seen != commit {
-            self.evicting.stuck.insert(slot, (commit, now));
+            self.evicting.stuck.insert(row, (commit, now));
         } else if now.since(since) >= cx.settings.election_timeout_min && raft.evict_unapplied() > 0 {
-            replicas.count_log_bytes(slot);
+            replicas.count_log_bytes(row);
         }
     }
 
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_is_not_attributed_to_the_next_replica_in_the_slot() {
+    fn loss_is_not_attributed_to_the_next_replica_in_the_row() {
         for stays in [true, false] {
             let mut host = full_host();
             host.replicas[0].raft.evict_unapplied();

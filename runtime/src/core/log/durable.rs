@@ -2,7 +2,7 @@
 //! creation of groups, the identity of peers. It enforces the rule that nothing is acknowledged before it is durable.
 
 use crate::core::group::state::MoveId;
-use crate::core::ids::{LinkId, Slot};
+use crate::core::ids::{LinkId, Row};
 use crate::core::machine::OpenedMachine;
 use crate::outcome::{CompactError, CreateGroupError};
 use crate::request::{RemoveError, Reply};
@@ -106,8 +106,8 @@ pub(in crate::core) struct Creation {
     pub(in crate::core) preferred: bool,
     /// Opened before anything is recorded, so that a recorded group can always be opened.
     pub(in crate::core) machine: OpenedMachine,
-    /// The slot of the replica that this one replaces. The group index no longer refers to it.
-    pub(in crate::core) replaces: Option<Slot>,
+    /// The row of the replica that this one replaces. The group index no longer refers to it.
+    pub(in crate::core) replaces: Option<Row>,
     /// The party to notify.
     pub(in crate::core) requester: Requester,
 }
@@ -122,17 +122,17 @@ impl std::fmt::Debug for Creation {
 #[derive(Debug)]
 pub(in crate::core) enum Waiting {
     /// A replica is notified that its records are durable.
-    Receipt(Slot, Receipt),
+    Receipt(Row, Receipt),
     /// A message is sent.
-    Message(Slot, HeldMessage),
+    Message(Row, HeldMessage),
     /// A receipt and a message in one item.
-    Acceptance(Slot, HeldAcceptance),
+    Acceptance(Row, HeldAcceptance),
     /// The replica of a new group is opened.
     Creation(Box<Creation>),
     /// A replica is reopened with the data that remains on disk.
-    Reopening(Slot, Box<RecoveredGroup>),
+    Reopening(Row, Box<RecoveredGroup>),
     /// The removal of a group is confirmed.
-    Removal(Slot, Reply<Result<(), RemoveError>>),
+    Removal(Row, Reply<Result<(), RemoveError>>),
     /// The compaction of a log is confirmed.
     Compacted(CompactReply),
     /// The handshake with a peer continues, because its identity is recorded.
@@ -148,9 +148,9 @@ pub(in crate::core) enum Waiting {
 impl Waiting {
     /// The replica that gets a receipt from this item, if there is one.
     #[inline]
-    pub(in crate::core) const fn receiver(&self) -> Option<Slot> {
+    pub(in crate::core) const fn receiver(&self) -> Option<Row> {
         match self {
-            Waiting::Receipt(slot, _) | Waiting::Acceptance(slot, _) => Some(*slot),
+            Waiting::Receipt(row, _) | Waiting::Acceptance(row, _) => Some(*row),
             _ => None,
         }
     }
@@ -198,8 +198,8 @@ impl DurableQueue {
     }
 
     /// Whether a receipt or a message of a replica still waits.
-    pub(in crate::core) fn holds(&self, slot: Slot) -> bool {
-        let of = |what: &Waiting| matches!(what, Waiting::Receipt(of, _) | Waiting::Message(of, _) | Waiting::Acceptance(of, _) if *of == slot);
+    pub(in crate::core) fn holds(&self, row: Row) -> bool {
+        let of = |what: &Waiting| matches!(what, Waiting::Receipt(of, _) | Waiting::Message(of, _) | Waiting::Acceptance(of, _) if *of == row);
         self.waiting.iter().any(|(_, what)| of(what))
     }
 
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn queue_holds_a_slot_until_its_message_is_sent() {
+    fn queue_holds_a_row_until_its_message_is_sent() {
         let (mut queue, body) = (DurableQueue::default(), Body::VoteAnswer { granted: true });
         let (from, to, term, node) = (ReplicaId(1), ReplicaId(2), Term(1), NodeId(2));
         queue.push(

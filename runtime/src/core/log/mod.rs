@@ -8,7 +8,7 @@ pub(super) mod reader;
 mod stall;
 
 use crate::core::context::Context;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::port::Output;
 use disk::{EvictionState, Loss, PendingFetch};
 use durable::DurableQueue;
@@ -28,7 +28,7 @@ pub(super) struct Log {
     /// Reads that failed with an I/O error. They are retried after a delay.
     failed_fetches: Vec<(GroupId, PendingFetch)>,
     /// Losses that have yet to be recorded.
-    pub(super) losses: Vec<(Slot, GroupId, ReplicaId, Loss)>,
+    pub(super) losses: Vec<(Row, GroupId, ReplicaId, Loss)>,
     evicting: EvictionState,
     /// The last stable batch, and when the log last made progress or had nothing to write.
     progress: (BatchSeq, Instant),

@@ -64,7 +64,7 @@ impl EngineCell {
 /// The input and the results of one engine job. A core reuses these values, so that a job that only applies entries
 /// needs no allocation.
 pub(in crate::core) struct EngineWork {
-    pub(in crate::core) slot: u32,
+    pub(in crate::core) row: u32,
     pub(in crate::core) group: GroupId,
     /// `None` only while the value is unused.
     pub(in crate::core) cell: Option<EngineCell>,
@@ -102,7 +102,7 @@ pub(in crate::core) struct OtherWork {
 impl EngineWork {
     pub(in crate::core) fn new(store: Option<Arc<SharedStore>>) -> EngineWork {
         EngineWork {
-            slot: 0,
+            row: 0,
             group: GroupId(0),
             cell: None,
             store,

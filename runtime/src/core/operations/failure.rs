@@ -3,7 +3,7 @@
 use crate::core::context::Context;
 use crate::core::group::FailingEntry;
 use crate::core::group::state::ReplicaState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
 use crate::core::transport::outbox::Outbox;
@@ -16,10 +16,10 @@ pub(in crate::core) fn fail_replica(
     cx: &mut Context,
     replicas: &mut Replicas,
     links: &mut Outbox<'_>,
-    slot: Slot,
+    row: Row,
     failed: MachineFailed,
 ) -> bool {
-    let hosted = &mut replicas[slot];
+    let hosted = &mut replicas[row];
     if !hosted.runs() {
         return false;
     }
@@ -28,32 +28,32 @@ pub(in crate::core) fn fail_replica(
     let times = before.map_or(0, |entry| entry.times) + 1;
     replicas.failing.insert(group, FailingEntry { index, times, witnesses: 0 });
     tracing::error!(%group, %index, times, reason = failed.reason, "the group failed on this node");
-    replicas[slot].notify_fatal(&failed.reason, &cx.jobs);
-    stop_and_resign(cx, replicas, links, slot, failed.reason);
+    replicas[row].notify_fatal(&failed.reason, &cx.jobs);
+    stop_and_resign(cx, replicas, links, row, failed.reason);
     true
 }
 
 /// Stops a running replica at the application's request. Its status is that of a failed replica.
-pub(in crate::core) fn close_replica(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox<'_>, slot: Slot) {
-    let group = replicas[slot].raft.group();
+pub(in crate::core) fn close_replica(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox<'_>, row: Row) {
+    let group = replicas[row].raft.group();
     replicas.failing.insert(group, FailingEntry { index: LogIndex(0), times: 1, witnesses: 0 });
     stop_and_resign(
         cx,
         replicas,
         links,
-        slot,
+        row,
         "the replica was closed with close_group; restart the group to reopen it".to_owned(),
     );
 }
 
-fn stop_and_resign(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox<'_>, slot: Slot, reason: String) {
-    replicas.stop(cx, links, slot, ReplicaState::Failed(Box::new(reason)), Unknown::GroupFailed);
+fn stop_and_resign(cx: &mut Context, replicas: &mut Replicas, links: &mut Outbox<'_>, row: Row, reason: String) {
+    replicas.stop(cx, links, row, ReplicaState::Failed(Box::new(reason)), Unknown::GroupFailed);
     // Transfer leadership immediately to the most up-to-date voter. If that fails, the others elect a leader after an
     // election timeout.
-    let lagging: Vec<ReplicaId> = replicas.lagging.replicas(slot).collect();
-    let (identity, raft) = (replicas[slot].identity(), &mut replicas[slot].raft);
+    let lagging: Vec<ReplicaId> = replicas.lagging.replicas(row).collect();
+    let (identity, raft) = (replicas[row].identity(), &mut replicas[row].raft);
     if let Some(outgoing) = raft.resign_preferring(cx.now, |replica| !lagging.contains(&replica)) {
         links.send(outgoing.node, identity, &outgoing.message);
     }
-    replicas.failed.push(slot);
+    replicas.failed.push(row);
 }

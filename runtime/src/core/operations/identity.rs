@@ -1,7 +1,7 @@
 //! Records a replica's group identity, and attaches the identity to frames.
 
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::transport::Links;
 use crate::identity::GroupIdentity;
 use raftyard_raft::GroupId;
@@ -12,11 +12,11 @@ use raftyard_storage::wal::{StateChange, Wal};
 pub(in crate::core) fn set_identity(
     replicas: &mut ReplicaTable,
     wal: &mut Wal,
-    slot: Slot,
+    row: Row,
     identity: GroupIdentity,
     imports: bool,
 ) -> bool {
-    let replica = &mut replicas[slot];
+    let replica = &mut replicas[row];
     // The log of the destination core already has the old identity of a replica that is moving.
     if replica.is_departing() || !wal.has_room_for(0) {
         return false;
@@ -24,13 +24,13 @@ pub(in crate::core) fn set_identity(
     replica.adopt_identity(identity, imports);
     let change = StateChange { identity: Some(identity.stored(imports)), ..StateChange::default() };
     let seq = wal.record_state(replica.raft.group(), replica.raft.replica(), change);
-    replicas.note_recorded(slot, seq, 0);
+    replicas.note_recorded(row, seq, 0);
     true
 }
 
 /// The payload that carries a group's identity in a frame other than a batch of messages. Older releases ignore it.
 pub(in crate::core) fn identity_payload(replicas: &ReplicaTable, links: &Links, group: GroupId) -> Vec<u8> {
-    let identity = replicas.index.get(&group).map(|&slot| replicas[slot].identity());
+    let identity = replicas.index.get(&group).map(|&row| replicas[row].identity());
     let identity = identity.filter(|identity| identity.is_known() && links.uses(7));
     identity.map_or_else(Vec::new, |identity| identity.to_bytes().into())
 }

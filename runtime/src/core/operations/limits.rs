@@ -2,21 +2,21 @@
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::request::{Limit, NotProposed};
 use raftyard_raft::{GroupId, Raft, Role};
 use raftyard_storage::wal::Wal;
 
 /// Finds the group for a proposal of `bytes`, and checks that the core can take it.
 #[inline(always)]
-pub(in crate::core) fn slot_for_proposal(
+pub(in crate::core) fn row_for_proposal(
     cx: &Context,
     replicas: &ReplicaTable,
     wal: &Wal,
     group: GroupId,
     bytes: usize,
-) -> Result<Slot, NotProposed> {
-    let slot = replicas.available(cx, group)?;
+) -> Result<Row, NotProposed> {
+    let row = replicas.available(cx, group)?;
     let bytes_max = cx.config.entry_bytes_max;
     if bytes > bytes_max {
         return Err(NotProposed::TooLarge { bytes, bytes_max });
@@ -26,8 +26,8 @@ pub(in crate::core) fn slot_for_proposal(
     }
     // A follower redirects to the leader instead, and a leader that is transferring leadership will soon do the same.
     let keeps_group = |raft: &Raft| raft.is_alone() || raft.role() == Role::Leader && raft.transferee().is_none();
-    if wal.is_full() && keeps_group(&replicas[slot].raft) {
+    if wal.is_full() && keeps_group(&replicas[row].raft) {
         return Err(NotProposed::DiskFull);
     }
-    Ok(slot)
+    Ok(row)
 }

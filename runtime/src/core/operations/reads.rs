@@ -4,7 +4,7 @@ use super::removal::{notify_if_removed, send_as_replica};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::transport::outbox::Outbox;
 use crate::request::ReadError;
 use raftyard_raft::{Body, Member, Message, Raft, ReplicaId};
@@ -19,16 +19,16 @@ pub(in crate::core) fn needs_snapshot(raft: &Raft, peer: ReplicaId) -> bool {
 pub(in crate::core) fn reject_unservable_read(
     replicas: &ReplicaTable,
     links: &mut Outbox<'_>,
-    slot: Slot,
+    row: Row,
     from: Member,
     id: u64,
 ) -> bool {
-    let raft = &replicas[slot].raft;
+    let raft = &replicas[row].raft;
     if needs_snapshot(raft, from.replica) {
-        send_as_replica(replicas, links, slot, from, raft.term(), Body::ReadAnswer { id, index: None });
+        send_as_replica(replicas, links, row, from, raft.term(), Body::ReadAnswer { id, index: None });
         return true;
     }
-    notify_if_removed(replicas, links, slot, from);
+    notify_if_removed(replicas, links, row, from);
     false
 }
 
@@ -36,14 +36,14 @@ pub(in crate::core) fn reject_unservable_read(
 pub(in crate::core) fn reject_reads_before_snapshot(
     cx: &mut Context,
     replicas: &mut ReplicaTable,
-    slot: Slot,
+    row: Row,
     snapshot: &Message<'_>,
 ) {
-    let Replica { raft, reads, .. } = &mut replicas[slot];
+    let Replica { raft, reads, .. } = &mut replicas[row];
     let Body::Snapshot { last, .. } = snapshot.body else { return };
     if snapshot.term == raft.term() && last.index > raft.last().index {
         let leader = raft.leader().map(|leader| leader.node);
         reads.reject(ReadError::NotLeader { leader }, &mut cx.outputs);
-        replicas.count_waiting(slot);
+        replicas.count_waiting(row);
     }
 }

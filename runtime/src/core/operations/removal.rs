@@ -2,7 +2,7 @@
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::transport::outbox::Outbox;
 use crate::event::Event;
 use raftyard_raft::{Body, DiskLoss, LogIndex, Member, Message, NodeId, ReplicaId, Role, Term};
@@ -12,15 +12,15 @@ use raftyard_raft::{Body, DiskLoss, LogIndex, Member, Message, NodeId, ReplicaId
 pub(in crate::core) fn note_removal(
     cx: &mut Context,
     replicas: &mut ReplicaTable,
-    slot: Slot,
+    row: Row,
     message: &Message<'_>,
     index: LogIndex,
 ) {
-    let replica = &mut replicas[slot];
+    let replica = &mut replicas[row];
     if replica.raft.limit() == DiskLoss::Amnesia && (message.to == ReplicaId(0) || message.to == replica.raft.replica())
     {
         // The protocol ignores all messages for a lost replica.
-        return handle_removal_of_failed(cx, replicas, slot, index);
+        return handle_removal_of_failed(cx, replicas, row, index);
     }
     replica.note_not_member(message);
 }
@@ -29,29 +29,29 @@ pub(in crate::core) fn note_removal(
 pub(in crate::core) fn handle_removal_of_failed(
     cx: &mut Context,
     replicas: &mut ReplicaTable,
-    slot: Slot,
+    row: Row,
     index: LogIndex,
 ) {
-    replicas[slot].raft.handle_removal(index);
-    report_former_member(cx, replicas, slot);
+    replicas[row].raft.handle_removal(index);
+    report_former_member(cx, replicas, row);
 }
 
 /// Notifies the replicas that the committed configuration at `index` has removed, if this replica leads.
-pub(super) fn notify_former_members(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot, index: LogIndex) {
-    let raft = &replicas[slot].raft;
+pub(super) fn notify_former_members(replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row, index: LogIndex) {
+    let raft = &replicas[row].raft;
     let Some(before) = raft.base_at(index.previous()).filter(|_| raft.role() == Role::Leader) else { return };
     for member in before.configuration.members() {
-        notify_if_removed(replicas, links, slot, *member);
+        notify_if_removed(replicas, links, row, *member);
     }
 }
 
 /// Notifies a replica if its removal from the group is committed. Returns whether the removal is committed.
-pub(super) fn notify_if_removed(replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot, peer: Member) -> bool {
-    let raft = &replicas[slot].raft;
+pub(super) fn notify_if_removed(replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row, peer: Member) -> bool {
+    let raft = &replicas[row].raft;
     let (members, index) = raft.committed_configuration();
     let is_removed = members.member_index(peer.replica).is_none() && peer.replica <= members.highest_replica();
     if is_removed && peer.replica != raft.replica() {
-        send_as_replica(replicas, links, slot, peer, raft.term(), Body::NotMember { index });
+        send_as_replica(replicas, links, row, peer, raft.term(), Body::NotMember { index });
     }
     is_removed
 }
@@ -65,7 +65,7 @@ pub(super) fn notify_if_removed(replicas: &ReplicaTable, links: &mut Outbox<'_>,
 pub(in crate::core) fn is_from_former_member(
     replicas: &ReplicaTable,
     links: &mut Outbox<'_>,
-    slot: Slot,
+    row: Row,
     node: NodeId,
     message: &Message<'_>,
 ) -> bool {
@@ -74,35 +74,35 @@ pub(in crate::core) fn is_from_former_member(
         Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot { .. } | Body::Vote { .. }
     );
     would_lead
-        && !replicas[slot].raft.is_led_by(message.from)
-        && notify_if_removed(replicas, links, slot, Member { replica: message.from, node })
+        && !replicas[row].raft.is_led_by(message.from)
+        && notify_if_removed(replicas, links, row, Member { replica: message.from, node })
 }
 
 /// Sends a message on behalf of a replica. The message must not depend on anything being durable.
 pub(in crate::core) fn send_as_replica(
     replicas: &ReplicaTable,
     links: &mut Outbox<'_>,
-    slot: Slot,
+    row: Row,
     to: Member,
     term: Term,
     body: Body<'_>,
 ) {
-    let replica = &replicas[slot];
+    let replica = &replicas[row];
     let message = Message { group: replica.raft.group(), from: replica.raft.replica(), to: to.replica, term, body };
     links.send(to.node, replica.identity(), &message);
 }
 
 /// Reports, once, that a replica has learned of its removal.
 #[inline]
-pub(in crate::core) fn report_former_member(cx: &mut Context, replicas: &mut ReplicaTable, slot: Slot) {
-    if replicas[slot].is_former_member() {
-        report_removal(cx, replicas, slot);
+pub(in crate::core) fn report_former_member(cx: &mut Context, replicas: &mut ReplicaTable, row: Row) {
+    if replicas[row].is_former_member() {
+        report_removal(cx, replicas, row);
     }
 }
 
 #[cold]
-fn report_removal(cx: &mut Context, replicas: &mut ReplicaTable, slot: Slot) {
-    let hosted = &mut replicas[slot];
+fn report_removal(cx: &mut Context, replicas: &mut ReplicaTable, row: Row) {
+    let hosted = &mut replicas[row];
     if hosted.claim_removal_report() {
         let (group, replica) = (hosted.raft.group(), hosted.raft.replica());
         cx.report(Event::ReplicaRemoved { group, replica });

@@ -7,7 +7,7 @@
 use super::{Query, Readers};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::log::reader::WalReader;
 use crate::core::transport::Links;
@@ -18,8 +18,8 @@ use raftyard_raft::{LogIndex, ReadState, ReadTicket};
 /// Maximum number of requests that wait for the leader to confirm its commit index.
 const UNCONFIRMED_MAX: usize = 1024;
 
-/// A read index that was requested, and the slot of the replica that requested it.
-type Confirmation = (Slot, ReadTicket);
+/// A read index that was requested, and the row of the replica that requested it.
+type Confirmation = (Row, ReadTicket);
 
 /// Requests that start beyond the end of an imported replica's log. Either the replica lags or the position belongs to
 /// another history, and only the leader's commit index can tell which.
@@ -42,14 +42,14 @@ impl Following {
         query: Query,
         pin: HistoryPin,
     ) {
-        let Ok(slot) = replicas.available(cx, query.group) else {
+        let Ok(row) = replicas.available(cx, query.group) else {
             return readers.handle_entries(cx, replicas, wal, query);
         };
-        let replica = &replicas[slot];
+        let replica = &replicas[row];
         // A replica without any state may still adopt the identity of its leader.
         let has_history = replica.imports() || replica.raft.applied() > LogIndex(0);
         if !pin.admits(if has_history { replica.identity() } else { GroupIdentity::UNKNOWN }, replica.imports()) {
-            reject(cx, replicas, slot, query);
+            reject(cx, replicas, row, query);
         } else if !replica.imports() || query.first <= replica.raft.last().index.next() {
             readers.handle_entries(cx, replicas, wal, query);
         } else if self.unconfirmed.len() < UNCONFIRMED_MAX {
@@ -71,23 +71,23 @@ impl Following {
     ) -> Vec<Request> {
         let mut returned = Vec::new();
         for (query, pin, ticket) in std::mem::take(&mut self.unconfirmed) {
-            let Ok(slot) = replicas.available(cx, query.group) else {
+            let Ok(row) = replicas.available(cx, query.group) else {
                 let Query { group, first, bytes_max, reply, .. } = query;
                 returned.push(Request::Follow { group, first, bytes_max, pin, reply });
                 continue;
             };
-            let ticket = ticket.filter(|(of, _)| *of == slot);
-            match ticket.map_or(ReadState::Lost, |(_, ticket)| replicas[slot].raft.read_state(&ticket)) {
+            let ticket = ticket.filter(|(of, _)| *of == row);
+            match ticket.map_or(ReadState::Lost, |(_, ticket)| replicas[row].raft.read_state(&ticket)) {
                 _ if query.reply.is_closed() => {}
                 ReadState::Ready(commit) if query.first > commit.next() => {
                     pin.reject_all();
-                    reject(cx, replicas, slot, query);
+                    reject(cx, replicas, row, query);
                 }
                 ReadState::Ready(_) => readers.handle_entries(cx, replicas, wal, query),
                 ReadState::Waiting => self.unconfirmed.push((query, pin, ticket)),
                 ReadState::Lost => {
-                    let ticket = replicas.update(cx, links, slot, |replica, cx| replica.raft_mut().read_index(cx.now));
-                    self.unconfirmed.push((query, pin, ticket.ok().map(|ticket| (slot, ticket))));
+                    let ticket = replicas.update(cx, links, row, |replica, cx| replica.raft_mut().read_index(cx.now));
+                    self.unconfirmed.push((query, pin, ticket.ok().map(|ticket| (row, ticket))));
                 }
             }
         }
@@ -96,7 +96,7 @@ impl Following {
 }
 
 /// The caller must start again from a snapshot or a query of the state machine, as it must after a compaction.
-fn reject(cx: &mut Context, replicas: &ReplicaTable, slot: Slot, query: Query) {
-    let first = replicas[slot].raft.base().position.index.next();
+fn reject(cx: &mut Context, replicas: &ReplicaTable, row: Row, query: Query) {
+    let first = replicas[row].raft.base().position.index.next();
     cx.answer(Answer::Entries(query.reply, Err(EntriesError::Compacted { first })));
 }

@@ -8,7 +8,7 @@ pub(super) mod following;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::log::reader::WalReader;
 use crate::group::LogEntry;
 use crate::request::{Answer, EntriesError, Limit, Reply, Request, Unavailable, Unknown};
@@ -185,9 +185,9 @@ impl Readers {
 }
 
 fn find_entries(cx: &Context, replicas: &ReplicaTable, query: &Query) -> Result<EntryLookup, EntriesError> {
-    let slot = replicas.available(cx, query.group)?;
-    let raft = &replicas[slot].raft;
-    let (base, last) = (raft.base().position.index, query.last.min(replicas[slot].applied_index()));
+    let row = replicas.available(cx, query.group)?;
+    let raft = &replicas[row].raft;
+    let (base, last) = (raft.base().position.index, query.last.min(replicas[row].applied_index()));
     if query.first <= base {
         return Err(EntriesError::Compacted { first: base.next() });
     }
@@ -217,7 +217,7 @@ impl Readers {
         replicas: &ReplicaTable,
         query: Query,
         result: Result<FetchedData, FetchError>,
-    ) -> Option<(Slot, LogIndex)> {
+    ) -> Option<(Row, LogIndex)> {
         let group = query.group;
         let (result, lost) = match result {
             Ok(FetchedData::Entries(entries)) => (Ok(entries.iter().map(LogEntry::of).collect()), None),
@@ -235,8 +235,8 @@ impl Readers {
 
     /// Wakes the readers of a replica that has applied more entries. They are served at the end of the turn.
     #[inline(always)]
-    pub(super) fn note_applied(&mut self, replicas: &ReplicaTable, slot: Slot) {
-        self.note_replica_applied(&replicas[slot]);
+    pub(super) fn note_applied(&mut self, replicas: &ReplicaTable, row: Row) {
+        self.note_replica_applied(&replicas[row]);
     }
 
     /// Like [`note_applied`](Self::note_applied), for a caller that has borrowed the replica.

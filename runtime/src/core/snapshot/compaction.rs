@@ -14,7 +14,7 @@ use super::saving::{CompactionRequest, TURN_BYTES_MAX};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Replica;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::log::durable::{CompactReply, Waiting};
 use crate::core::snapshot::views::{CompactionView, SnapshotView};
 use crate::core::transport::outbox::Outbox;
@@ -37,32 +37,25 @@ impl Snapshots {
         replicas: &mut ReplicaTable,
         wal: &Wal,
         links: &mut Outbox<'_>,
-        slot: Slot,
+        row: Row,
     ) {
         let full = wal.is_full();
-        let group = &replicas[slot];
+        let group = &replicas[row];
         let long = group.runs() && !group.stored.is_queued() && group.is_long(&cx.config, full);
-        if long && (full || !self.is_held(cx, replicas, wal, links, slot)) {
-            replicas[slot].stored.join_compaction_list();
-            self.compactions.push_back(slot);
+        if long && (full || !self.is_held(cx, replicas, wal, links, row)) {
+            replicas[row].stored.join_compaction_list();
+            self.compactions.push_back(row);
         }
     }
 
     /// Whether a log that is due for compaction has to wait for a peer.
     #[cold]
-    fn is_held(
-        &mut self,
-        cx: &Context,
-        replicas: &ReplicaTable,
-        wal: &Wal,
-        links: &mut Outbox<'_>,
-        slot: Slot,
-    ) -> bool {
-        let Some(floor) = self.witness_floor(cx, replicas, wal, links, slot) else {
-            return self.blocks_compaction(cx, replicas, slot);
+    fn is_held(&mut self, cx: &Context, replicas: &ReplicaTable, wal: &Wal, links: &mut Outbox<'_>, row: Row) -> bool {
+        let Some(floor) = self.witness_floor(cx, replicas, wal, links, row) else {
+            return self.blocks_compaction(cx, replicas, row);
         };
-        self.ask_for_floor(cx, replicas, links, slot);
-        floor <= replicas[slot].stored.base()
+        self.ask_for_floor(cx, replicas, links, row);
+        floor <= replicas[row].stored.base()
     }
 
     /// Compacts logs until the batch is full.
@@ -75,7 +68,7 @@ impl Snapshots {
                     view.replicas,
                     view.wal,
                     &mut view.links,
-                    Slot::try_from(self.compact_cursor).expect("a core hosts fewer than 2^32 groups"),
+                    Row::try_from(self.compact_cursor).expect("a core hosts fewer than 2^32 groups"),
                 );
             }
         }
@@ -89,24 +82,24 @@ impl Snapshots {
         }
         // Saving a snapshot must keep up with the entries, or the logs would grow faster than they are compacted.
         let mut budget = TURN_BYTES_MAX.max(view.wal.batch_bytes_of(Share::Entries));
-        let mut frees_slots =
+        let mut frees_berths =
             self.save_snapshots(view, &mut budget) || self.saving.len() < view.cx.config.snapshots_max;
-        // Requests get the freed slots first. Automatic compactions would otherwise take all of them for as long as the load lasts.
+        // Requests get the freed berths first. Automatic compactions would otherwise take all of them for as long as the load lasts.
         self.serve_requests(view);
         for _ in 0..self.compactions.len().min(COMPACTIONS_MAX as usize) {
-            // With many groups, more logs become due per turn than there are slots for their small snapshots.
-            if frees_slots && self.saving.len() >= view.cx.config.snapshots_max {
-                frees_slots = self.save_snapshots(view, &mut budget);
+            // With many groups, more logs become due per turn than there are berths for their small snapshots.
+            if frees_berths && self.saving.len() >= view.cx.config.snapshots_max {
+                frees_berths = self.save_snapshots(view, &mut budget);
             }
             if !view.wal.has_room_for(0) {
                 return;
             }
-            let Some(slot) = self.compactions.pop_front() else { return };
-            let group = &mut view.replicas[slot];
+            let Some(row) = self.compactions.pop_front() else { return };
+            let group = &mut view.replicas[row];
             group.stored.leave_compaction_list();
-            if group.runs() && !self.compact_log(view, slot) {
-                view.replicas[slot].stored.join_compaction_list();
-                self.compactions.push_back(slot);
+            if group.runs() && !self.compact_log(view, row) {
+                view.replicas[row].stored.join_compaction_list();
+                self.compactions.push_back(row);
             }
         }
     }
@@ -114,42 +107,42 @@ impl Snapshots {
     /// Queues the logs that have entries which the core's budget no longer covers.
     #[cold]
     fn expire_entries(&mut self, view: &mut CompactionView<'_>) {
-        for slot in self.expiry.sweep(view) {
-            view.replicas[slot].stored.note_expired();
-            self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, slot);
-            if view.replicas[slot].has_engine() {
+        for row in self.expiry.sweep(view) {
+            view.replicas[row].stored.note_expired();
+            self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, row);
+            if view.replicas[row].has_engine() {
                 // If the engine's durable position holds the log back, the poll starts to watch that position.
-                view.replicas.poll_again(view.cx, &view.links, slot);
+                view.replicas.poll_again(view.cx, &view.links, row);
             }
         }
     }
 
     /// Compacts a log, or starts saving the snapshot that compaction needs. Returns false if the compaction has to wait.
-    fn compact_log(&mut self, view: &mut CompactionView<'_>, slot: Slot) -> bool {
-        let group = &view.replicas[slot];
+    fn compact_log(&mut self, view: &mut CompactionView<'_>, row: Row) -> bool {
+        let group = &view.replicas[row];
         let applied = group.raft.applied();
         if group.stored.is_reset_due() {
             return false;
         }
         match group.durable() {
             Err(failed) => {
-                self.fail(&mut view.narrow(), slot, failed);
+                self.fail(&mut view.narrow(), row, failed);
             }
             Ok(Some(durable)) => {
-                self.compact_entries(view, slot, durable.position.index.min(applied), None, LogIndex(0));
+                self.compact_entries(view, row, durable.position.index.min(applied), None, LogIndex(0));
             }
             Ok(None) => {
                 let saved = group.stored.snapshot().map_or(LogIndex(0), |(position, _)| position.index);
                 let full = view.wal.is_full();
                 let covers_expired = group.stored.has_expired()
-                    && saved >= self.expiry.discardable(view, slot)
+                    && saved >= self.expiry.discardable(view, row)
                     && !group.exceeds_retention(&view.cx.config);
                 if (full && saved > group.stored.base()) || (!full && covers_expired) {
-                    self.compact_entries(view, slot, saved, None, LogIndex(0));
+                    self.compact_entries(view, row, saved, None, LogIndex(0));
                 } else if planted(Bug::CompactedUnsaved) {
-                    self.compact_entries(view, slot, applied, None, LogIndex(0));
+                    self.compact_entries(view, row, applied, None, LogIndex(0));
                 } else {
-                    return self.begin_saving(&mut view.narrow(), slot, None);
+                    return self.begin_saving(&mut view.narrow(), row, None);
                 }
             }
         }
@@ -162,19 +155,19 @@ impl Snapshots {
     pub(super) fn compact_entries(
         &mut self,
         view: &mut CompactionView<'_>,
-        slot: Slot,
+        row: Row,
         held: LogIndex,
         snapshot: Option<(LogPosition, u64)>,
         at_least: LogIndex,
     ) -> Option<BatchSeq> {
         let full = view.wal.is_full();
-        let keeps = !full && self.blocks_compaction(view.cx, view.replicas, slot);
-        let replica = &view.replicas[slot];
+        let keeps = !full && self.blocks_compaction(view.cx, view.replicas, row);
+        let replica = &view.replicas[row];
         let retains_all = keeps || (!full && replica.is_compacted_manually());
         let retained = if retains_all { u64::MAX } else { replica.retained(&view.cx.config, full) };
-        let floor = self.witness_floor(view.cx, view.replicas, view.wal, &view.links, slot).unwrap_or(held);
-        let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(view, slot) };
-        let Replica { raft, stored, .. } = &mut view.replicas[slot];
+        let floor = self.witness_floor(view.cx, view.replicas, view.wal, &view.links, row).unwrap_or(held);
+        let expired = if keeps { LogIndex(0) } else { self.expiry.discardable(view, row) };
+        let Replica { raft, stored, .. } = &mut view.replicas[row];
         if held >= expired {
             stored.forget_expired();
         }
@@ -197,7 +190,7 @@ impl Snapshots {
             raft.compact(index).expect("it is applied, above the base, and its members are known");
             stored.begin(index, last);
             view.cx.counters.logs_compacted += 1;
-            view.replicas.count_log_bytes(slot);
+            view.replicas.count_log_bytes(row);
         }
         Some(seq)
     }
@@ -211,8 +204,8 @@ impl Snapshots {
     ) {
         let checked = self.check_compact(view, group, index);
         match checked {
-            Ok(slot) if index == view.replicas[slot].stored.base() => view.cx.answer(Answer::Compact(reply, Ok(()))),
-            Ok(slot) => self.requests.push_back(CompactionRequest { slot, group, index, reply }),
+            Ok(row) if index == view.replicas[row].stored.base() => view.cx.answer(Answer::Compact(reply, Ok(()))),
+            Ok(row) => self.requests.push_back(CompactionRequest { row, group, index, reply }),
             Err(error) => view.cx.answer(Answer::Compact(reply, Err(error))),
         }
     }
@@ -222,9 +215,9 @@ impl Snapshots {
         view: &mut SnapshotView<'_>,
         group: GroupId,
         index: LogIndex,
-    ) -> Result<Slot, CompactError> {
-        let slot = view.replicas.available(view.cx, group)?;
-        let Replica { raft, stored, .. } = &view.replicas[slot];
+    ) -> Result<Row, CompactError> {
+        let row = view.replicas.available(view.cx, group)?;
+        let Replica { raft, stored, .. } = &view.replicas[row];
         let (applied, base) = (raft.applied(), stored.base());
         if index > applied {
             return Err(CompactError::NotApplied { index, applied });
@@ -235,23 +228,23 @@ impl Snapshots {
         if index > base && raft.base_at(index).is_none() {
             return Err(CompactError::MembersUnknown { index });
         }
-        match view.replicas[slot].durable() {
+        match view.replicas[row].durable() {
             Err(failed) => {
-                self.fail(view, slot, failed);
+                self.fail(view, row, failed);
                 Err(Unavailable::GroupFailed.into())
             }
             Ok(Some(durable)) if index > durable.position.index => {
-                if view.replicas[slot].has_engine() {
+                if view.replicas[row].has_engine() {
                     // The engine's durable position may have advanced. Refresh it for the next request.
-                    view.replicas[slot].ask_engine_to_sync();
-                    view.replicas.poll_again(view.cx, &view.links, slot);
+                    view.replicas[row].ask_engine_to_sync();
+                    view.replicas.poll_again(view.cx, &view.links, row);
                 }
                 Err(CompactError::NotDurable { index, durable: durable.position.index })
             }
             _ if self.requests.len() >= REQUESTS_MAX => {
                 Err(Unavailable::Overloaded(view.cx.overload(Limit::Compactions)).into())
             }
-            _ => Ok(slot),
+            _ => Ok(row),
         }
     }
 
@@ -262,7 +255,7 @@ impl Snapshots {
                 return;
             }
             let Some(request) = self.requests.pop_front() else { return };
-            if view.replicas.index.get(&request.group) != Some(&request.slot) || !view.replicas[request.slot].runs() {
+            if view.replicas.index.get(&request.group) != Some(&request.row) || !view.replicas[request.row].runs() {
                 let error = Unavailable::GroupFailed.into();
                 view.cx.answer(Answer::Compact(request.reply, Err(error)));
                 continue;
@@ -272,13 +265,13 @@ impl Snapshots {
     }
 
     fn serve_request(&mut self, view: &mut CompactionView<'_>, request: CompactionRequest) {
-        let CompactionRequest { slot, index, .. } = request;
-        let group = &view.replicas[slot];
+        let CompactionRequest { row, index, .. } = request;
+        let group = &view.replicas[row];
         let held = match group.durable() {
             Ok(Some(durable)) => durable.position.index.min(group.raft.applied()),
             Ok(None) => group.stored.snapshot().map_or(LogIndex(0), |(position, _)| position.index),
             Err(failed) => {
-                self.fail(&mut view.narrow(), slot, failed);
+                self.fail(&mut view.narrow(), row, failed);
                 return view.cx.answer(Answer::Compact(request.reply, Err(Unavailable::GroupFailed.into())));
             }
         };
@@ -291,10 +284,10 @@ impl Snapshots {
         }
         if held < index {
             // The state machine is in memory, so its snapshot must be saved in the log first.
-            self.begin_saving(&mut view.narrow(), slot, Some(request));
+            self.begin_saving(&mut view.narrow(), row, Some(request));
             return;
         }
-        match self.compact_entries(view, slot, held, None, index) {
+        match self.compact_entries(view, row, held, None, index) {
             Some(seq) => view.durable.push(seq, Waiting::Compacted(request.reply)),
             None => view.cx.answer(Answer::Compact(request.reply, Ok(()))),
         }

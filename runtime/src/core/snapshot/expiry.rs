@@ -12,7 +12,7 @@
 //! This module only decides which entries are no longer worth retaining. Compaction still checks that the state machine
 //! holds them durably, and that no snapshot transfer or witness needs them.
 
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::log::meter::Meter;
 use crate::core::snapshot::views::CompactionView;
 use crate::wire::TransferState;
@@ -35,11 +35,11 @@ pub(super) struct Expiry {
     budget_bytes: u64,
     /// Maximum size of the log's index. `u64::MAX` means that only the budget limits the index.
     index_bytes_max: u64,
-    /// The slot to visit next.
-    cursor: Slot,
+    /// The row to visit next.
+    cursor: Row,
     /// The total size of the appended entries at which that visit is due.
     due_at: u64,
-    /// Indexed by slot. A core with few writes has no marks.
+    /// Indexed by row. A core with few writes has no marks.
     marks: Vec<Mark>,
 }
 
@@ -78,7 +78,7 @@ impl Expiry {
     }
 
     /// Visits the groups that are due. Returns those whose expired entries should be compacted.
-    pub(super) fn sweep(&mut self, view: &CompactionView<'_>) -> Vec<Slot> {
+    pub(super) fn sweep(&mut self, view: &CompactionView<'_>) -> Vec<Row> {
         let (groups, period) = (view.replicas.count(), self.lower_limit() / 2);
         let is_tight = view.wal.usage().live > self.budget_bytes / 2
             || view.wal.index_bytes() > self.budget_bytes.min(self.index_bytes_max / 2);
@@ -90,26 +90,26 @@ impl Expiry {
                 break;
             }
             self.due_at = self.due_at.saturating_add((period / u64::from(groups)).max(1));
-            let slot = self.cursor % groups;
-            self.cursor = slot + 1;
-            if self.visit(view, slot, is_tight) {
-                found.push(slot);
+            let row = self.cursor % groups;
+            self.cursor = row + 1;
+            if self.visit(view, row, is_tight) {
+                found.push(row);
             }
         }
         found
     }
 
-    fn visit(&mut self, view: &CompactionView<'_>, slot: Slot, is_tight: bool) -> bool {
-        let replica = &view.replicas[slot];
+    fn visit(&mut self, view: &CompactionView<'_>, row: Row, is_tight: bool) -> bool {
+        let replica = &view.replicas[row];
         if !replica.runs() || replica.has_own_retention() {
             return false;
         }
-        if self.marks.len() <= slot as usize {
-            self.marks.resize(slot as usize + 1, Mark::default());
+        if self.marks.len() <= row as usize {
+            self.marks.resize(row as usize + 1, Mark::default());
         }
-        let expired = if is_tight { self.marks[slot as usize].applied } else { LogIndex(0) };
-        self.marks[slot as usize] = Mark { applied: replica.raft.applied(), expired };
-        let (upto, stored) = (self.discardable(view, slot), &replica.stored);
+        let expired = if is_tight { self.marks[row as usize].applied } else { LogIndex(0) };
+        self.marks[row as usize] = Mark { applied: replica.raft.applied(), expired };
+        let (upto, stored) = (self.discardable(view, row), &replica.stored);
         let entries = (replica.raft.last().index.0.saturating_sub(stored.base().0)).max(1);
         let gain = (stored.entry_bytes() / entries).saturating_mul(upto.0.saturating_sub(stored.base().0));
         let snapshot_bytes =
@@ -121,12 +121,12 @@ impl Expiry {
 
     /// Returns the index up to which a group's entries have expired and no member is known to need them. If the log's
     /// index has outgrown its limit, lagging members are disregarded, and they will get a snapshot.
-    pub(super) fn discardable(&self, view: &CompactionView<'_>, slot: Slot) -> LogIndex {
-        let expired = self.marks.get(slot as usize).map_or(LogIndex(0), |mark| mark.expired);
-        let raft = &view.replicas[slot].raft;
+    pub(super) fn discardable(&self, view: &CompactionView<'_>, row: Row) -> LogIndex {
+        let expired = self.marks.get(row as usize).map_or(LogIndex(0), |mark| mark.expired);
+        let raft = &view.replicas[row].raft;
         // A leader of an earlier release does not tell a witness which entries the other voters still need.
         let is_old = |node| node != view.cx.config.node && !view.links.supports(node, TransferState::FLOOR_VERSION);
-        if view.replicas[slot].is_witness() && raft.leader().is_some_and(|leader| is_old(leader.node)) {
+        if view.replicas[row].is_witness() && raft.leader().is_some_and(|leader| is_old(leader.node)) {
             return LogIndex(0);
         }
         if expired == LogIndex(0) || self.is_index_full(view.wal) {
@@ -145,9 +145,9 @@ impl Expiry {
         wal.index_bytes() > self.lower_limit()
     }
 
-    /// Forgets a replica that leaves its slot.
-    pub(super) fn forget(&mut self, slot: Slot) {
-        if let Some(mark) = self.marks.get_mut(slot as usize) {
+    /// Forgets a replica that leaves its row.
+    pub(super) fn forget(&mut self, row: Row) {
+        if let Some(mark) = self.marks.get_mut(row as usize) {
             *mark = Mark::default();
         }
     }
@@ -166,17 +166,17 @@ mod tests {
     fn follower_keeps_entries_for_a_node_whose_core_it_has_never_dialled() {
         let group = (1..).find(|group| core_of(GroupId(*group), 2) == CoreId(1)).expect("a group on the second core");
         let mut host = TestHost::new();
-        let slot = host.add_group(group, &[1, 2, 3], &[]);
+        let row = host.add_group(group, &[1, 2, 3], &[]);
         let entry = Entry { term: Term(1), index: LogIndex(1), kind: EntryKind::Empty, data: Bytes::new() };
         let append = Body::Append { previous: LogPosition::default(), commit: LogIndex(1), entries: (&[entry], &[]) };
-        host.receive_message(slot, 2, 1, append);
-        host.settle(slot);
+        host.receive_message(row, 2, 1, append);
+        host.settle(row);
         host.connect(2);
         host.links.set_cores(NodeId(3), 2);
         let mut expiry = Expiry::new(1 << 30);
         expiry.marks.push(Mark { applied: LogIndex(1), expired: LogIndex(1) });
-        assert_eq!(expiry.discardable(&host.compaction_view(), slot), LogIndex(0));
+        assert_eq!(expiry.discardable(&host.compaction_view(), row), LogIndex(0));
         host.connect(3);
-        assert_eq!(expiry.discardable(&host.compaction_view(), slot), LogIndex(1));
+        assert_eq!(expiry.discardable(&host.compaction_view(), row), LogIndex(1));
     }
 }

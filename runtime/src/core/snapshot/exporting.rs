@@ -8,7 +8,7 @@ use super::taking::request_snapshot;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Snapshot;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::{Contained, contain};
 use crate::core::snapshot::views::SnapshotView;
@@ -25,7 +25,7 @@ const CORE_SHIFT: u32 = 47;
 /// A snapshot that a program reads.
 pub(super) struct Export {
     number: u64,
-    slot: Slot,
+    row: Row,
     group: GroupId,
     target: Target,
     /// `None` until the state machine has returned the snapshot.
@@ -34,7 +34,7 @@ pub(super) struct Export {
     restarted: bool,
     /// When the state machine was first asked for the snapshot.
     asked_at: Option<Instant>,
-    /// The engine has needed more than `snapshot_timeout` for the snapshot. The export occupies no slot meanwhile.
+    /// The engine has needed more than `snapshot_timeout` for the snapshot. The export occupies no berth meanwhile.
     overdue: bool,
     reply: Option<ExportReply>,
     /// The applied index at the last check. An export that waits for a backlog makes progress while this index grows.
@@ -53,30 +53,30 @@ enum Target {
 }
 
 impl Export {
-    /// Whether a move of the replica in `slot` has to wait for this export.
-    pub(super) const fn pins(&self, slot: Slot) -> bool {
-        self.slot == slot && (self.restarted || self.source.is_none())
+    /// Whether a move of the replica in `row` has to wait for this export.
+    pub(super) const fn pins(&self, row: Row) -> bool {
+        self.row == row && (self.restarted || self.source.is_none())
     }
 
     /// Returns the index that the snapshot must include, once it is known. A leader determines the index as it does for
     /// a linearizable read. If it loses the leadership first, it exports the entries that it knows to be committed.
     fn target(&mut self, cx: &mut Context, replicas: &mut Replicas, links: &Links) -> Option<LogIndex> {
-        let raft = &replicas[self.slot].raft;
+        let raft = &replicas[self.row].raft;
         let (leads, commit) = (raft.role() == Role::Leader, raft.commit());
         self.target = match self.target {
             Target::Index(index) => return Some(index),
             Target::Unknown if !leads => Target::Index(commit),
             Target::Unknown if raft.entry_term(commit) != Some(raft.term()) => return None,
             Target::Unknown => {
-                match replicas.update(cx, links, self.slot, |replica, cx| replica.raft_mut().read_index(cx.now)) {
+                match replicas.update(cx, links, self.row, |replica, cx| replica.raft_mut().read_index(cx.now)) {
                     Ok(ticket) => Target::Confirming(ticket),
                     Err(_) => return None,
                 }
             }
             Target::Confirming(ticket) => {
                 // The confirmation may have arrived with a coalesced heartbeat.
-                replicas.update(cx, links, self.slot, |_, _| false);
-                match replicas[self.slot].raft.read_state(&ticket) {
+                replicas.update(cx, links, self.row, |_, _| false);
+                match replicas[self.row].raft.read_state(&ticket) {
                     ReadState::Waiting => return None,
                     ReadState::Ready(index) => Target::Index(index),
                     ReadState::Lost => Target::Unknown,
@@ -97,8 +97,8 @@ impl Snapshots {
         number: u64,
         reply: ExportReply,
     ) {
-        let slot = match replicas.available(cx, group) {
-            Ok(slot) => slot,
+        let row = match replicas.available(cx, group) {
+            Ok(row) => row,
             Err(error) => return cx.answer(Answer::Export(reply, Err(error.into()))),
         };
         let now = cx.now;
@@ -112,10 +112,10 @@ impl Snapshots {
             return cx.answer(Answer::Export(reply, Err(SnapshotError::Busy)));
         }
         self.export_number += 1;
-        let raft = &replicas[slot].raft;
+        let raft = &replicas[row].raft;
         self.exports.push(Export {
             number: u64::from(cx.config.core.0) << CORE_SHIFT | self.export_number,
-            slot,
+            row,
             group,
             target: if raft.role() == Role::Leader { Target::Unknown } else { Target::Index(raft.applied()) },
             source: None,
@@ -142,7 +142,7 @@ impl Snapshots {
             match self.next_chunk(view, &mut export).transpose() {
                 None if export.progress_at.after(timeout) <= now => {
                     tracing::warn!(group = %export.group, "an export made no progress within snapshot_timeout");
-                    self.stalls.insert(view.cx, view.replicas, export.slot);
+                    self.stalls.insert(view.cx, view.replicas, export.row);
                     view.cx.answer(Answer::Export(reply, Err(SnapshotError::Interrupted)));
                 }
                 None => self.exports.push(Export { reply: Some(reply), ..export }),
@@ -162,8 +162,8 @@ impl Snapshots {
         view: &mut SnapshotView<'_>,
         export: &mut Export,
     ) -> Result<Option<Exported>, SnapshotError> {
-        let Export { slot, group, number, .. } = *export;
-        if view.replicas.index.get(&group) != Some(&slot) || view.replicas[slot].state().failure().is_some() {
+        let Export { row, group, number, .. } = *export;
+        if view.replicas.index.get(&group) != Some(&row) || view.replicas[row].state().failure().is_some() {
             return Err(Unavailable::GroupFailed.into());
         }
         if export.source.is_none() {
@@ -175,7 +175,7 @@ impl Snapshots {
             Ok(Some(piece)) if piece.is_empty() => Ok(None),
             Ok(piece) => Ok(Some(Exported { number, position, piece })),
             Err(failed) => {
-                self.fail(view, slot, failed);
+                self.fail(view, row, failed);
                 Err(Unavailable::GroupFailed.into())
             }
         }
@@ -183,9 +183,9 @@ impl Snapshots {
 
     /// Asks the state machine for the snapshot of an export, once the target index is applied.
     fn open_export(&mut self, view: &mut SnapshotView<'_>, export: &mut Export) -> Result<(), SnapshotError> {
-        let Export { slot, group, .. } = *export;
-        if self.stalls.contains(view.replicas, slot) {
-            // The engine may be slow rather than hung, so an export that has already asked it waits without its slot.
+        let Export { row, group, .. } = *export;
+        if self.stalls.contains(view.replicas, row) {
+            // The engine may be slow rather than hung, so an export that has already asked it waits without its berth.
             let wait_max = view.cx.config.snapshot_timeout * INSTALL_TIMEOUTS;
             if export.asked_at.is_none_or(|asked_at| asked_at.after(wait_max) <= view.cx.now) {
                 return Err(SnapshotError::Interrupted);
@@ -195,7 +195,7 @@ impl Snapshots {
         }
         export.overdue = false;
         let Some(target) = export.target(view.cx, view.replicas, &view.links) else { return Ok(()) };
-        let raft = &view.replicas[slot].raft;
+        let raft = &view.replicas[row].raft;
         if raft.applied() < target {
             if std::mem::replace(&mut export.applied, raft.applied()) < raft.applied() {
                 export.progress_at = view.cx.now;
@@ -207,7 +207,7 @@ impl Snapshots {
         export.asked_at.get_or_insert(view.cx.now);
         // A replica that has applied nothing has no state that a group could start with.
         let base = raft.base_at(raft.applied()).filter(|base| base.position != LogPosition::default());
-        match request_snapshot(view.cx, view.replicas, slot, base.ok_or(SnapshotError::None)?) {
+        match request_snapshot(view.cx, view.replicas, row, base.ok_or(SnapshotError::None)?) {
             Ok(Snapshot::OnCore(base, source)) => export.source = Some((base.position, source)),
             // The engine took this snapshot earlier, for a caller that never claimed it.
             Ok(Snapshot::OfEngine(base, source)) if base.position.index < target => view.cx.jobs.discard(group, source),
@@ -215,19 +215,19 @@ impl Snapshots {
                 let source = EngineSource::new(source, group, &view.cx.jobs);
                 export.source = Some((base.position, Contained::new(Box::new(source) as Box<dyn SnapshotSource>)));
             }
-            Ok(Snapshot::Later { begins: true }) => view.replicas.poll_again(view.cx, &view.links, slot),
+            Ok(Snapshot::Later { begins: true }) => view.replicas.poll_again(view.cx, &view.links, row),
             Ok(Snapshot::Later { begins: false }) => {}
             Ok(Snapshot::None) => return Err(SnapshotError::None),
             Err(failed) => {
-                self.fail(view, slot, failed);
+                self.fail(view, row, failed);
                 return Err(Unavailable::GroupFailed.into());
             }
         }
         Ok(())
     }
 
-    pub(super) fn end_exports(&mut self, cx: &mut Context, why: SnapshotError, of: impl Fn(Slot) -> bool) {
-        for export in self.exports.extract_if(.., |export| of(export.slot)) {
+    pub(super) fn end_exports(&mut self, cx: &mut Context, why: SnapshotError, of: impl Fn(Row) -> bool) {
+        for export in self.exports.extract_if(.., |export| of(export.row)) {
             if let Some(reply) = export.reply {
                 cx.answer(Answer::Export(reply, Err(why)));
             }

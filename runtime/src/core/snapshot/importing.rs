@@ -72,7 +72,7 @@ impl Imports {
         let stable = wal.last_stable();
         let installed = self.steps.iter().filter(|(_, import)| import.installed).map(|(group, _)| *group);
         for group in installed.collect::<Vec<_>>() {
-            match replicas.index.get(&group).map(|&slot| &replicas[slot]) {
+            match replicas.index.get(&group).map(|&row| &replicas[row]) {
                 None => self.end(cx, group, Err(Unavailable::NoSuchGroup.into())),
                 Some(replica) if replica.state().failure().is_some() => {
                     self.end(cx, group, Err(Unavailable::GroupFailed.into()));
@@ -93,7 +93,7 @@ impl Imports {
     fn expire(&mut self, cx: &mut Context, replicas: &ReplicaTable) {
         let (now, wait_max) = (cx.now, cx.config.snapshot_timeout * INSTALL_TIMEOUTS);
         let installs = |group| {
-            let engine = replicas.index.get(group).and_then(|&slot| replicas[slot].engine());
+            let engine = replicas.index.get(group).and_then(|&row| replicas[row].engine());
             engine.is_some_and(|engine| engine.installing)
         };
         let imports = self.steps.iter();
@@ -125,16 +125,16 @@ impl Snapshots {
     ) {
         let (now, transfer) = (view.cx.now, TransferId(number));
         let sender = Sender { node: view.cx.config.node, keeps_promises: false };
-        let slot = match view.replicas.available(view.cx, group) {
-            Ok(slot) => slot,
+        let row = match view.replicas.available(view.cx, group) {
+            Ok(row) => row,
             Err(error) => return view.cx.answer(Answer::Import(reply, Err(error.into()))),
         };
-        let raft = &view.replicas[slot].raft;
+        let raft = &view.replicas[row].raft;
         let is_new = raft.configuration().is_empty() && raft.last() == LogPosition::default();
         if let ImportStep::Begin(base) = &step {
             if is_new {
                 // Abort any earlier attempt.
-                self.end_receiving_of(view, slot);
+                self.end_receiving_of(view, row);
             } else if raft.base().position != base.position {
                 return view.cx.answer(Answer::Import(reply, Err(SnapshotError::HasState)));
             }
@@ -156,7 +156,7 @@ impl Snapshots {
         let (bytes, checksum) = received.unwrap_or_default();
         match step {
             ImportStep::Begin(base) => {
-                let (to, term) = (view.replicas[slot].raft.replica(), base.position.term);
+                let (to, term) = (view.replicas[row].raft.replica(), base.position.term);
                 let begin = SnapshotBegin { transfer, group, from: ReplicaId(0), to, term, base };
                 if !is_new {
                     // The state was already imported, but may not be durable yet.

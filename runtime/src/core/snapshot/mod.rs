@@ -16,7 +16,7 @@ pub(super) mod views;
 mod witness;
 
 use crate::core::context::Context;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::snapshot::views::SnapshotView;
 use crate::request::{Request, SnapshotError};
 use expiry::Expiry;
@@ -44,9 +44,9 @@ pub(super) struct Snapshots {
     floors: Floors,
     expiry: Expiry,
     /// Groups whose logs are too long; each at most once.
-    compactions: VecDeque<Slot>,
-    /// The slot that was last checked because the disk is full.
-    compact_cursor: Slot,
+    compactions: VecDeque<Row>,
+    /// The row that was last checked because the disk is full.
+    compact_cursor: Row,
     /// Pending compaction requests. Bounded by `REQUESTS_MAX`.
     requests: VecDeque<CompactionRequest>,
     imports: Imports,
@@ -92,30 +92,30 @@ impl Snapshots {
     }
 
     /// Whether a move of a replica has to wait for a snapshot that is being saved, received or exported.
-    pub(super) fn is_busy_with(&self, slot: Slot) -> bool {
-        self.saving.iter().any(|saving| saving.slot == slot)
-            || self.is_receiving(slot)
-            || self.exports.iter().any(|export| export.pins(slot))
+    pub(super) fn is_busy_with(&self, row: Row) -> bool {
+        self.saving.iter().any(|saving| saving.row == row)
+            || self.is_receiving(row)
+            || self.exports.iter().any(|export| export.pins(row))
     }
 
     /// Takes the waiting requests to compact a group's log.
-    pub(super) fn take_requests(&mut self, slot: Slot) -> Vec<Request> {
+    pub(super) fn take_requests(&mut self, row: Row) -> Vec<Request> {
         let requests = std::mem::take(&mut self.requests).into_iter();
-        let (taken, others): (Vec<_>, Vec<_>) = requests.partition(|request| request.slot == slot);
+        let (taken, others): (Vec<_>, Vec<_>) = requests.partition(|request| request.row == row);
         self.requests = others.into();
         let request = |CompactionRequest { group, index, reply, .. }| Request::Compact { group, index, reply };
         taken.into_iter().map(request).collect()
     }
 
     /// Drops all snapshot state of a group that leaves this core.
-    pub(super) fn forget(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
-        self.end_exports(view.cx, SnapshotError::Interrupted, |of| of == slot);
-        self.drop_snapshots(view, slot);
-        self.compactions.retain(|queued| *queued != slot);
+    pub(super) fn forget(&mut self, view: &mut SnapshotView<'_>, row: Row) {
+        self.end_exports(view.cx, SnapshotError::Interrupted, |of| of == row);
+        self.drop_snapshots(view, row);
+        self.compactions.retain(|queued| *queued != row);
     }
 
-    /// Forgets which entries of a slot's previous replica had expired.
-    pub(super) fn forget_expiry(&mut self, slot: Slot) {
-        self.expiry.forget(slot);
+    /// Forgets which entries of a row's previous replica had expired.
+    pub(super) fn forget_expiry(&mut self, row: Row) {
+        self.expiry.forget(row);
     }
 }

@@ -30,7 +30,7 @@ use super::streams::Sink;
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{CoreId, LinkId, Slot};
+use crate::core::ids::{CoreId, LinkId, Row};
 use crate::core::liveness::replicas::Replicas;
 use crate::core::machine::MachineFailed;
 use crate::core::operations::events::report_members;
@@ -51,7 +51,7 @@ use std::time::Duration;
 
 /// A snapshot that is being received.
 pub(super) struct Incoming {
-    slot: Slot,
+    row: Row,
     /// `None` if the connection broke. The sender resumes on the next connection.
     link: Option<LinkId>,
     sender: Sender,
@@ -120,7 +120,7 @@ impl Incoming {
 
 /// A snapshot that an engine installs.
 struct Installing {
-    slot: Slot,
+    row: Row,
     sender: Sender,
     begin: SnapshotBegin,
     bytes: u64,
@@ -135,7 +135,7 @@ fn note_installed(
     cx: &mut Context,
     replicas: &ReplicaTable,
     links: &mut Outbox<'_>,
-    slot: Slot,
+    row: Row,
     sender: Sender,
     begin: &SnapshotBegin,
     before: LogIndex,
@@ -143,7 +143,7 @@ fn note_installed(
     cx.counters.snapshots_installed += 1;
     let (group, from, index) = (begin.group, sender.node, begin.base.position.index);
     cx.report(Event::SnapshotInstalled { group, from, index });
-    report_members(cx, replicas, links, slot, before);
+    report_members(cx, replicas, links, row, before);
 }
 
 /// The final response to a transfer that has ended.
@@ -187,9 +187,9 @@ impl Receiving {
         stalled.chain(reminders).chain(self.budget.next_deadline()).chain(permit).min()
     }
 
-    /// Rejects the request for a slot that a leader has made for a group.
-    pub(super) fn reject_request(&mut self, links: &mut Outbox<'_>, slot: Slot) {
-        self.reservations.reject(links, slot);
+    /// Rejects the request for a berth that a leader has made for a group.
+    pub(super) fn reject_request(&mut self, links: &mut Outbox<'_>, row: Row) {
+        self.reservations.reject(links, row);
     }
 
     pub(in crate::core) fn push(&mut self, incoming: Incoming) {
@@ -201,7 +201,7 @@ impl Receiving {
         self.find(link, transfer).map(|index| (self.incoming[index].received, self.incoming[index].checksum))
     }
 
-    /// Detaches transfers and slot requests from a connection that has closed.
+    /// Detaches transfers and berth requests from a connection that has closed.
     pub(super) fn note_broken(&mut self, link: LinkId) {
         self.reservations.cancel(link, None);
         for incoming in self.incoming.iter_mut().filter(|incoming| incoming.link == Some(link)) {
@@ -210,9 +210,9 @@ impl Receiving {
     }
 
     /// Whether a group receives or installs a snapshot from that node.
-    fn has_from(&self, slot: Slot, node: NodeId) -> bool {
-        self.incoming.iter().any(|other| (other.slot, other.sender.node) == (slot, node))
-            || self.installing.iter().any(|other| (other.slot, other.sender.node) == (slot, node))
+    fn has_from(&self, row: Row, node: NodeId) -> bool {
+        self.incoming.iter().any(|other| (other.row, other.sender.node) == (row, node))
+            || self.installing.iter().any(|other| (other.row, other.sender.node) == (row, node))
     }
 
     fn find(&self, link: LinkId, transfer: TransferId) -> Option<usize> {
@@ -279,14 +279,14 @@ impl Snapshots {
         };
         let again: Vec<FinalResponse> = self.receiving.final_responses.extract_if(.., there).collect();
         for FinalResponse { sender, begin, said, .. } in again {
-            let slot = replicas.index.get(&begin.group).copied();
-            let here = slot.filter(|&slot| {
-                let replica = &replicas[slot];
+            let row = replicas.index.get(&begin.group).copied();
+            let here = row.filter(|&row| {
+                let replica = &replicas[row];
                 replica.runs() && replica.raft.replica() == begin.to && replica.raft.term() == begin.term
             });
             // The disk may have lost the snapshot since. The protocol would then treat it as installed, with an empty state
             // machine.
-            let has_it = here.is_none_or(|slot| has(&replicas[slot].raft, begin.base.position));
+            let has_it = here.is_none_or(|row| has(&replicas[row].raft, begin.base.position));
             let said = if said == TransferState::Done && !has_it { TransferState::Failed } else { said };
             send_snapshot_answer(
                 cx,
@@ -296,22 +296,22 @@ impl Snapshots {
                 begin.group,
                 &SnapshotAnswer { transfer: begin.transfer, said },
             );
-            if let Some(slot) = here.filter(|_| said == TransferState::Done) {
-                notify_protocol(cx, replicas, links, now, sender, slot, &begin);
+            if let Some(row) = here.filter(|_| said == TransferState::Done) {
+                notify_protocol(cx, replicas, links, now, sender, row, &begin);
             }
         }
     }
 
     /// Whether a snapshot is being received for this group.
-    pub(super) fn is_receiving(&self, slot: Slot) -> bool {
-        self.receiving.incoming.iter().any(|incoming| incoming.slot == slot)
+    pub(super) fn is_receiving(&self, row: Row) -> bool {
+        self.receiving.incoming.iter().any(|incoming| incoming.row == row)
     }
 
-    pub(super) fn end_receiving_of(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
-        while let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.slot == slot) {
+    pub(super) fn end_receiving_of(&mut self, view: &mut SnapshotView<'_>, row: Row) {
+        while let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.row == row) {
             self.fail_receiving(view, index);
         }
-        while let Some(index) = self.receiving.installing.iter().position(|installing| installing.slot == slot) {
+        while let Some(index) = self.receiving.installing.iter().position(|installing| installing.row == row) {
             let Installing { sender, begin, .. } = self.receiving.installing.swap_remove(index);
             self.send_final_response(view.cx, &mut view.links, sender, begin, TransferState::Failed);
         }
@@ -343,7 +343,7 @@ impl Snapshots {
         // Otherwise each new attempt would get another window of chunks past the rate limit.
         self.receiving.budget.charge(cx, incoming.received - incoming.acknowledged);
         if incoming.sink.is_busy() {
-            self.stalls.insert(cx, replicas, incoming.slot);
+            self.stalls.insert(cx, replicas, incoming.row);
         }
         incoming
     }
@@ -367,15 +367,15 @@ fn notify_protocol(
     links: &Links,
     now: Instant,
     sender: Sender,
-    slot: Slot,
+    row: Row,
     begin: &SnapshotBegin,
 ) {
     if sender.node == cx.config.node {
-        replicas.update(cx, links, slot, |replica, _| replica.raft_mut().start_from(now, begin.base.clone()));
+        replicas.update(cx, links, row, |replica, _| replica.raft_mut().start_from(now, begin.base.clone()));
         return;
     }
     let message = begin.message();
-    replicas.update(cx, links, slot, |replica, cx| {
+    replicas.update(cx, links, row, |replica, cx| {
         if let Err(error) = replica.raft_mut().handle_message(now, sender, message) {
             cx.counters.messages_refused += 1;
             tracing::debug!(node = %sender.node, group = %begin.group, %error, "snapshot refused");

@@ -6,7 +6,7 @@ use super::streams::EngineSource;
 use super::taking::request_snapshot;
 use crate::core::context::Context;
 use crate::core::group::replica::Snapshot;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::log::durable::{CompactReply, Waiting};
 use crate::core::machine::envelope::envelope;
 use crate::core::machine::{Contained, MachineFailed, contain};
@@ -26,7 +26,7 @@ pub(super) const CHUNK_BYTES_MAX: usize = 64 << 10;
 /// A request to compact a log.
 #[derive(Debug)]
 pub(super) struct CompactionRequest {
-    pub(super) slot: Slot,
+    pub(super) row: Row,
     pub(super) group: GroupId,
     pub(super) index: LogIndex,
     pub(super) reply: CompactReply,
@@ -34,7 +34,7 @@ pub(super) struct CompactionRequest {
 
 /// A snapshot that is being saved in the log.
 pub(super) struct Saving {
-    pub(super) slot: Slot,
+    pub(super) row: Row,
     group: GroupId,
     replica: ReplicaId,
     /// The position of the last entry that is in the snapshot.
@@ -66,25 +66,25 @@ impl Snapshots {
     pub(super) fn begin_saving(
         &mut self,
         view: &mut SnapshotView<'_>,
-        slot: Slot,
+        row: Row,
         request: Option<CompactionRequest>,
     ) -> bool {
-        if let Some(saving) = self.saving.iter_mut().find(|saving| saving.slot == slot) {
+        if let Some(saving) = self.saving.iter_mut().find(|saving| saving.row == row) {
             match request {
                 Some(request) if request.index > saving.position.index => self.requests.push_back(request),
                 request => saving.requests.extend(request),
             }
             return true;
         }
-        if self.stalls.contains(view.replicas, slot) {
+        if self.stalls.contains(view.replicas, row) {
             reject_request(view.cx, request, CompactError::NoSnapshot);
             return false;
         }
-        if self.saving.len() >= view.cx.config.snapshots_max || self.is_receiving(slot) {
+        if self.saving.len() >= view.cx.config.snapshots_max || self.is_receiving(row) {
             self.requests.extend(request);
             return false;
         }
-        let group = &mut view.replicas[slot];
+        let group = &mut view.replicas[row];
         let Some(base) = group.raft.base_at(group.raft.applied()) else {
             // A replica that joined may not have applied a configuration yet. It will do so later.
             reject_request(view.cx, request, CompactError::NoSnapshot);
@@ -95,28 +95,28 @@ impl Snapshots {
             return true;
         }
         let id = group.raft.group();
-        let (base, source, of_engine) = match request_snapshot(view.cx, view.replicas, slot, base) {
+        let (base, source, of_engine) = match request_snapshot(view.cx, view.replicas, row, base) {
             Err(failed) => {
-                self.fail(view, slot, failed);
+                self.fail(view, row, failed);
                 reject_request(view.cx, request, Unavailable::GroupFailed.into());
                 return true;
             }
             Ok(Snapshot::Later { begins }) => {
                 if begins {
-                    view.replicas.poll_again(view.cx, &view.links, slot);
+                    view.replicas.poll_again(view.cx, &view.links, row);
                 }
                 self.requests.extend(request);
                 return false;
             }
             Ok(Snapshot::None) => {
-                let hosted = &mut view.replicas[slot];
+                let hosted = &mut view.replicas[row];
                 hosted.stored.note_refused(hosted.raft.applied());
                 reject_request(view.cx, request, CompactError::NoSnapshot);
                 return true;
             }
             Ok(Snapshot::OnCore(base, source)) => (base, source, false),
             Ok(Snapshot::OfEngine(base, source))
-                if view.replicas[slot]
+                if view.replicas[row]
                     .stored
                     .snapshot()
                     .is_some_and(|(known, _)| known.index >= base.position.index)
@@ -134,9 +134,9 @@ impl Snapshots {
             }
         };
         self.saving.push(Saving {
-            slot,
+            row,
             group: id,
-            replica: view.replicas[slot].raft.replica(),
+            replica: view.replicas[row].raft.replica(),
             position: base.position,
             source,
             of_engine,
@@ -156,17 +156,17 @@ impl Snapshots {
             match record_chunks(view.cx, view.wal, &mut saving, budget) {
                 Ok(false) if saving.progress_at.after(view.cx.config.snapshot_timeout) <= view.cx.now => {
                     tracing::warn!(group = %saving.group, "the state machine returned no snapshot data within snapshot_timeout");
-                    self.stalls.insert(view.cx, view.replicas, saving.slot);
-                    let replica = &mut view.replicas[saving.slot];
+                    self.stalls.insert(view.cx, view.replicas, saving.row);
+                    let replica = &mut view.replicas[saving.row];
                     replica.stored.note_refused(replica.raft.applied());
                     end_saving(view.cx, view.wal, saving, CompactError::NoSnapshot);
                 }
                 Ok(false) => self.saving.push(saving),
                 Ok(true) => self.commit_snapshot(view, saving),
                 Err(failed) => {
-                    let slot = saving.slot;
+                    let row = saving.row;
                     end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
-                    self.fail(&mut view.narrow(), slot, failed);
+                    self.fail(&mut view.narrow(), row, failed);
                 }
             }
         }
@@ -176,9 +176,9 @@ impl Snapshots {
 
     /// Called when all chunks are recorded. Writes the record that makes the snapshot current and advances the log's base.
     fn commit_snapshot(&mut self, view: &mut CompactionView<'_>, saving: Saving) {
-        let Saving { slot, position, offset, requests, .. } = saving;
+        let Saving { row, position, offset, requests, .. } = saving;
         let at_least = requests.iter().map(|request| request.index).max().unwrap_or_default();
-        let seq = self.compact_entries(view, slot, position.index, Some((position, offset)), at_least);
+        let seq = self.compact_entries(view, row, position.index, Some((position, offset)), at_least);
         let seq = seq.expect("a record with a snapshot is always written");
         for request in requests {
             view.durable.push(seq, Waiting::Compacted(request.reply));

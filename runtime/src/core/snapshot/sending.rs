@@ -21,7 +21,7 @@ use super::saving::end_saving;
 use crate::core::config::CoreConfig;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{LinkId, Slot};
+use crate::core::ids::{LinkId, Row};
 use crate::core::machine::{Contained, MachineFailed};
 use crate::core::operations::failure::fail_replica;
 use crate::core::permits::{Permit, Ticket};
@@ -37,7 +37,7 @@ use holding::CatchingUp;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, NodeId, ReplicaId, Role, Term};
 use raftyard_storage::wal::Wal;
-use requests::SlotRequest;
+use requests::BerthRequest;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -67,15 +67,15 @@ struct WaitingPeer {
 /// A peer in a group that this core leads, together with the leader's term.
 #[derive(Clone, Copy, Debug)]
 struct Receiver {
-    slot: Slot,
+    row: Row,
     to: ReplicaId,
     node: NodeId,
     term: Term,
 }
 
 impl Receiver {
-    fn is(&self, slot: Slot, to: ReplicaId) -> bool {
-        (self.slot, self.to) == (slot, to)
+    fn is(&self, row: Row, to: ReplicaId) -> bool {
+        (self.row, self.to) == (row, to)
     }
 }
 
@@ -171,20 +171,20 @@ pub(in crate::core) struct ScheduledRetry {
 /// The snapshots that are being sent, and the peers that need one.
 pub(super) struct Sending {
     /// Peers that need a snapshot. At most one entry for each peer of each group that is led here.
-    wanted: BTreeMap<(Slot, ReplicaId), WaitingPeer>,
+    wanted: BTreeMap<(Row, ReplicaId), WaitingPeer>,
     /// The peer that was checked last.
-    cursor: (Slot, ReplicaId),
-    /// Oldest first. At most `snapshots_max` per receiving core wait without a slot.
-    requests: VecDeque<SlotRequest>,
+    cursor: (Row, ReplicaId),
+    /// Oldest first. At most `snapshots_max` per receiving core wait without a berth.
+    requests: VecDeque<BerthRequest>,
     /// Held while a request waits for one of the node's permits.
     ticket: Option<Ticket>,
     /// At most one for each peer of each group that is led here. `snapshots_max` bounds those that are not being installed.
     outgoing: Vec<Outgoing>,
     due: Vec<ScheduledRetry>,
     /// How many transfers to a peer have failed in succession.
-    failures: BTreeMap<(Slot, ReplicaId), u32>,
+    failures: BTreeMap<(Row, ReplicaId), u32>,
     /// How many snapshots for a peer the log has outrun since the peer last caught up.
-    outruns: BTreeMap<(Slot, ReplicaId), u32>,
+    outruns: BTreeMap<(Row, ReplicaId), u32>,
     budget: Budget,
     next: u64,
 }
@@ -214,14 +214,14 @@ impl Sending {
         stalled.chain(self.due.iter().map(|due| due.at)).chain(self.budget.next_deadline()).chain(permit).min()
     }
 
-    /// How many more transfers may start. A peer that is disconnected or slow to install a snapshot occupies no slot.
-    fn free_slots(&self, config: &CoreConfig) -> usize {
+    /// How many more transfers may start. A peer that is disconnected or slow to install a snapshot occupies no berth.
+    fn free_berths(&self, config: &CoreConfig) -> usize {
         let sending = self.outgoing.iter().filter(|out| out.patience == 0 && out.link.is_some()).count();
-        let starting = self.requests.iter().filter(|request| request.has_slot()).count();
+        let starting = self.requests.iter().filter(|request| request.has_berth()).count();
         config.snapshots_max.saturating_sub(sending + starting)
     }
 
-    /// Ends the requests, transfers and retries for some peers, and frees the slots that these peers hold for them.
+    /// Ends the requests, transfers and retries for some peers, and frees the berths that these peers hold for them.
     fn cancel(&mut self, links: &mut Outbox<'_>, matches: impl Fn(&Receiver) -> bool) {
         self.requests.iter().filter(|request| matches(&request.receiver)).for_each(|request| request.withdraw(links));
         self.requests.retain(|request| !matches(&request.receiver));
@@ -229,11 +229,11 @@ impl Sending {
         self.due.retain(|due| !matches(&due.receiver));
     }
 
-    fn forget(&mut self, links: &mut Outbox<'_>, slot: Slot) {
-        self.cancel(links, |receiver| receiver.slot == slot);
-        self.wanted.retain(|(of, _), _| *of != slot);
-        self.failures.retain(|(of, _), _| *of != slot);
-        self.outruns.retain(|(of, _), _| *of != slot);
+    fn forget(&mut self, links: &mut Outbox<'_>, row: Row) {
+        self.cancel(links, |receiver| receiver.row == row);
+        self.wanted.retain(|(of, _), _| *of != row);
+        self.failures.retain(|(of, _), _| *of != row);
+        self.outruns.retain(|(of, _), _| *of != row);
     }
 }
 
@@ -330,15 +330,15 @@ impl Snapshots {
             tracing::warn!(replica = %to, %node, "a snapshot transfer made no progress within snapshot_timeout; retrying");
             if !out.ended && out.rest.is_empty() && out.taken == out.sent {
                 // The peer has acknowledged everything, so the transfer was waiting for the state machine.
-                self.stalls.insert(view.cx, view.replicas, out.receiver.slot);
+                self.stalls.insert(view.cx, view.replicas, out.receiver.row);
             }
             abort_transfer(&mut view.links, &out);
             self.fail_sending(view.cx, view.replicas, out.receiver, now, 0);
         }
         while let Some(index) = self.sending.due.iter().position(|due| due.at <= now) {
             let ScheduledRetry { receiver, catching_up, .. } = self.sending.due.swap_remove(index);
-            if view.replicas[receiver.slot].raft.term() == receiver.term {
-                view.replicas.update(view.cx, &view.links, receiver.slot, |replica, _| {
+            if view.replicas[receiver.row].raft.term() == receiver.term {
+                view.replicas.update(view.cx, &view.links, receiver.row, |replica, _| {
                     replica.raft_mut().handle_snapshot_failed(receiver.to)
                 });
                 if let Some(before) = catching_up {
@@ -351,25 +351,25 @@ impl Snapshots {
 
     /// Handles a state machine failure during snapshot work. Returns whether the group was running. A group that is paused for a
     /// move is not failed now. It may resume, and fails then.
-    pub(super) fn fail(&mut self, view: &mut SnapshotView<'_>, slot: Slot, failed: MachineFailed) -> bool {
-        let ran = fail_replica(view.cx, view.replicas, &mut view.links, slot, failed);
+    pub(super) fn fail(&mut self, view: &mut SnapshotView<'_>, row: Row, failed: MachineFailed) -> bool {
+        let ran = fail_replica(view.cx, view.replicas, &mut view.links, row, failed);
         if ran {
-            self.drop_snapshots(view, slot);
+            self.drop_snapshots(view, row);
         }
         ran
     }
 
     /// Ends the transfers and saves of a group that was removed, stopped or replaced.
-    pub(in crate::core) fn drop_snapshots(&mut self, view: &mut SnapshotView<'_>, slot: Slot) {
-        self.sending.forget(&mut view.links, slot);
-        self.floors.forget(slot);
-        self.receiving.reject_request(&mut view.links, slot);
-        while let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
+    pub(in crate::core) fn drop_snapshots(&mut self, view: &mut SnapshotView<'_>, row: Row) {
+        self.sending.forget(&mut view.links, row);
+        self.floors.forget(row);
+        self.receiving.reject_request(&mut view.links, row);
+        while let Some(index) = self.saving.iter().position(|saving| saving.row == row) {
             let saving = self.saving.swap_remove(index);
             end_saving(view.cx, view.wal, saving, Unavailable::GroupFailed.into());
         }
-        self.end_receiving_of(view, slot);
-        self.end_exports(view.cx, Unavailable::GroupFailed.into(), |of| of == slot);
+        self.end_receiving_of(view, row);
+        self.end_exports(view.cx, Unavailable::GroupFailed.into(), |of| of == row);
     }
 
     /// Ends all transfers and saves, because the core stops or its log failed.
@@ -390,9 +390,9 @@ impl Snapshots {
     fn finish_sending(&mut self, cx: &mut Context, replicas: &ReplicaTable, out: &Outgoing) {
         let receiver = out.receiver;
         cx.counters.snapshots_sent += 1;
-        let group = replicas[receiver.slot].raft.group();
+        let group = replicas[receiver.row].raft.group();
         cx.report(Event::SnapshotSent { group, to: receiver.node });
-        self.sending.failures.remove(&(receiver.slot, receiver.to));
+        self.sending.failures.remove(&(receiver.row, receiver.to));
         // The peer may lose the snapshot before it is durable, and the peer's Raft reply may be lost.
         if !planted(Bug::SnapshotForgotten) {
             let catching_up =
@@ -417,7 +417,7 @@ impl Snapshots {
         cx.counters.snapshots_failed += 1;
         let backoff_max =
             if blocks_commits(replicas, receiver) { backoff_max.min(BUSY_BACKOFF_MAX) } else { backoff_max };
-        let times = self.sending.failures.entry((receiver.slot, receiver.to)).or_default();
+        let times = self.sending.failures.entry((receiver.row, receiver.to)).or_default();
         let backoff = if planted(Bug::OfferedAtOnce) { 0 } else { backoff_max.min(*times) };
         // Failures with a short pause, such as those of a busy peer, must not lengthen the pause after one of another kind.
         *times += u32::from(*times < backoff_max);
@@ -433,14 +433,14 @@ impl Snapshots {
 /// heartbeats although the connection is up. Restarting the transfer would stop holding the entries that follow the snapshot that
 /// the peer has just received, so snapshots would be sent over and over.
 fn is_installing(cx: &Context, replicas: &ReplicaTable, out: &Outgoing, now: Instant) -> bool {
-    let raft = &replicas[out.receiver.slot].raft;
+    let raft = &replicas[out.receiver.row].raft;
     let acked = raft.peers().find(|peer| peer.member.replica == out.receiver.to).map(|peer| peer.acked);
     out.ended && acked.is_some_and(|acked| acked.after(cx.config.snapshot_timeout / 2) <= now)
 }
 
 /// Whether a peer lacks entries that this log no longer has, as far as the protocol knows.
 fn needs_snapshot(replicas: &ReplicaTable, receiver: Receiver) -> bool {
-    let raft = &replicas[receiver.slot].raft;
+    let raft = &replicas[receiver.row].raft;
     let peer = raft.peers().find(|peer| peer.member.replica == receiver.to);
     peer.is_some_and(|peer| peer.needs_snapshot || peer.matched < raft.base().position.index)
 }
@@ -448,11 +448,11 @@ fn needs_snapshot(replicas: &ReplicaTable, receiver: Receiver) -> bool {
 /// Whether the voters have no majority without this peer and the other peers that need a snapshot.
 fn blocks_commits(replicas: &ReplicaTable, receiver: Receiver) -> bool {
     let can_append = |to| to != receiver.to && !needs_snapshot(replicas, Receiver { to, ..receiver });
-    !replicas[receiver.slot].raft.configuration().has_quorum(can_append)
+    !replicas[receiver.row].raft.configuration().has_quorum(can_append)
 }
 
 /// Whether the replica is still the leader in the term in which the peer needed a snapshot.
 fn still_leads(replicas: &ReplicaTable, receiver: Receiver) -> bool {
-    let raft = &replicas[receiver.slot].raft;
+    let raft = &replicas[receiver.row].raft;
     raft.role() == Role::Leader && raft.term() == receiver.term
 }

@@ -2,7 +2,7 @@
 //! chunk ready, and a sink that accepts chunks immediately and reports later how many bytes it has written.
 
 use crate::core::group::replica::Replica;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::jobs::{Jobs, Lane, Outcome};
 use crate::core::machine::engine::EngineCell;
 use crate::core::machine::{Contained, MachineFailed, contain};
@@ -244,7 +244,7 @@ impl EngineWriter {
     }
 
     /// Turns the written snapshot into an engine, which replaces the previous engine.
-    pub(super) fn install(self, slot: Slot, base: Base) {
+    pub(super) fn install(self, row: Row, base: Base) {
         let (cell, state) = (self.cell.clone(), Arc::clone(&self.state));
         self.jobs.give(self.lane, move || {
             let sink = lock(&state).sink.take();
@@ -256,7 +256,7 @@ impl EngineWriter {
                 *cell.open() = Some(Contained::new(engine));
                 cell.call(|engine| contain(|| engine.durable()))
             });
-            Outcome::Installed { slot, engine: cell, result }
+            Outcome::Installed { row, engine: cell, result }
         });
     }
 }

@@ -3,7 +3,7 @@
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::Snapshot;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::machine::MachineFailed;
 use raftyard_raft::{Base, Instant};
 
@@ -12,18 +12,18 @@ use raftyard_raft::{Base, Instant};
 pub(super) fn request_snapshot(
     cx: &Context,
     replicas: &mut ReplicaTable,
-    slot: Slot,
+    row: Row,
     base: Base,
 ) -> Result<Snapshot, MachineFailed> {
-    let asked = replicas.snapshots.contains(&slot);
-    if replicas[slot].has_engine() && !asked && replicas.snapshots.len() >= cx.config.snapshots_max {
+    let asked = replicas.snapshots.contains(&row);
+    if replicas[row].has_engine() && !asked && replicas.snapshots.len() >= cx.config.snapshots_max {
         return Ok(Snapshot::Later { begins: false });
     }
-    let snapshot = replicas[slot].snapshot(base)?;
+    let snapshot = replicas[row].snapshot(base)?;
     match &snapshot {
-        Snapshot::Later { begins: true } => replicas.snapshots.push(slot),
+        Snapshot::Later { begins: true } => replicas.snapshots.push(row),
         Snapshot::Later { .. } | Snapshot::OnCore(..) => {}
-        Snapshot::None | Snapshot::OfEngine(..) => replicas.snapshots.retain(|of| *of != slot),
+        Snapshot::None | Snapshot::OfEngine(..) => replicas.snapshots.retain(|of| *of != row),
     }
     Ok(snapshot)
 }
@@ -32,10 +32,10 @@ pub(super) fn request_snapshot(
 pub(in crate::core) fn drop_forgotten_snapshots(cx: &Context, replicas: &mut ReplicaTable, now: Instant) {
     let timeout = cx.config.snapshot_timeout;
 
-    for slot in std::mem::take(&mut replicas.snapshots) {
-        let replica = &mut replicas[slot];
+    for row in std::mem::take(&mut replicas.snapshots) {
+        let replica = &mut replicas[row];
         if replica.runs() && replica.engine().is_some_and(|engine| engine.keeps_snapshot(now, timeout)) {
-            replicas.snapshots.push(slot);
+            replicas.snapshots.push(row);
         } else {
             replica.drop_engine_snapshot(&cx.jobs);
         }

@@ -11,7 +11,7 @@ use super::Snapshots;
 use super::receiving::send_snapshot_report;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::Links;
 use crate::core::transport::outbox::Outbox;
@@ -30,10 +30,10 @@ const SWEPT_MAX: usize = 1024;
 #[derive(Default)]
 pub(super) struct Floors {
     /// At most one entry per group, and only while its log is due for compaction.
-    known: BTreeMap<Slot, Floor>,
+    known: BTreeMap<Row, Floor>,
     sweep_at: Instant,
-    /// The slot at which the next sweep starts.
-    cursor: Slot,
+    /// The row at which the next sweep starts.
+    cursor: Row,
 }
 
 #[derive(Default)]
@@ -45,8 +45,8 @@ struct Floor {
 }
 
 impl Floors {
-    pub(super) fn forget(&mut self, slot: Slot) {
-        self.known.remove(&slot);
+    pub(super) fn forget(&mut self, row: Row) {
+        self.known.remove(&row);
     }
 }
 
@@ -58,25 +58,25 @@ impl Snapshots {
         replicas: &ReplicaTable,
         wal: &Wal,
         links: &Links,
-        slot: Slot,
+        row: Row,
     ) -> Option<LogIndex> {
-        let (replica, own) = (&replicas[slot], cx.config.node);
+        let (replica, own) = (&replicas[row], cx.config.node);
         if !replica.is_witness() || wal.is_full() {
             return None;
         }
         match replica.raft.leader().map(|leader| leader.node) {
             _ if replica.raft.role() == Role::Leader => {
-                Some(self.floor_as_leader(replicas, slot, own, replica.stored.base()))
+                Some(self.floor_as_leader(replicas, row, own, replica.stored.base()))
             }
             // An older leader never reports a floor, and the log must not grow for as long as that node leads.
             Some(leader) if !links.supports(leader, TransferState::FLOOR_VERSION) => None,
-            _ => Some(self.floors.known.get(&slot).map_or(LogIndex(0), |floor| floor.index)),
+            _ => Some(self.floors.known.get(&row).map_or(LogIndex(0), |floor| floor.index)),
         }
     }
 
     /// Asks the leader for the floor, at most once per heartbeat interval.
-    pub(super) fn ask_for_floor(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Outbox<'_>, slot: Slot) {
-        let (replica, floor) = (&replicas[slot], self.floors.known.entry(slot).or_default());
+    pub(super) fn ask_for_floor(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Outbox<'_>, row: Row) {
+        let (replica, floor) = (&replicas[row], self.floors.known.entry(row).or_default());
         if let Some(leader) = replica.raft.leader().filter(|leader| leader.node != cx.config.node)
             && floor.ask_at <= cx.now
             && links.supports(leader.node, TransferState::FLOOR_VERSION)
@@ -97,32 +97,32 @@ impl Snapshots {
         group: GroupId,
         base: LogIndex,
     ) {
-        let Some(&slot) = replicas.index.get(&group) else { return };
-        if replicas[slot].runs() && replicas[slot].raft.role() == Role::Leader {
-            let said = TransferState::Floor { group, index: self.floor_as_leader(replicas, slot, witness, base) };
+        let Some(&row) = replicas.index.get(&group) else { return };
+        if replicas[row].runs() && replicas[row].raft.role() == Role::Leader {
+            let said = TransferState::Floor { group, index: self.floor_as_leader(replicas, row, witness, base) };
             send_snapshot_report(links, witness, group, &SnapshotAnswer { transfer: TransferId(0), said });
         }
     }
 
     /// Handles the leader's reply.
     pub(super) fn handle_floor(&mut self, view: &mut SnapshotView<'_>, from: NodeId, group: GroupId, index: LogIndex) {
-        let Some(&slot) = view.replicas.index.get(&group) else { return };
-        let from_leader = view.replicas[slot].raft.leader().is_some_and(|leader| leader.node == from);
-        if let Some(floor) = self.floors.known.get_mut(&slot).filter(|_| from_leader) {
+        let Some(&row) = view.replicas.index.get(&group) else { return };
+        let from_leader = view.replicas[row].raft.leader().is_some_and(|leader| leader.node == from);
+        if let Some(floor) = self.floors.known.get_mut(&row).filter(|_| from_leader) {
             floor.index = index;
-            self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, slot);
+            self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, row);
         }
     }
 
-    fn floor_as_leader(&self, replicas: &ReplicaTable, slot: Slot, witness: NodeId, base: LogIndex) -> LogIndex {
-        let replica = &replicas[slot];
+    fn floor_as_leader(&self, replicas: &ReplicaTable, row: Row, witness: NodeId, base: LogIndex) -> LogIndex {
+        let replica = &replicas[row];
         let raft = &replica.raft;
         let served = raft.peers().filter(|peer| {
             let id = peer.member.replica;
             let has_data = peer.member.node != witness && !replica.knows_as_witness(id);
             // A voter that lags behind the start of the witness's log gains nothing from that log until it is sent a
             // snapshot. Zero means that this leader does not know the voter's position.
-            let out_of_reach = (LogIndex(1)..base).contains(&peer.matched) && !self.sending.serves(slot, id);
+            let out_of_reach = (LogIndex(1)..base).contains(&peer.matched) && !self.sending.serves(row, id);
             has_data && raft.configuration().is_voter(id) && !out_of_reach
         });
         // Any later snapshot of the leader includes the applied index.
@@ -134,15 +134,15 @@ impl Snapshots {
         if self.floors.known.is_empty() || view.cx.now < self.floors.sweep_at {
             return;
         }
-        let slots: Vec<Slot> =
-            self.floors.known.range(self.floors.cursor..).map(|(slot, _)| *slot).take(SWEPT_MAX).collect();
-        self.floors.cursor = slots.last().filter(|_| slots.len() == SWEPT_MAX).map_or(0, |last| last + 1);
+        let rows: Vec<Row> =
+            self.floors.known.range(self.floors.cursor..).map(|(row, _)| *row).take(SWEPT_MAX).collect();
+        self.floors.cursor = rows.last().filter(|_| rows.len() == SWEPT_MAX).map_or(0, |last| last + 1);
         self.floors.sweep_at = view.cx.now.after(SWEEP_INTERVAL);
-        for slot in slots {
-            if view.replicas[slot].runs() && view.replicas[slot].is_long(&view.cx.config, false) {
-                self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, slot);
+        for row in rows {
+            if view.replicas[row].runs() && view.replicas[row].is_long(&view.cx.config, false) {
+                self.check_log_length(view.cx, view.replicas, view.wal, &mut view.links, row);
             } else {
-                self.floors.forget(slot);
+                self.floors.forget(row);
             }
         }
     }

@@ -5,7 +5,7 @@ use crate::apply::ApplyState;
 use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::transport::Links;
 use crate::group::CoreStatus;
@@ -44,8 +44,8 @@ impl HealthCount {
         health
     }
 
-    pub(super) fn count(&mut self, view: &StatusView<'_>, slot: Slot) {
-        let replica = &view.replicas[slot];
+    pub(super) fn count(&mut self, view: &StatusView<'_>, row: Row) {
+        let replica = &view.replicas[row];
         let problem = if replica.state().failure().is_some() {
             self.0.groups.failed += 1;
             Some(GroupProblem::Failed)
@@ -57,7 +57,7 @@ impl HealthCount {
             Some(GroupProblem::Lost)
         } else if replica.raft.role() == Role::Leader {
             self.0.groups.led += 1;
-            self.count_followers(view.cx, view.replicas, view.links, slot)
+            self.count_followers(view.cx, view.replicas, view.links, row)
         } else if replica.raft.leader().is_some() {
             self.0.groups.followed += 1;
             None
@@ -66,7 +66,7 @@ impl HealthCount {
             Some(GroupProblem::Leaderless)
         };
         if let Some(problem) =
-            problem.into_iter().chain(self.count_apply_progress(view.replicas, view.watch, slot)).min()
+            problem.into_iter().chain(self.count_apply_progress(view.replicas, view.watch, row)).min()
         {
             let group = UnhealthyGroup { problem, group: replica.raft.group() };
             self.0.unhealthy.insert(self.0.unhealthy.partition_point(|worse| *worse < group), group);
@@ -78,9 +78,9 @@ impl HealthCount {
         &mut self,
         replicas: &ReplicaTable,
         watch: &ApplyTracker,
-        slot: Slot,
+        row: Row,
     ) -> Option<GroupProblem> {
-        let (replica, state) = (&replicas[slot], watch.state(slot));
+        let (replica, state) = (&replicas[row], watch.state(row));
         if !replica.runs() {
             return None;
         }
@@ -88,22 +88,16 @@ impl HealthCount {
             stalled: u64::from(state == ApplyState::Stalled),
             lagging: u64::from(state == ApplyState::Lagging),
             lag_entries_max: replica.apply_lag(),
-            waiting_for_max: watch.waiting_for(slot),
+            waiting_for_max: watch.waiting_for(row),
             handovers: 0,
         };
         (state == ApplyState::Stalled).then_some(GroupProblem::EngineStalled)
     }
 
     /// Counts a leader's followers, and returns the worst problem among them.
-    fn count_followers(
-        &mut self,
-        cx: &Context,
-        replicas: &Replicas,
-        links: &Links,
-        slot: Slot,
-    ) -> Option<GroupProblem> {
-        let commit = replicas[slot].raft.commit();
-        let problems = replicas.peers_of(cx, links, slot).into_iter().filter_map(|follower| {
+    fn count_followers(&mut self, cx: &Context, replicas: &Replicas, links: &Links, row: Row) -> Option<GroupProblem> {
+        let commit = replicas[row].raft.commit();
+        let problems = replicas.peers_of(cx, links, row).into_iter().filter_map(|follower| {
             let peer = self.peer(follower.node);
             peer.replicas += 1;
             if follower.down_for.is_some() || !follower.reachable {
@@ -115,7 +109,7 @@ impl HealthCount {
                 peer.replicas_lagging += 1;
                 problem = Some(GroupProblem::ReplicaLagging(peer.node));
             }
-            if let Some(report) = replicas.lagging.report(slot, follower.replica) {
+            if let Some(report) = replicas.lagging.report(row, follower.replica) {
                 peer.apply_lag_entries_max = peer.apply_lag_entries_max.max(commit.0.saturating_sub(report.applied.0));
                 if report.state == ApplyState::Stalled {
                     peer.replicas_stalled += 1;

@@ -8,7 +8,7 @@ use crate::core::apply::ApplyTracker;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::replica::members::members_without;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::liveness::replicas::Replicas;
 use crate::core::placement::preferred_leaders;
 use crate::core::transport::Links;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// Maximum number of pending queries. Further queries are rejected.
 const QUERIES_MAX: usize = 16;
 /// Maximum number of groups visited per turn.
-const VISITED_MAX: Slot = 1024;
+const VISITED_MAX: Row = 1024;
 
 /// Status queries over all groups, oldest first.
 #[derive(Debug, Default)]
@@ -35,8 +35,8 @@ pub(super) struct StatusQueries {
 /// A query in progress.
 #[derive(Debug)]
 struct StatusQuery {
-    /// The slot to visit next.
-    next: Slot,
+    /// The row to visit next.
+    next: Row,
     found: QueryResults,
 }
 
@@ -56,18 +56,18 @@ pub(super) struct StatusView<'a> {
 }
 
 impl QueryResults {
-    fn add(&mut self, view: &StatusView<'_>, slot: Slot) {
+    fn add(&mut self, view: &StatusView<'_>, row: Row) {
         match self {
             QueryResults::Statuses(only, found, _) => {
-                let status = status_of(view.cx, view.replicas, view.links, slot);
+                let status = status_of(view.cx, view.replicas, view.links, row);
                 if *only == StatusFilter::Everybody
                     || is_unhealthy(&status)
-                    || has_stalled_replica(view.replicas, view.watch, slot, &status)
+                    || has_stalled_replica(view.replicas, view.watch, row, &status)
                 {
                     found.push(status);
                 }
             }
-            QueryResults::Health(health, _) => health.count(view, slot),
+            QueryResults::Health(health, _) => health.count(view, row),
         }
     }
 
@@ -86,16 +86,16 @@ pub(super) fn handle_status_query_of(
     reply: StatusReply,
 ) {
     let mut found = QueryResults::Statuses(only, Vec::new(), reply);
-    if let Some(&slot) = view.replicas.index.get(&group) {
-        found.add(view, slot);
+    if let Some(&row) = view.replicas.index.get(&group) {
+        found.add(view, row);
     }
     view.cx.answer(found.into_answer(Ok(())));
 }
 
-pub(super) fn status_of(cx: &Context, replicas: &Replicas, links: &Links, slot: Slot) -> GroupStatus {
-    let replica = &replicas[slot];
-    let failure = replicas.failure_of(slot);
-    let mut status = GroupStatus { failure, peers: replicas.peers_of(cx, links, slot), ..replica.status() };
+pub(super) fn status_of(cx: &Context, replicas: &Replicas, links: &Links, row: Row) -> GroupStatus {
+    let replica = &replicas[row];
+    let failure = replicas.failure_of(row);
+    let mut status = GroupStatus { failure, peers: replicas.peers_of(cx, links, row), ..replica.status() };
     if replica.is_former_member() {
         status.configuration = Arc::new(members_without(&status.configuration, status.replica));
         status.preferred_leader = preferred_leaders(status.group, &status.configuration).next();
@@ -108,9 +108,9 @@ fn is_unhealthy(status: &GroupStatus) -> bool {
     here || status.peers.iter().any(|peer| !peer.is_healthy())
 }
 
-fn has_stalled_replica(replicas: &ReplicaTable, watch: &ApplyTracker, slot: Slot, status: &GroupStatus) -> bool {
-    let peers = status.peers.iter().map(|peer| replicas.lagging.state(slot, peer.replica));
-    peers.chain([watch.state(slot)]).any(|state| state == ApplyState::Stalled)
+fn has_stalled_replica(replicas: &ReplicaTable, watch: &ApplyTracker, row: Row, status: &GroupStatus) -> bool {
+    let peers = status.peers.iter().map(|peer| replicas.lagging.state(row, peer.replica));
+    peers.chain([watch.state(row)]).any(|state| state == ApplyState::Stalled)
 }
 
 impl StatusQueries {
@@ -145,12 +145,12 @@ impl StatusQueries {
     pub(super) fn collect(&mut self, view: &mut StatusView<'_>) {
         let Some(mut query) = self.waiting.pop_front() else { return };
         let end = view.replicas.count().min(query.next + VISITED_MAX);
-        for slot in query.next..end {
-            // A free slot may still hold the replica of a removed group.
-            if view.replicas.index.get(&view.replicas[slot].raft.group()) != Some(&slot) {
+        for row in query.next..end {
+            // A free row may still hold the replica of a removed group.
+            if view.replicas.index.get(&view.replicas[row].raft.group()) != Some(&row) {
                 continue;
             }
-            query.found.add(view, slot);
+            query.found.add(view, row);
         }
         if end < view.replicas.count() {
             query.next = end;

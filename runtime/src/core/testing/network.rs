@@ -49,14 +49,14 @@ impl TestHost {
     pub(in crate::core) fn turn(&mut self) {
         self.parts.log.note_progress(&self.parts.cx);
         self.liveness().check_idle_groups();
-        for slot in std::mem::take(&mut self.replicas.dirty) {
-            self.replicas[slot].leave_poll_list();
-            self.settle(slot);
+        for row in std::mem::take(&mut self.replicas.dirty) {
+            self.replicas[row].leave_poll_list();
+            self.settle(row);
             let Host { replicas, links, .. } = &mut self.parts;
-            while let Some(outgoing) = raftyard_raft::Raft::poll_message(&mut replicas[slot].raft) {
+            while let Some(outgoing) = raftyard_raft::Raft::poll_message(&mut replicas[row].raft) {
                 links.send(outgoing.node, Default::default(), &outgoing.message);
             }
-            self.parts.replicas.end_poll(&self.parts.cx, slot);
+            self.parts.replicas.end_poll(&self.parts.cx, row);
         }
         self.liveness().respond_to_requests();
     }
@@ -83,8 +83,8 @@ impl TestHost {
             let mut reader = BatchReader::default();
             let mut messages = reader.open(&frame).expect("the frame is well-formed");
             while let Some(message) = messages.read().expect("the frame is well-formed") {
-                let slot = *other.replicas.index.get(&message.group).expect("it is there");
-                let handled = other.update(slot, |replica, cx| replica.raft.handle_message(cx.now, from, message));
+                let row = *other.replicas.index.get(&message.group).expect("it is there");
+                let handled = other.update(row, |replica, cx| replica.raft.handle_message(cx.now, from, message));
                 handled.expect("a message that a replica may send");
             }
         }

@@ -9,7 +9,7 @@
 
 use super::sending::put_frame;
 use super::{BACKOFF_MIN, DialState, Links, OutLink, Traffic};
-use crate::core::ids::{CoreId, LinkId, Slot};
+use crate::core::ids::{CoreId, LinkId, Row};
 use crate::identity::GroupIdentity;
 use crate::wire::{BULK_VERSION, FrameKind, RECEIPT_KIND, Receipt};
 use raftyard_raft::planted::{Bug, planted};
@@ -31,7 +31,7 @@ const DELIVERED_BYTES_MIN: u64 = 512 << 10;
 /// A leader whose appends to one peer are paused until the link has space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::core) struct Paused {
-    pub(in crate::core) slot: Slot,
+    pub(in crate::core) row: Row,
     pub(in crate::core) to: ReplicaId,
 }
 
@@ -113,8 +113,8 @@ impl Links {
         )
     }
 
-    /// Decides when and how the leader in `slot` sends an append.
-    pub(in crate::core) fn pace(&mut self, slot: Slot, group: GroupId, offer: &Offer) -> Pace {
+    /// Decides when and how the leader in `row` sends an append.
+    pub(in crate::core) fn pace(&mut self, row: Row, group: GroupId, offer: &Offer) -> Pace {
         // Without a connection, the send fails, and the leader probes the peer later.
         let Some(index) = self.message_route(offer.to.node, group).filter(|&index| self.out[index].is_up()) else {
             return Pace::Send(Channel::Express);
@@ -140,7 +140,7 @@ impl Links {
             return Pace::Later;
         }
         let has_turn = self.out[index].paused.is_empty() || self.resumed.take_if(|resumed| *resumed == index).is_some();
-        let paused = Paused { slot, to: offer.to.replica };
+        let paused = Paused { row, to: offer.to.replica };
         if !has_turn || !self.has_space_for_appends(index) {
             self.out[index].paused.push(paused, offer.bytes);
         } else if !self.out[index].paused.put_back_if_grown(paused, offer.bytes) {

@@ -6,17 +6,17 @@ use crate::core::ids::CoreId;
 use crate::core::placement::core_of;
 use raftyard_raft::{GroupId, NodeId};
 
-/// The number of nodes whose routes are cached. Nodes that share a slot replace each other.
-const ROUTE_SLOTS: usize = 256;
+/// The number of nodes whose routes are cached. Nodes that share a row replace each other.
+const ROUTE_ROWS: usize = 256;
 
-/// The cached routes: for each slot a node, and the connection to each of that node's cores.
-pub(super) type Routes = Box<[(NodeId, Vec<Option<usize>>); ROUTE_SLOTS]>;
+/// The cached routes: for each row a node, and the connection to each of that node's cores.
+pub(super) type Routes = Box<[(NodeId, Vec<Option<usize>>); ROUTE_ROWS]>;
 
 impl Links {
     /// The core of another node that hosts a group, as far as this core knows.
     #[inline]
     pub(in crate::core) fn core_hosting(&self, node: NodeId, group: GroupId) -> Option<CoreId> {
-        let cores = match &self.routes[route_slot(node)] {
+        let cores = match &self.routes[route_row(node)] {
             (known, by_core) if *known == node && !by_core.is_empty() => by_core.len() as u16,
             _ => self.peers.get(&node)?.cores?,
         };
@@ -44,7 +44,7 @@ impl Links {
     /// The connection for a group's messages to a node.
     #[inline(always)]
     pub(super) fn message_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
-        let (known, by_core) = &self.routes[route_slot(node)];
+        let (known, by_core) = &self.routes[route_row(node)];
         let cached = match **by_core {
             _ if *known != node => None,
             [only] => only,
@@ -61,22 +61,22 @@ impl Links {
     /// The connection for messages to a core, if it is cached.
     #[inline]
     pub(super) fn cached_link(&self, node: NodeId, core: CoreId) -> Option<usize> {
-        let (known, by_core) = &self.routes[route_slot(node)];
+        let (known, by_core) = &self.routes[route_row(node)];
         *by_core.get(usize::from(core.0)).filter(|_| *known == node)?
     }
 
     /// Forgets the cached routes to a node.
     pub(super) fn forget_routes(&mut self, node: NodeId) {
-        self.routes[route_slot(node)] = Default::default();
+        self.routes[route_row(node)] = Default::default();
     }
 
     #[cold]
     fn cache_route(&mut self, node: NodeId, group: GroupId) -> Option<usize> {
         let index = self.route(node, group, Traffic::Messages)?;
         let cores = self.peers.get(&node)?.cores?;
-        let (known, by_core) = &mut self.routes[route_slot(node)];
+        let (known, by_core) = &mut self.routes[route_row(node)];
         if std::mem::replace(known, node) != node || by_core.len() != usize::from(cores) {
-            // The list keeps its memory, because two nodes that share a slot replace each other frequently.
+            // The list keeps its memory, because two nodes that share a row replace each other frequently.
             by_core.clear();
             by_core.resize(cores.into(), None);
         }
@@ -128,7 +128,7 @@ impl Links {
 }
 
 #[inline]
-const fn route_slot(node: NodeId) -> usize {
-    // With Fibonacci hashing, more than a hundred consecutive ids get distinct slots.
-    (node.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - ROUTE_SLOTS.ilog2())) as usize
+const fn route_row(node: NodeId) -> usize {
+    // With Fibonacci hashing, more than a hundred consecutive ids get distinct rows.
+    (node.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - ROUTE_ROWS.ilog2())) as usize
 }

@@ -76,14 +76,14 @@ mod tests {
     #[test]
     fn redirect_loop_is_followed_only_once_per_heartbeat() {
         let mut host = TestHost::new();
-        let slot = host.lead_group(1, &[1, 2], &[]);
+        let row = host.lead_group(1, &[1, 2], &[]);
         host.links.set_cores(NodeId(2), 2);
         host.replicas.dirty.clear();
         let mut polled = |core| {
-            host.replicas[slot].leave_poll_list();
+            host.replicas[row].leave_poll_list();
             host.handle_redirect(NodeId(2), Redirect { group: GroupId(1), core: CoreId(core) }, false);
             assert_eq!(host.links.core_hosting(NodeId(2), GroupId(1)), Some(CoreId(core)));
-            host.replicas[slot].is_dirty()
+            host.replicas[row].is_dirty()
         };
         assert!(polled(0) || polled(1));
         assert!(!polled(0) && !polled(1));

@@ -231,8 +231,8 @@ fn message_layout_follows_the_welcome_of_its_own_connection() {
 }
 
 #[test]
-fn nodes_that_share_a_slot_of_the_route_cache_keep_their_own_connections() {
-    // There are more nodes than slots.
+fn nodes_that_share_a_row_of_the_route_cache_keep_their_own_connections() {
+    // There are more nodes than rows.
     let config = CoreConfig { peers: (2..600).map(NodeId).collect(), ..CoreConfig::default() };
     let mut links = Links::new(&config, &[], Default::default());
     config.peers.iter().for_each(|node| links.set_cores(*node, 1 + node.0 as u16 % 3));
@@ -256,11 +256,11 @@ fn checksum_cache_frees_the_buffer_of_a_caller_at_the_end_of_the_turn() {
 }
 
 /// Returns the channels of the appends with entries that a leader sends now.
-fn paced(host: &mut TestHost, slot: crate::core::ids::Slot) -> Vec<raftyard_raft::Channel> {
+fn paced(host: &mut TestHost, row: crate::core::ids::Row) -> Vec<raftyard_raft::Channel> {
     let crate::core::host::Host { replicas, links, .. } = &mut host.parts;
-    let (raft, mut channels) = (&mut replicas[slot].raft, Vec::new());
+    let (raft, mut channels) = (&mut replicas[row].raft, Vec::new());
     let group = raft.group();
-    while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(slot, group, offer)) {
+    while let Some((outgoing, channel)) = raft.poll_message_paced(|offer| links.pace(row, group, offer)) {
         if matches!(outgoing.message.body, Body::Append { entries: ([_, ..], _), .. }) {
             channels.push(channel);
         }
@@ -276,28 +276,28 @@ fn small_group_leaves_the_bulk_connection_after_one_large_write() {
     host.links.link_to(NodeId(2), CoreId(0), Traffic::Bulk);
     host.connect(2);
     host.links.out.iter_mut().for_each(|out| out.version = 10);
-    let slot = host.lead_group(1, &[1, 2], &[]);
-    host.receive_message(slot, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
+    let row = host.lead_group(1, &[1, 2], &[]);
+    host.receive_message(row, 2, 1, Body::AppendAccepted { matched: LogIndex(1) });
     let write = |host: &mut TestHost, bytes: usize| {
-        host.append_proposal(Instant(u64::MAX), slot, vec![7; bytes].into(), oneshot::channel().0);
-        host.settle(slot);
+        host.append_proposal(Instant(u64::MAX), row, vec![7; bytes].into(), oneshot::channel().0);
+        host.settle(row);
     };
     write(&mut host, 64 << 10);
-    assert_eq!(paced(&mut host, slot), [Channel::Bulk]);
+    assert_eq!(paced(&mut host, row), [Channel::Bulk]);
 
     // Another group always waits for the link. Each append is acknowledged two writes after it was sent.
     let index = host.links.link_to(NodeId(2), CoreId(0), Traffic::Messages);
     let (mut sent, mut channels) = (VecDeque::from([LogIndex(2), LogIndex(2)]), Vec::new());
     for _ in 0..50 {
         host.links.out[index].paused = FairQueue::default();
-        host.links.out[index].paused.push(Paused { slot: 99, to: ReplicaId(2) }, 1 << 20);
+        host.links.out[index].paused.push(Paused { row: 99, to: ReplicaId(2) }, 1 << 20);
         host.links.resumed = Some(index);
         host.sent();
         write(&mut host, 128);
-        let now = paced(&mut host, slot);
-        sent.push_back(if now.is_empty() { *sent.back().unwrap() } else { host.replicas[slot].raft.last().index });
+        let now = paced(&mut host, row);
+        sent.push_back(if now.is_empty() { *sent.back().unwrap() } else { host.replicas[row].raft.last().index });
         channels.extend(now);
-        host.receive_message(slot, 2, 1, Body::AppendAccepted { matched: sent.pop_front().unwrap() });
+        host.receive_message(row, 2, 1, Body::AppendAccepted { matched: sent.pop_front().unwrap() });
     }
     assert_eq!(channels.last(), Some(&Channel::Express), "{channels:?}");
 }

@@ -45,7 +45,7 @@ fn other_groups_overtake_a_greedy_group_whose_order_is_preserved() {
 }
 
 #[test]
-fn a_greedy_group_leaves_proposal_slots_for_other_groups() {
+fn a_greedy_group_leaves_capacity_for_other_groups() {
     let mut sim = with_groups(CoreConfig { proposals_max: 90, ..config() });
     sim.hold_disk = true;
     let greedy: Vec<_> = (0..100).map(|_| sim.propose(1, b"x")).collect();

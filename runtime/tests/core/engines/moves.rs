@@ -34,9 +34,9 @@ fn an_engine_failure_during_a_move_leaves_the_group_failed_on_its_old_core() {
 }
 
 /// A joining replica moves to another core while its replacement's engine is being opened. By the time the engine is
-/// open, another group uses the old slot.
+/// open, another group uses the old row.
 #[test]
-fn a_replica_that_moved_away_is_not_replaced_in_its_old_slot() {
+fn a_replica_that_moved_away_is_not_replaced_in_its_old_row() {
     let mut node = TwoCores::with_engines();
     let (home, other_core) = TwoCores::home_and_other();
     let (reply, joined) = oneshot::channel();

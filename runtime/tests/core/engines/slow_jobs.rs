@@ -148,7 +148,7 @@ fn a_core_whose_log_fails_while_it_closes_accepts_no_more_connections() {
 /// A joining replica learns that its id is taken. The group is removed while the engine of the replacement replica is
 /// being opened.
 #[test]
-fn a_group_removed_during_replica_replacement_stays_removed_and_frees_one_slot() {
+fn a_group_removed_during_replica_replacement_stays_removed_and_frees_one_row() {
     let mut sim = SingleCore::with_engines(config());
     let link = sim.connect_peer(Purpose::Messages);
     sim.join_group(1, 3).expect("a new replica");
@@ -164,11 +164,7 @@ fn a_group_removed_during_replica_replacement_stays_removed_and_frees_one_slot()
         sim.create_group(group, 1).expect("a new group");
     }
     for group in 2..=4 {
-        assert_eq!(
-            sim.status(group).expect("the group exists").group,
-            GroupId(group),
-            "each group has a separate slot"
-        );
+        assert_eq!(sim.status(group).expect("the group exists").group, GroupId(group), "each group has a separate row");
     }
 }
 
@@ -300,7 +296,7 @@ fn engines_take_snapshots_no_faster_than_they_are_saved() {
 
 /// The reads of a stalled engine have timed out, and a caller then reads from another engine.
 #[test]
-fn a_stalled_engine_does_not_hold_the_read_slots_of_other_groups() {
+fn a_stalled_engine_does_not_hold_the_read_capacity_of_other_groups() {
     let mut sim = with_groups(CoreConfig { reads_max: 4, ..config() });
     let read = |sim: &mut SingleCore, group| {
         let (reply, response) = oneshot::channel();

@@ -15,7 +15,7 @@ use crate::format::echo::ECHO_BYTES;
 use crate::format::segment::ChecksumSeed;
 use crate::io::{BLOCK_BYTES, SegmentNumber};
 use crate::wal::config::WalConfig;
-use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location, Slot, Touched, Tracked};
+use crate::wal::index::{IN_ACTIVE_BATCH, Index, Location, Row, Touched, Tracked};
 use raftyard_raft::{GroupId, LogIndex, NodeId, ReplicaId};
 pub(super) use recorder::Recorder;
 pub use shares::Share;
@@ -38,11 +38,11 @@ pub(super) struct ActiveBatch {
     shares: Shares,
     /// The groups that this batch touches, without duplicates. The next batch starts with their echoes.
     touched: Vec<Touched>,
-    /// The slot and first index of each record with entries, except for the records that `touched` lists. The index
+    /// The row and first index of each record with entries, except for the records that `touched` lists. The index
     /// learns their locations when the batch is written.
-    entries: Vec<(Slot, LogIndex)>,
+    entries: Vec<(Row, LogIndex)>,
     /// The groups with snapshot chunks in this batch. These chunks also get their locations when the batch is written.
-    chunks: Vec<Slot>,
+    chunks: Vec<Row>,
     /// Peers that are recorded in only one batch so far, each with that batch. A later batch records them again.
     peers: Vec<(NodeId, BatchSeq)>,
 }
@@ -131,31 +131,31 @@ impl ActiveBatch {
 
     /// Notes that a record with entries starting at `first` was added, and schedules an echo of its group.
     #[inline(always)]
-    fn note_entries(&mut self, tracked: &mut Tracked, slot: Slot, first: LogIndex) {
+    fn note_entries(&mut self, tracked: &mut Tracked, row: Row, first: LogIndex) {
         if tracked.touched_in == self.sequence {
-            self.entries.push((slot, first));
+            self.entries.push((row, first));
         } else {
             tracked.touched_in = self.sequence;
-            self.touched.push(Touched { slot, group: tracked.group, replica: tracked.replica, first });
+            self.touched.push(Touched { row, group: tracked.group, replica: tracked.replica, first });
         }
     }
 
     /// Notes that a snapshot chunk was added.
-    fn note_chunk(&mut self, slot: Slot) {
-        self.chunks.push(slot);
+    fn note_chunk(&mut self, row: Row) {
+        self.chunks.push(row);
     }
 
     /// Schedules an echo of this group in the next batch.
-    fn touch(&mut self, tracked: &mut Tracked, slot: Slot) {
+    fn touch(&mut self, tracked: &mut Tracked, row: Row) {
         if tracked.touched_in != self.sequence {
             tracked.touched_in = self.sequence;
-            self.touched.push(Touched { slot, group: tracked.group, replica: tracked.replica, first: LogIndex(0) });
+            self.touched.push(Touched { row, group: tracked.group, replica: tracked.replica, first: LogIndex(0) });
         }
     }
 
     /// Schedules an echo of a group that this log no longer holds.
     fn touch_absent(&mut self, group: GroupId, replica: ReplicaId) {
-        self.touched.push(Touched { slot: Slot::MAX, group, replica, first: LogIndex(0) });
+        self.touched.push(Touched { row: Row::MAX, group, replica, first: LogIndex(0) });
     }
 
     /// Schedules a peer to be recorded again. Called when it is first recorded, and when the repetition did not fit.
@@ -199,8 +199,8 @@ impl ActiveBatch {
     ) -> AlignedBuf {
         index.locate(&self.entries, segment, offset);
         self.entries.clear();
-        for slot in self.chunks.drain(..) {
-            index.locate_chunks(slot, segment, offset);
+        for row in self.chunks.drain(..) {
+            index.locate_chunks(row, segment, offset);
         }
         let Content { buffer: mut finished, long, .. } =
             std::mem::replace(&mut self.content, Content::new(buffer, self.touched.len()));

@@ -12,7 +12,7 @@ use crate::format::record::{
 use crate::format::{BatchSeq, StoreId};
 use crate::io::WalId;
 use crate::wal::config::WalConfig;
-use crate::wal::index::{Away, GroupHint, Index, Location, Slot};
+use crate::wal::index::{Away, GroupHint, Index, Location, Row};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Configuration, Entries, GroupId, HardState, LogIndex, LogPosition, NodeId, ReplicaId};
 use std::ops::RangeInclusive;
@@ -52,8 +52,8 @@ impl<'a> Recorder<'a> {
     ) -> BatchSeq {
         assert!(self.index.may_create(group, replica), "a replica id is never used twice");
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_creation(out, group, replica, configuration));
-        let slot = self.index.create(group, replica, Arc::new(configuration.clone()));
-        self.touch(slot.expect("`may_create` was checked above"));
+        let row = self.index.create(group, replica, Arc::new(configuration.clone()));
+        self.touch(row.expect("`may_create` was checked above"));
         self.batch.sequence()
     }
 
@@ -66,8 +66,8 @@ impl<'a> Recorder<'a> {
         entries: Entries<'_>,
         checksums: Option<&mut ChecksumCache>,
     ) -> BatchSeq {
-        let slot = self.index.resolve(hint, group, replica);
-        let mut indexed = self.index.group_mut(slot);
+        let row = self.index.resolve(hint, group, replica);
+        let mut indexed = self.index.group_mut(row);
         let known = &mut *indexed.tracked;
         let newest = entries.1.last().or(entries.0.last());
         let first = entries.0.first().or(entries.1.first()).map(|entry| entry.index);
@@ -89,36 +89,36 @@ impl<'a> Recorder<'a> {
             known.hard_state = hard_state;
         }
         if let (Some(first), Some(location)) = (first, location) {
-            self.batch.note_entries(known, slot, first);
+            self.batch.note_entries(known, row, first);
             let all = entries.0.iter().chain(entries.1);
             indexed
                 .append(location, all.map(|e| EntryIn { term: e.term, index: e.index, kind: e.kind, data: &e.data }));
         } else {
-            self.batch.touch(known, slot);
+            self.batch.touch(known, row);
         }
         self.batch.sequence()
     }
 
     pub(crate) fn record_state(&mut self, group: GroupId, replica: ReplicaId, change: StateChange) -> BatchSeq {
-        let slot = self.slot(group, replica);
-        let mut state = self.index.at(slot).state(change.reset);
+        let row = self.row(group, replica);
+        let mut state = self.index.at(row).state(change.reset);
         change.apply(&mut state);
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_state(out, &state));
-        self.index.set_state(slot, &state);
-        self.touch(slot);
+        self.index.set_state(row, &state);
+        self.touch(row);
         self.batch.sequence()
     }
 
     pub(crate) fn record_loss(&mut self, group: GroupId, replica: ReplicaId, first: LogIndex) -> BatchSeq {
-        self.index.lose(self.slot(group, replica), first);
+        self.index.lose(self.row(group, replica), first);
         self.record_state(group, replica, StateChange::default())
     }
 
     pub(crate) fn record_removal(&mut self, group: GroupId, replica: ReplicaId) -> BatchSeq {
-        let slot = self.slot(group, replica);
+        let row = self.row(group, replica);
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_removal(out, group, replica));
-        self.touch(slot);
-        self.index.remove(slot);
+        self.touch(row);
+        self.index.remove(row);
         self.batch.sequence()
     }
 
@@ -127,7 +127,7 @@ impl<'a> Recorder<'a> {
         self.record(RECORD_OVERHEAD_BYTES_MAX, |out| encode_removal(out, group, replica));
         self.index.away.remove(&group);
         self.index.note_removed(group, replica);
-        // The group has no slot, but it still needs an echo.
+        // The group has no row, but it still needs an echo.
         self.batch.touch_absent(group, replica);
     }
 
@@ -139,34 +139,34 @@ impl<'a> Recorder<'a> {
         offset: u64,
         data: &[u8],
     ) -> BatchSeq {
-        let slot = self.slot(group, replica);
-        let known = self.index.at(slot).snapshot();
+        let row = self.row(group, replica);
+        let known = self.index.at(row).snapshot();
         assert!(known.is_none_or(|known| known.position != snapshot), "the group already has this snapshot");
         if offset == 0 {
             // A rewritten chunk at offset 0 looks like the first chunk of a new snapshot, so an empty chunk marks the
             // real start.
             let begin = Chunk { group, replica, snapshot, offset, data: &[] };
             if let Some(location) = self.record(CHUNK_OVERHEAD_BYTES, |out| encode_chunk(out, &begin)) {
-                self.index.chunk(slot, snapshot, offset, 0, location);
+                self.index.chunk(row, snapshot, offset, 0, location);
             }
         }
-        self.add_chunk(slot, &Chunk { group, replica, snapshot, offset, data });
-        self.touch(slot);
+        self.add_chunk(row, &Chunk { group, replica, snapshot, offset, data });
+        self.touch(row);
         self.batch.sequence()
     }
 
     /// Adds one chunk of a snapshot. Returns the size of the record, or `None` if the log has failed.
-    fn add_chunk(&mut self, slot: Slot, chunk: &Chunk<'_>) -> Option<u32> {
+    fn add_chunk(&mut self, row: Row, chunk: &Chunk<'_>) -> Option<u32> {
         let location = self.record(CHUNK_OVERHEAD_BYTES + chunk.data.len(), |out| encode_chunk(out, chunk))?;
-        self.index.chunk(slot, chunk.snapshot, chunk.offset, chunk.data.len() as u64, location);
-        self.batch.note_chunk(slot);
+        self.index.chunk(row, chunk.snapshot, chunk.offset, chunk.data.len() as u64, location);
+        self.batch.note_chunk(row);
         Some(location.len)
     }
 
     /// Records a live snapshot chunk again. Returns the size of the record, or `None` if the log has failed.
-    pub(crate) fn relocate_chunk(&mut self, slot: Slot, chunk: &Chunk<'_>) -> Option<u32> {
-        let bytes = self.add_chunk(slot, chunk)?;
-        self.touch(slot);
+    pub(crate) fn relocate_chunk(&mut self, row: Row, chunk: &Chunk<'_>) -> Option<u32> {
+        let bytes = self.add_chunk(row, chunk)?;
+        self.touch(row);
         Some(bytes)
     }
 
@@ -174,14 +174,14 @@ impl<'a> Recorder<'a> {
     /// or `None` if the log has failed.
     pub(crate) fn relocate_entries(
         &mut self,
-        slot: Slot,
+        row: Row,
         indexes: RangeInclusive<LogIndex>,
         bytes_max: usize,
         encode: impl FnOnce(&mut AlignedBuf),
     ) -> Option<u32> {
         let location = self.record(bytes_max, encode)?;
-        self.batch.note_entries(self.index.at_mut(slot), slot, *indexes.start());
-        self.index.relocate(slot, indexes, location);
+        self.batch.note_entries(self.index.at_mut(row), row, *indexes.start());
+        self.index.relocate(row, indexes, location);
         Some(location.len)
     }
 
@@ -223,25 +223,25 @@ impl<'a> Recorder<'a> {
         let before = before.max(self.index.epoch(group));
         let epoch = if planted(Bug::EpochRepeated) { 1 } else { epoch.max(before) + 1 };
         self.record_move(Move { group, replica, epoch, other: from, step: MoveStep::Arrival });
-        let slot = self.index.arrive(group, replica, epoch, from);
-        self.touch(slot);
+        let row = self.index.arrive(group, replica, epoch, from);
+        self.touch(row);
         self.batch.sequence()
     }
 
     pub(crate) fn record_moved_in(&mut self, group: GroupId, replica: ReplicaId) -> BatchSeq {
-        let slot = self.slot(group, replica);
-        let tracked = self.index.at(slot);
+        let row = self.row(group, replica);
+        let tracked = self.index.at(row);
         let (epoch, other) = (tracked.epoch, tracked.arriving.expect("the replica must be arriving"));
         self.record_move(Move { group, replica, epoch, other, step: MoveStep::In });
-        self.index.at_mut(slot).arriving = None;
-        self.touch(slot);
+        self.index.at_mut(row).arriving = None;
+        self.touch(row);
         self.batch.sequence()
     }
 
     pub(crate) fn record_moved_out(&mut self, group: GroupId, replica: ReplicaId, epoch: u32, to: WalId) -> BatchSeq {
-        let slot = self.slot(group, replica);
+        let row = self.row(group, replica);
         self.record_move(Move { group, replica, epoch, other: to, step: MoveStep::Out });
-        self.touch(slot);
+        self.touch(row);
         self.index.depart(group, Away { replica, epoch, to });
         self.batch.sequence()
     }
@@ -251,7 +251,7 @@ impl<'a> Recorder<'a> {
         let Away { replica, epoch, to } = away;
         self.record_move(Move { group, replica, epoch, other: to, step: MoveStep::Out });
         self.index.depart(group, away);
-        // The group has no slot, but it still needs an echo.
+        // The group has no row, but it still needs an echo.
         self.batch.touch_absent(group, replica);
     }
 
@@ -264,14 +264,14 @@ impl<'a> Recorder<'a> {
     }
 
     #[inline]
-    fn slot(&self, group: GroupId, replica: ReplicaId) -> Slot {
+    fn row(&self, group: GroupId, replica: ReplicaId) -> Row {
         self.index.resolve(&mut GroupHint::default(), group, replica)
     }
 
     /// Schedules an echo of this group in the next batch.
     #[inline]
-    fn touch(&mut self, slot: Slot) {
-        self.batch.touch(self.index.at_mut(slot), slot);
+    fn touch(&mut self, row: Row) {
+        self.batch.touch(self.index.at_mut(row), row);
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) enum Target {
 impl Query {
     /// Returns the replica and the runs to read, or `None` if the log does not have the requested data.
     pub(super) fn find(&self, index: &Index) -> Option<(ReplicaId, Vec<Run>)> {
-        let tracked = index.at(index.slot(self.group)?);
+        let tracked = index.at(index.row(self.group)?);
         let runs: Vec<Run> = match self.target {
             Target::Entries { first, last, bytes_max } => {
                 let mut bytes = 0;
@@ -124,8 +124,8 @@ impl Fetch {
     /// Returns the result once all reads have completed. It has the entries that were readable and that are still in
     /// the log.
     pub(super) fn outcome(&self, index: &Index) -> Result<FetchedData, FetchError> {
-        let slot = index.slot(self.query.group).ok_or(FetchError::Gone)?;
-        let tracked = index.at(slot);
+        let row = index.row(self.query.group).ok_or(FetchError::Gone)?;
+        let tracked = index.at(row);
         if tracked.replica != self.replica {
             return Err(FetchError::Gone);
         }

@@ -10,7 +10,7 @@ use crate::format::record::{
 };
 use crate::format::segment::BATCHES_OFFSET;
 use crate::wal::batch::{Recorder, Space, padded};
-use crate::wal::index::{Location, Run, Slot};
+use crate::wal::index::{Location, Row, Run};
 use raftyard_raft::LogIndex;
 use raftyard_raft::planted::{Bug, planted};
 
@@ -58,16 +58,16 @@ impl<'a, 'r> Relocation<'a, 'r> {
         if record.entries.is_empty() {
             return true;
         }
-        let Ok(slot) = self.recorder.index().replica(record.group, record.replica) else { return true };
+        let Ok(row) = self.recorder.index().replica(record.group, record.replica) else { return true };
         let (first, last) = (record.entries.first(), record.entries.last());
         // If the index places a run in this record but the record does not contain it, the run is skipped and later
         // reported as lost.
         let held = |run: &&Run| run.location == location && first <= run.first && run.last() <= last;
-        let here = self.recorder.index().at(slot).runs.between(first, last).filter(held);
+        let here = self.recorder.index().at(row).runs.between(first, last).filter(held);
         for run in here.copied().collect::<Vec<Run>>() {
-            let (parts, bytes) = self.mergeable(rewrite, slot, run, record);
+            let (parts, bytes) = self.mergeable(rewrite, row, run, record);
             let moved = run.first..=parts.last().map_or(run.last(), |(part, _)| part.last());
-            let head = self.recorder.index().at(slot).head();
+            let head = self.recorder.index().at(row).head();
             let entries = parts.iter().flat_map(|(part, entries)| {
                 let indexes = part.indexes();
                 entries.iter().filter(move |entry| indexes.contains(&entry.index))
@@ -77,7 +77,7 @@ impl<'a, 'r> Relocation<'a, 'r> {
                 return false;
             }
             let encode = |out: &mut _| encode_relocated(out, head, moved.clone(), entries);
-            let Some(added) = self.recorder.relocate_entries(slot, moved.clone(), bytes_max, encode) else {
+            let Some(added) = self.recorder.relocate_entries(row, moved.clone(), bytes_max, encode) else {
                 return true;
             };
             self.bytes += u64::from(added);
@@ -90,7 +90,7 @@ impl<'a, 'r> Relocation<'a, 'r> {
     fn mergeable<'w>(
         &self,
         rewrite: &'w Rewrite,
-        slot: Slot,
+        row: Row,
         run: Run,
         record: &GroupRecord<'w>,
     ) -> (Vec<(Run, EntriesIn<'w>)>, usize) {
@@ -98,7 +98,7 @@ impl<'a, 'r> Relocation<'a, 'r> {
         let mut bytes = run.location.len as usize;
         let bytes_max = self.space.config.entry_bytes_max.min(MERGED_BYTES_MAX);
         let mut last = run.last();
-        for next in self.recorder.index().at(slot).runs.between(last.next(), LogIndex::MAX) {
+        for next in self.recorder.index().at(row).runs.between(last.next(), LogIndex::MAX) {
             let more = next.location.len as usize;
             if next.first != last.next() || bytes + more > bytes_max {
                 break;
@@ -112,8 +112,8 @@ impl<'a, 'r> Relocation<'a, 'r> {
     }
 
     fn relocate_chunk(&mut self, location: Location, chunk: &Chunk<'_>) -> bool {
-        let Ok(slot) = self.recorder.index().replica(chunk.group, chunk.replica) else { return true };
-        let tracked = self.recorder.index().at(slot);
+        let Ok(row) = self.recorder.index().replica(chunk.group, chunk.replica) else { return true };
+        let tracked = self.recorder.index().at(row);
         let snapshots = tracked.snapshot().into_iter().chain(tracked.incoming());
         let counts = snapshots.flat_map(|snapshot| &snapshot.chunks).any(|(_, known)| *known == location);
         if !counts || planted(Bug::PiecesLeftBehind) {
@@ -122,7 +122,7 @@ impl<'a, 'r> Relocation<'a, 'r> {
         if !self.may_relocate(CHUNK_OVERHEAD_BYTES + chunk.data.len()) {
             return false;
         }
-        self.bytes += u64::from(self.recorder.relocate_chunk(slot, chunk).unwrap_or(0));
+        self.bytes += u64::from(self.recorder.relocate_chunk(row, chunk).unwrap_or(0));
         true
     }
 

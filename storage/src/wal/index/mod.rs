@@ -30,17 +30,17 @@ use std::time::Duration;
 pub(crate) use tracked::Tracked;
 
 /// The position of a group in an index. Reused when the group is removed.
-pub(crate) type Slot = u32;
+pub(crate) type Row = u32;
 
 /// Remembers where a log keeps one group's state, which saves a hash table lookup for each record. The log verifies a hint
 /// before it uses it, so a default or outdated hint only costs that lookup.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct GroupHint(Slot);
+pub struct GroupHint(Row);
 
 /// A group that the active batch has touched.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Touched {
-    pub(crate) slot: Slot,
+    pub(crate) row: Row,
     pub(crate) group: GroupId,
     pub(crate) replica: ReplicaId,
     /// The first index in the record that touched the group first, or zero if that record has no entries.
@@ -50,13 +50,13 @@ pub(crate) struct Touched {
 /// The index.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    slots: Vec<Option<Tracked>>,
-    free: Vec<Slot>,
-    by_group: FxHashMap<GroupId, Slot>,
+    rows: Vec<Option<Tracked>>,
+    free: Vec<Row>,
+    by_group: FxHashMap<GroupId, Row>,
     /// The highest replica of each group that was removed and not created again.
     pub(crate) removed: BTreeMap<GroupId, ReplicaId>,
     /// Groups that moved from this log to another log of the node and have not moved back. Invariant: none of them has
-    /// a slot.
+    /// a row.
     pub(crate) away: BTreeMap<GroupId, Away>,
     pub(crate) peers: BTreeMap<NodeId, StoreId>,
     pub(crate) promise: Duration,
@@ -66,69 +66,69 @@ pub(crate) struct Index {
 
 impl Index {
     #[inline]
-    pub(crate) fn slot(&self, group: GroupId) -> Option<Slot> {
+    pub(crate) fn row(&self, group: GroupId) -> Option<Row> {
         self.by_group.get(&group).copied()
     }
 
     /// Returns the state of a group, if the index has the group.
     pub(crate) fn group(&self, group: GroupId) -> Option<&Tracked> {
-        self.slot(group).map(|slot| self.at(slot))
+        self.row(group).map(|row| self.at(row))
     }
 
-    /// Prefetches a group's slot into the CPU cache.
+    /// Prefetches a group's row into the CPU cache.
     #[inline]
     pub(crate) fn prefetch(&self, group: GroupId) {
-        if let Some(slot) = self.slot(group) {
-            prefetch(&self.slots[slot as usize]);
+        if let Some(row) = self.row(group) {
+            prefetch(&self.rows[row as usize]);
         }
     }
 
-    /// Like [`prefetch`](Index::prefetch), but reads no memory to find the slot.
+    /// Like [`prefetch`](Index::prefetch), but reads no memory to find the row.
     #[inline]
     pub(crate) fn prefetch_hinted(&self, hint: GroupHint) {
-        if let Some(slot) = self.slots.get(hint.0 as usize) {
-            prefetch(slot);
+        if let Some(row) = self.rows.get(hint.0 as usize) {
+            prefetch(row);
         }
     }
 
-    /// Returns the slot of a replica that the index has, and corrects `hint` if it refers to another slot.
+    /// Returns the row of a replica that the index has, and corrects `hint` if it refers to another row.
     #[inline(always)]
-    pub(crate) fn resolve(&self, hint: &mut GroupHint, group: GroupId, replica: ReplicaId) -> Slot {
+    pub(crate) fn resolve(&self, hint: &mut GroupHint, group: GroupId, replica: ReplicaId) -> Row {
         if !self.get(hint.0).is_some_and(|tracked| tracked.group == group && tracked.replica == replica) {
             hint.0 = self.replica(group, replica).expect("the replica must be in this log");
         }
         hint.0
     }
 
-    /// The group in a slot that is in use.
+    /// The group in a row that is in use.
     #[inline]
-    pub(crate) fn at(&self, slot: Slot) -> &Tracked {
-        self.get(slot).expect("a slot in use")
+    pub(crate) fn at(&self, row: Row) -> &Tracked {
+        self.get(row).expect("a row in use")
     }
 
     #[inline]
-    pub(crate) fn get(&self, slot: Slot) -> Option<&Tracked> {
-        self.slots.get(slot as usize)?.as_ref()
+    pub(crate) fn get(&self, row: Row) -> Option<&Tracked> {
+        self.rows.get(row as usize)?.as_ref()
     }
 
     #[inline]
-    pub(crate) fn at_mut(&mut self, slot: Slot) -> &mut Tracked {
-        self.with_live(slot).0
+    pub(crate) fn at_mut(&mut self, row: Row) -> &mut Tracked {
+        self.with_live(row).0
     }
 
-    /// The group in a slot that is in use, and the live bytes of the segments.
+    /// The group in a row that is in use, and the live bytes of the segments.
     #[inline]
-    fn with_live(&mut self, slot: Slot) -> (&mut Tracked, &mut Live) {
-        (self.slots[slot as usize].as_mut().expect("a slot in use"), &mut self.live)
+    fn with_live(&mut self, row: Row) -> (&mut Tracked, &mut Live) {
+        (self.rows[row as usize].as_mut().expect("a row in use"), &mut self.live)
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = &Tracked> {
-        self.slots.iter().flatten()
+        self.rows.iter().flatten()
     }
 
-    /// Returns the exclusive upper bound of all slots, including unused slots.
-    pub(crate) fn slots_end(&self) -> Slot {
-        Slot::try_from(self.slots.len()).expect("a core hosts fewer than 2^32 groups")
+    /// Returns the exclusive upper bound of all rows, including unused rows.
+    pub(crate) fn rows_end(&self) -> Row {
+        Row::try_from(self.rows.len()).expect("a core hosts fewer than 2^32 groups")
     }
 
     /// Bytes of live records in `segment`.
@@ -155,7 +155,7 @@ impl Index {
     pub(crate) fn may_create(&self, group: GroupId, replica: ReplicaId) -> bool {
         let used = self.removed.get(&group).is_some_and(|gone| replica <= *gone);
         // If the group moved away, only the log that it moved to knows which ids were used.
-        !used && self.slot(group).is_none() && !self.away.contains_key(&group)
+        !used && self.row(group).is_none() && !self.away.contains_key(&group)
     }
 
     pub(crate) fn create(
@@ -163,10 +163,10 @@ impl Index {
         group: GroupId,
         replica: ReplicaId,
         configuration: Arc<Configuration>,
-    ) -> Result<Slot, RecordFault> {
-        match self.slot(group) {
+    ) -> Result<Row, RecordFault> {
+        match self.row(group) {
             // This is a copy that never moved in, and the record that discarded it is lost.
-            Some(slot) if self.at(slot).arriving.is_some() => self.forget(slot),
+            Some(row) if self.at(row).arriving.is_some() => self.forget(row),
             Some(_) => return Err(RecordFault::CreatedTwice(group)),
             None => {}
         }
@@ -177,31 +177,31 @@ impl Index {
         Ok(self.insert(Tracked::new(group, replica, configuration)))
     }
 
-    pub(super) fn insert(&mut self, mut tracked: Tracked) -> Slot {
+    pub(super) fn insert(&mut self, mut tracked: Tracked) -> Row {
         // Any record that inserts the group shows that it is back in this log, even if its arrival record is lost.
         self.away.remove(&tracked.group);
         tracked.configuration = self.members.get(&tracked.configuration);
-        let slot = self.free.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            self.slots_end() - 1
+        let row = self.free.pop().unwrap_or_else(|| {
+            self.rows.push(None);
+            self.rows_end() - 1
         });
-        self.by_group.insert(tracked.group, slot);
-        self.slots[slot as usize] = Some(tracked);
-        slot
+        self.by_group.insert(tracked.group, row);
+        self.rows[row as usize] = Some(tracked);
+        row
     }
 
-    /// Returns the slot of a replica, or an error if the index does not have that replica.
+    /// Returns the row of a replica, or an error if the index does not have that replica.
     #[inline]
-    pub(crate) fn replica(&self, group: GroupId, replica: ReplicaId) -> Result<Slot, RecordFault> {
-        let slot = self.slot(group).filter(|slot| self.at(*slot).replica == replica);
-        slot.ok_or(RecordFault::NoSuchReplica { group, replica })
+    pub(crate) fn replica(&self, group: GroupId, replica: ReplicaId) -> Result<Row, RecordFault> {
+        let row = self.row(group).filter(|row| self.at(*row).replica == replica);
+        row.ok_or(RecordFault::NoSuchReplica { group, replica })
     }
 
     /// The echo of a replica that a batch touched.
     pub(crate) fn echo(&self, group: GroupId, replica: ReplicaId) -> Echo {
         let gone = |state| Echo { group, replica, state, arriving: false };
         match (self.replica(group, replica), self.away.get(&group)) {
-            (Ok(slot), _) => self.at(slot).echo(),
+            (Ok(row), _) => self.at(row).echo(),
             (Err(_), Some(away)) if away.replica == replica => {
                 gone(EchoState::Moved { epoch: away.epoch, to: away.to })
             }
@@ -220,10 +220,10 @@ impl Index {
     ) {
         assert_eq!(touched.len(), echoes.len(), "each group has one echo");
         let mut located = Amount::default();
-        for (&Touched { slot, group, replica, first }, bytes) in touched.iter().zip(echoes) {
+        for (&Touched { row, group, replica, first }, bytes) in touched.iter().zip(echoes) {
             let mut echo = None;
-            // In the meantime, the group may have been removed, its slot reused, or the entries replaced.
-            if let Some(Some(tracked)) = self.slots.get_mut(slot as usize) {
+            // In the meantime, the group may have been removed, its row reused, or the entries replaced.
+            if let Some(Some(tracked)) = self.rows.get_mut(row as usize) {
                 if first != LogIndex(0)
                     && let Some(location) = tracked.runs.locate(first, segment, batch_offset)
                 {
@@ -244,17 +244,17 @@ impl Index {
         self.echo(group, replica).encode()
     }
 
-    /// Borrows the group in a slot that is in use, to append to it.
+    /// Borrows the group in a row that is in use, to append to it.
     #[inline(always)]
-    pub(crate) fn group_mut(&mut self, slot: Slot) -> GroupMut<'_> {
-        let (tracked, live) = self.with_live(slot);
+    pub(crate) fn group_mut(&mut self, row: Row) -> GroupMut<'_> {
+        let (tracked, live) = self.with_live(row);
         GroupMut { tracked, live }
     }
 
     /// Notes that entries were rewritten at `location`. Returns false and changes nothing unless the index has all of
     /// them.
-    pub(crate) fn relocate(&mut self, slot: Slot, moved: RangeInclusive<LogIndex>, location: Location) -> bool {
-        let (tracked, live) = self.with_live(slot);
+    pub(crate) fn relocate(&mut self, row: Row, moved: RangeInclusive<LogIndex>, location: Location) -> bool {
+        let (tracked, live) = self.with_live(row);
         let moved = (*moved.start()).max(tracked.base.index.next())..=*moved.end();
         if moved.is_empty() {
             return false;
@@ -266,9 +266,9 @@ impl Index {
     }
 
     /// Applies a state record: everything of a group except its entries.
-    pub(crate) fn set_state(&mut self, slot: Slot, state: &State) {
+    pub(crate) fn set_state(&mut self, row: Row, state: &State) {
         let configuration = self.members.get(&state.configuration);
-        let (tracked, live) = self.with_live(slot);
+        let (tracked, live) = self.with_live(row);
         // The base moves backwards if recovery had to drop the group's whole log.
         let reset = state.reset || state.base.index < tracked.base.index;
         if reset {
@@ -289,28 +289,28 @@ impl Index {
     }
 
     /// Adds a chunk to the snapshot that is being recorded. An empty chunk starts a new snapshot.
-    pub(crate) fn chunk(&mut self, slot: Slot, position: LogPosition, offset: u64, bytes: u64, location: Location) {
-        let (tracked, live) = self.with_live(slot);
+    pub(crate) fn chunk(&mut self, row: Row, position: LogPosition, offset: u64, bytes: u64, location: Location) {
+        let (tracked, live) = self.with_live(row);
         tracked.chunk(live, position, offset, bytes, location);
     }
 
     /// Drops the snapshot that is being recorded.
-    pub(crate) fn abandon_snapshot(&mut self, slot: Slot) {
-        let (tracked, live) = self.with_live(slot);
+    pub(crate) fn abandon_snapshot(&mut self, row: Row) {
+        let (tracked, live) = self.with_live(row);
         tracked.abandon_snapshot(live);
     }
 
-    pub(crate) fn remove(&mut self, slot: Slot) {
-        let (group, replica) = (self.at(slot).group, self.at(slot).replica);
-        self.forget(slot);
+    pub(crate) fn remove(&mut self, row: Row) {
+        let (group, replica) = (self.at(row).group, self.at(row).replica);
+        self.forget(row);
         self.note_removed(group, replica);
     }
 
-    /// Frees a group's slot. All of the group's records become garbage.
-    pub(super) fn forget(&mut self, slot: Slot) {
-        let tracked = self.slots[slot as usize].take().expect("a slot in use");
+    /// Frees a group's row. All of the group's records become garbage.
+    pub(super) fn forget(&mut self, row: Row) {
+        let tracked = self.rows[row as usize].take().expect("a row in use");
         self.by_group.remove(&tracked.group);
-        self.free.push(slot);
+        self.free.push(row);
         tracked.kill_all(&mut self.live);
     }
 
@@ -321,32 +321,32 @@ impl Index {
 
     /// Replaces a group's state with a checkpoint item. `started_in` is the segment and byte offset of the batch in which
     /// the item starts. The item may refer to records of that batch by their offsets within the batch.
-    pub(crate) fn replace(&mut self, item: GroupItem, started_in: (u32, u32)) -> Slot {
+    pub(crate) fn replace(&mut self, item: GroupItem, started_in: (u32, u32)) -> Row {
         let tracked = Tracked::of_item(item, started_in, &mut self.live);
-        match self.slot(tracked.group) {
-            Some(slot) => {
-                let before = self.slots[slot as usize].replace(tracked).expect("a slot in use");
+        match self.row(tracked.group) {
+            Some(row) => {
+                let before = self.rows[row as usize].replace(tracked).expect("a row in use");
                 before.kill_all(&mut self.live);
-                slot
+                row
             }
             None => self.insert(tracked),
         }
     }
 
     /// Adds a placeholder for a group whose creation record is lost but that has other records.
-    pub(crate) fn stub(&mut self, group: GroupId, replica: ReplicaId) -> Slot {
-        if let Some(slot) = self.slot(group) {
-            if self.at(slot).replica == replica {
-                return slot;
+    pub(crate) fn stub(&mut self, group: GroupId, replica: ReplicaId) -> Row {
+        if let Some(row) = self.row(group) {
+            if self.at(row).replica == replica {
+                return row;
             }
-            self.remove(slot);
+            self.remove(row);
         }
         self.insert(Tracked::new(group, replica, Arc::new(Configuration::joining())))
     }
 
     /// Truncates a group's log after `last`. All entries up to `last` must be intact.
-    pub(crate) fn truncate(&mut self, slot: Slot, last: LogIndex) {
-        let (tracked, live) = self.with_live(slot);
+    pub(crate) fn truncate(&mut self, row: Row, last: LogIndex) {
+        let (tracked, live) = self.with_live(row);
         tracked.cut(live, last.next());
         let term = tracked.term(last).unwrap_or_default();
         tracked.last = LogPosition { index: last, term };
@@ -354,19 +354,19 @@ impl Index {
 
     /// Handles the loss of the entries from `first` on. The log is truncated before them, and the replica is restricted
     /// ([`DiskLoss::Bound`]).
-    pub(crate) fn lose(&mut self, slot: Slot, first: LogIndex) {
-        let (claim, before) = (self.at(slot).claim(), self.at(slot).limit());
-        if first <= self.at(slot).base.index {
-            self.forget_log(slot);
+    pub(crate) fn lose(&mut self, row: Row, first: LogIndex) {
+        let (claim, before) = (self.at(row).claim(), self.at(row).limit());
+        if first <= self.at(row).base.index {
+            self.forget_log(row);
         } else {
-            self.truncate(slot, first.previous());
+            self.truncate(row, first.previous());
         }
-        self.at_mut(slot).set_limit(limited(before, claim));
+        self.at_mut(row).set_limit(limited(before, claim));
     }
 
     /// Forgets the locations of the entries up to `last`, which are lost.
-    pub(crate) fn forget_entries(&mut self, slot: Slot, last: LogIndex) {
-        let (tracked, live) = self.with_live(slot);
+    pub(crate) fn forget_entries(&mut self, row: Row, last: LogIndex) {
+        let (tracked, live) = self.with_live(row);
         tracked.runs.drop_to(last, |location| live.kill(location));
     }
 
@@ -374,8 +374,8 @@ impl Index {
     ///
     /// The initial members are kept: they are not stored in any entry, so replication would not restore them. Members
     /// from a configuration entry are dropped, because that entry or a snapshot restores them.
-    pub(crate) fn forget_log(&mut self, slot: Slot) {
-        let (tracked, live) = self.with_live(slot);
+    pub(crate) fn forget_log(&mut self, row: Row) {
+        let (tracked, live) = self.with_live(row);
         tracked.cut(live, tracked.base.index.next());
         (tracked.base, tracked.last) = (LogPosition::default(), LogPosition::default());
         if tracked.configuration_index > LogIndex(0) {
@@ -385,13 +385,13 @@ impl Index {
         tracked.set_snapshot(live, None);
     }
 
-    /// Sets the final locations of the active batch's records with entries. Each record is given by its slot and its
+    /// Sets the final locations of the active batch's records with entries. Each record is given by its row and its
     /// first index. The batch will be written at `batch_offset` of `segment`.
-    pub(crate) fn locate(&mut self, records: &[(Slot, LogIndex)], segment: u32, batch_offset: u32) {
+    pub(crate) fn locate(&mut self, records: &[(Row, LogIndex)], segment: u32, batch_offset: u32) {
         let mut located = Amount::default();
-        for &(slot, first) in records {
-            // In the meantime, the group may have been removed, its slot reused, or the entries replaced.
-            if let Some(Some(tracked)) = self.slots.get_mut(slot as usize)
+        for &(row, first) in records {
+            // In the meantime, the group may have been removed, its row reused, or the entries replaced.
+            if let Some(Some(tracked)) = self.rows.get_mut(row as usize)
                 && let Some(location) = tracked.runs.locate(first, segment, batch_offset)
             {
                 located += Amount::of(location);
@@ -401,8 +401,8 @@ impl Index {
     }
 
     /// Sets the final locations of a group's snapshot chunks in the active batch.
-    pub(crate) fn locate_chunks(&mut self, slot: Slot, segment: u32, batch_offset: u32) {
-        let Some(tracked) = self.slots.get_mut(slot as usize).and_then(Option::as_mut) else { return };
+    pub(crate) fn locate_chunks(&mut self, row: Row, segment: u32, batch_offset: u32) {
+        let Some(tracked) = self.rows.get_mut(row as usize).and_then(Option::as_mut) else { return };
         tracked.locate_chunks(&mut self.live, segment, batch_offset);
     }
 }
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn hint_is_corrected_when_another_group_has_taken_its_slot() {
+    fn hint_is_corrected_when_another_group_has_taken_its_row() {
         let (mut index, mut hint) = (Index::default(), GroupHint(7));
         let create = |index: &mut Index, group, replica| {
             index.create(GroupId(group), ReplicaId(replica), Arc::new(Configuration::joining())).expect("it is new")

@@ -1,6 +1,6 @@
 //! One log's view of the groups that moved between the logs of its node.
 
-use super::{Index, Slot, Tracked};
+use super::{Index, Row, Tracked};
 use crate::io::WalId;
 use raftyard_raft::{Configuration, GroupId, ReplicaId};
 use std::sync::Arc;
@@ -52,9 +52,9 @@ impl Tracked {
 
 impl Index {
     /// Starts a copy of a replica from another log, and drops any earlier copy.
-    pub(crate) fn arrive(&mut self, group: GroupId, replica: ReplicaId, epoch: u32, from: WalId) -> Slot {
-        if let Some(slot) = self.slot(group) {
-            self.forget(slot);
+    pub(crate) fn arrive(&mut self, group: GroupId, replica: ReplicaId, epoch: u32, from: WalId) -> Row {
+        if let Some(row) = self.row(group) {
+            self.forget(row);
         }
         self.removed.remove(&group);
         let mut tracked = Tracked::new(group, replica, Arc::new(Configuration::joining()));
@@ -64,8 +64,8 @@ impl Index {
 
     /// Notes that a group moved to another log.
     pub(crate) fn depart(&mut self, group: GroupId, away: Away) {
-        if let Some(slot) = self.slot(group) {
-            self.forget(slot);
+        if let Some(row) = self.row(group) {
+            self.forget(row);
         }
         self.away.insert(group, away);
     }

@@ -173,8 +173,8 @@ impl Wal {
 
     /// Drops the unfinished snapshot of a group.
     pub fn abandon_snapshot(&mut self, group: GroupId) {
-        if let Some(slot) = self.index.slot(group) {
-            self.index.abandon_snapshot(slot);
+        if let Some(row) = self.index.row(group) {
+            self.index.abandon_snapshot(row);
         }
     }
 

@@ -96,7 +96,7 @@ impl Places {
             let Away { replica, epoch, to } = *away;
             Known { group: *group, replica, epoch, at: At::Away(to) }
         });
-        let removed = index.removed.iter().filter(|(group, _)| index.slot(**group).is_none());
+        let removed = index.removed.iter().filter(|(group, _)| index.row(**group).is_none());
         let removed =
             removed.map(|(group, replica)| Known { group: *group, replica: *replica, epoch: 0, at: At::Removed });
         let peers = index.peers.iter().map(|(node, store)| (*node, *store)).collect();

@@ -166,7 +166,7 @@ pub(crate) fn inherit_peers(settled: &Settled, peers: &mut Vec<(NodeId, StoreId)
 /// Records that a replica was removed in another log, unless this log holds the group or already has the removal.
 pub(crate) fn tombstone(index: &Index, group: GroupId, replica: ReplicaId) -> Option<Correction> {
     let is_known = index.removed.get(&group).is_some_and(|known| *known >= replica);
-    (!is_known && index.slot(group).is_none()).then_some(Correction::Tombstone(group, replica))
+    (!is_known && index.row(group).is_none()).then_some(Correction::Tombstone(group, replica))
 }
 
 /// Records, for every group that moved away, that it is now in its home log. If the log `wal` is the home log, no log holds

@@ -93,8 +93,8 @@ impl Replay {
         if let Some(group) = whose.filter(|_| !between.is_empty()) {
             // The records have already been applied once. Discard their effects, so that they can be reapplied on top
             // of the item.
-            if let Some(slot) = self.index.slot(group) {
-                self.index.forget(slot);
+            if let Some(row) = self.index.row(group) {
+                self.index.forget(row);
             }
             self.index.removed.remove(&group);
             self.index.away.remove(&group);
@@ -113,14 +113,14 @@ impl Replay {
             Item::Group(item) => {
                 self.holds_records = true;
                 let claim = item.state.claim();
-                let slot = self.index.replace(*item, started_in);
-                *self.proof_mut(slot) = Proof::whole(sequence, claim);
+                let row = self.index.replace(*item, started_in);
+                *self.proof_mut(row) = Proof::whole(sequence, claim);
             }
             Item::Removed { group, replica } => {
-                if let Some(slot) = self.index.slot(group).filter(|slot| self.index.at(*slot).replica <= replica) {
-                    self.index.remove(slot);
+                if let Some(row) = self.index.row(group).filter(|row| self.index.at(*row).replica <= replica) {
+                    self.index.remove(row);
                 }
-                if self.index.slot(group).is_none() {
+                if self.index.row(group).is_none() {
                     self.index.note_removed(group, replica);
                 }
             }

@@ -19,7 +19,7 @@ use crate::format::record::{
     CHUNK_OVERHEAD_BYTES, GroupRecord, Move, MoveStep, Record, RecordFault, State, decode_all,
 };
 use crate::format::segment::BatchPlace;
-use crate::wal::index::{Away, Index, Location, Slot, limited};
+use crate::wal::index::{Away, Index, Location, Row, limited};
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{DiskLoss, GroupId, LogIndex, LogPosition, ReplicaId};
 use std::sync::Arc;
@@ -84,7 +84,7 @@ pub(crate) struct BatchAt {
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
     pub(crate) index: Index,
-    /// The newest proof of each group, indexed by slot.
+    /// The newest proof of each group, indexed by row.
     proofs: Vec<Proof>,
     /// The checkpoint whose parts are being read.
     pub(super) parts: Option<Parts>,
@@ -142,21 +142,21 @@ impl Replay {
             let (group, replica) = (echo.group, echo.replica);
             match echo.state {
                 EchoState::Removed => {
-                    if let Ok(slot) = self.index.replica(group, replica) {
-                        self.index.remove(slot);
+                    if let Ok(row) = self.index.replica(group, replica) {
+                        self.index.remove(row);
                     }
                     self.index.note_removed(group, replica);
                 }
                 EchoState::Moved { epoch, to } => self.index.depart(group, Away { replica, epoch, to }),
                 EchoState::Amnesia => {
-                    let slot = self.slot_of(group, replica, sequence);
-                    self.index.at_mut(slot).set_limit(DiskLoss::Amnesia);
-                    self.index.at_mut(slot).set_arriving(echo.arriving);
-                    self.prove(slot, after, LogPosition::default());
+                    let row = self.row_of(group, replica, sequence);
+                    self.index.at_mut(row).set_limit(DiskLoss::Amnesia);
+                    self.index.at_mut(row).set_arriving(echo.arriving);
+                    self.prove(row, after, LogPosition::default());
                 }
                 EchoState::There { hard_state, claim, limited } => {
-                    let slot = self.slot_of(group, replica, sequence);
-                    let tracked = self.index.at_mut(slot);
+                    let row = self.row_of(group, replica, sequence);
+                    let tracked = self.index.at_mut(row);
                     tracked.hard_state = hard_state;
                     tracked.set_arriving(echo.arriving);
                     if limited && tracked.limit() == DiskLoss::None {
@@ -166,9 +166,9 @@ impl Replay {
                         tracked.set_limit(if known { DiskLoss::Bound(claim) } else { DiskLoss::Amnesia });
                     }
                     if self.hole.is_some_and(|hole| hole.last == after) {
-                        self.echo_of_lost(slot, claim);
+                        self.echo_of_lost(row, claim);
                     }
-                    self.prove(slot, after, claim);
+                    self.prove(row, after, claim);
                 }
             }
         }
@@ -177,37 +177,37 @@ impl Replay {
 
     /// Handles the echo of a lost batch. `claim` is the group's newest position after that batch, which is either the
     /// position of its last entry or its bound.
-    fn echo_of_lost(&mut self, slot: Slot, claim: LogPosition) {
-        let tracked = self.index.at(slot);
+    fn echo_of_lost(&mut self, row: Row, claim: LogPosition) {
+        let tracked = self.index.at(row);
         // The claim of a restricted replica may be its bound, which does not reveal where its log ended.
         if tracked.last != claim || tracked.limit() != DiskLoss::None {
-            self.doubt(slot);
-            let bound = self.proof(slot).bound.unwrap_or_default();
-            self.proof_mut(slot).bound = Some(newer(bound, claim));
+            self.doubt(row);
+            let bound = self.proof(row).bound.unwrap_or_default();
+            self.proof_mut(row).bound = Some(newer(bound, claim));
         }
     }
 
     /// Marks all of the group's entries as in doubt, because lost batches may have replaced any of them.
-    fn doubt(&mut self, slot: Slot) {
-        if let Some(doubt) = self.proof(slot).doubt {
+    fn doubt(&mut self, row: Row) {
+        if let Some(doubt) = self.proof(row).doubt {
             // Some entries were already in doubt. The entries after them may come from a different log, so drop those
             // later entries.
-            self.index.truncate(slot, self.index.at(slot).contiguous_upto().min(doubt));
+            self.index.truncate(row, self.index.at(row).contiguous_upto().min(doubt));
         }
-        self.proof_mut(slot).doubt = Some(LogIndex::MAX);
+        self.proof_mut(row).doubt = Some(LogIndex::MAX);
     }
 
     /// Returns whether an unexplained gap comes after the group's newest proof, so that records of the group may be
     /// lost.
-    fn may_have_lost(&self, slot: Slot) -> bool {
-        self.unexplained.is_some_and(|first| self.proof(slot).after < first)
+    fn may_have_lost(&self, row: Row) -> bool {
+        self.unexplained.is_some_and(|first| self.proof(row).after < first)
     }
 
     /// Checks a record that may follow lost records of its group. `last` is the group's last position before the
     /// record, if the record specifies it. The entries are in doubt unless `last` matches the replayed log.
-    fn compare(&mut self, slot: Slot, last: Option<LogPosition>) {
-        if self.may_have_lost(slot) && last != Some(self.index.at(slot).last) {
-            self.doubt(slot);
+    fn compare(&mut self, row: Row, last: Option<LogPosition>) {
+        if self.may_have_lost(row) && last != Some(self.index.at(row).last) {
+            self.doubt(row);
         }
     }
 
@@ -222,33 +222,33 @@ impl Replay {
             Record::Creation { group, replica, configuration } => {
                 self.holds_records = true;
                 // The existing state belongs to an earlier replica, whose removal record is lost.
-                if let Some(slot) = self.index.slot(group)
-                    && (self.proof(slot).stub.is_some() || self.index.at(slot).replica < replica)
+                if let Some(row) = self.index.row(group)
+                    && (self.proof(row).stub.is_some() || self.index.at(row).replica < replica)
                 {
-                    self.index.remove(slot);
+                    self.index.remove(row);
                     self.index.removed.remove(&group);
                 }
-                let slot = self.index.create(group, replica, Arc::new(configuration))?;
-                *self.proof_mut(slot) = Proof { after: sequence, ..Proof::default() };
+                let row = self.index.create(group, replica, Arc::new(configuration))?;
+                *self.proof_mut(row) = Proof { after: sequence, ..Proof::default() };
             }
             Record::Group(record) => self.group(sequence, location, &record),
             Record::Relocated(record) => self.relocated(sequence, location, &record),
             Record::State(state) => {
-                let slot = self.slot_of(state.group, state.replica, sequence);
-                self.state(slot, &state);
-                self.prove(slot, sequence, state.claim());
+                let row = self.row_of(state.group, state.replica, sequence);
+                self.state(row, &state);
+                self.prove(row, sequence, state.claim());
             }
             Record::Removal { group, replica } => {
-                if let Ok(slot) = self.index.replica(group, replica) {
-                    self.index.remove(slot);
+                if let Ok(row) = self.index.replica(group, replica) {
+                    self.index.remove(row);
                 }
                 self.index.away.remove(&group);
                 self.index.note_removed(group, replica);
             }
             Record::Chunk(chunk) => {
-                let slot = self.slot_of(chunk.group, chunk.replica, sequence);
+                let row = self.row_of(chunk.group, chunk.replica, sequence);
                 let bytes = u64::from(location.len) - CHUNK_OVERHEAD_BYTES as u64;
-                self.index.chunk(slot, chunk.snapshot, chunk.offset, bytes, location);
+                self.index.chunk(row, chunk.snapshot, chunk.offset, bytes, location);
             }
             Record::Peer { node, store } => {
                 self.holds_records = true;
@@ -267,13 +267,13 @@ impl Replay {
         self.holds_records = true;
         match step.step {
             MoveStep::Arrival => {
-                let slot = self.index.arrive(group, replica, epoch, other);
-                *self.proof_mut(slot) = Proof { after: sequence, stub: Some(sequence), ..Proof::default() };
+                let row = self.index.arrive(group, replica, epoch, other);
+                *self.proof_mut(row) = Proof { after: sequence, stub: Some(sequence), ..Proof::default() };
             }
             // A moved-in record proves nothing about the entries.
             MoveStep::In => {
-                let slot = self.slot_of(group, replica, sequence);
-                let tracked = self.index.at_mut(slot);
+                let row = self.row_of(group, replica, sequence);
+                let tracked = self.index.at_mut(row);
                 (tracked.epoch, tracked.arriving) = (epoch, None);
             }
             MoveStep::Out => self.index.depart(group, Away { replica, epoch, to: other }),
@@ -282,25 +282,25 @@ impl Replay {
 
     /// Applies a state record. It holds everything except the entries, so afterwards only a loss of entries still
     /// matters.
-    fn state(&mut self, slot: Slot, state: &State) {
-        self.compare(slot, Some(state.last));
-        let Proof { doubt, .. } = self.proof(slot);
-        let base_known = self.index.at(slot).term(state.base.index) == Some(state.base.term);
+    fn state(&mut self, row: Row, state: &State) {
+        self.compare(row, Some(state.last));
+        let Proof { doubt, .. } = self.proof(row);
+        let base_known = self.index.at(row).term(state.base.index) == Some(state.base.term);
         if let Some(doubt) = doubt.filter(|_| !base_known) {
             // The doubtful entries do not contain the record's base, so they cannot be shown to belong to this log.
-            self.index.forget_entries(slot, doubt);
+            self.index.forget_entries(row, doubt);
         }
-        if state.base.index < self.index.at(slot).base.index {
+        if state.base.index < self.index.at(row).base.index {
             // An earlier recovery dropped the group's whole log because it could not read data that is readable now.
-            self.index.forget_log(slot);
+            self.index.forget_log(row);
         }
-        self.index.set_state(slot, state);
-        let tracked = self.index.at(slot);
+        self.index.set_state(row, state);
+        let tracked = self.index.at(row);
         let (base, last) = (tracked.base.index, tracked.last);
         // The record confirms the doubtful entries if the log ends at the record's last position and has no newer
         // entries. Either the log already ended there, or an earlier recovery dropped the rest.
         let agrees = |doubt: LogIndex| last == state.last && last.index <= doubt;
-        let proof = self.proof_mut(slot);
+        let proof = self.proof_mut(row);
         proof.stub = None;
         proof.bound = None;
         proof.doubt = doubt.filter(|doubt| !state.reset && base < *doubt && !agrees(*doubt));
@@ -311,44 +311,44 @@ impl Replay {
     }
 
     fn group(&mut self, sequence: BatchSeq, location: Location, record: &GroupRecord<'_>) {
-        let slot = self.slot_of(record.group, record.replica, sequence);
-        self.compare(slot, record.last);
-        self.group_head(slot, record);
-        self.index.group_mut(slot).append(location, record.entries.iter());
+        let row = self.row_of(record.group, record.replica, sequence);
+        self.compare(row, record.last);
+        self.group_head(row, record);
+        self.index.group_mut(row).append(location, record.entries.iter());
         if !record.entries.is_empty() {
-            let (base, before) = (self.index.at(slot).base.index, record.entries.first().previous());
-            let proof = self.proof_mut(slot);
+            let (base, before) = (self.index.at(row).base.index, record.entries.first().previous());
+            let proof = self.proof_mut(row);
             proof.doubt = proof.doubt.map(|doubt| doubt.min(before)).filter(|doubt| base < *doubt);
             if proof.doubt.is_none() && !record.limited {
                 proof.bound = None;
             }
         }
-        let claim = record.last.unwrap_or_else(|| self.index.at(slot).last);
-        self.prove(slot, sequence, claim);
+        let claim = record.last.unwrap_or_else(|| self.index.at(row).last);
+        self.prove(row, sequence, claim);
     }
 
     fn relocated(&mut self, sequence: BatchSeq, location: Location, record: &GroupRecord<'_>) {
         if planted(Bug::RelocatedAppended) {
             return self.group(sequence, location, record);
         }
-        let slot = self.slot_of(record.group, record.replica, sequence);
-        self.compare(slot, record.last);
-        self.group_head(slot, record);
-        let doubt = self.proof(slot).doubt.unwrap_or_default();
+        let row = self.row_of(record.group, record.replica, sequence);
+        self.compare(row, record.last);
+        self.group_head(row, record);
+        let doubt = self.proof(row).doubt.unwrap_or_default();
         // An entry in doubt may differ from the relocated entry with the same index, so its location must not be
         // updated.
         if !record.entries.is_empty() && record.entries.first() > doubt {
             let entries = record.entries;
-            self.index.relocate(slot, entries.first()..=entries.last(), location);
+            self.index.relocate(row, entries.first()..=entries.last(), location);
         }
-        let claim = record.last.unwrap_or_else(|| self.index.at(slot).last);
-        self.prove(slot, sequence, claim);
+        let claim = record.last.unwrap_or_else(|| self.index.at(row).last);
+        self.prove(row, sequence, claim);
     }
 
     /// Applies the fields of a group record other than its entries.
-    fn group_head(&mut self, slot: Slot, record: &GroupRecord<'_>) {
-        let may_have_lost = self.may_have_lost(slot);
-        let tracked = self.index.at_mut(slot);
+    fn group_head(&mut self, row: Row, record: &GroupRecord<'_>) {
+        let may_have_lost = self.may_have_lost(row);
+        let tracked = self.index.at_mut(row);
         if let Some(hard_state) = record.hard_state {
             tracked.hard_state = hard_state;
         }
@@ -367,30 +367,30 @@ impl Replay {
         }
     }
 
-    fn slot_of(&mut self, group: GroupId, replica: ReplicaId, sequence: BatchSeq) -> Slot {
-        if let Ok(slot) = self.index.replica(group, replica) {
-            return slot;
+    fn row_of(&mut self, group: GroupId, replica: ReplicaId, sequence: BatchSeq) -> Row {
+        if let Ok(row) = self.index.replica(group, replica) {
+            return row;
         }
         self.holds_records = true;
-        let slot = self.index.stub(group, replica);
-        *self.proof_mut(slot) = Proof { stub: Some(sequence), ..Proof::default() };
-        slot
+        let row = self.index.stub(group, replica);
+        *self.proof_mut(row) = Proof { stub: Some(sequence), ..Proof::default() };
+        row
     }
 
-    fn proof(&self, slot: Slot) -> Proof {
-        self.proofs.get(slot as usize).copied().unwrap_or_default()
+    fn proof(&self, row: Row) -> Proof {
+        self.proofs.get(row as usize).copied().unwrap_or_default()
     }
 
-    pub(super) fn proof_mut(&mut self, slot: Slot) -> &mut Proof {
-        let at = slot as usize;
+    pub(super) fn proof_mut(&mut self, row: Row) -> &mut Proof {
+        let at = row as usize;
         if at >= self.proofs.len() {
             self.proofs.resize(at + 1, Proof::default());
         }
         &mut self.proofs[at]
     }
 
-    fn prove(&mut self, slot: Slot, after: BatchSeq, claim: LogPosition) {
-        let proof = self.proof_mut(slot);
+    fn prove(&mut self, row: Row, after: BatchSeq, claim: LogPosition) {
+        let proof = self.proof_mut(row);
         (proof.after, proof.claim) = (after, claim);
     }
 
@@ -404,9 +404,9 @@ impl Replay {
         exists: impl Fn(u32) -> bool,
     ) -> Result<Vec<GroupId>, RecordFault> {
         let mut touched = Vec::new();
-        for slot in 0..self.index.slots_end() {
-            let Some(tracked) = self.index.get(slot) else { continue };
-            let (group, replica, proof) = (tracked.group, tracked.replica, self.proof(slot));
+        for row in 0..self.index.rows_end() {
+            let Some(tracked) = self.index.get(row) else { continue };
+            let (group, replica, proof) = (tracked.group, tracked.replica, self.proof(row));
             let before = tracked.limit();
             // A copy that has not moved in does not participate in the group yet.
             let is_stub = proof.stub.is_some() && tracked.arriving.is_none();
@@ -424,12 +424,12 @@ impl Replay {
                     let last = end;
                     return Err(RecordFault::Gap { group, last, first: last.next().next() });
                 }
-                self.index.truncate(slot, end);
+                self.index.truncate(row, end);
             }
             if no_machine {
-                self.index.forget_log(slot);
+                self.index.forget_log(row);
             }
-            let tracked = self.index.at_mut(slot);
+            let tracked = self.index.at_mut(row);
             // A replica with amnesia already has the strongest restriction.
             let as_claimed = tracked.last == claim || before == DiskLoss::Bound(claim);
             let whole = before == DiskLoss::Amnesia || (as_claimed && proof.doubt.is_none());

@@ -90,8 +90,8 @@ fn inspect_once(disk: &mut dyn Disk, wal: WalId) -> Result<Inspection, WalError>
 }
 
 fn group_summary(reading: &Reading, group: RecoveredGroup) -> GroupSummary {
-    let slot = reading.index.slot(group.group).expect("the recovered groups come from the index");
-    let tracked = reading.index.at(slot);
+    let row = reading.index.row(group.group).expect("the recovered groups come from the index");
+    let tracked = reading.index.at(row);
     let chunks = tracked.snapshot().into_iter().flat_map(|snapshot| &snapshot.chunks).map(|(_, location)| location);
     let locations = tracked.runs.iter().map(|run| &run.location).chain(chunks);
     let live_bytes = locations.map(|location| u64::from(location.len)).sum();

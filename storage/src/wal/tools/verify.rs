@@ -217,8 +217,8 @@ fn startup_detects(reading: &Reading, hole: &Damage) -> bool {
 
 /// Returns whether a group's log ends before the newest position that the replica may have acknowledged.
 fn lost_entries(reading: &Reading, group: GroupId) -> bool {
-    let Some(slot) = reading.index.slot(group) else { return false };
-    let tracked = reading.index.at(slot);
+    let Some(row) = reading.index.row(group) else { return false };
+    let tracked = reading.index.at(row);
     match tracked.limit() {
         // With amnesia, it is unknown whether any entries were lost.
         DiskLoss::None | DiskLoss::Amnesia => false,

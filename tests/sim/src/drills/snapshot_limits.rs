@@ -1,4 +1,4 @@
-//! The limits on snapshot transfers: their rate, the log that they hold, and the slots that they occupy.
+//! The limits on snapshot transfers: their rate, the log that they hold, and the berths that they occupy.
 
 use super::drill::{TIMEOUT, member};
 use super::{Drill, GROUP, NODES, SPARE, Scenario, ensure, others};
@@ -14,7 +14,7 @@ pub(super) const RATE: Scenario = Scenario { name: "snapshot rate limit", prepar
 /// A snapshot is sent very slowly while the group takes many writes. The leader's log must stay within its documented bound.
 pub(super) const HELD_LOG: Scenario = Scenario { name: "log held for a snapshot", prepare: prepare_log, run: held_log };
 
-/// The engine of a receiver hangs. The leader has only one slot, and must still send a snapshot to another replica.
+/// The engine of a receiver hangs. The leader has only one berth, and must still send a snapshot to another replica.
 pub(super) const HUNG_RECEIVER: Scenario =
     Scenario { name: "hung receiver of a snapshot", prepare: prepare_receivers, run: hung_receiver };
 
@@ -62,7 +62,7 @@ fn rate(drill: &mut Drill) -> Result<(), String> {
         })?;
         Ok((installed >= GROUPS.len() as u64).then_some(()))
     })?;
-    // The receiver has one slot. No snapshot may be taken while it is busy, but a change of leader may waste one.
+    // The receiver has one berth. No snapshot may be taken while it is busy, but a change of leader may waste one.
     let taken: usize = senders.iter().map(|node| drill.world.nodes[*node].machines.lock().snapshots_taken).sum();
     ensure(taken <= 3 * GROUPS.len(), || format!("{taken} snapshots were taken to install {}", GROUPS.len()))?;
     drill.world.coverage.record(if limits_senders { "send limit held" } else { "receive limit held" });

@@ -1,7 +1,7 @@
 //! Delays a snapshot until its group has a new leader. The receiver has seen a later term by then, so the snapshot is stale.
 //!
 //! Two frames would end the transfer before the receiver offers the snapshot to its replica: the abort from the deposed leader,
-//! and the new leader's request for a slot. They are usually delayed too.
+//! and the new leader's request for a berth. They are usually delayed too.
 
 use crate::network::{kind, snapshot_begin};
 use crate::world::{Event, World};
@@ -24,7 +24,7 @@ pub(crate) struct LateSnapshot {
 impl World {
     /// If the frame announces a snapshot, sometimes delays the rest of it and makes the leader hand over in the meantime.
     pub(crate) fn delay_snapshot(&mut self, connection: usize, side: usize, frame: &[u8]) {
-        // A request for a slot has the same kind of frame, but no snapshot follows it if the leader is deposed.
+        // A request for a berth has the same kind of frame, but no snapshot follows it if the leader is deposed.
         let Some(begin) = snapshot_begin(frame).filter(|begin| self.in_storm && !begin.is_request()) else { return };
         if !self.rng.chance(35) {
             return;

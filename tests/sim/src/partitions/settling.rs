@@ -48,11 +48,11 @@ impl World {
         let (rng, shared) = (Rng::new(self.rng.next_u64()), Rc::clone(&self.partitions.shared));
         let Some(process) = &mut self.partitions.processes[node] else { return Ok(None) };
         let result = Rc::new(RefCell::new(None));
-        let (context, slot) = (
+        let (context, cell) = (
             Task { cluster: Rc::clone(&process.cluster), shared, clock: process.executor.environment(), rng },
             Rc::clone(&result),
         );
-        process.executor.spawn(async move { drop(slot.replace(Some(task(context).await))) });
+        process.executor.spawn(async move { drop(cell.replace(Some(task(context).await))) });
         while Rc::strong_count(&result) > 1 {
             self.run(self.now.after(Duration::from_millis(10)))?;
         }

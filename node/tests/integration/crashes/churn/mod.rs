@@ -10,7 +10,7 @@ use super::kill_campaign::assert_consistent;
 use super::load::{History, Load};
 use super::node::parse_dump;
 use super::{new_processes, spawn_node_process};
-use node::slot_of;
+use node::position_of;
 use raftyard::{GroupId, NodeId};
 use raftyard_bench::verify::AppliedSequence;
 use raftyard_testkit::processes::ProcessCluster;
@@ -21,8 +21,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Number of node slots.
-pub(super) const SLOTS: usize = 5;
+/// Number of node positions.
+pub(super) const POSITIONS: usize = 5;
 /// Number of groups. Each group has three members.
 const GROUPS: u64 = 10;
 /// Number of disruptions between two comparisons of the replicas.
@@ -46,10 +46,10 @@ struct Counts {
 struct Churn {
     listen: Vec<SocketAddr>,
     control: Vec<SocketAddr>,
-    /// The id of the node in each slot.
+    /// The id of the node in each position.
     nodes: Vec<NodeId>,
     processes: ProcessCluster,
-    /// The slots in which each group should have members, starting with group 1.
+    /// The positions in which each group should have members, starting with group 1.
     wanted: Vec<Vec<usize>>,
     /// The highest replica id assigned in each group. Ids are never reused, even if the replica never became a member.
     replicas: Vec<Cell<u64>>,
@@ -86,25 +86,28 @@ pub(crate) fn run(kills: u32, seed: u32) {
 
 impl Churn {
     fn new(seed: u32, counts: Counts) -> Churn {
-        let addresses = free_port_ranges(2 * SLOTS, 2);
-        let (listen, control) = addresses.split_at(SLOTS);
+        let addresses = free_port_ranges(2 * POSITIONS, 2);
+        let (listen, control) = addresses.split_at(POSITIONS);
         let mut churn = Churn {
             listen: listen.to_vec(),
             control: control.to_vec(),
-            nodes: (1..=SLOTS as u64).map(NodeId).collect(),
+            nodes: (1..=POSITIONS as u64).map(NodeId).collect(),
             processes: new_processes(),
-            wanted: (0..GROUPS as usize).map(|group| (group..group + 3).map(|slot| slot % SLOTS).collect()).collect(),
+            wanted: (0..GROUPS as usize)
+                .map(|group| (group..group + 3).map(|position| position % POSITIONS).collect())
+                .collect(),
             replicas: (0..GROUPS).map(|_| Cell::new(0)).collect(),
             history: History::new(GROUPS, control.to_vec()),
             rng: Rng::new(seed.into()),
             counts,
         };
-        (0..SLOTS).for_each(|slot| churn.spawn(slot));
-        (0..SLOTS).for_each(|slot| churn.wait_until_serving(slot));
-        for (group, slots) in (1..=GROUPS).zip(churn.wanted.clone()) {
-            let nodes = slots.iter().map(|slot| churn.nodes[*slot].to_string()).collect::<Vec<_>>().join(",");
-            for slot in slots {
-                assert_eq!(churn.call(slot, &format!("create {group} {nodes}")), "done");
+        (0..POSITIONS).for_each(|position| churn.spawn(position));
+        (0..POSITIONS).for_each(|position| churn.wait_until_serving(position));
+        for (group, positions) in (1..=GROUPS).zip(churn.wanted.clone()) {
+            let nodes =
+                positions.iter().map(|position| churn.nodes[*position].to_string()).collect::<Vec<_>>().join(",");
+            for position in positions {
+                assert_eq!(churn.call(position, &format!("create {group} {nodes}")), "done");
             }
         }
         churn
@@ -125,7 +128,8 @@ impl Churn {
         for group in (1..=GROUPS).map(GroupId) {
             self.wait_for(&format!("group {group} to serve again"), |churn| churn.history.serves(group));
         }
-        let installed = (0..SLOTS).map(|slot| self.call(slot, "snapshots 0").parse::<u32>().expect("a number"));
+        let installed =
+            (0..POSITIONS).map(|position| self.call(position, "snapshots 0").parse::<u32>().expect("a number"));
         self.counts.snapshots += installed.sum::<u32>();
         self.counts.acknowledged += self.history.acknowledged() - before;
     }
@@ -152,22 +156,22 @@ impl Churn {
 
     /// Usually selects one node, which leaves every group a majority. Sometimes selects two nodes or all nodes.
     fn choose_victims(&mut self) -> Vec<usize> {
-        let first = self.rng.index(SLOTS);
+        let first = self.rng.index(POSITIONS);
         match self.rng.below(6) {
-            0 => (0..SLOTS).collect(),
-            1 => vec![first, (first + 1) % SLOTS],
+            0 => (0..POSITIONS).collect(),
+            1 => vec![first, (first + 1) % POSITIONS],
             _ => vec![first],
         }
     }
 
-    /// Removes a node permanently. A new node takes its slot, and the affected groups add new members on that node.
+    /// Removes a node permanently. A new node takes its position, and the affected groups add new members on that node.
     fn lose_disk(&mut self) {
-        let slot = self.rng.index(SLOTS);
-        self.kill(&[slot]);
-        std::fs::remove_dir_all(self.directory(slot)).expect("the directory is unused");
-        self.nodes[slot].0 += SLOTS as u64;
+        let position = self.rng.index(POSITIONS);
+        self.kill(&[position]);
+        std::fs::remove_dir_all(self.directory(position)).expect("the directory is unused");
+        self.nodes[position].0 += POSITIONS as u64;
         self.counts.disks_lost += 1;
-        self.restart(&[slot]);
+        self.restart(&[position]);
         // Repair the groups before the next disk is lost. Otherwise a group could lose a majority of its members.
         (1..=GROUPS).for_each(|group| self.reach_wanted_members(group));
     }
@@ -177,7 +181,7 @@ impl Churn {
         let groups = [(); 3].map(|()| self.rng.below(GROUPS) + 1);
         for group in groups {
             let wanted = &mut self.wanted[group as usize - 1];
-            let free = (0..SLOTS).filter(|slot| !wanted.contains(slot)).collect::<Vec<_>>();
+            let free = (0..POSITIONS).filter(|position| !wanted.contains(position)).collect::<Vec<_>>();
             let to = free[self.rng.index(free.len())];
             wanted[self.rng.index(3)] = to;
         }
@@ -201,7 +205,7 @@ impl Churn {
 
     /// Returns the group's members, if any node reports that it is the leader.
     fn members(&self, group: u64) -> Option<Members> {
-        let mut responses = (0..SLOTS).map(|slot| (slot, self.call(slot, &format!("members {group}"))));
+        let mut responses = (0..POSITIONS).map(|position| (position, self.call(position, &format!("members {group}"))));
         let (leader, response) = responses.find(|(_, response)| response.starts_with("members"))?;
         let mut words = response.split(' ').skip(1);
         let mut number = || words.next().expect("two numbers").parse().expect("a number");
@@ -217,23 +221,24 @@ impl Churn {
     /// Returns the next request for the group's leader, or `None` if the group has the desired members or is waiting for a
     /// replica.
     fn next_change(&self, group: u64, now: &Members) -> Option<String> {
-        let wanted: Vec<NodeId> = self.wanted[group as usize - 1].iter().map(|slot| self.nodes[*slot]).collect();
+        let wanted: Vec<NodeId> =
+            self.wanted[group as usize - 1].iter().map(|position| self.nodes[*position]).collect();
         let missing = wanted.iter().find(|node| now.members.iter().all(|(_, of)| of != *node));
         let left_over = now.members.iter().find(|(_, node)| !wanted.contains(node)).map_or(0, |(replica, _)| *replica);
         let (mut added, node) = (0, missing.copied().unwrap_or_default());
         if missing.is_some() {
-            let slot = slot_of(node);
-            let has = self.call(slot, &format!("has {group}"));
+            let position = position_of(node);
+            let has = self.call(position, &format!("has {group}"));
             let highest = &self.replicas[group as usize - 1];
             highest.set(highest.get().max(now.highest));
             added = has.strip_prefix("has ").map_or(highest.get() + 1, |replica| replica.parse().expect("a number"));
             highest.set(highest.get().max(added));
             if added <= now.highest {
                 // Another member was added in the meantime, so this replica id can no longer be used.
-                self.call(slot, &format!("leave {group}"));
+                self.call(position, &format!("leave {group}"));
                 return None;
             }
-            if has == "none" && self.call(slot, &format!("join {group} {added}")) != "done" {
+            if has == "none" && self.call(position, &format!("join {group} {added}")) != "done" {
                 return None;
             }
         }
@@ -246,7 +251,7 @@ impl Churn {
         self.wait_for(&format!("the members of group {group}"), |churn| {
             let Some(members) = churn.members(group) else { return false };
             let wanted = &churn.wanted[group as usize - 1];
-            let is_wanted = |(_, node): &(u64, NodeId)| wanted.iter().any(|slot| churn.nodes[*slot] == *node);
+            let is_wanted = |(_, node): &(u64, NodeId)| wanted.iter().any(|position| churn.nodes[*position] == *node);
             if members.members.len() == wanted.len() && members.members.iter().all(is_wanted) {
                 return true;
             }
@@ -260,10 +265,10 @@ impl Churn {
 
     /// Removes the replicas that are no longer members of the group.
     fn clean_up(&self, group: u64) {
-        for slot in (0..SLOTS).filter(|slot| !self.wanted[group as usize - 1].contains(slot)) {
-            self.wait_for(&format!("node {} to remove group {group}", self.nodes[slot]), |churn| {
-                churn.call(slot, &format!("has {group}")) == "none"
-                    || churn.call(slot, &format!("leave {group}")) == "done"
+        for position in (0..POSITIONS).filter(|position| !self.wanted[group as usize - 1].contains(position)) {
+            self.wait_for(&format!("node {} to remove group {group}", self.nodes[position]), |churn| {
+                churn.call(position, &format!("has {group}")) == "none"
+                    || churn.call(position, &format!("leave {group}")) == "done"
             });
         }
     }
@@ -273,12 +278,13 @@ impl Churn {
         let mut groups = Vec::new();
         for group in 1..=GROUPS {
             let mut replicas: Vec<(NodeId, AppliedSequence)> = Vec::new();
-            let slots = &self.wanted[group as usize - 1];
+            let positions = &self.wanted[group as usize - 1];
 
             self.wait_for(&format!("the replicas of group {group} to have equal lengths"), |churn| {
-                let dump =
-                    |slot: &usize| (churn.nodes[*slot], parse_dump(&churn.call(*slot, &format!("dump {group}"))));
-                replicas = slots.iter().map(dump).collect();
+                let dump = |position: &usize| {
+                    (churn.nodes[*position], parse_dump(&churn.call(*position, &format!("dump {group}"))))
+                };
+                replicas = positions.iter().map(dump).collect();
                 replicas.iter().all(|(_, sequence)| sequence.operations.len() == replicas[0].1.operations.len())
             });
             groups.push((GroupId(group), replicas));
@@ -300,41 +306,42 @@ impl Churn {
         std::thread::sleep(Duration::from_micros(self.rng.below(milliseconds * 1000)));
     }
 
-    fn kill(&mut self, slots: &[usize]) {
-        self.processes.kill_together(slots);
-        self.counts.kills += slots.len() as u32;
+    fn kill(&mut self, positions: &[usize]) {
+        self.processes.kill_together(positions);
+        self.counts.kills += positions.len() as u32;
     }
 
-    fn restart(&mut self, slots: &[usize]) {
-        slots.iter().for_each(|slot| self.spawn(*slot));
-        slots.iter().for_each(|slot| self.wait_until_serving(*slot));
+    fn restart(&mut self, positions: &[usize]) {
+        positions.iter().for_each(|position| self.spawn(*position));
+        positions.iter().for_each(|position| self.wait_until_serving(*position));
     }
 
-    fn spawn(&mut self, slot: usize) {
+    fn spawn(&mut self, position: usize) {
         let listen = self.listen.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",");
-        let directory = self.directory(slot);
-        let settings = format!("{};{};{};{listen}", self.nodes[slot], directory.display(), self.control[slot]);
-        spawn_node_process(&mut self.processes, slot, node::ENVIRONMENT, &settings);
+        let directory = self.directory(position);
+        let settings = format!("{};{};{};{listen}", self.nodes[position], directory.display(), self.control[position]);
+        spawn_node_process(&mut self.processes, position, node::ENVIRONMENT, &settings);
     }
 
-    fn wait_until_serving(&self, slot: usize) {
-        self.wait_for(&format!("node {} to serve", self.nodes[slot]), |churn| {
-            Connection::open(churn.control[slot]).is_ok()
+    fn wait_until_serving(&self, position: usize) {
+        self.wait_for(&format!("node {} to serve", self.nodes[position]), |churn| {
+            Connection::open(churn.control[position]).is_ok()
         });
     }
 
-    fn connect(&self, slot: usize) -> Connection {
-        Connection::open(self.control[slot])
-            .unwrap_or_else(|e| panic!("node {}: {e}\n{}", self.nodes[slot], self.processes.log_tails()))
+    fn connect(&self, position: usize) -> Connection {
+        Connection::open(self.control[position])
+            .unwrap_or_else(|e| panic!("node {}: {e}\n{}", self.nodes[position], self.processes.log_tails()))
     }
 
-    fn call(&self, slot: usize, request: &str) -> String {
-        let response = self.connect(slot).call(request);
-        response
-            .unwrap_or_else(|e| panic!("node {} to {request}: {e}\n{}", self.nodes[slot], self.processes.log_tails()))
+    fn call(&self, position: usize, request: &str) -> String {
+        let response = self.connect(position).call(request);
+        response.unwrap_or_else(|e| {
+            panic!("node {} to {request}: {e}\n{}", self.nodes[position], self.processes.log_tails())
+        })
     }
 
-    fn directory(&self, slot: usize) -> PathBuf {
-        self.processes.dir().join(format!("node-{}", self.nodes[slot]))
+    fn directory(&self, position: usize) -> PathBuf {
+        self.processes.dir().join(format!("node-{}", self.nodes[position]))
     }
 }

@@ -1,20 +1,20 @@
 //! A node process whose groups use storage engines. It is controlled through a line protocol on a loopback port.
 //!
-//! A node occupies a slot, which has one port for peers and one for the campaign. After a disk loss, the
-//! replacement node in that slot has the old id plus the number of slots.
+//! A node occupies a position, which has one port for peers and one for the campaign. After a disk loss, the
+//! replacement node in that position has the old id plus the number of positions.
 //!
 //! | request | response |
 //! |---|---|
 //! | `create GROUP NODE,NODE,..` | `done`, or `failed REASON` |
-//! | `propose GROUP ID` | `applied INDEX`, `redirect SLOT` (0: no known leader), `rejected REASON`, `unknown REASON` |
-//! | `members GROUP` | on the leader: `members INDEX HIGHEST REPLICA:NODE ..`, else `redirect SLOT` |
+//! | `propose GROUP ID` | `applied INDEX`, `redirect POSITION` (0: no known leader), `rejected REASON`, `unknown REASON` |
+//! | `members GROUP` | on the leader: `members INDEX HIGHEST REPLICA:NODE ..`, else `redirect POSITION` |
 //! | `has GROUP` | `has REPLICA`, or `none` |
 //! | `join GROUP REPLICA`, `leave GROUP` | `done`, or `failed REASON` |
 //! | `change GROUP INDEX ADDED:NODE REMOVED` | `done`, or `failed REASON`; 0 for no replica |
 //! | `snapshots 0` | the number of snapshots installed since the previous request |
 //! | `dump GROUP` | `dump DIGEST INDEX:ID INDEX:ID ..` |
 
-use super::SLOTS;
+use super::POSITIONS;
 use super::engine::{command_of, sequence};
 use crate::crashes::connection;
 use crate::crashes::node::{dump_of, exit_with_parent};
@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-/// The variable that configures a node process: `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF SLOT 1,ADDRESS OF SLOT 2,..`.
+/// The variable that configures a node process: `NODE;DIRECTORY;CONTROL ADDRESS;ADDRESS OF POSITION 1,ADDRESS OF POSITION 2,..`.
 pub(crate) const ENVIRONMENT: &str = "RAFTYARD_CHURN_NODE";
 
 /// The minimum election timeout.
@@ -42,18 +42,18 @@ const ELECTION_TIMEOUT: Duration = Duration::from_millis(200);
 /// Number of snapshots installed since the campaign last asked.
 static INSTALLED: AtomicU32 = AtomicU32::new(0);
 
-struct SlotResolver(Vec<SocketAddr>);
+struct PositionResolver(Vec<SocketAddr>);
 
-impl Resolver for SlotResolver {
+impl Resolver for PositionResolver {
     fn address(&self, node: NodeId, core: CoreId) -> Option<SocketAddr> {
-        let mut address = self.0[slot_of(node)];
+        let mut address = self.0[position_of(node)];
         address.set_port(address.port() + core.0);
         Some(address)
     }
 }
 
-pub(super) fn slot_of(node: NodeId) -> usize {
-    (node.0 as usize - 1) % SLOTS
+pub(super) fn position_of(node: NodeId) -> usize {
+    (node.0 as usize - 1) % POSITIONS
 }
 
 struct Server {
@@ -65,13 +65,16 @@ struct Server {
 pub(crate) fn run(settings: &str) -> ! {
     std::thread::spawn(exit_with_parent);
     tracing_subscriber::fmt().with_writer(io::stderr).init();
-    let [id, directory, control, slots] = settings.split(';').collect::<Vec<_>>()[..] else { panic!("{settings}?") };
+    let [id, directory, control, positions] = settings.split(';').collect::<Vec<_>>()[..] else {
+        panic!("{settings}?")
+    };
     let id = NodeId(id.parse().expect("a node id"));
-    let slots = SlotResolver(slots.split(',').map(|slot| slot.parse().expect("an address")).collect());
+    let positions =
+        PositionResolver(positions.split(',').map(|position| position.parse().expect("an address")).collect());
     let config = NodeConfig {
         node: id,
         data_dir: Path::new(directory).join("log"),
-        listen: slots.0[slot_of(id)],
+        listen: positions.0[position_of(id)],
         peers: BTreeMap::new(),
         pin: false,
         cores: 2,
@@ -88,7 +91,7 @@ pub(crate) fn run(settings: &str) -> ! {
     let store = open_store(&Path::new(directory).join("engine.redb")).expect("the database opens");
     let opened = Arc::clone(&store);
     let open = move |group: GroupId| Partition::open(&opened, group.0).map_err(io::Error::other);
-    let node = Node::open_with(config.with_segment_bytes(1 << 20), Arc::new(slots), ApplyThreads::new(2, open));
+    let node = Node::open_with(config.with_segment_bytes(1 << 20), Arc::new(positions), ApplyThreads::new(2, open));
     let node = node.unwrap_or_else(|error| {
         eprintln!("node {id} does not start: {error}");
         std::process::exit(1)
@@ -110,7 +113,7 @@ fn done<T>(result: Result<T, impl Display>) -> String {
 }
 
 fn redirect(leader: Option<NodeId>) -> String {
-    format!("redirect {}", leader.map_or(0, |leader| slot_of(leader) + 1))
+    format!("redirect {}", leader.map_or(0, |leader| position_of(leader) + 1))
 }
 
 impl Server {

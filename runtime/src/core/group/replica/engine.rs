@@ -11,7 +11,7 @@ use super::concurrent_reads::{Stage, SubmittedRead, SubmittedReads};
 use super::proposals::Completed;
 use crate::core::config::CoreConfig;
 use crate::core::group::reads::ReadReply;
-use crate::core::ids::{CoreId, Slot};
+use crate::core::ids::{CoreId, Row};
 use crate::core::jobs::{Claim, Jobs, Lane, Outcome};
 use crate::core::machine::engine::{EngineCell, EngineWork, OtherWork};
 use crate::core::machine::{Contained, MachineFailed, contain};
@@ -278,7 +278,7 @@ impl Replica {
     pub(in crate::core) fn feed_engine(
         &mut self,
         now: Instant,
-        slot: Slot,
+        row: Row,
         config: &CoreConfig,
         jobs: &Jobs,
         answers: &mut impl Extend<Answer>,
@@ -302,7 +302,7 @@ impl Replica {
             };
             for (query, expires, reply) in reads.take_ready(raft, is_ready, answers) {
                 let timed_out = ReadAnswer { index: engine.applied, response: timed_out.clone() };
-                let claim = jobs.read(slot, raft.group(), query);
+                let claim = jobs.read(row, raft.group(), query);
                 let spare = expires.since(now).saturating_sub(config.proposal_timeout / 2);
                 let stage = if spare.is_zero() { Stage::SubmittedLate } else { Stage::StartsBy(now.after(spare)) };
                 engine.concurrent_reads.push(SubmittedRead { claim, stage, expires, reply, timed_out });
@@ -314,7 +314,7 @@ impl Replica {
         }
         if std::mem::take(&mut engine.needs_sync) && jobs.has_store() {
             engine.asks = false;
-            self.submit(now, slot, jobs, jobs.new_work(), Some(OtherWork { syncs: true, ..OtherWork::default() }));
+            self.submit(now, row, jobs, jobs.new_work(), Some(OtherWork { syncs: true, ..OtherWork::default() }));
         }
         let Replica { raft, reads, engine: Some(engine), .. } = self else { return };
         let mut leader = (engine.leader != self.notified_leader).then_some(self.notified_leader);
@@ -348,18 +348,18 @@ impl Replica {
         // The entries get a separate job, so that their results do not wait for a slow read or snapshot.
         if let Some(work) = entries {
             let other = (asks || leader.is_some()).then(|| OtherWork { leader: leader.take(), ..OtherWork::default() });
-            self.submit(now, slot, jobs, work, other);
+            self.submit(now, row, jobs, work, other);
         }
         if has_other_work {
             let other = OtherWork { leader, queries, makes_snapshot, ..OtherWork::default() };
-            self.submit(now, slot, jobs, jobs.new_work(), Some(other));
+            self.submit(now, row, jobs, jobs.new_work(), Some(other));
         }
     }
 
     /// Like [`feed_engine`](Replica::feed_engine), for a [steady](Replica::is_steady) replica whose engine is quiet. Returns whether
     /// a job was submitted.
     #[inline]
-    pub(in crate::core) fn feed_commands(&mut self, now: Instant, slot: Slot, bytes_max: usize, jobs: &Jobs) -> bool {
+    pub(in crate::core) fn feed_commands(&mut self, now: Instant, row: Row, bytes_max: usize, jobs: &Jobs) -> bool {
         let Replica { raft, engine: Some(engine), .. } = self else { return false };
         if !engine.takes_job() {
             return false;
@@ -375,18 +375,18 @@ impl Replica {
         } else {
             work.entries.extend(left.iter().chain(right).cloned());
         }
-        self.submit(now, slot, jobs, work, None);
+        self.submit(now, row, jobs, work, None);
         true
     }
 
     /// Submits a job that leaves the engine at the applied index of the protocol.
     #[inline]
-    fn submit(&mut self, now: Instant, slot: Slot, jobs: &Jobs, mut work: Box<EngineWork>, other: Option<OtherWork>) {
+    fn submit(&mut self, now: Instant, row: Row, jobs: &Jobs, mut work: Box<EngineWork>, other: Option<OtherWork>) {
         let Replica { raft, pending, engine: Some(engine), .. } = self else { return };
         let knows_durable = jobs
             .durable_version()
             .is_some_and(|version| std::mem::replace(&mut engine.durable_version, version) == version);
-        (work.slot, work.group, work.cell) = (slot, raft.group(), Some(engine.cell.clone()));
+        (work.row, work.group, work.cell) = (row, raft.group(), Some(engine.cell.clone()));
         (work.applied, work.submitted_at, work.needs_responses) = (raft.applied(), now, !pending.is_empty());
         work.calls_engine = !knows_durable || !engine.is_idle() || other.is_some();
         work.other = other.map(Box::new);

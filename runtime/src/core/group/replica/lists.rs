@@ -1,4 +1,4 @@
-//! The flags that keep a replica from being on one of the core's lists twice. They stay with the slot when the replica leaves it.
+//! The flags that keep a replica from being on one of the core's lists twice. They stay with the row when the replica leaves it.
 
 use super::Replica;
 

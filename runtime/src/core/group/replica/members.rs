@@ -51,7 +51,7 @@ impl Replica {
         misplaced && !was_listed
     }
 
-    /// Resets the [`LeaderState`] of a replica that no longer leads on this core. Its slot stays on the list of misplaced leaders.
+    /// Resets the [`LeaderState`] of a replica that no longer leads on this core. Its row stays on the list of misplaced leaders.
     pub(in crate::core) fn forget_leadership(&mut self) {
         self.leading = LeaderState { listed: self.leading.listed, ..LeaderState::default() };
     }
@@ -62,7 +62,7 @@ impl Replica {
         std::mem::take(&mut self.leading.misplaced)
     }
 
-    /// Takes the place of the slot's previous replica on the list of misplaced leaders.
+    /// Takes the place of the row's previous replica on the list of misplaced leaders.
     pub(in crate::core::group) fn inherit_misplaced_listing(&mut self, before: &mut Replica) {
         self.leading.listed = std::mem::take(&mut before.leading.listed);
     }

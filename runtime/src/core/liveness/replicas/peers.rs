@@ -2,7 +2,7 @@
 
 use super::Replicas;
 use crate::core::context::Context;
-use crate::core::ids::{CoreId, Slot};
+use crate::core::ids::{CoreId, Row};
 use crate::core::liveness::heartbeats::HeartbeatPairing;
 use crate::core::transport::Links;
 use crate::group::PeerStatus;
@@ -23,22 +23,21 @@ impl Replicas {
     }
 
     /// The pairing with the core of a node that hosts a group.
-    pub(in crate::core) fn pairing_for(&self, links: &Links, node: NodeId, slot: Slot) -> Option<&HeartbeatPairing> {
+    pub(in crate::core) fn pairing_for(&self, links: &Links, node: NodeId, row: Row) -> Option<&HeartbeatPairing> {
         self.heartbeats
-            .pairing_with(&self.table, links, node, slot)
+            .pairing_with(&self.table, links, node, row)
             .map(|pairing_index| &self.heartbeats.pairings[pairing_index])
     }
 
     /// The status of a group's other members, as far as its leader knows it.
-    pub(in crate::core) fn peers_of(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<PeerStatus> {
-        let hosted = &self.table[slot];
+    pub(in crate::core) fn peers_of(&self, cx: &Context, links: &Links, row: Row) -> Vec<PeerStatus> {
+        let hosted = &self.table[row];
         let peers = hosted.raft.peers().map(|peer| {
             // A new leader has received nothing yet from some members. It counts their silence from its election,
             // because it does not know of contacts before that.
             let since = if hosted.leading().since.0 == 0 { cx.now } else { hosted.leading().since };
             // Coalesced heartbeats are applied to an idle replica lazily, so the pairing's last contact counts too.
-            let last_contact =
-                peer.acked.max(self.heartbeats.last_coalesced_ack(&self.table, links, slot, peer.member));
+            let last_contact = peer.acked.max(self.heartbeats.last_coalesced_ack(&self.table, links, row, peer.member));
             let silent_for = cx.now.since(since.max(last_contact));
             PeerStatus {
                 replica: peer.member.replica,
@@ -53,9 +52,9 @@ impl Replicas {
     }
 
     /// The other members of a group that respond to its leader and need no snapshot, each with its core's reluctance to lead.
-    pub(in crate::core) fn live_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<(PeerStatus, DrainLevel)> {
-        let live = self.peers_of(cx, links, slot).into_iter().filter_map(|peer| {
-            let pairing = self.pairing_for(links, peer.node, slot)?;
+    pub(in crate::core) fn live_peers(&self, cx: &Context, links: &Links, row: Row) -> Vec<(PeerStatus, DrainLevel)> {
+        let live = self.peers_of(cx, links, row).into_iter().filter_map(|peer| {
+            let pairing = self.pairing_for(links, peer.node, row)?;
             let answers = is_heard(cx, pairing) && peer.is_healthy();
             answers.then(|| (peer, pairing.drain_level(cx.now)))
         });
@@ -74,10 +73,10 @@ impl Replicas {
 
     /// The other members of a group that are up and have disk space, even if they lag or need a snapshot. For a member whose
     /// node is not in contact with this leader, the reports of the remaining members decide.
-    pub(in crate::core) fn writable_peers(&self, cx: &Context, links: &Links, slot: Slot) -> Vec<PeerStatus> {
+    pub(in crate::core) fn writable_peers(&self, cx: &Context, links: &Links, row: Row) -> Vec<PeerStatus> {
         let pairing =
-            |peer: &PeerStatus| self.pairing_for(links, peer.node, slot).filter(|pairing| is_heard(cx, pairing));
-        let mut peers = self.peers_of(cx, links, slot);
+            |peer: &PeerStatus| self.pairing_for(links, peer.node, row).filter(|pairing| is_heard(cx, pairing));
+        let mut peers = self.peers_of(cx, links, row);
         let reporters: Vec<_> = peers.iter().filter_map(pairing).filter(|_| !planted(Bug::FullLeaderStays)).collect();
         let is_in_contact = |node| self.pairings().iter().any(|pairing| pairing.node == node && is_heard(cx, pairing));
         peers.retain(|peer| match pairing(peer) {

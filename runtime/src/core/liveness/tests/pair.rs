@@ -195,7 +195,7 @@ pub(super) fn receive_over(host: &mut TestHost, link: LinkId, from: Sender, beat
 /// Handles the deadlines that are due.
 pub(super) fn handle_deadlines(host: &mut TestHost) {
     let now = host.cx.now;
-    while let Some(slot) = host.replicas.pop_due(now) {
-        host.handle_deadline(now, slot);
+    while let Some(row) = host.replicas.pop_due(now) {
+        host.handle_deadline(now, row);
     }
 }

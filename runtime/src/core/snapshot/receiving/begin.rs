@@ -3,7 +3,7 @@
 use super::{Incoming, LogProgress, has, notify_protocol};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{LinkId, Slot};
+use crate::core::ids::{LinkId, Row};
 use crate::core::machine::envelope::envelope;
 use crate::core::permits::Permit;
 use crate::core::snapshot::Snapshots;
@@ -33,7 +33,7 @@ impl Snapshots {
         let resumed = self.receiving.incoming.iter().position(same);
         if begin.is_request() {
             if resumed.is_none() {
-                self.handle_slot_request(view, link, sender.node, &begin);
+                self.handle_berth_request(view, link, sender.node, &begin);
             }
             return;
         }
@@ -61,10 +61,10 @@ impl Snapshots {
         // An import has no leader. Its term is the term of its last entry.
         let imported = sender.node == view.cx.config.node;
         let reserved = self.receiving.reservations.redeem(sender.node, begin);
-        let slot = self.check_begin(view, now, sender, begin, imported)?;
-        let permit = self.take_slot(view, slot, sender, reserved)?;
-        let (in_memory, sink) = self.open_sink(view, slot)?;
-        if let Some(index) = self.saving.iter().position(|saving| saving.slot == slot) {
+        let row = self.check_begin(view, now, sender, begin, imported)?;
+        let permit = self.take_berth(view, row, sender, reserved)?;
+        let (in_memory, sink) = self.open_sink(view, row)?;
+        if let Some(index) = self.saving.iter().position(|saving| saving.row == row) {
             // The log accepts one snapshot per group at a time, and the received snapshot is newer.
             let saving = self.saving.swap_remove(index);
             end_saving(view.cx, view.wal, saving, crate::request::CompactError::Overtaken);
@@ -73,10 +73,10 @@ impl Snapshots {
         let envelope_bytes = head.len() as u64;
         let log = in_memory.then(|| LogProgress { waiting: VecDeque::from([head]), recorded: 0, envelope_bytes });
         let (link, begin, members_in) = (Some(link), begin.clone(), None);
-        let without_data = view.replicas[slot].is_witness() && !imported;
+        let without_data = view.replicas[row].is_witness() && !imported;
         let (received, acknowledged, checksum, complete, progress_at) = (0, 0, 0, without_data, now);
         Ok(Incoming {
-            slot,
+            row,
             link,
             sender,
             begin,
@@ -102,25 +102,25 @@ impl Snapshots {
         sender: Sender,
         begin: &SnapshotBegin,
         imported: bool,
-    ) -> Result<Slot, TransferState> {
+    ) -> Result<Row, TransferState> {
         let position = begin.base.position;
-        let Some(&slot) = view.replicas.index.get(&begin.group) else {
+        let Some(&row) = view.replicas.index.get(&begin.group) else {
             view.cx.counters.messages_without_group += 1;
             return Err(TransferState::Failed);
         };
         // A snapshot from an earlier leader must not end a later leader's transfer.
-        let terms = self.receiving.incoming.iter().filter(|other| other.slot == slot).map(|other| other.begin.term);
-        let newest = terms.max().max(Some(view.replicas[slot].raft.term()));
-        if !imported && self.receiving.has_from(slot, view.cx.config.node) {
+        let terms = self.receiving.incoming.iter().filter(|other| other.row == row).map(|other| other.begin.term);
+        let newest = terms.max().max(Some(view.replicas[row].raft.term()));
+        if !imported && self.receiving.has_from(row, view.cx.config.node) {
             // The other members finished their imports first. After its own import, this replica needs no snapshot.
             return Err(TransferState::Busy);
         }
         let late = newest > Some(begin.term) && !imported && !planted(Bug::LateSnapshotHeard);
         if !late {
-            self.end_receiving_of(view, slot);
+            self.end_receiving_of(view, row);
         }
-        let raft = &view.replicas[slot].raft;
-        if !view.replicas[slot].runs() || raft.limit() == DiskLoss::Amnesia || raft.replica() != begin.to {
+        let raft = &view.replicas[row].raft;
+        if !view.replicas[row].runs() || raft.limit() == DiskLoss::Amnesia || raft.replica() != begin.to {
             return Err(TransferState::Failed);
         }
         if begin.base.configuration.is_empty() || position.index == LogIndex(0) || position.term > begin.term {
@@ -129,30 +129,30 @@ impl Snapshots {
         }
         if has(raft, position) || begin.term < raft.term() && !imported {
             // The replica needs no snapshot, and its Raft reply informs the leader.
-            notify_protocol(view.cx, view.replicas, &view.links, now, sender, slot, begin);
+            notify_protocol(view.cx, view.replicas, &view.links, now, sender, row, begin);
             return Err(TransferState::Done);
         }
-        if late { Err(TransferState::Failed) } else { Ok(slot) }
+        if late { Err(TransferState::Failed) } else { Ok(row) }
     }
 
-    /// Takes the slot that is reserved for a transfer, or a slot that no other sender waits for. An import needs none
+    /// Takes the berth that is reserved for a transfer, or a berth that no other sender waits for. An import needs none
     /// of the node's permits.
-    fn take_slot(
+    fn take_berth(
         &mut self,
         view: &mut SnapshotView<'_>,
-        slot: Slot,
+        row: Row,
         sender: Sender,
         reserved: Option<Permit>,
     ) -> Result<Option<Permit>, TransferState> {
         let imported = sender.node == view.cx.config.node;
-        if self.is_blocked(view.replicas, view.wal, slot) {
+        if self.is_blocked(view.replicas, view.wal, row) {
             return Err(TransferState::Busy);
         }
         if reserved.is_some() {
             return Ok(reserved.filter(|_| !imported));
         }
         self.evict_disconnected(view);
-        if self.has_free_slot(view.cx) && !self.receiving.reservations.has_waiting() {
+        if self.has_free_berth(view.cx) && !self.receiving.reservations.has_waiting() {
             if imported {
                 return Ok(None);
             }
@@ -166,18 +166,18 @@ impl Snapshots {
         Err(TransferState::Busy)
     }
 
-    fn has_free_slot(&self, cx: &Context) -> bool {
+    fn has_free_berth(&self, cx: &Context) -> bool {
         self.receiving.incoming.len() + self.receiving.reservations.reserved() < cx.config.snapshots_max
     }
 
-    /// Whether a replica could not receive a snapshot now even with a slot.
-    pub(super) fn is_blocked(&self, replicas: &ReplicaTable, wal: &Wal, slot: Slot) -> bool {
-        replicas[slot].stored.is_reset_due() || wal.is_full() || self.stalls.contains(replicas, slot)
+    /// Whether a replica could not receive a snapshot now even with a berth.
+    pub(super) fn is_blocked(&self, replicas: &ReplicaTable, wal: &Wal, row: Row) -> bool {
+        replicas[row].stored.is_reset_due() || wal.is_full() || self.stalls.contains(replicas, row)
     }
 
-    /// If no slot is free, ends one transfer whose connection broke. Its sender may never reconnect.
+    /// If no berth is free, ends one transfer whose connection broke. Its sender may never reconnect.
     pub(super) fn evict_disconnected(&mut self, view: &mut SnapshotView<'_>) {
-        if !self.has_free_slot(view.cx)
+        if !self.has_free_berth(view.cx)
             && let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.link.is_none())
         {
             self.fail_receiving(view, index);
@@ -185,18 +185,18 @@ impl Snapshots {
     }
 
     /// Returns whether the replica's state machine is in memory, and a sink for the snapshot.
-    fn open_sink(&mut self, view: &mut SnapshotView<'_>, slot: Slot) -> Result<(bool, Sink), TransferState> {
-        let group = &mut view.replicas[slot];
+    fn open_sink(&mut self, view: &mut SnapshotView<'_>, row: Row) -> Result<(bool, Sink), TransferState> {
+        let group = &mut view.replicas[row];
         let opened = group.durable().and_then(|durable| Ok((durable.is_none(), Sink::of(group, &view.cx.jobs)?)));
         let (in_memory, sink) = match opened {
             Ok(opened) => opened,
             Err(failed) => {
-                self.fail(view, slot, failed);
+                self.fail(view, row, failed);
                 return Err(TransferState::Failed);
             }
         };
         let Some(sink) = sink else {
-            tracing::warn!(group = %view.replicas[slot].raft.group(), "this replica needs a snapshot, but its state machine's `restore` method returned None");
+            tracing::warn!(group = %view.replicas[row].raft.group(), "this replica needs a snapshot, but its state machine's `restore` method returned None");
             return Err(TransferState::Failed);
         };
         Ok((in_memory, sink))

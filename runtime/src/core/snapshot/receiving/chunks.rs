@@ -2,7 +2,7 @@
 
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{LinkId, Slot};
+use crate::core::ids::{LinkId, Row};
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::saving::{CHUNK_BYTES_MAX, TURN_BYTES_MAX, chunk_bytes_max};
 use crate::core::snapshot::sending::WINDOW_CHUNKS;
@@ -36,9 +36,9 @@ impl Snapshots {
             return self.fail_receiving(view, index);
         }
         if let Err(failed) = incoming.sink.write(data) {
-            let slot = incoming.slot;
+            let row = incoming.row;
             self.fail_receiving(view, index);
-            self.fail(view, slot, failed);
+            self.fail(view, row, failed);
             return;
         }
         let incoming = &mut self.receiving.incoming[index];
@@ -85,7 +85,7 @@ impl Snapshots {
 
     /// Records chunks until the batch is full, and installs the snapshots that are complete. Returns the replicas whose
     /// state machines have been replaced.
-    pub(in crate::core) fn receive_snapshots(&mut self, view: &mut SnapshotView<'_>) -> Vec<Slot> {
+    pub(in crate::core) fn receive_snapshots(&mut self, view: &mut SnapshotView<'_>) -> Vec<Row> {
         self.stalls.update(view.cx, view.replicas);
         let mut budget = TURN_BYTES_MAX;
         for incoming in &mut self.receiving.incoming {
@@ -107,8 +107,8 @@ impl Snapshots {
         let (stable, mut installed) = (view.wal.last_stable(), Vec::new());
         while let Some(index) = self.receiving.incoming.iter().position(|incoming| incoming.is_ready(stable)) {
             let incoming = self.receiving.incoming.swap_remove(index);
-            let slot = incoming.slot;
-            installed.extend(self.install(view, incoming).then_some(slot));
+            let row = incoming.row;
+            installed.extend(self.install(view, incoming).then_some(row));
         }
         self.grant_reservations(view.cx, view.wal, &mut view.links);
         installed
@@ -130,9 +130,9 @@ impl Snapshots {
             }
             match incoming.taken() {
                 Err(failed) => {
-                    let slot = incoming.slot;
+                    let row = incoming.row;
                     self.fail_receiving(view, index);
-                    self.fail(view, slot, failed);
+                    self.fail(view, row, failed);
                     continue;
                 }
                 Ok(taken) if taken > incoming.acknowledged => {

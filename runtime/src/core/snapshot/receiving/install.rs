@@ -3,7 +3,7 @@
 use super::{Incoming, Installing, note_installed, notify_protocol, reminder_interval, send_snapshot_answer};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::machine::MachineFailed;
 use crate::core::machine::envelope::empty_envelope;
 use crate::core::snapshot::Snapshots;
@@ -22,29 +22,29 @@ impl Snapshots {
         while wal.has_room_for(0)
             && let Some(index) = self.receiving.incoming.iter().position(Incoming::needs_members)
         {
-            let Incoming { slot, begin, .. } = &self.receiving.incoming[index];
-            let (slot, group, replica, position) = (*slot, begin.group, begin.to, begin.base.position);
+            let Incoming { row, begin, .. } = &self.receiving.incoming[index];
+            let (row, group, replica, position) = (*row, begin.group, begin.to, begin.base.position);
             // If the same snapshot arrived before and was not installed, the log already has the members.
-            if replicas[slot].stored.snapshot().is_none_or(|(known, _)| known != position) {
+            if replicas[row].stored.snapshot().is_none_or(|(known, _)| known != position) {
                 let envelope = empty_envelope(&begin.base);
                 let snapshot = Some((position, envelope.len() as u64));
                 wal.record_chunk(group, replica, position, 0, &envelope);
                 let seq = wal.record_state(group, replica, StateChange { snapshot, ..StateChange::default() });
-                replicas[slot].stored.set_snapshot(snapshot);
-                replicas.note_recorded(slot, seq, 0);
+                replicas[row].stored.set_snapshot(snapshot);
+                replicas.note_recorded(row, seq, 0);
             }
-            self.receiving.incoming[index].members_in = Some(replicas[slot].stored.last_batch());
+            self.receiving.incoming[index].members_in = Some(replicas[row].stored.last_batch());
         }
     }
 
     /// Offers a complete snapshot to the protocol, and installs it unless the protocol no longer needs it. Returns whether
     /// the state machine has been replaced. An engine is replaced later.
     pub(super) fn install(&mut self, view: &mut SnapshotView<'_>, incoming: Incoming) -> bool {
-        let Incoming { slot, sender, begin, sink, log, received: bytes, .. } = incoming;
+        let Incoming { row, sender, begin, sink, log, received: bytes, .. } = incoming;
         let position = begin.base.position;
-        let (before, applied) = (view.replicas[slot].raft.base().position, view.replicas[slot].raft.applied());
-        notify_protocol(view.cx, view.replicas, &view.links, view.cx.now, sender, slot, &begin);
-        let group = &mut view.replicas[slot];
+        let (before, applied) = (view.replicas[row].raft.base().position, view.replicas[row].raft.applied());
+        notify_protocol(view.cx, view.replicas, &view.links, view.cx.now, sender, row, &begin);
+        let group = &mut view.replicas[row];
         let taken = before != position && group.raft.base().position == position;
         let installs = taken || planted(Bug::SnapshotUnasked);
         if installs {
@@ -56,19 +56,19 @@ impl Snapshots {
                 Sink::OfEngine(writer) => {
                     group.start_installation();
                     group.note_snapshot_installed(&begin.base, &mut view.cx.outputs);
-                    writer.install(slot, begin.base.clone());
+                    writer.install(row, begin.base.clone());
                     let reminded_at = view.cx.now;
-                    let installing = Installing { slot, sender, begin, bytes, applied, reminded_at };
+                    let installing = Installing { row, sender, begin, bytes, applied, reminded_at };
                     self.receiving.installing.push(installing);
                     return false;
                 }
             };
             if let Err(failed) = group.install(sink, &begin.base, &mut view.cx.outputs) {
                 self.send_final_response(view.cx, &mut view.links, sender, begin, TransferState::Failed);
-                self.fail(view, slot, failed);
+                self.fail(view, row, failed);
                 return false;
             }
-            note_installed(view.cx, view.replicas, &mut view.links, slot, sender, &begin, applied);
+            note_installed(view.cx, view.replicas, &mut view.links, row, sender, &begin, applied);
         } else {
             view.wal.abandon_snapshot(begin.group);
             if sender.node == view.cx.config.node {
@@ -87,21 +87,21 @@ impl Snapshots {
     pub(in crate::core) fn engine_installed(
         &mut self,
         view: &mut SnapshotView<'_>,
-        slot: Slot,
+        row: Row,
         result: Result<Option<Base>, MachineFailed>,
     ) -> bool {
-        let index = self.receiving.installing.iter().position(|installing| installing.slot == slot);
+        let index = self.receiving.installing.iter().position(|installing| installing.row == row);
         let ended = index.map(|index| self.receiving.installing.swap_remove(index));
         let said = if result.is_ok() { TransferState::Done } else { TransferState::Failed };
         match result {
             Ok(durable) => {
-                view.replicas.update(view.cx, &view.links, slot, |replica, _| replica.end_installation(durable));
+                view.replicas.update(view.cx, &view.links, row, |replica, _| replica.end_installation(durable));
                 if let Some(Installing { sender, begin, applied, .. }) = &ended {
-                    note_installed(view.cx, view.replicas, &mut view.links, slot, *sender, begin, *applied);
+                    note_installed(view.cx, view.replicas, &mut view.links, row, *sender, begin, *applied);
                 }
             }
             Err(failed) => {
-                self.fail(view, slot, failed);
+                self.fail(view, row, failed);
             }
         }
         let Some(Installing { sender, begin, .. }) = ended else { return false };

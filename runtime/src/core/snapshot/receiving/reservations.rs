@@ -1,13 +1,13 @@
-//! The queue of senders that wait for one of this core's slots, and the slots that are reserved for them.
+//! The queue of senders that wait for one of this core's berths, and the berths that are reserved for them.
 //!
-//! Slots are granted in arrival order. A sender that does not renew its request, or does not use its reservation, loses
+//! Berths are granted in arrival order. A sender that does not renew its request, or does not use its reservation, loses
 //! it. Senders on wire version 6 and imports make no requests: they start a transfer and retry if it is rejected. While
 //! requests are queued, such a rejection also joins the queue, so that the requests cannot starve these senders.
 
 use super::send_snapshot_report;
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::{LinkId, Slot};
+use crate::core::ids::{LinkId, Row};
 use crate::core::operations::reads::reject_reads_before_snapshot;
 use crate::core::permits::{Permit, Ticket};
 use crate::core::snapshot::Snapshots;
@@ -20,7 +20,7 @@ use std::time::Duration;
 
 /// Maximum length of the queue. Further requests are rejected as busy.
 const QUEUE_MAX: usize = 4096;
-/// How long a slot stays reserved for a sender that cannot be notified. It exceeds that sender's longest back-off.
+/// How long a berth stays reserved for a sender that cannot be notified. It exceeds that sender's longest back-off.
 const RETRY_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -34,15 +34,15 @@ pub(super) struct Reservations {
 struct Entry {
     node: NodeId,
     /// `None` for a sender that was rejected and will retry.
-    request: Option<SlotRequest>,
+    request: Option<BerthRequest>,
     heard_at: Instant,
-    /// The reserved slot, and when the reservation expires.
+    /// The reserved berth, and when the reservation expires.
     reserved: Option<(Permit, Instant)>,
 }
 
 #[derive(Clone, Copy)]
-struct SlotRequest {
-    slot: Slot,
+struct BerthRequest {
+    row: Row,
     group: GroupId,
     term: Term,
     link: LinkId,
@@ -55,7 +55,7 @@ impl Entry {
     }
 
     fn report(&self, links: &mut Outbox<'_>, said: TransferState) {
-        if let Some(SlotRequest { group, transfer, .. }) = self.request {
+        if let Some(BerthRequest { group, transfer, .. }) = self.request {
             send_snapshot_report(links, self.node, group, &SnapshotAnswer { transfer, said });
         }
     }
@@ -66,12 +66,12 @@ impl Entry {
 }
 
 impl Reservations {
-    /// The number of reserved slots.
+    /// The number of reserved berths.
     pub(super) fn reserved(&self) -> usize {
         self.queue.iter().filter(|entry| entry.reserved.is_some()).count()
     }
 
-    /// Whether a sender waits for a slot.
+    /// Whether a sender waits for a berth.
     pub(super) fn has_waiting(&self) -> bool {
         self.queue.iter().any(|entry| entry.reserved.is_none())
     }
@@ -80,7 +80,7 @@ impl Reservations {
         self.ticket.is_some()
     }
 
-    /// Removes the entry of a transfer that starts. Returns the permit if a slot was reserved for the transfer.
+    /// Removes the entry of a transfer that starts. Returns the permit if a berth was reserved for the transfer.
     pub(super) fn redeem(&mut self, node: NodeId, begin: &SnapshotBegin) -> Option<Permit> {
         let retried = |entry: &Entry| entry.node == node && entry.request.is_none() && entry.reserved.is_some();
         let requested = self.queue.iter().position(|entry| entry.is_for(node, begin));
@@ -88,7 +88,7 @@ impl Reservations {
         self.queue.remove(position).reserved.map(|(permit, _)| permit)
     }
 
-    /// Queues a sender whose transfer was rejected for lack of a slot, if it competes with requests.
+    /// Queues a sender whose transfer was rejected for lack of a berth, if it competes with requests.
     pub(super) fn expect_retry(&mut self, now: Instant, node: NodeId) {
         if let Some(entry) = self.queue.iter_mut().find(|entry| entry.node == node && entry.request.is_none()) {
             entry.heard_at = now;
@@ -99,13 +99,13 @@ impl Reservations {
 
     /// Drops one request of a connection, or all of them if `transfer` is `None`.
     pub(super) fn cancel(&mut self, link: LinkId, transfer: Option<TransferId>) {
-        let matches = |own: SlotRequest| own.link == link && transfer.is_none_or(|transfer| own.transfer == transfer);
+        let matches = |own: BerthRequest| own.link == link && transfer.is_none_or(|transfer| own.transfer == transfer);
         self.queue.retain(|entry| !entry.request.is_some_and(matches));
     }
 
     /// Rejects the request for a group, if there is one.
-    pub(super) fn reject(&mut self, links: &mut Outbox<'_>, slot: Slot) {
-        for entry in self.queue.extract_if(.., |entry| entry.request.is_some_and(|own| own.slot == slot)) {
+    pub(super) fn reject(&mut self, links: &mut Outbox<'_>, row: Row) {
+        for entry in self.queue.extract_if(.., |entry| entry.request.is_some_and(|own| own.row == row)) {
             entry.report(links, TransferState::Failed);
         }
     }
@@ -117,8 +117,8 @@ impl Reservations {
 }
 
 impl Snapshots {
-    /// Handles a new or renewed request for a slot.
-    pub(super) fn handle_slot_request(
+    /// Handles a new or renewed request for a berth.
+    pub(super) fn handle_berth_request(
         &mut self,
         view: &mut SnapshotView<'_>,
         link: LinkId,
@@ -128,22 +128,22 @@ impl Snapshots {
         let SnapshotBegin { group, term, transfer, .. } = *begin;
         Self::reject_reads(view.cx, view.replicas, begin);
         let known = self.receiving.reservations.queue.iter().position(|entry| entry.is_for(node, begin));
-        let slot = match self.check_slot_request(view.cx, view.replicas, view.wal, begin, known.is_some()) {
-            Ok(slot) => slot,
+        let row = match self.check_berth_request(view.cx, view.replicas, view.wal, begin, known.is_some()) {
+            Ok(row) => row,
             Err(said) => {
                 self.receiving.reservations.queue.retain(|entry| !entry.is_for(node, begin));
                 return send_snapshot_report(&mut view.links, node, group, &SnapshotAnswer { transfer, said });
             }
         };
-        let (request, heard_at) = (Some(SlotRequest { slot, group, term, link, transfer }), view.cx.now);
+        let (request, heard_at) = (Some(BerthRequest { row, group, term, link, transfer }), view.cx.now);
         if let Some(position) = known {
             let entry = &mut self.receiving.reservations.queue[position];
             (entry.request, entry.heard_at) = (request, heard_at);
             entry.report_state(&mut view.links);
         } else {
             // The request supersedes an earlier attempt for the same group.
-            self.receiving.reservations.reject(&mut view.links, slot);
-            self.end_receiving_of(view, slot);
+            self.receiving.reservations.reject(&mut view.links, row);
+            self.end_receiving_of(view, row);
             let entry = Entry { node, request, heard_at, reserved: None };
             entry.report_state(&mut view.links);
             self.receiving.reservations.queue.push(entry);
@@ -155,43 +155,43 @@ impl Snapshots {
 
     /// Fails the follower reads that would have to wait for the requested snapshot.
     fn reject_reads(cx: &mut Context, replicas: &mut ReplicaTable, request: &SnapshotBegin) {
-        let Some(&slot) = replicas.index.get(&request.group) else { return };
+        let Some(&row) = replicas.index.get(&request.group) else { return };
         // A request names no position, but the leader makes it only for a replica that lacks entries.
         let mut snapshot = request.clone();
         snapshot.base.position.index = LogIndex(u64::MAX);
-        reject_reads_before_snapshot(cx, replicas, slot, &snapshot.message());
+        reject_reads_before_snapshot(cx, replicas, row, &snapshot.message());
     }
 
-    /// Returns the slot of the replica, or the reason why a snapshot would be rejected now.
-    fn check_slot_request(
+    /// Returns the row of the replica, or the reason why a snapshot would be rejected now.
+    fn check_berth_request(
         &self,
         cx: &mut Context,
         replicas: &ReplicaTable,
         wal: &Wal,
         begin: &SnapshotBegin,
         renewed: bool,
-    ) -> Result<Slot, TransferState> {
-        let Some(&slot) = replicas.index.get(&begin.group) else {
+    ) -> Result<Row, TransferState> {
+        let Some(&row) = replicas.index.get(&begin.group) else {
             cx.counters.messages_without_group += 1;
             return Err(TransferState::Failed);
         };
-        let (replica, queue) = (&replicas[slot], &self.receiving.reservations.queue);
+        let (replica, queue) = (&replicas[row], &self.receiving.reservations.queue);
         if !replica.runs() || replica.raft.limit() == DiskLoss::Amnesia || replica.raft.replica() != begin.to {
             return Err(TransferState::Failed);
         }
-        if self.receiving.has_from(slot, cx.config.node) || self.is_blocked(replicas, wal, slot) {
+        if self.receiving.has_from(row, cx.config.node) || self.is_blocked(replicas, wal, row) {
             return Err(TransferState::Busy);
         }
-        let requested = queue.iter().filter_map(|entry| entry.request).filter(|own| own.slot == slot);
-        let incoming = self.receiving.incoming.iter().filter(|other| other.slot == slot);
+        let requested = queue.iter().filter_map(|entry| entry.request).filter(|own| own.row == row);
+        let incoming = self.receiving.incoming.iter().filter(|other| other.row == row);
         let mut terms = requested.map(|own| own.term).chain(incoming.map(|other| other.begin.term));
         if begin.term < replica.raft.term() || terms.any(|term| begin.term < term) {
             return Err(TransferState::Failed);
         }
-        if renewed || queue.len() < QUEUE_MAX { Ok(slot) } else { Err(TransferState::Busy) }
+        if renewed || queue.len() < QUEUE_MAX { Ok(row) } else { Err(TransferState::Busy) }
     }
 
-    /// Drops the entries that have expired, and reserves the free slots for the oldest entries.
+    /// Drops the entries that have expired, and reserves the free berths for the oldest entries.
     pub(super) fn grant_reservations(&mut self, cx: &Context, wal: &Wal, links: &mut Outbox<'_>) {
         let super::Receiving { reservations, incoming, budget, .. } = &mut self.receiving;
         let mut ticket = reservations.ticket.take();
@@ -211,7 +211,7 @@ impl Snapshots {
                 reservations.ticket = ticket;
                 return;
             };
-            // A sender waits briefly for a sending slot on its side, and then up to one timeout for its engine.
+            // A sender waits briefly for a sending berth on its side, and then up to one timeout for its engine.
             let lifetime = if entry.request.is_some() { timeout + timeout / 4 } else { RETRY_WAIT };
             entry.reserved = Some((permit, now.after(lifetime)));
             entry.report_state(links);

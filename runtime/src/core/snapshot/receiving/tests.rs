@@ -7,7 +7,7 @@ use crate::wire::{SnapshotChunk, SnapshotEnd};
 use raftyard_raft::{Base, Configuration, ReplicaId, Term};
 use std::sync::Arc;
 
-/// A core with `groups` followers and one slot for incoming snapshots, connected to nodes 2 and 3.
+/// A core with `groups` followers and one berth for incoming snapshots, connected to nodes 2 and 3.
 fn follower(groups: u64) -> (Snapshots, TestHost) {
     let mut host = TestHost::with(|config| config.snapshots_max = 1);
     for group in 1..=groups {

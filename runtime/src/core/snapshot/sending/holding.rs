@@ -7,7 +7,7 @@
 use super::{BACKOFF_MAX, RETRY_PAUSE, Receiver, ScheduledRetry, Sending};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::snapshot::Snapshots;
 use raftyard_raft::planted::{Bug, planted};
 use raftyard_raft::{Instant, LogIndex, ReplicaId};
@@ -28,55 +28,48 @@ pub(super) struct CatchingUp {
 
 impl Snapshots {
     /// Whether the compaction of a group's log has to wait for a peer.
-    pub(in crate::core::snapshot) fn blocks_compaction(
-        &self,
-        cx: &Context,
-        replicas: &ReplicaTable,
-        slot: Slot,
-    ) -> bool {
+    pub(in crate::core::snapshot) fn blocks_compaction(&self, cx: &Context, replicas: &ReplicaTable, row: Row) -> bool {
         let Sending { outgoing, due, outruns, .. } = &self.sending;
         let in_flight = outgoing
             .iter()
-            .filter(|out| {
-                out.receiver.slot == slot && !is_compacted_past(replicas, slot, out.begin.base.position.index)
-            })
+            .filter(|out| out.receiver.row == row && !is_compacted_past(replicas, row, out.begin.base.position.index))
             .map(|out| (out.receiver.to, out.taken, out.ended && out.taken == out.sent));
         let catching_up = due
             .iter()
-            .filter(|due| due.receiver.slot == slot && entries_behind(cx, replicas, due.receiver).is_some())
+            .filter(|due| due.receiver.row == row && entries_behind(cx, replicas, due.receiver).is_some())
             .filter_map(|due| Some((due.receiver.to, due.catching_up?.bytes, true)));
-        let replica = &replicas[slot];
+        let replica = &replicas[row];
         let allowances = in_flight.chain(catching_up).map(|(to, bytes, delivered)| {
             // The time that an engine needs to install a snapshot may not depend on its size.
             let bytes = if delivered { bytes.max(replica.allowance_min(&cx.config)) } else { bytes };
-            let doublings = outruns.get(&(slot, to)).map_or(0, |times| DOUBLINGS_MAX.min(*times));
+            let doublings = outruns.get(&(row, to)).map_or(0, |times| DOUBLINGS_MAX.min(*times));
             bytes.saturating_mul(1 << doublings)
         });
         let fits = |allowance| replica.stored.entry_bytes() <= replica.held_bytes_max(&cx.config, allowance);
-        let allowance = allowances.max().or_else(|| self.prepares_snapshot(cx, replicas, slot).then_some(0));
+        let allowance = allowances.max().or_else(|| self.prepares_snapshot(cx, replicas, row).then_some(0));
         allowance.is_some_and(fits) && !planted(Bug::CutUnderSnapshot)
     }
 
     /// Whether a peer waits for a snapshot that the engine is taking or has just taken. A slow engine applies its
     /// backlog right after the snapshot, which must not compact the log before the transfer has started.
-    fn prepares_snapshot(&self, cx: &Context, replicas: &ReplicaTable, slot: Slot) -> bool {
+    fn prepares_snapshot(&self, cx: &Context, replicas: &ReplicaTable, row: Row) -> bool {
         let Sending { wanted, requests, .. } = &self.sending;
-        let engine = replicas[slot].engine();
+        let engine = replicas[row].engine();
         engine.is_some_and(|engine| engine.keeps_snapshot(cx.now, cx.config.snapshot_timeout))
-            && (requests.iter().any(|request| request.receiver.slot == slot)
-                || wanted.range((slot, ReplicaId(0))..=(slot, ReplicaId(u64::MAX))).next().is_some())
+            && (requests.iter().any(|request| request.receiver.row == row)
+                || wanted.range((row, ReplicaId(0))..=(row, ReplicaId(u64::MAX))).next().is_some())
     }
 
     /// Schedules the next snapshot for a peer whose last snapshot the log has outrun.
     pub(super) fn back_off_after_outrun(&mut self, cx: &Context, replicas: &ReplicaTable, receiver: Receiver) {
-        let (group, replica) = (replicas[receiver.slot].raft.group(), receiver.to);
+        let (group, replica) = (replicas[receiver.row].raft.group(), receiver.to);
         tracing::warn!(
             %group, %replica,
             "a peer needs another snapshot, because this node compacted its log past the previous snapshot before the \
              peer caught up; if this repeats, raise the snapshot rate limit (Node::limit_snapshots) or the setting \
              `retain_bytes`"
         );
-        let times = self.sending.outruns.entry((receiver.slot, receiver.to)).or_default();
+        let times = self.sending.outruns.entry((receiver.row, receiver.to)).or_default();
         let at = cx.now.after(RETRY_PAUSE * (1 << BACKOFF_MAX.min(*times)));
         *times = times.saturating_add(1);
         self.sending.due.push(ScheduledRetry { receiver, at, catching_up: None });
@@ -92,7 +85,7 @@ impl Snapshots {
         before: CatchingUp,
     ) {
         match entries_behind(cx, replicas, receiver) {
-            None => drop(self.sending.outruns.remove(&(receiver.slot, receiver.to))),
+            None => drop(self.sending.outruns.remove(&(receiver.row, receiver.to))),
             Some(behind) if behind < before.behind => {
                 let at = now.after(cx.config.snapshot_timeout.max(RETRY_PAUSE));
                 self.sending.due.push(ScheduledRetry {
@@ -108,21 +101,21 @@ impl Snapshots {
 
 impl Sending {
     /// Whether a peer is being sent a snapshot, or has just installed one.
-    pub(in crate::core::snapshot) fn serves(&self, slot: Slot, to: ReplicaId) -> bool {
-        self.requests.iter().any(|request| request.receiver.is(slot, to))
-            || self.outgoing.iter().any(|out| out.receiver.is(slot, to))
-            || self.due.iter().any(|due| due.receiver.is(slot, to) && due.catching_up.is_some())
+    pub(in crate::core::snapshot) fn serves(&self, row: Row, to: ReplicaId) -> bool {
+        self.requests.iter().any(|request| request.receiver.is(row, to))
+            || self.outgoing.iter().any(|out| out.receiver.is(row, to))
+            || self.due.iter().any(|due| due.receiver.is(row, to) && due.catching_up.is_some())
     }
 }
 
 /// Whether the log lacks entries that follow a snapshot at `index`.
-pub(super) fn is_compacted_past(replicas: &ReplicaTable, slot: Slot, index: LogIndex) -> bool {
-    index < replicas[slot].raft.base().position.index
+pub(super) fn is_compacted_past(replicas: &ReplicaTable, row: Row, index: LogIndex) -> bool {
+    index < replicas[row].raft.base().position.index
 }
 
 /// How many entries a peer lacks, if that is more than half of what the log retains for lagging peers.
 fn entries_behind(cx: &Context, replicas: &ReplicaTable, receiver: Receiver) -> Option<u64> {
-    let replica = &replicas[receiver.slot];
+    let replica = &replicas[receiver.row];
     let (raft, last) = (&replica.raft, replica.raft.last().index);
     let matched = raft.peers().find(|peer| peer.member.replica == receiver.to)?.matched;
     let retained = replica.retained(&cx.config, false);

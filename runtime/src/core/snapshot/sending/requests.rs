@@ -1,8 +1,8 @@
-//! Obtains a slot at the receiver and a slot at this core before the state machine is asked for a snapshot.
+//! Obtains a berth at the receiver and a berth at this core before the state machine is asked for a snapshot.
 //!
-//! A request waits in the receiver's queue without a local slot, so a busy receiver does not delay the transfers to
-//! other nodes. If no local slot is free when the reservation arrives, the request returns the reservation and tries
-//! the opposite order once. Every wait that holds one of the two slots is bounded, so the cores cannot deadlock.
+//! A request waits in the receiver's queue without a local berth, so a busy receiver does not delay the transfers to
+//! other nodes. If no local berth is free when the reservation arrives, the request returns the reservation and tries
+//! the opposite order once. Every wait that holds one of the two berths is bounded, so the cores cannot deadlock.
 
 use super::frames::{begin_transfer, send_abort};
 use super::holding::is_compacted_past;
@@ -27,19 +27,19 @@ use std::sync::Arc;
 
 /// How often per `snapshot_timeout` a request is repeated. The receiver drops requests that are not.
 const RENEWALS: u32 = 4;
-/// A reservation waits for a local slot for `snapshot_timeout` divided by this number.
-const SLOT_WAIT_DIVISOR: u32 = 10;
+/// A reservation waits for a local berth for `snapshot_timeout` divided by this number.
+const BERTH_WAIT_DIVISOR: u32 = 10;
 
 /// A transfer that has not started yet.
-pub(super) struct SlotRequest {
+pub(super) struct BerthRequest {
     pub(super) receiver: Receiver,
     pub(super) transfer: TransferId,
     pub(super) link: LinkId,
     stage: Stage,
-    /// One of this core's slots, and when the current wait with it started.
-    slot: Option<(Permit, Instant)>,
-    /// The request takes a local slot before it is sent, because it had to return a reservation.
-    slot_first: bool,
+    /// One of this core's berths, and when the current wait with it started.
+    berth: Option<(Permit, Instant)>,
+    /// The request takes a local berth before it is sent, because it had to return a reservation.
+    berth_first: bool,
     sent_at: Instant,
     heard_at: Instant,
 }
@@ -53,33 +53,33 @@ enum Stage {
     Unreserved,
 }
 
-impl SlotRequest {
+impl BerthRequest {
     pub(super) fn new(
         cx: &Context,
         links: &Links,
         receiver: Receiver,
         transfer: TransferId,
         link: LinkId,
-    ) -> SlotRequest {
+    ) -> BerthRequest {
         let reserves = links.supports(receiver.node, SnapshotBegin::REQUEST_VERSION);
         let (stage, now) = (if reserves { Stage::Unsent } else { Stage::Unreserved }, cx.now);
-        SlotRequest { receiver, transfer, link, stage, slot: None, slot_first: false, sent_at: now, heard_at: now }
+        BerthRequest { receiver, transfer, link, stage, berth: None, berth_first: false, sent_at: now, heard_at: now }
     }
 
-    pub(super) const fn has_slot(&self) -> bool {
-        self.slot.is_some()
+    pub(super) const fn has_berth(&self) -> bool {
+        self.berth.is_some()
     }
 
-    /// Handles the receiver's report that it has reserved a slot, or that the request is still queued.
+    /// Handles the receiver's report that it has reserved a berth, or that the request is still queued.
     pub(super) fn handle_report(&mut self, now: Instant, reserved: bool) {
         self.heard_at = now;
         match (self.stage, reserved) {
             (Stage::Queued, true) => {
                 self.stage = Stage::Reserved(now);
-                self.slot = self.slot.take().map(|(permit, _)| (permit, now));
+                self.berth = self.berth.take().map(|(permit, _)| (permit, now));
             }
             // The reservation has expired.
-            (Stage::Reserved(_), false) => (self.stage, self.slot, self.slot_first) = (Stage::Queued, None, false),
+            (Stage::Reserved(_), false) => (self.stage, self.berth, self.berth_first) = (Stage::Queued, None, false),
             _ => {}
         }
     }
@@ -103,19 +103,19 @@ impl SlotRequest {
     /// Sends the request for the first time, or renews it, if either is due.
     fn send(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Outbox<'_>) {
         let now = cx.now;
-        if self.stage == Stage::Unsent && (self.has_slot() || !self.slot_first) {
+        if self.stage == Stage::Unsent && (self.has_berth() || !self.berth_first) {
             (self.stage, self.heard_at) = (Stage::Queued, now);
         } else if !self.is_sent() || now < self.sent_at.after(cx.config.snapshot_timeout / RENEWALS) {
             return;
         }
         self.sent_at = now;
-        let members = Arc::clone(replicas[self.receiver.slot].raft.configuration());
+        let members = Arc::clone(replicas[self.receiver.row].raft.configuration());
         begin_transfer(replicas, links, self.link, &self.begin(replicas, Base::initial(members)));
     }
 
     fn begin(&self, replicas: &ReplicaTable, base: Base) -> SnapshotBegin {
-        let Receiver { slot, to, term, .. } = self.receiver;
-        let raft = &replicas[slot].raft;
+        let Receiver { row, to, term, .. } = self.receiver;
+        let raft = &replicas[row].raft;
         SnapshotBegin { transfer: self.transfer, group: raft.group(), from: raft.replica(), to, term, base }
     }
 }
@@ -129,15 +129,15 @@ impl Snapshots {
             if !self.check_request(view.cx, view.replicas, &mut view.links, &mut request) {
                 continue;
             }
-            if (request.is_admitted() || request.slot_first)
-                && !request.has_slot()
-                && self.sending.free_slots(&view.cx.config) > 0
+            if (request.is_admitted() || request.berth_first)
+                && !request.has_berth()
+                && self.sending.free_berths(&view.cx.config) > 0
             {
                 let permit = view.cx.config.snapshots_out.take_or_wait(&mut self.sending.ticket);
                 lacks_permit |= permit.is_none();
-                request.slot = permit.map(|permit| (permit, view.cx.now));
+                request.berth = permit.map(|permit| (permit, view.cx.now));
             }
-            if request.is_admitted() && request.has_slot() && self.start_transfer(view, &mut request) {
+            if request.is_admitted() && request.has_berth() && self.start_transfer(view, &mut request) {
                 continue;
             }
             request.send(view.cx, view.replicas, &mut view.links);
@@ -152,13 +152,13 @@ impl Snapshots {
         cx: &mut Context,
         replicas: &ReplicaTable,
         links: &mut Outbox<'_>,
-        request: &mut SlotRequest,
+        request: &mut BerthRequest,
     ) -> bool {
         let (now, timeout, receiver) = (cx.now, cx.config.snapshot_timeout, request.receiver);
-        let slot_expired = request.slot.as_ref().is_some_and(|(_, since)| since.after(timeout) <= now);
+        let berth_expired = request.berth.as_ref().is_some_and(|(_, since)| since.after(timeout) <= now);
         let needed =
-            replicas[receiver.slot].runs() && still_leads(replicas, receiver) && needs_snapshot(replicas, receiver);
-        if !needed || self.must_wait(replicas, receiver) || slot_expired && request.is_admitted() {
+            replicas[receiver.row].runs() && still_leads(replicas, receiver) && needs_snapshot(replicas, receiver);
+        if !needed || self.must_wait(replicas, receiver) || berth_expired && request.is_admitted() {
             request.withdraw(links);
             self.sending.want(receiver);
             return false;
@@ -168,34 +168,34 @@ impl Snapshots {
             self.fail_sending(cx, replicas, receiver, now, 0);
             return false;
         }
-        if slot_expired {
-            (request.slot, request.slot_first) = (None, false);
+        if berth_expired {
+            (request.berth, request.berth_first) = (None, false);
         }
         if let Stage::Reserved(since) = request.stage
-            && !request.has_slot()
-            && since.after(timeout / SLOT_WAIT_DIVISOR) <= now
+            && !request.has_berth()
+            && since.after(timeout / BERTH_WAIT_DIVISOR) <= now
         {
             request.withdraw(links);
             // Late reports about the returned reservation must not match the next attempt.
-            (request.transfer, request.stage, request.slot_first) = (self.sending.next_id(), Stage::Unsent, true);
+            (request.transfer, request.stage, request.berth_first) = (self.sending.next_id(), Stage::Unsent, true);
         }
         true
     }
 
     /// Asks the state machine for a snapshot and starts to send it. Returns false if the request has to wait.
-    fn start_transfer(&mut self, view: &mut SnapshotView<'_>, request: &mut SlotRequest) -> bool {
-        let (receiver, raft) = (request.receiver, &view.replicas[request.receiver.slot].raft);
-        let (slot, group) = (receiver.slot, raft.group());
+    fn start_transfer(&mut self, view: &mut SnapshotView<'_>, request: &mut BerthRequest) -> bool {
+        let (receiver, raft) = (request.receiver, &view.replicas[request.receiver.row].raft);
+        let (row, group) = (receiver.row, raft.group());
         let Some(base) = raft.base_at(raft.applied()) else { return false };
         // The engine may have taken a snapshot for a request that has ended since. A new member must not start from that
         // snapshot, because it would apply commands that were committed before it was added.
         let applied = base.position.index;
         let predates_receiver =
             |base: &Base| base.position.index < applied && base.configuration.node_of(receiver.to).is_none();
-        let (base, source) = match request_snapshot(view.cx, view.replicas, slot, base) {
+        let (base, source) = match request_snapshot(view.cx, view.replicas, row, base) {
             Ok(Snapshot::OnCore(base, source)) => (base, source),
             Ok(Snapshot::OfEngine(base, source))
-                if is_compacted_past(view.replicas, slot, base.position.index) || predates_receiver(&base) =>
+                if is_compacted_past(view.replicas, row, base.position.index) || predates_receiver(&base) =>
             {
                 view.cx.jobs.discard(group, source);
                 return false;
@@ -206,7 +206,7 @@ impl Snapshots {
             }
             Ok(Snapshot::Later { begins }) => {
                 if begins {
-                    view.replicas.poll_again(view.cx, &view.links, slot);
+                    view.replicas.poll_again(view.cx, &view.links, row);
                 }
                 return false;
             }
@@ -220,11 +220,11 @@ impl Snapshots {
             }
             Err(failed) => {
                 request.withdraw(&mut view.links);
-                self.fail(view, slot, failed);
+                self.fail(view, row, failed);
                 return true;
             }
         };
-        let (begin, permit) = (request.begin(view.replicas, base), request.slot.take().map(|(permit, _)| permit));
+        let (begin, permit) = (request.begin(view.replicas, base), request.berth.take().map(|(permit, _)| permit));
         begin_transfer(view.replicas, &mut view.links, request.link, &begin);
         self.sending.outgoing.push(Outgoing::new(receiver, begin, request.link, permit, source, view.cx.now));
         true
@@ -233,8 +233,8 @@ impl Snapshots {
 
 impl Sending {
     /// Queues a peer for a new request.
-    pub(super) fn want(&mut self, Receiver { slot, to, node, term }: Receiver) {
-        self.wanted.insert((slot, to), WaitingPeer { node, term });
+    pub(super) fn want(&mut self, Receiver { row, to, node, term }: Receiver) {
+        self.wanted.insert((row, to), WaitingPeer { node, term });
     }
 
     pub(super) const fn next_id(&mut self) -> TransferId {

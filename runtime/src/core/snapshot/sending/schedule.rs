@@ -2,12 +2,12 @@
 
 use super::frames::{abort_transfer, resume_transfer, send_chunks};
 use super::holding::is_compacted_past;
-use super::requests::SlotRequest;
+use super::requests::BerthRequest;
 use super::{BACKOFF_MAX, CHECKED_MAX, Outgoing, Receiver, WaitingPeer, needs_snapshot, still_leads};
 use crate::core::context::Context;
 use crate::core::group::ReplicaTable;
 use crate::core::group::state::ReplicaState;
-use crate::core::ids::Slot;
+use crate::core::ids::Row;
 use crate::core::snapshot::Snapshots;
 use crate::core::snapshot::views::SnapshotView;
 use crate::core::transport::outbox::Outbox;
@@ -20,18 +20,18 @@ impl Snapshots {
     pub(in crate::core) fn queue_snapshot(
         &mut self,
         view: &mut SnapshotView<'_>,
-        slot: Slot,
+        row: Row,
         node: NodeId,
         to: ReplicaId,
         term: Term,
     ) {
-        let receiver = Receiver { slot, to, node, term };
+        let receiver = Receiver { row, to, node, term };
         let outrun = self.sending.due.iter().any(|due| {
             let is_outrun =
-                due.catching_up.is_some_and(|snapshot| is_compacted_past(view.replicas, slot, snapshot.index));
-            due.receiver.is(slot, to) && due.receiver.term == term && is_outrun
+                due.catching_up.is_some_and(|snapshot| is_compacted_past(view.replicas, row, snapshot.index));
+            due.receiver.is(row, to) && due.receiver.term == term && is_outrun
         });
-        self.sending.cancel(&mut view.links, |other| other.is(slot, to));
+        self.sending.cancel(&mut view.links, |other| other.is(row, to));
         if outrun {
             self.back_off_after_outrun(view.cx, view.replicas, receiver);
         } else {
@@ -54,16 +54,16 @@ impl Snapshots {
     /// Turns waiting peers into requests, in round-robin order.
     fn make_requests(&mut self, cx: &Context, replicas: &ReplicaTable, links: &mut Outbox<'_>) {
         for _ in 0..self.sending.wanted.len().min(CHECKED_MAX) {
-            let free = self.sending.free_slots(&cx.config);
+            let free = self.sending.free_berths(&cx.config);
             if free == 0 {
                 return;
             }
             let after = (Bound::Excluded(self.sending.cursor), Bound::Unbounded);
             let next = self.sending.wanted.range(after).next().or_else(|| self.sending.wanted.iter().next());
-            let Some((&(slot, to), &WaitingPeer { node, term })) = next else { return };
-            self.sending.cursor = (slot, to);
-            if self.make_request(cx, replicas, links, Receiver { slot, to, node, term }, free) {
-                self.sending.wanted.remove(&(slot, to));
+            let Some((&(row, to), &WaitingPeer { node, term })) = next else { return };
+            self.sending.cursor = (row, to);
+            if self.make_request(cx, replicas, links, Receiver { row, to, node, term }, free) {
+                self.sending.wanted.remove(&(row, to));
             }
         }
     }
@@ -75,9 +75,9 @@ impl Snapshots {
         replicas: &ReplicaTable,
         links: &mut Outbox<'_>,
         receiver: Receiver,
-        free_slots: usize,
+        free_berths: usize,
     ) -> bool {
-        let group = &replicas[receiver.slot];
+        let group = &replicas[receiver.row];
         if matches!(group.state(), ReplicaState::Moving(_) | ReplicaState::Stranded(_)) && !planted(Bug::WaitForgotten)
         {
             // The group is paused for a move to another core. It stays here if the move is abandoned.
@@ -87,23 +87,23 @@ impl Snapshots {
             return true;
         }
         let Some(link) = links.snapshot_link(receiver.node, group.raft.group()) else { return false };
-        // One receiving core is not asked for more slots than this core could use.
-        let waiting = self.sending.requests.iter().filter(|request| request.link == link && !request.has_slot());
-        if waiting.count() >= free_slots || self.must_wait(replicas, receiver) {
+        // One receiving core is not asked for more berths than this core could use.
+        let waiting = self.sending.requests.iter().filter(|request| request.link == link && !request.has_berth());
+        if waiting.count() >= free_berths || self.must_wait(replicas, receiver) {
             return false;
         }
         let transfer = self.sending.next_id();
-        self.sending.requests.push_back(SlotRequest::new(cx, links, receiver, transfer, link));
+        self.sending.requests.push_back(BerthRequest::new(cx, links, receiver, transfer, link));
         true
     }
 
-    /// Whether the state machine cannot provide a snapshot for this peer yet. The peer then waits without a slot.
+    /// Whether the state machine cannot provide a snapshot for this peer yet. The peer then waits without a berth.
     pub(super) fn must_wait(&self, replicas: &ReplicaTable, receiver: Receiver) -> bool {
-        self.stalls.contains(replicas, receiver.slot) || awaits_addition(&replicas[receiver.slot].raft, receiver.to)
+        self.stalls.contains(replicas, receiver.row) || awaits_addition(&replicas[receiver.row].raft, receiver.to)
     }
 
     fn advance_transfer(&mut self, view: &mut SnapshotView<'_>, mut out: Outgoing) {
-        let slot = out.receiver.slot;
+        let row = out.receiver.row;
         if !still_leads(view.replicas, out.receiver) {
             // The new leader sends the peer what it needs.
             view.cx.counters.snapshots_failed += 1;
@@ -114,7 +114,7 @@ impl Snapshots {
             abort_transfer(&mut view.links, &out);
             return self.finish_sending(view.cx, view.replicas, &out);
         }
-        if !out.ended && is_compacted_past(view.replicas, slot, out.begin.base.position.index) {
+        if !out.ended && is_compacted_past(view.replicas, row, out.begin.base.position.index) {
             view.cx.counters.snapshots_failed += 1;
             abort_transfer(&mut view.links, &out);
             return self.back_off_after_outrun(view.cx, view.replicas, out.receiver);
@@ -125,7 +125,7 @@ impl Snapshots {
             Ok(()) => self.sending.outgoing.push(out),
             Err(failed) => {
                 abort_transfer(&mut view.links, &out);
-                if !self.fail(view, slot, failed) {
+                if !self.fail(view, row, failed) {
                     self.fail_sending(view.cx, view.replicas, out.receiver, view.cx.now, BACKOFF_MAX);
                 }
             }

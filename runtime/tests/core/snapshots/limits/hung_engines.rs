@@ -1,7 +1,7 @@
 //! Transfers, exports, saves and imports whose engine hangs.
 
 use super::cluster::{Call, SnapshotCluster, TIMEOUT};
-use super::{KIB, SECOND, one_slot, three_voters};
+use super::{KIB, SECOND, one_berth, three_voters};
 use raftyard_raft::{Base, Configuration, GroupId, LogIndex, LogPosition, Member, NodeId, ReplicaId, Role, Term};
 use raftyard_runtime::group::Joining;
 use raftyard_runtime::request::{CompactError, Exported, ImportStep, Request, SnapshotError};
@@ -13,9 +13,9 @@ fn export(cluster: &mut SnapshotCluster, node: u64, group: u64, number: u64) -> 
     cluster.request(node, |reply| Request::Export { group: GroupId(group), number, reply })
 }
 
-/// Two groups on one node with one slot. Their engines are in memory, and the first engine hangs.
+/// Two groups on one node with one berth. Their engines are in memory, and the first engine hangs.
 fn hung_and_healthy(after: Option<Call>) -> SnapshotCluster {
-    let mut cluster = one_slot(1);
+    let mut cluster = one_berth(1);
     for group in 1..=2 {
         let engine = cluster.engine(1, group);
         engine.get().in_memory = true;
@@ -30,7 +30,7 @@ fn hung_and_healthy(after: Option<Call>) -> SnapshotCluster {
 }
 
 #[test]
-fn an_export_from_a_hung_engine_fails_and_frees_its_slot() {
+fn an_export_from_a_hung_engine_fails_and_frees_its_berth() {
     for after in [None, Some(Call::Snapshot)] {
         let mut cluster = hung_and_healthy(after);
         // An engine may take ten timeouts to return the snapshot, but only one for each chunk.
@@ -40,12 +40,12 @@ fn an_export_from_a_hung_engine_fails_and_frees_its_slot() {
             assert_eq!(cluster.wait(&hung, limit), Err(SnapshotError::Interrupted));
         }
         let healthy = export(&mut cluster, 1, 2, 0);
-        cluster.wait(&healthy, TIMEOUT / 10).expect("the slot is free");
+        cluster.wait(&healthy, TIMEOUT / 10).expect("the berth is free");
     }
 }
 
 #[test]
-fn a_save_from_a_hung_engine_fails_and_frees_its_slot() {
+fn a_save_from_a_hung_engine_fails_and_frees_its_berth() {
     for after in [None, Some(Call::Snapshot)] {
         let mut cluster = hung_and_healthy(after);
         let compact = |cluster: &mut SnapshotCluster, group| {
@@ -66,7 +66,7 @@ fn a_save_from_a_hung_engine_fails_and_frees_its_slot() {
 #[test]
 fn an_import_into_a_hung_engine_fails() {
     for (after, error) in [(Call::Restore, SnapshotError::Refused), (Call::Write, SnapshotError::Interrupted)] {
-        let (mut cluster, group) = (one_slot(1), GroupId(1));
+        let (mut cluster, group) = (one_berth(1), GroupId(1));
         let joined =
             cluster.request(1, |reply| Request::JoinGroup { joining: Joining { group, replica: ReplicaId(1) }, reply });
         cluster.wait(&joined, SECOND).expect("the group is new");

@@ -1,10 +1,10 @@
-//! The limits on snapshots: their rate, their slots, the log that they hold, and the time that they wait for an engine.
+//! The limits on snapshots: their rate, their berths, the log that they hold, and the time that they wait for an engine.
 
+mod berths;
 mod budget;
 mod cluster;
 mod hung_engines;
 mod rate;
-mod slots;
 mod witness_retention;
 
 use cluster::SnapshotCluster;
@@ -28,8 +28,8 @@ fn has_caught_up(cluster: &SnapshotCluster, group: u64, leader: u64, follower: u
     cluster.raft(follower, group).applied() == cluster.raft(leader, group).last().index
 }
 
-/// A cluster in which each core has one slot, and each node one permit, per direction.
-fn one_slot(nodes: u64) -> SnapshotCluster {
+/// A cluster in which each core has one berth, and each node one permit, per direction.
+fn one_berth(nodes: u64) -> SnapshotCluster {
     SnapshotCluster::new(nodes, |_, setup| {
         let config = &mut setup.config;
         (config.snapshots_max, config.snapshots_out, config.snapshots_in) = (1, Permits::new(1), Permits::new(1));

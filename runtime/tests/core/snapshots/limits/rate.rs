@@ -1,7 +1,7 @@
 //! The limit on the transfer rate, and the log that a slow transfer holds.
 
 use super::cluster::{Call, SnapshotCluster, TIMEOUT};
-use super::{KIB, MIB, SECOND, has_caught_up, one_slot, snapshots, written};
+use super::{KIB, MIB, SECOND, has_caught_up, one_berth, snapshots, written};
 
 /// The window of a transfer, and the chunk that may exceed it.
 const WINDOW: usize = 320 * KIB;
@@ -95,11 +95,11 @@ fn a_peer_catches_up_although_writes_are_faster_than_its_snapshot() {
 }
 
 #[test]
-fn a_hung_engine_at_either_end_frees_its_slots_until_it_responds() {
+fn a_hung_engine_at_either_end_frees_its_berths_until_it_responds() {
     for (node, after) in
         [(1, None), (1, Some(Call::Snapshot)), (2, None), (2, Some(Call::Restore)), (2, Some(Call::Write))]
     {
-        let mut cluster = one_slot(2);
+        let mut cluster = one_berth(2);
         cluster.prepare_transfer(1, 1, 2, MIB);
         let engine = cluster.engine(node, 1);
         engine.get().hung = after.is_none();

@@ -78,7 +78,7 @@ fn copy_ends_only_when_the_last_record_is_durable() {
     assert_eq!(end_of(&advance(&mut lifecycle, &mut host)).hard_state, voted);
 }
 
-/// A held message refers to its replica by slot, and another group may get that slot.
+/// A held message refers to its replica by row, and another group may get that row.
 #[test]
 fn copy_ends_only_when_no_message_of_the_group_waits_for_the_disk() {
     let (mut lifecycle, mut host) = follower();
@@ -219,7 +219,7 @@ fn worst_loss_found_during_a_pause_is_handled_when_the_group_resumes() {
 }
 
 #[test]
-fn loss_of_a_group_that_has_left_is_not_charged_to_the_next_group_in_its_slot() {
+fn loss_of_a_group_that_has_left_is_not_charged_to_the_next_group_in_its_row() {
     let (mut lifecycle, mut host) = follower();
     lifecycle.note_loss(0, Loss::Everything);
     lifecycle.forget_failure(&mut host.parts.cx, &mut host.parts.replicas, 0);

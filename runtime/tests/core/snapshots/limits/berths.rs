@@ -1,12 +1,12 @@
-//! The limit on concurrent transfers, and the reservation of a receiver's slots.
+//! The limit on concurrent transfers, and the reservation of a receiver's berths.
 
 use super::cluster::{SnapshotCluster, TIMEOUT};
-use super::{KIB, MIB, SECOND, has_caught_up, one_slot, snapshots, written};
+use super::{KIB, MIB, SECOND, has_caught_up, one_berth, snapshots, written};
 use raftyard_raft::NodeId;
 
 #[test]
 fn no_snapshot_is_taken_for_a_busy_receiver() {
-    let mut cluster = one_slot(3);
+    let mut cluster = one_berth(3);
     (1..=10).for_each(|group| cluster.prepare_transfer(group, 1 + group % 2, 3, 600 * KIB));
     cluster.limit_rate(3, MIB as u64);
     cluster.reconnect_all();
@@ -28,7 +28,7 @@ fn no_snapshot_is_taken_for_a_replica_that_does_not_exist() {
 
 #[test]
 fn a_request_that_waits_for_a_busy_receiver_does_not_delay_other_receivers() {
-    let mut cluster = one_slot(4);
+    let mut cluster = one_berth(4);
     cluster.prepare_transfer(1, 2, 3, 64 * MIB);
     cluster.limit_rate(3, 1_000);
     cluster.reconnect_all();
@@ -42,10 +42,10 @@ fn a_request_that_waits_for_a_busy_receiver_does_not_delay_other_receivers() {
 }
 
 #[test]
-fn a_sender_without_a_free_slot_returns_its_reservation_and_asks_again() {
-    let mut cluster = one_slot(4);
+fn a_sender_without_a_free_berth_returns_its_reservation_and_asks_again() {
+    let mut cluster = one_berth(4);
     [2, 3].into_iter().for_each(|node| cluster.limit_rate(node, 1_000));
-    // Node 1 waits for node 2, which is busy, and meanwhile uses its only slot for node 3.
+    // Node 1 waits for node 2, which is busy, and meanwhile uses its only berth for node 3.
     for (group, from, to) in [(1, 4, 2), (2, 1, 2), (3, 1, 3), (4, 4, 2)] {
         cluster.create_compacted(group, from, to, MIB);
         cluster.create(to, group, &[from], &[to]);
@@ -61,7 +61,7 @@ fn a_sender_without_a_free_slot_returns_its_reservation_and_asks_again() {
 
 #[test]
 fn the_reservation_of_a_silent_sender_expires() {
-    let mut cluster = one_slot(3);
+    let mut cluster = one_berth(3);
     cluster.prepare_transfer(1, 1, 3, KIB);
     cluster.engine(1, 1).get().hung = true;
     cluster.reconnect_all();
@@ -71,7 +71,7 @@ fn the_reservation_of_a_silent_sender_expires() {
     cluster.create_compacted(2, 2, 3, KIB);
     cluster.create(3, 2, &[2], &[3]);
     let took = cluster.advance_until(TIMEOUT * 3 / 2, |cluster| cluster.installed(3) == 1);
-    assert!(took > TIMEOUT / 2, "the slot was never reserved: {took:?}");
+    assert!(took > TIMEOUT / 2, "the berth was never reserved: {took:?}");
 }
 
 #[test]
