@@ -144,6 +144,16 @@ impl Raft {
         Ok(())
     }
 
+    /// Replaces the current configuration with the equal one that `share` returns, so that many replicas can use one copy.
+    ///
+    /// # Panics
+    /// Panics if the two configurations differ.
+    pub fn share_configuration(&mut self, share: impl FnOnce(&Arc<Configuration>) -> Arc<Configuration>) {
+        let shared = share(&self.configuration);
+        assert_eq!(shared, self.configuration, "only an equal configuration can be shared");
+        self.configuration = shared;
+    }
+
     /// Returns the last configuration that is known to be committed, and its index.
     #[must_use]
     pub fn committed_configuration(&self) -> (&Arc<Configuration>, LogIndex) {

@@ -6,6 +6,7 @@ pub mod affiliation;
 pub mod apply;
 pub mod call;
 pub mod cause;
+mod configurations;
 pub mod consistency;
 pub mod core;
 pub mod cores;

@@ -7,6 +7,7 @@ use super::jobs::Jobs;
 use super::port::Output;
 use super::throughput::{CoreThroughput, Targets};
 use super::tracer::Tracer;
+use crate::configurations::Configurations;
 use crate::event::Event;
 use crate::group::StateMachineFactory;
 use crate::health::WriteLatency;
@@ -14,6 +15,7 @@ use crate::log_throttle::LogThrottle;
 use crate::pace::{Smoothed, retry_after};
 use crate::request::{Answer, Limit, Overload, Unavailable};
 use raftyard_raft::{Instant, Settings};
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +51,7 @@ pub(super) struct Context {
     pub(super) seed: u64,
     /// Settings of every group's protocol.
     pub(super) settings: Arc<Settings>,
+    pub(super) configurations: RefCell<Configurations>,
     pub(super) phase: Phase,
     /// Whether the log failed while it was being closed. The core has already dropped its peers in that case.
     pub(super) failed_closing: bool,
@@ -86,6 +89,7 @@ impl Context {
             config,
             machines,
             seed,
+            configurations: RefCell::default(),
             phase: Phase::Running,
             failed_closing: false,
             now,

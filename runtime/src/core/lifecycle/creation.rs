@@ -501,7 +501,8 @@ pub(in crate::core) fn restore_replica(
     // Each replica has a separate seed for its election timeouts.
     let seed = cx.seed ^ group.group.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ group.replica.0.rotate_left(32);
     let settings = Arc::clone(&cx.settings);
-    let raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
+    let mut raft = Raft::new(group.group, group.replica, restored, settings, now, seed)?;
+    raft.share_configuration(|own| cx.configurations.borrow_mut().share(own));
     let mut replica = Replica::new(raft, machine);
     replica.adopt_identity(GroupIdentity::from_bits(group.identity), GroupIdentity::marks_import(group.identity));
     replica.configure(options_of(&*cx.machines, group.group));
