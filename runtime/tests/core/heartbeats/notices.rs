@@ -140,3 +140,17 @@ fn a_write_to_an_idle_group_times_out_punctually_on_a_stalled_disk() {
         assert_eq!(try_response(&proposal), unknown(Unknown::TimedOut));
     }
 }
+
+#[test]
+fn only_a_rarely_written_group_sends_its_notice_before_an_interval_has_passed() {
+    let (mut cluster, groups) = idle_cluster(3, 1, WIRE_VERSION_NEWEST);
+    write(&mut cluster, &groups);
+    // The write has taken the first millisecond after a check for idle groups.
+    let until_next_check = INTERVAL - Duration::from_millis(1);
+    cluster.advance(until_next_check);
+    assert_eq!(uncommitted(&cluster), 0);
+    cluster.advance(Duration::from_millis(1));
+    drop(cluster.propose(LEADER.0, groups[0]));
+    cluster.advance(until_next_check);
+    assert_eq!(uncommitted(&cluster), 1, "the next append will probably carry the commit index");
+}

@@ -3,6 +3,7 @@
 use super::pair::{FOLLOWER, LEADER, Pair, heartbeat};
 use crate::wire::FrameKind;
 use bytes::Bytes;
+use raftyard_raft::{LogPosition, Term};
 
 fn propose(pair: &mut Pair) {
     pair.leader.update(0, |replica, _| replica.raft.propose(Bytes::from_static(b"x"))).expect("the replica leads");
@@ -88,4 +89,17 @@ fn busy_group_is_left_out_of_the_bucket_after_a_reconnection() {
     leader.exchange_with(&mut follower);
     let counters = leader.cx.counters;
     assert_eq!((counters.sessions_ended, counters.buckets_narrowed), (1, 1));
+}
+
+#[test]
+fn follower_commits_only_a_position_that_is_in_its_log() {
+    let mut pair = Pair::coalesced();
+    propose(&mut pair);
+    pair.leader.deliver_to(&mut pair.follower);
+    let raft = &mut pair.follower.replicas[0].raft;
+    let last = raft.last();
+    let others =
+        [LogPosition { term: Term(last.term.0 + 1), ..last }, LogPosition { index: last.index.next(), ..last }];
+    assert_eq!(others.map(|other| raft.handle_committed(other)), [false; 2]);
+    assert!(raft.handle_committed(last) && raft.commit() == last.index);
 }
