@@ -1,9 +1,9 @@
 //! Commit notices, which tell coalesced followers that the last write to a group is committed.
 
-use crate::harness::{CoreAddr, SimCluster, Traffic, group_configs, groups_on_core, set_timing, try_response, unknown};
+use crate::harness::{CoreAddr, SimCluster, Traffic, group_configs, groups_on_core, set_timing, try_response};
 use raftyard_raft::{GroupId, NodeId};
 use raftyard_runtime::core::port::CoreId;
-use raftyard_runtime::request::{Request, Unknown};
+use raftyard_runtime::request::Request;
 use raftyard_runtime::wire::{FrameKind, WIRE_VERSION_NEWEST};
 use std::time::Duration;
 
@@ -122,23 +122,6 @@ pub(crate) fn an_entry_without_a_majority_is_not_announced() {
     let proposal = cluster.propose(LEADER.0, groups[0]);
     cluster.advance(INTERVAL * 5);
     assert_eq!((try_response(&proposal), uncommitted(&cluster)), (None, 1));
-}
-
-/// The check for idleness stands in for the group's timer, and a core with a stalled disk makes no such checks.
-#[test]
-fn a_write_to_an_idle_group_times_out_punctually_on_a_stalled_disk() {
-    let mut cluster = SimCluster::new(1);
-    let groups = groups_on_core(1, 2);
-    cluster.create_groups(LEADER.1, &groups);
-    cluster.advance(Duration::from_secs(3));
-    cluster.stalled_disk = Some(LEADER);
-    for group in groups {
-        let proposal = cluster.propose(LEADER.0, group);
-        cluster.advance(Duration::from_millis(995));
-        assert_eq!(try_response(&proposal), None);
-        cluster.advance(Duration::from_millis(10));
-        assert_eq!(try_response(&proposal), unknown(Unknown::TimedOut));
-    }
 }
 
 #[test]

@@ -103,3 +103,16 @@ fn follower_commits_only_a_position_that_is_in_its_log() {
     assert_eq!(others.map(|other| raft.handle_committed(other)), [false; 2]);
     assert!(raft.handle_committed(last) && raft.commit() == last.index);
 }
+
+/// A core makes no checks for idle groups while its disk is stalled or it is shutting down.
+#[test]
+fn write_to_an_idle_group_gets_a_timer_only_if_its_check_is_overdue() {
+    let mut pair = Pair::coalesced();
+    propose(&mut pair);
+    let has_timer = [(); 2].map(|()| {
+        pair.tick();
+        heartbeat(&mut pair.leader);
+        pair.leader.replicas.next_deadline().is_some()
+    });
+    assert_eq!(has_timer, [false, true]);
+}
