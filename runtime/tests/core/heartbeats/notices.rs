@@ -13,7 +13,7 @@ const FOLLOWER: CoreAddr = (NodeId(2), CoreId(1));
 
 /// Creates `count` idle groups that [`LEADER`] leads. Only the node of [`FOLLOWER`] is limited to `wire_version`.
 fn idle_cluster(nodes: u64, count: usize, wire_version: u8) -> (SimCluster, Vec<GroupId>) {
-    let mut cluster = SimCluster::with_config(nodes, |config| set_timing(config, INTERVAL, INTERVAL * 20));
+    let mut cluster = SimCluster::with_config(nodes, |config| set_timing(config, INTERVAL, INTERVAL * 50));
     cluster.cores_of(FOLLOWER.0).for_each(|core| core.limit_wire_version(wire_version));
     cluster.advance(INTERVAL);
     let (groups, members) = (groups_on_core(1, count), Vec::from_iter(1..=nodes));
@@ -109,7 +109,8 @@ fn a_notice_that_is_lost_with_its_connection_is_replaced_by_a_request() {
 fn the_audit_does_not_mistake_a_delayed_notice_for_a_disagreement() {
     let (mut cluster, groups) = idle_cluster(3, 1, WIRE_VERSION_NEWEST);
     write_and_delay_notice(&mut cluster, groups[0]);
-    cluster.advance(INTERVAL * 15);
+    // The audit has time for all of its attempts, but the pairing does not end yet.
+    cluster.advance(INTERVAL * 45);
     cluster.deliver_delayed(LEADER, FOLLOWER, Traffic::Messages);
     cluster.advance(INTERVAL);
     assert_eq!((uncommitted(&cluster), cluster.cores[&LEADER].counters().disagreements), (0, 0));
