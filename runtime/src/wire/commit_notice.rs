@@ -2,7 +2,7 @@
 //! these frames.
 
 use super::frame::{Frame, FrameError, FrameKind};
-use raftyard_raft::{GroupId, LogIndex, LogPosition, Term};
+use raftyard_raft::{GroupId, LogIndex, LogPosition, ReplicaId, Term};
 
 /// The first wire version with commit notices.
 pub(crate) const NOTICES_VERSION: u8 = 10;
@@ -12,19 +12,22 @@ pub(crate) const NOTICES_VERSION: u8 = 10;
 pub(crate) struct CommitNotice {
     pub(crate) group: GroupId,
     pub(crate) committed: LogPosition,
+    /// The follower. A group that is created again has other replica ids, and may have another entry at the same position.
+    pub(crate) to: ReplicaId,
 }
 
 /// A [`CommitNotice`] as it appears in the payload of a frame.
-pub(crate) type EncodedNotice = [[u8; 8]; 3];
+pub(crate) type EncodedNotice = [[u8; 8]; 4];
 
 impl CommitNotice {
     pub(crate) fn encode(self) -> EncodedNotice {
-        [self.group.0, self.committed.index.0, self.committed.term.0].map(u64::to_le_bytes)
+        [self.group.0, self.committed.index.0, self.committed.term.0, self.to.0].map(u64::to_le_bytes)
     }
 
     pub(crate) fn read(bytes: &EncodedNotice) -> CommitNotice {
-        let [group, index, term] = bytes.map(u64::from_le_bytes);
-        CommitNotice { group: GroupId(group), committed: LogPosition { index: LogIndex(index), term: Term(term) } }
+        let [group, index, term, to] = bytes.map(u64::from_le_bytes);
+        let committed = LogPosition { index: LogIndex(index), term: Term(term) };
+        CommitNotice { group: GroupId(group), committed, to: ReplicaId(to) }
     }
 
     /// Splits the payload of a frame into its notices.
@@ -76,14 +79,18 @@ mod tests {
 
     #[test]
     fn encoding_matches_version_10() {
-        let notice = CommitNotice { group: GroupId(1), committed: LogPosition { index: LogIndex(2), term: Term(3) } };
+        let notice = CommitNotice {
+            group: GroupId(1),
+            committed: LogPosition { index: LogIndex(2), term: Term(3) },
+            to: ReplicaId(4),
+        };
         let head = NoticeHead { own: 1, heard: 2, count: 3 };
-        let mut golden = [0; 24];
-        (golden[0], golden[8], golden[16]) = (1, 2, 3);
-        assert_eq!([notice.encode().as_flattened(), head.encode().as_flattened()], [golden; 2]);
+        let mut golden = [0; 32];
+        (golden[0], golden[8], golden[16], golden[24]) = (1, 2, 3, 4);
+        assert_eq!([notice.encode().as_flattened(), head.encode().as_flattened()], [&golden, &golden[..24]]);
         assert_eq!(CommitNotice::split(&golden).map(|notices| CommitNotice::read(&notices[0])), Ok(notice));
-        assert!((1..24).all(|cut| CommitNotice::split(&golden[..cut]).is_err()));
+        assert!((1..32).all(|cut| CommitNotice::split(&golden[..cut]).is_err()));
         let read = |body: &[u8]| NoticeHead::read(&Frame { kind: FrameKind::CoalesceRequest, payload: &[], body });
-        assert_eq!((read(&golden), read(&CoreHeartbeat::default().encode())), (Some(head), None));
+        assert_eq!((read(&golden[..24]), read(&CoreHeartbeat::default().encode())), (Some(head), None));
     }
 }

@@ -80,14 +80,14 @@ impl Liveness<'_> {
             return false;
         }
         let (group, committed) = (replica.raft.group(), replica.raft.last());
-        let notice = CommitNotice { group, committed }.encode();
         let (ready, mut informed, mut followers) = (caught_up & replica.coalescing().agreed, replica.commit_known(), 0);
         for (index, member) in replica.raft.configuration().members().iter().enumerate() {
             let bit = u32::from(member.replica != replica.raft.replica()) << index;
             followers |= bit;
+            let notice = CommitNotice { group, committed, to: member.replica };
             if bit & ready & !informed != 0
                 && let Some(pairing_index) = self.heartbeats.pairing_for_group(&self.links, member.node, group)
-                && self.heartbeats.pairings[pairing_index].notices.try_push(notice)
+                && self.heartbeats.pairings[pairing_index].notices.try_push(notice.encode())
             {
                 informed |= bit;
             }
@@ -160,7 +160,8 @@ impl Liveness<'_> {
         let Some(&row) = self.replicas.index.get(&notice.group) else { return };
         let replica = &mut self.replicas[row];
         let follows = replica.coalescing().follows && replica.coalescing().pairing == pairing_index;
-        if follows && replica.raft.unlock(self.heartbeats.key).handle_committed(notice.committed) {
+        let is_receiver = replica.raft.replica() == notice.to;
+        if follows && is_receiver && replica.raft.unlock(self.heartbeats.key).handle_committed(notice.committed) {
             self.heartbeats.mark_dirty(self.cx, self.replicas, &self.links, row);
         }
     }

@@ -1,8 +1,9 @@
 //! Commit notices, which tell coalesced followers that the last write to a group is committed.
 
 use crate::harness::{CoreAddr, SimCluster, Traffic, group_configs, groups_on_core, set_timing, try_response};
-use raftyard_raft::{GroupId, NodeId};
+use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
 use raftyard_runtime::core::port::CoreId;
+use raftyard_runtime::group::GroupConfig;
 use raftyard_runtime::request::Request;
 use raftyard_runtime::wire::{FrameKind, WIRE_VERSION_NEWEST};
 use std::time::Duration;
@@ -69,7 +70,7 @@ fn bytes_until_idle(count: usize, wire_version: u8) -> usize {
 #[test]
 fn a_group_that_becomes_idle_costs_one_notice_and_no_response() {
     let [few, many] = [10, 50].map(|count| bytes_until_idle(count, WIRE_VERSION_NEWEST));
-    assert_eq!(many - few, 40 * 24);
+    assert_eq!(many - few, 40 * 32);
 }
 
 #[test]
@@ -137,4 +138,38 @@ fn only_a_rarely_written_group_sends_its_notice_before_an_interval_has_passed() 
     drop(cluster.propose(LEADER.0, groups[0]));
     cluster.advance(until_next_check);
     assert_eq!(uncommitted(&cluster), 1, "the next append will probably carry the commit index");
+}
+
+#[test]
+fn a_notice_for_a_removed_group_commits_nothing_in_its_successor() {
+    let tick = Duration::from_millis(1);
+    let (mut cluster, groups) = idle_cluster(5, 1, WIRE_VERSION_NEWEST);
+    let group = groups[0];
+    write(&mut cluster, &groups);
+    let announced = cluster.raft(LEADER.0, group).expect("the leader runs").last();
+    cluster.delays.start(LEADER, FOLLOWER, Traffic::Messages);
+    while !cluster.delays.holds_frame(LEADER, FOLLOWER, FrameKind::CoalesceRequest) {
+        cluster.advance(tick);
+    }
+    cluster.lose_delayed(LEADER, FOLLOWER, Traffic::Messages);
+
+    for node in cluster.nodes() {
+        drop(cluster.request((node, CoreId(1)), |reply| Request::RemoveGroup { group, anyway: true, reply }));
+    }
+    cluster.advance(tick * 5);
+    let members = (1..=5).map(|id| Member { replica: ReplicaId(10 + id), node: NodeId(id) });
+    let configuration = Configuration::new(members.collect()).expect("the members are distinct");
+    let config = GroupConfig { group, configuration, preferred_leader: Some(LEADER.0) };
+    for node in cluster.nodes() {
+        drop(cluster.request((node, CoreId(1)), |reply| Request::CreateGroup { config: config.clone(), reply }));
+    }
+    // The new group coalesces before the notice is repeated.
+    cluster.advance(INTERVAL * 2);
+
+    (3..=5).for_each(|node| cluster.delays.start(LEADER, (NodeId(node), CoreId(1)), Traffic::Messages));
+    let proposal = cluster.propose(LEADER.0, group);
+    cluster.advance(tick);
+    assert_eq!(cluster.raft(FOLLOWER.0, group).expect("the follower runs").last(), announced);
+    cluster.advance(INTERVAL * 3);
+    assert_eq!((try_response(&proposal), uncommitted(&cluster)), (None, 1));
 }
