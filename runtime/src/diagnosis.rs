@@ -197,7 +197,7 @@ diagnoses! {
     }
     RemoveError {
         Self::Member { .. } => (Cause::Conflict, GiveUp),
-        // A failed replica can be removed, so this value has no other meaning here.
+        // A failed replica can be removed, so this value means that the removal must wait, for the engine or for a move that has failed.
         Self::Unavailable(Unavailable::GroupFailed) => (Cause::RemovalDelayed, Retry),
         Self::Unavailable(reason) => reason.diagnosis(),
     }

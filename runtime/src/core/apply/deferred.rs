@@ -90,6 +90,12 @@ impl ApplyTracker {
         }
     }
 
+    /// When the oldest status request stops waiting for reports.
+    #[inline]
+    pub(in crate::core) fn next_status_expiry(&self) -> Option<Instant> {
+        self.status_requests.first().map(|request| request.expires)
+    }
+
     /// Responds to the status requests that are complete or have expired. Called in each turn.
     #[inline]
     pub(in crate::core) fn respond_to_status_requests(&mut self, cx: &mut Context) {

@@ -289,6 +289,7 @@ impl Core {
             self.snapshots.next_deadline(&self.host.cx),
             self.next_disk_retry(),
             self.deferred.next_expiry(),
+            self.host.watch.next_status_expiry(),
             self.host.replicas.next_deadline(),
             self.host.links.next_deadline(),
         ];

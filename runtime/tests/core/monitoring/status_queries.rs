@@ -1,6 +1,6 @@
 //! Status queries that cover all groups of a core.
 
-use crate::harness::{SimCluster, SingleCore, config, with_lagging_follower};
+use crate::harness::{SimCluster, SingleCore, config, three_replicas, with_lagging_follower};
 use raftyard_raft::{Configuration, GroupId, Member, NodeId, ReplicaId};
 use raftyard_runtime::core::port::Input;
 use raftyard_runtime::group::{GroupConfig, RoleName};
@@ -88,4 +88,17 @@ fn a_member_is_reported_as_pending_until_it_has_its_snapshot() {
     assert_eq!((statuses[0].down_replicas().count(), statuses[0].unreachable().count()), (0, 0), "{statuses:?}");
     cluster.advance(Duration::from_secs(2));
     assert_eq!(unhealthy(&mut cluster), []);
+}
+
+#[test]
+fn apply_status_waits_no_longer_than_an_election_timeout() {
+    let (mut cluster, group, [leader, silent, _]) = three_replicas();
+    // The timeout then ends between two heartbeats.
+    cluster.advance(Duration::from_millis(10));
+    cluster.frozen.insert(silent);
+    let status = cluster.request(cluster.core_hosting(leader, group), |reply| Request::ApplyStatus { group, reply });
+    cluster.advance(Duration::from_millis(98));
+    assert!(status.try_recv().is_err(), "the request waits for the silent node");
+    cluster.advance(Duration::from_millis(4));
+    assert!(status.try_recv().is_ok());
 }
