@@ -8,7 +8,7 @@ use raftyard_storage::prefetch::prefetch;
 use std::collections::VecDeque;
 
 impl Core {
-    /// Handles the results of several jobs, in order. This is faster than passing each of them as a [`Request::Done`].
+    /// Handles the results of several jobs, in order. This is faster than passing each of them as a `Request::Done`.
     pub fn handle_results(&mut self, now: Instant, results: &mut VecDeque<Done>) {
         self.host.cx.now = now;
         while !results.is_empty() {
