@@ -175,15 +175,12 @@ fn probe(node: &Node, led: &mpsc::Receiver<GroupId>, leading: &Shared) {
         }
         // The channel is closed, so no more groups will arrive.
         let Some((group, probe)) = probes.pop_front() else { return };
-        let applied = probe.wait().is_ok();
-        let now = clock();
-        if let Some(since) = lock(leading).groups.get_mut(&group) {
-            if applied {
-                *since = Some(now);
-            } else {
-                std::thread::sleep(PAUSE);
-                probes.push_back((group, node.group(group).propose(Bytes::from_static(b"serves?"))));
-            }
+        let served_at = probe.wait().is_ok().then(clock);
+        // The lock must be released before the pause, because the core takes it whenever a leader changes.
+        let leads = lock(leading).groups.get_mut(&group).map(|since| *since = served_at.or(*since)).is_some();
+        if leads && served_at.is_none() {
+            std::thread::sleep(PAUSE);
+            probes.push_back((group, node.group(group).propose(Bytes::from_static(b"serves?"))));
         }
     }
 }
