@@ -101,9 +101,13 @@ impl Router {
         };
         let kind = if is_permanent { MissKind::Permanent } else { MissKind::Temporary };
         let is_from_peer = matches!(error, ForwardError::Failed { node, .. } if node != self.local.own);
-        let problem =
-            Problem::new(request_cause(error.root_cause(), is_from_peer), error).with_retry_after(error.retry_after());
-        Miss { kind, problem, leader: error.leader() }
+        let cause = request_cause(error.root_cause(), is_from_peer);
+        // A query has no effect, so its outcome is never unknown.
+        let problem = match error {
+            ForwardError::NoReply(reason) => Problem::new(cause, reason),
+            _ => Problem::new(cause, error),
+        };
+        Miss { kind, problem: problem.with_retry_after(error.retry_after()), leader: error.leader() }
     }
 }
 
