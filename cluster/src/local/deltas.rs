@@ -11,7 +11,7 @@
 
 use super::Table;
 use super::annex::Changes;
-use super::positions::{BLOCK_GROUPS, Change, block_of, decreases, offset_of};
+use super::positions::{BLOCK_GROUPS, Change, block_of, offset_of};
 use super::records::Key;
 use crate::codec::{corrupt, decode, encode};
 use raftyard_node::GroupId;
@@ -79,9 +79,15 @@ impl Deltas {
     }
 
     /// Turns an exclusive write into a checkpoint, by adding the partitions of the recent deltas to its `changes`, which must be sorted.
-    /// `table` has the state before the write.
-    pub(super) fn checkpoint(&mut self, table: &Table, changes: &mut Vec<Change>, records: &mut Changes) {
-        if changes.iter().any(|change| decreases(table, change)) && !planted(Bug::OldDeltaKept) {
+    /// `table` has the state before the write. `has_decrease` is whether a change deletes a partition or lowers its position.
+    pub(super) fn checkpoint(
+        &mut self,
+        table: &Table,
+        has_decrease: bool,
+        changes: &mut Vec<Change>,
+        records: &mut Changes,
+    ) {
+        if has_decrease && !planted(Bug::OldDeltaKept) {
             records.extend((0..std::mem::take(&mut self.stored)).map(|number| (Key::Delta(number), None)));
         }
         let groups = self.pending.drain().flat_map(|(block, bits)| {

@@ -200,16 +200,17 @@ impl<'a> Transaction<'a> {
             .filter(|_| !planted(Bug::ChangeNotAnnounced))
             .for_each(|(group, hosted)| table.prepare(*group, hosted.as_ref()));
         let is_exclusive = matches!(self.access, Access::Exclusive { .. });
-        let is_checkpoint = is_exclusive
-            && (writer.is_checkpoint_due()
-                || self.positions[advanced..].iter().any(|change| positions::decreases(&table, change)));
-        if !is_checkpoint && lock(&writer.deltas).try_store(&self.positions, &mut self.records) {
+        let has_decrease = self.positions[advanced..].iter().any(|change| positions::decreases(&table, change));
+        let mut deltas = lock(&writer.deltas);
+        let is_checkpoint =
+            is_exclusive && (has_decrease || deltas.is_checkpoint_due(writer.accepts_concurrent_batches));
+        if !is_checkpoint && deltas.try_store(&self.positions, &mut self.records) {
             return;
         }
         self.positions.sort_unstable_by_key(|(group, _)| *group);
         assert!(self.positions.is_sorted_by(|left, right| left.0 < right.0), "a write has one position per partition");
         if is_checkpoint {
-            lock(&writer.deltas).checkpoint(&table, &mut self.positions, &mut self.records);
+            deltas.checkpoint(&table, has_decrease, &mut self.positions, &mut self.records);
         }
         positions::store(&table, &self.positions, is_exclusive, &mut self.records);
     }
