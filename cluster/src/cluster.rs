@@ -153,7 +153,7 @@ impl Cluster {
     /// saves a hop. The result is only a hint, because every node accepts every request.
     #[must_use]
     pub fn leader_of(&self, key: &[u8]) -> Option<NodeId> {
-        self.link.router.local.routes().locate_key(key)?.leader
+        self.link.router.local.routes().leader_of(key).map(|(_, leader)| leader)
     }
 
     /// Returns the partitions whose data is on this node, in the order of their keys.

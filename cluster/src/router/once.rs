@@ -9,7 +9,6 @@ use crate::settings::SharedSettings;
 use bytes::Bytes;
 use raftyard_node::NodeId;
 use raftyard_node::errors::Cause;
-use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_128;
 
 impl Router {
@@ -43,7 +42,7 @@ impl Router {
                 // No attempt has been applied, so the command can get a new stamp.
                 Ok(Reply::Expired(expired)) => {
                     let problem = Problem::new(Cause::SessionLimit, "too many sessions are in use");
-                    match attempts.pause(problem.with_retry_after(Some(Duration::ZERO))).await {
+                    match attempts.pause_without_refresh(problem).await {
                         Ok(()) => horizon = expired,
                         Err(error) => break Err(error),
                     }
@@ -68,7 +67,7 @@ impl Router {
                         }
                         None => Problem::new(Cause::Unsupported, Rejection::UpgradeIncomplete),
                     };
-                    attempts.pause(problem.with_retry_after(Some(Duration::ZERO))).await?;
+                    attempts.pause_without_refresh(problem).await?;
                 }
             }
         };

@@ -212,10 +212,15 @@ impl Attempts<'_> {
 
     /// Waits before the next attempt, or fails with `problem` if the time is up. A problem without a suggested delay may come from an
     /// outdated route, so the node then polls the catalog.
-    pub(crate) async fn pause(&mut self, mut problem: Problem) -> Result<(), RequestError> {
+    pub(crate) async fn pause(&mut self, problem: Problem) -> Result<(), RequestError> {
         if problem.retry_after.is_none() {
             self.router.request_refresh();
         }
+        self.pause_without_refresh(problem).await
+    }
+
+    /// Pauses because of a problem that newer routes would not solve.
+    pub(super) async fn pause_without_refresh(&mut self, mut problem: Problem) -> Result<(), RequestError> {
         if self.backoff.pause_at_least(problem.retry_after.filter(|_| !self.is_urgent).unwrap_or_default()).await {
             return Ok(());
         }
