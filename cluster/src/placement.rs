@@ -1,5 +1,6 @@
 //! Spreads groups over zones first, and then evenly over nodes and their cores, while moving few replicas. This module performs no
-//! I/O. A [`Cluster`](crate::Cluster) uses it automatically, and your own placement service can use it too.
+//! I/O. It plans a whole placement at once, for the key-value server or your own placement service. A [`Cluster`](crate::Cluster)
+//! has a scheduler instead, which plans one operation at a time.
 
 use raftyard_node::cores::default_core_of;
 use raftyard_node::{GroupId, NodeId};
@@ -49,8 +50,7 @@ pub fn spread(groups: &mut [Assignment], hosts: &BTreeMap<NodeId, Host>, replica
     if copies == 0 {
         return;
     }
-    let held = hosts.iter().map(|(id, host)| (*id, vec![0; usize::from(host.cores.max(1))])).collect();
-    let mut load = Load { hosts, held, tolerance: i64::from(tolerance) };
+    let mut load = Load::new(hosts, tolerance);
     for group in groups.iter_mut() {
         group.nodes.retain(|id| hosts.contains_key(id));
         group.nodes.iter().for_each(|id| load.count(*id, group, 1));
@@ -73,53 +73,93 @@ enum MoveFilter {
     None,
 }
 
-struct Load<'a> {
-    hosts: &'a BTreeMap<NodeId, Host>,
-    /// The weight on each core of each node.
-    held: BTreeMap<NodeId, Vec<i64>>,
+struct Load {
+    /// The hosts, in the order of their ids.
+    nodes: Vec<Node>,
     tolerance: i64,
 }
 
-impl Load<'_> {
-    fn core(&self, id: NodeId, group: &Assignment) -> usize {
-        usize::from(default_core_of(group.group, self.held[&id].len() as u16).0)
-    }
+struct Node {
+    id: NodeId,
+    /// The position of the first node in the same zone.
+    zone: Option<usize>,
+    is_drained: bool,
+    /// The weight on each core, and its sum.
+    held: Vec<i64>,
+    total: i64,
+}
 
-    fn count(&mut self, id: NodeId, group: &Assignment, replicas: i64) {
-        let core = self.core(id, group);
-        self.held.get_mut(&id).expect("it is a host")[core] += replicas * i64::from(group.weight);
-    }
+/// Whether a node is drained, how many members share its zone, and the weight of the other groups that it hosts. Lower is better.
+type Rank = (bool, usize, i64);
 
-    fn total(&self, id: NodeId) -> i64 {
-        self.held[&id].iter().sum()
+impl Node {
+    fn core(&self, group: &Assignment) -> usize {
+        usize::from(default_core_of(group.group, self.held.len() as u16).0)
     }
 
     /// For the core that would host the group, returns how much more weight it has than the node's emptiest core, and how much
     /// less than the fullest core.
-    fn core_gaps(&self, id: NodeId, group: &Assignment) -> (i64, i64) {
-        let own = self.held[&id][self.core(id, group)];
-        self.held[&id].iter().fold((0, 0), |(more, less), other| (more.max(own - other), less.max(other - own)))
+    fn core_gaps(&self, group: &Assignment) -> (i64, i64) {
+        let own = self.held[self.core(group)];
+        self.held.iter().fold((0, 0), |(more, less), other| (more.max(own - other), less.max(other - own)))
     }
 
-    /// Ranks a node as a host for a group, ignoring the group's replica on `instead`. Lower is better. The criteria are, in order:
-    /// whether the node is drained, how many members share its zone, and the weight of the other groups that it hosts.
-    fn rank(&self, id: NodeId, group: &Assignment, instead: Option<NodeId>) -> (bool, usize, i64) {
-        let host = &self.hosts[&id];
-        let shares =
-            |other: &&NodeId| Some(**other) != instead && !host.zone.is_empty() && self.hosts[*other].zone == host.zone;
-        let own = if Some(id) == instead { i64::from(group.weight) + self.tolerance } else { 0 };
-        (host.is_drained, group.nodes.iter().filter(shares).count(), self.total(id) - own)
+    /// Ranks the node as a host for a group whose other members are in `zones`.
+    fn rank(&self, zones: &[usize]) -> Rank {
+        (self.is_drained, zones.iter().filter(|zone| Some(**zone) == self.zone).count(), self.total)
+    }
+}
+
+impl Load {
+    fn new(hosts: &BTreeMap<NodeId, Host>, tolerance: u32) -> Load {
+        let node = |(id, host): (&NodeId, &Host)| Node {
+            id: *id,
+            zone: hosts.values().position(|other| other.zone == host.zone && !host.zone.is_empty()),
+            is_drained: host.is_drained,
+            held: vec![0; usize::from(host.cores.max(1))],
+            total: 0,
+        };
+        Load { nodes: hosts.iter().map(node).collect(), tolerance: i64::from(tolerance) }
     }
 
+    fn position(&self, id: NodeId) -> usize {
+        self.nodes.binary_search_by_key(&id, |node| node.id).expect("it is a host")
+    }
+
+    fn node(&self, id: NodeId) -> &Node {
+        &self.nodes[self.position(id)]
+    }
+
+    fn count(&mut self, id: NodeId, group: &Assignment, replicas: i64) {
+        let (position, weight) = (self.position(id), replicas * i64::from(group.weight));
+        let (core, node) = (self.nodes[position].core(group), &mut self.nodes[position]);
+        node.held[core] += weight;
+        node.total += weight;
+    }
+
+    /// The zones of a group's members, except that of its replica on `instead`.
+    fn zones(&self, group: &Assignment, instead: Option<NodeId>) -> Vec<usize> {
+        group.nodes.iter().filter(|id| Some(**id) != instead).filter_map(|id| self.node(*id).zone).collect()
+    }
+
+    /// Ranks a member's node as if the replica were not there yet. The tolerance is in its favour.
+    fn rank_of_member(&self, id: NodeId, group: &Assignment) -> Rank {
+        let (is_drained, shared, total) = self.node(id).rank(&self.zones(group, Some(id)));
+        (is_drained, shared, total - i64::from(group.weight) - self.tolerance)
+    }
+
+    /// Returns the best node for a new replica, unless it is no better than the member on `instead`.
     fn best(&self, group: &Assignment, instead: Option<NodeId>) -> Option<NodeId> {
-        let others = self.held.keys().copied().filter(|id| !group.nodes.contains(id));
-        others.min_by_key(|id| (self.rank(*id, group, instead), self.core_gaps(*id, group).0))
+        let (zones, bar) = (self.zones(group, instead), instead.map(|id| self.rank_of_member(id, group)));
+        let better = self.nodes.iter().filter(|node| bar.is_none_or(|bar| node.rank(&zones) < bar));
+        let others = better.filter(|node| !group.nodes.contains(&node.id));
+        others.min_by_key(|node| (node.rank(&zones), node.core_gaps(group).0)).map(|node| node.id)
     }
 
     fn resize(&mut self, group: &mut Assignment, copies: usize) {
         while group.nodes.len() > copies {
             let worst =
-                *group.nodes.iter().max_by_key(|id| self.rank(**id, group, Some(**id))).expect("there are too many");
+                *group.nodes.iter().max_by_key(|id| self.rank_of_member(**id, group)).expect("there are too many");
             group.nodes.retain(|id| *id != worst);
             self.count(worst, group, -1);
         }
@@ -139,10 +179,7 @@ impl Load<'_> {
             let group = &mut groups[step * stride % count];
             for index in (0..group.nodes.len()).rev() {
                 let from = group.nodes[index];
-                let Some(to) = self.best(group, Some(from)) else { break };
-                if self.rank(to, group, Some(from)) < self.rank(from, group, Some(from))
-                    && self.allows(filter, group, from, to)
-                {
+                if let Some(to) = self.best(group, Some(from)).filter(|to| self.allows(filter, group, from, *to)) {
                     group.nodes[index] = to;
                     self.count(from, group, -1);
                     self.count(to, group, 1);
@@ -154,10 +191,10 @@ impl Load<'_> {
     }
 
     fn allows(&self, filter: MoveFilter, group: &Assignment, from: NodeId, to: NodeId) -> bool {
-        let is_fullest = || self.held.keys().all(|id| self.total(*id) <= self.total(from));
-        let gives = || self.hosts[&from].is_drained || is_fullest();
+        let (from, to) = (self.node(from), self.node(to));
+        let gives = || from.is_drained || self.nodes.iter().all(|node| node.total <= from.total);
         match filter {
-            MoveFilter::Cores(slack) => self.core_gaps(from, group).1 + self.core_gaps(to, group).0 <= slack && gives(),
+            MoveFilter::Cores(slack) => from.core_gaps(group).1 + to.core_gaps(group).0 <= slack && gives(),
             MoveFilter::Nodes => gives(),
             MoveFilter::None => true,
         }
